@@ -12,15 +12,20 @@ from typing import Any, ClassVar, TypeVar
 
 import pytest
 
+from relevo.config import compile_text
 from relevo.errors import PlaneError
+from relevo.fsm.pool_entries import desired
 from relevo.model import Endpoint, PlaneTimeouts, Sysctl
 from relevo.model.service_table import (
+    AddServer,
+    AddService,
     Connection,
     ConnectionFilter,
     DeleteService,
     Flow,
     Operation,
     RetainedServers,
+    ServerEntry,
     ServiceState,
     Trace,
 )
@@ -34,7 +39,7 @@ from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import SelftestSuite, Topology
 from tests.conformance.suite import OptionalFeature, PlaneSuite
-from tests.ebpf.rig import Network, Servers
+from tests.ebpf.rig import PORT, Network, Servers
 
 if unavailable_reason():
     pytest.skip(unavailable_reason(), allow_module_level=True)
@@ -164,6 +169,30 @@ class TestIpvsPlane(PlaneSuite):
     def test_dropping_connections_raises_plane_error(self, plane: IpvsAdapter) -> None:
         with pytest.raises(PlaneError, match="cannot drop connections"):
             plane._run(lambda: plane.plane.drop(ConnectionFilter()))
+
+    @pytest.mark.parametrize(("engine", "first_servers"), [("sip", 2), ("absent", 1)])
+    def test_sip_engine_binds_each_call_of_one_client_to_a_server(
+        self, plane: IpvsAdapter, engine: str, first_servers: int
+    ) -> None:
+        servers = "".join(f"real_server 10.2.0.{host} {PORT} {{\n}}\n" for host in (11, 12))
+        settings = f"protocol UDP\nlb_algo rr\npersistence_timeout 60\npersistence_engine {engine}"
+        (service,) = compile_text(
+            f"virtual_server 10.1.0.240 5060 {{\n{settings}\n{servers}}}", "f"
+        ).configuration.virtual_servers
+        entry = desired(service, (), uses_sorry=False)[0].service
+        plane.apply(
+            AddService(entry), *(AddServer(entry.key, ServerEntry(endpoint=each.endpoint)) for each in service.real_servers)
+        )
+
+        def server_of(call: str) -> bytes:
+            with plane.network.socket("client", socket.SOCK_DGRAM) as client:
+                client.sendto(f"INVITE sip:a@example.com SIP/2.0\r\nCall-ID: {call}\r\n\r\n".encode(), ("10.1.0.240", 5060))
+                return client.recv(1)
+
+        first = [server_of(call) for call in ("one", "two")]
+        assert len(set(first)) == first_servers
+        assert [server_of(call) for call in ("two", "two", "one")] == [first[1], first[1], first[0]]
+        assert [state.service for state in plane.observe()] == [entry]
 
     def test_sysctls_are_written_if_the_kernel_has_them(self, plane: IpvsAdapter) -> None:
         file = Path("/proc/sys/net/ipv4/vs/sync_threshold")

@@ -10,10 +10,11 @@ from collections.abc import Iterator
 from relevo.config.bgp.keywords import BGP
 from relevo.config.global_defs.build_model import check_script_security, global_defs
 from relevo.config.global_defs.data_plane import SYNC_DAEMON
-from relevo.config.global_defs.keywords import GLOBAL_DEFS, GLOBALS
+from relevo.config.global_defs.keywords import DEFAULT_INTERFACE, GLOBAL_DEFS, GLOBALS
 from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import name_of
 from relevo.config.routes.build_model import RouteBuilder, static_network
+from relevo.config.routes.table_names import table_names
 from relevo.config.services.build_model import is_empty, services
 from relevo.config.services.checkers.bfd import SESSIONS
 from relevo.config.services.checkers.file import FILE_WEIGHTS
@@ -23,12 +24,15 @@ from relevo.config.services.keywords import SERVICES
 from relevo.config.services.tls import SSL, tls_client
 from relevo.config.snmp.keywords import ENABLE_SNMP
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
+from relevo.config.text.includes import Reader
+from relevo.config.text.macro_definitions import HostEnvironment
 from relevo.config.text.parse_tree import Statement
 from relevo.config.text.position import DeclarationSite, PositionIndex
 from relevo.config.trackers.build_model import declared, used
 from relevo.config.trackers.instance_trackers import with_trackers
 from relevo.config.trackers.keywords import SCRIPTS
+from relevo.config.trackers.track_groups import static_interfaces
+from relevo.config.vrrp.accept_mode import check_iptables_chains
 from relevo.config.vrrp.build_instances import InstanceBuilder
 from relevo.config.vrrp.garp import GARP_GROUPS
 from relevo.config.vrrp.keywords import INSTANCES
@@ -39,10 +43,10 @@ from relevo.model import Configuration, TrackerKind
 from relevo.model.web import Web
 
 
-def configuration(root: Fields, positions: PositionIndex, environment: HostEnvironment = EMPTY_ENVIRONMENT) -> Configuration:
-    defaults: Fields = root.given(GLOBALS) or Fields(root.cursor, GLOBAL_DEFS)
+def configuration(root: Fields, positions: PositionIndex, environment: HostEnvironment, reader: Reader) -> Configuration:
+    defaults: Fields = root.given(GLOBALS, Fields(root.cursor, GLOBAL_DEFS))
     positions.record(_positions(root))
-    route_builder = RouteBuilder(environment.tables)
+    route_builder = RouteBuilder(table_names(defaults, environment.tables, reader))
     instances = InstanceBuilder(defaults, root.given(GARP_GROUPS, []), positions, route_builder)
     built = instances.build(root.given(INSTANCES, []))
 
@@ -50,7 +54,7 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
     trackers = declared(root)
     tls = tls_client(root)
     defaults[FILE_WEIGHTS] = trackers.weights[TrackerKind.FILE]
-    defaults[SESSIONS] = trackers.weights[TrackerKind.BFD].keys()
+    defaults[SESSIONS] = trackers.blocks[TrackerKind.BFD]
     defaults[HAS_CA] = bool(tls.authorities)
     pools = named_groups(root, LOCAL_GROUPS)
     service_groups = named_groups(root, SERVICE_GROUPS)
@@ -69,7 +73,10 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
     # Tracking comes last: an instance may track a virtual server, and its sync group determines which weights apply.
     groups = sync_groups(root, defaults, {instance.name for instance in built})
     built = with_group_settings(built, instances.blocks, groups)
-    built = with_trackers(built, instances.blocks, groups, trackers, virtual_servers, positions)
+    with root.diagnostics.advisory():
+        static = static_interfaces(root, defaults.effective(DEFAULT_INTERFACE), instances.blocks)
+    built = with_trackers(built, instances.blocks, groups, trackers, virtual_servers, positions, static)
+    check_iptables_chains(defaults, built)
     check_script_security(root, defaults)
     if not built and not virtual_servers and not root.diagnostics.too_large:
         _report_nothing_to_run(root)

@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import msgspec
@@ -26,6 +26,7 @@ from relevo.config.text.includes import Reader
 from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
 from relevo.config.text.parse_tree import Statement, parse
 from relevo.config.text.position import PositionIndex
+from relevo.config.text.preprocess import text_of
 from relevo.config.text.tokenizer import Line
 from relevo.model import Configuration
 
@@ -39,6 +40,8 @@ class Compiled(msgspec.Struct, frozen=True):
     configuration: Configuration
     diagnostics: Diagnostics
     tree: Fields
+    expanded_text: Callable[[], str]
+    """Returns the text that was compiled, with includes and macros expanded. Its secrets are not masked."""
 
     @property
     def sources(self) -> dict[str, list[str]]:
@@ -66,10 +69,10 @@ def compile_text(
         top.block = tree.statements
         root = Fields(Cursor(top, diagnostics), ROOT)
         evaluate(tree.statements, root)
-        model = configuration(root, positions or PositionIndex(), environment)
+        model = configuration(root, positions or PositionIndex(), environment, reader)
         diagnostics.summarise_omitted()
         diagnostics.hide_secrets()
-    return Compiled(model, diagnostics, root)
+    return Compiled(model, diagnostics, root, lambda: text_of(tree.parts))
 
 
 @contextmanager

@@ -18,6 +18,7 @@ from relevo.config.services.keywords import SERVICES
 from relevo.config.services.tls import SSL
 from relevo.config.trackers.bfd import BFD_INSTANCES
 from relevo.config.trackers.keywords import OLD_TRACKED_FILES, SCRIPTS, TRACKED_FILES, TRACKED_PROCESSES
+from relevo.config.trackers.track_groups import TRACK_GROUPS
 from relevo.config.vrrp.addresses import STATIC_ADDRESSES
 from relevo.config.vrrp.garp import GARP_GROUPS
 from relevo.config.vrrp.keywords import INSTANCES
@@ -44,6 +45,7 @@ ROOT: Final = Block(
         STATIC_ADDRESSES,
         STATIC_ROUTES,
         STATIC_RULES,
+        TRACK_GROUPS,
         LINK_DELAYS,
         SSL,
         WEB,

@@ -58,6 +58,10 @@ class Options(msgspec.Struct, frozen=True):
     """Overrides the setting of the file."""
     umask: int | None = None
     """Overrides the setting of the file."""
+    includes_required: bool = False
+    """Whether every failed include is fatal."""
+    ignore_sigint: bool = False
+    """Whether SIGINT is ignored instead of stopping the daemon."""
     snmp: bool = False
     """Whether every SNMP MIB is served, regardless of the file."""
     snmp_socket: str = ""

@@ -82,6 +82,7 @@ def _desired_for_key(service: VirtualServer, key: ServiceKey, servers: Sequence[
         shield=service.shield,
         persistence_timeout_s=service.persistence_timeout_s,
         persistence_granularity=_granularity(service, key),
+        persistence_engine=service.persistence_engine,
     )
     return Desired(entry, tuple(_at_port(server, key) for server in servers))
 

@@ -134,13 +134,14 @@ class Url(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     regex_no_match: bool = False
     regex_min_offset: int = 0
     regex_max_offset: int = 0
+    tls_compliant: bool = False
 
 
 class HttpCheck(NetworkCheck, frozen=True, kw_only=True, tag="HTTP_GET"):
     """Up when every URL returns the expected response. With ``tls`` (SSL_GET), TLS is used, with ``sni_name`` as SNI if set.
 
     ``enable_sni`` without a name sends the request's host name. With ``verify``, the certificate must be valid and must match the
-    SNI or request host name, if there is one.
+    SNI or request host name, if there is one. With ``tls_compliant`` here or in a URL, TLS ends with a close_notify alert.
     """
 
     urls: tuple[Url, ...]
@@ -148,6 +149,7 @@ class HttpCheck(NetworkCheck, frozen=True, kw_only=True, tag="HTTP_GET"):
     enable_sni: bool = False
     sni_name: str = ""
     verify: bool = False
+    tls_compliant: bool = False
     http_protocol: str = "1.0"
     virtualhost: str = ""
 

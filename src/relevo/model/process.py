@@ -14,6 +14,8 @@ NETWORK_NAMESPACES: Final = "/run/netns"
 
 DEFAULT_REALTIME_PRIORITY: Final = 1
 """Default for the VRRP process: the lowest real-time priority, above normal processes but no other real-time ones."""
+MIN_REALTIME_LIMIT_US: Final = 5_000_000
+"""The lowest RLIMIT_RTTIME that is applied. keepalived's usual 10 ms would kill a Python process during its start."""
 
 
 class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,15 +66,19 @@ class PlaneAtStop(enum.StrEnum):
 
 
 class ReloadSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings for scheduled reloads and for the reload marker file.
+    """Settings for reloads.
 
     ``time_file`` contains the time of a reload. It is removed at that time, unless it has no date and ``repeat`` is set.
-    ``marker`` is a file that exists while the configuration is being read. An empty path disables either feature.
+    ``marker`` is a file that exists while the configuration is being read. With a ``check_log``, a new configuration must pass
+    validation, and that file receives its diagnostics. ``save_directory`` receives a copy of each configuration that comes into
+    use. An empty path disables the feature.
     """
 
     time_file: str = ""
     repeat: bool = False
     marker: str = ""
+    check_log: str = ""
+    save_directory: str = ""
 
 
 class NotifyFifo(msgspec.Struct, frozen=True, kw_only=True):

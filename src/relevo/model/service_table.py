@@ -48,6 +48,8 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Seconds for which a client stays bound to its server; 0 disables persistence."""
     persistence_granularity: int = 32
     """Prefix length by which clients are grouped for persistence."""
+    persistence_engine: str = ""
+    """IPVS module that identifies a persistent session, such as ``sip``; empty for the client's address."""
     shield: Shield = Shield()
     """SYN flood protection and per-source limits."""
 

@@ -205,6 +205,8 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """0 turns persistence off."""
     persistence_granularity: int = 32
     """The prefix length of the clients that share a server; 32 or 128 for a single client."""
+    persistence_engine: str = ""
+    """The IPVS module that identifies a persistent session, such as ``sip``; empty for the client's address."""
     delay_loop_s: float = 60.0
     alpha: bool = False
     """Whether servers are out of service until their checks succeed."""

@@ -75,6 +75,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a service can be selected by a firewall mark."""
     one_packet: bool
     """Whether one-packet scheduling (``ops``) is supported."""
+    persistence_engines: bool = False
+    """Whether a persistent session can be identified by the contents of its packets (``persistence_engine``)."""
     tunnels: frozenset[TunnelKind]
     tunnel_checksums: frozenset[TunnelChecksum] = frozenset((TunnelChecksum.NONE,))
     connection_sync: bool

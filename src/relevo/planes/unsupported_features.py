@@ -67,6 +67,9 @@ def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterat
         yield UnsupportedFeature("virtual_server", message, "use data_plane ipvs, or fewer servers", rejected=True)
     if service.one_packet:
         yield from _check_one_packet(service, capabilities)
+    if service.persistence_engine and not capabilities.persistence_engines:
+        message = f"{name}: {plane} does not support persistence_engine: persistence is based on the client's address"
+        yield UnsupportedFeature("persistence_engine", message, "use data_plane ipvs")
     if not capabilities.flood_protection:
         yield from _check_flood_protection(service, plane)
     yield from _check_forwarding(service, capabilities)

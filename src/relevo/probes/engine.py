@@ -133,13 +133,18 @@ class Engine(Generic[K]):
             outcome = connection_error_result(error)
         except Exception as error:  # a bug in one checker must not stop the polling, and with it all checks
             outcome = Result(Failure.LOCAL, f"{type(error).__name__}: {error}")
-        if isinstance(outcome, Result):
-            self._finish(probe, outcome)
-        elif outcome is not None:
-            self._release(probe)
-            self.run(probe.key, outcome, probe.certificate)
+        if outcome is not None:
+            self._conclude(probe, outcome)
         elif probe.interest != interest:
             self._epoll.modify(probe.descriptor, probe.interest)
+
+    def _conclude(self, probe: ProbeSocket[K], outcome: Result | Exchange[Any]) -> None:
+        """End a probe with its result, or run the check's next exchange."""
+        if isinstance(outcome, Result):
+            self._finish(probe, outcome)
+        else:
+            self._release(probe)
+            self.run(probe.key, outcome, probe.certificate)
 
     def _finish(self, probe: ProbeSocket[K], result: Result) -> None:
         self._release(probe)
@@ -184,7 +189,7 @@ class Engine(Generic[K]):
             self._extend_timeouts(now)
         for timeout_s, queue in list(self._by_timeout.items()):
             while queue and queue[0].deadline <= now:
-                self._finish(queue[0], queue[0].exchange.expired())  # this removes it from the queue
+                self._conclude(queue[0], queue[0].expired())  # this removes it from the queue
             if not queue:
                 del self._by_timeout[timeout_s]
         if self._by_timeout:

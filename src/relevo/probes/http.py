@@ -82,7 +82,8 @@ class HttpExchange(Exchange[HttpCheck]):
             return self.default_options
         # keepalived sends the name only with `enable_sni`. Verifying a certificate needs the name in any case.
         name = (check.sni_name or _name_of(self._host)) if check.verify or check.enable_sni else ""
-        return SocketOptions(tls=True, server_name=name, verify=check.verify)
+        close_notify = check.tls_compliant or self._url.tls_compliant
+        return SocketOptions(tls=True, server_name=name, verify=check.verify, close_notify=close_notify)
 
     def opened(self) -> Step:
         return _request(self.check, self._url, self._host)

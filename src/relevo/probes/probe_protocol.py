@@ -42,7 +42,7 @@ class SocketOptions(msgspec.Struct, frozen=True):
 
     With ``verify`` the certificate must be valid, and match that name if there is one. ``server_first`` means that the server
     sends first, so the TCP handshake must complete without delay. With ``half_open`` a reset replaces the final ACK of the
-    handshake, so that the server application never sees the connection.
+    handshake, so that the server application never sees the connection. With ``close_notify`` TLS ends with that alert.
     """
 
     transport: Transport = Transport.STREAM
@@ -51,6 +51,7 @@ class SocketOptions(msgspec.Struct, frozen=True):
     verify: bool = False
     server_first: bool = False
     half_open: bool = False
+    close_notify: bool = False
 
 
 class Exchange(Generic[C]):

@@ -48,6 +48,7 @@ class ProbeSocket(Generic[K]):
     __slots__ = (
         "_connecting",
         "_contexts",
+        "_outcome",
         "_sock",
         "_tls",
         "_unsent",
@@ -79,6 +80,7 @@ class ProbeSocket(Generic[K]):
         self._sock: socket.SocketType | None = None
         self._unsent = b""
         self._tls: TlsConnection | None = None
+        self._outcome: Outcome = None  # set after a close_notify alert, while the server has not closed the connection
 
     def open(self) -> None:
         """Open the socket and begin to connect; ``OSError`` on failure."""
@@ -106,11 +108,17 @@ class ProbeSocket(Generic[K]):
         """Handle epoll events; ``OSError`` if the connection fails."""
         if self._connecting:
             return self._connected(events)  # if data is readable too, epoll reports that again: it is level-triggered
+        if self._outcome is not None:
+            return self._discard_input()
         if self._unsent and events & _OUT:
             self._send(b"")
         if events & (_IN | _FAILED):
             return self._receive()
         return None
+
+    def expired(self) -> Result | Exchange[Any]:
+        """Return the outcome at the deadline. A server that has replied does not fail because it keeps the connection open."""
+        return self.exchange.expired() if self._outcome is None else self._outcome
 
     def close(self) -> None:
         """Close the socket. The kernel sends a FIN, or a reset if unread data is left."""
@@ -159,7 +167,10 @@ class ProbeSocket(Generic[K]):
             return None
         self.has_more = len(data) == READ_SIZE
         if self._tls is not None:
-            return self._receive_encrypted(data)
+            outcome = self._receive_encrypted(data)
+            if outcome is not None and self.exchange.socket_options.close_notify:
+                return self._begin_tls_close(outcome)
+            return outcome
         if not data and stream:  # an empty datagram is a reply, not the end
             return self._advance(self.exchange.closed())
         return self._advance(self.exchange.received(data))
@@ -178,6 +189,31 @@ class ProbeSocket(Generic[K]):
         # Up to TLS 1.2 a server may request a renegotiation before it replies, and then waits for our side of the handshake.
         self._send(b"")
         return None
+
+    def _begin_tls_close(self, outcome: Outcome) -> Outcome:
+        """Send close_notify, and delay ``outcome`` until the server closes: a reset could discard the alert before it is read."""
+        assert self._tls is not None
+        try:
+            self._tls.close_notify()
+            self._send(b"")
+        except OSError:
+            return outcome
+        if self._tls.ended or self._unsent:
+            return outcome
+        self._outcome = outcome
+        return None
+
+    def _discard_input(self) -> Outcome:
+        assert self._sock is not None
+        try:
+            data = self._sock.recv(READ_SIZE)
+        except BlockingIOError:
+            self.has_more = False
+            return None
+        except OSError:
+            return self._outcome
+        self.has_more = len(data) == READ_SIZE
+        return None if data else self._outcome
 
     def _handshake(self) -> Outcome:
         assert self._tls is not None

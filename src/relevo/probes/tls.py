@@ -7,6 +7,7 @@ itself.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import ssl
 from hashlib import sha256
@@ -155,6 +156,13 @@ class TlsConnection:
             data = b""
         self.ended = not data
         return data
+
+    def close_notify(self) -> None:
+        """Queue the alert that ends the connection (RFC 8446 §6.1). Raises ``SSLError`` if the connection has failed."""
+        while self.read():  # OpenSSL treats data that is unread at this point as an error
+            pass
+        with contextlib.suppress(ssl.SSLWantReadError):  # the server's own alert has not arrived yet
+            self._object.unwrap()
 
     def write(self, data: bytes) -> bytes:
         """Encrypt ``data``; return all records that are waiting to be sent."""

@@ -52,17 +52,19 @@ GLOBAL_DEFS: Final = f"""
     8 smtp_alert<BOOL>
     8 smtp_alert_vrrp<BOOL>
     8 smtp_alert_checker<BOOL>
-    5 no_checker_emails
+    8 no_checker_emails<BOOL>
     8 checker_log_all_failures<BOOL>
     8 lvs_timeouts (tcp 900|tcp 900 tcpfin 30 udp 40|udp 60 tcp 100~tcp 0|tcp x udp 5)
-    5 lvs_flush
+    5 lvs_flush<BOOL>
+    5 lvs_flush_on_stop(| VS~ vs)
+    5 process_names
     5 (notify_fifo|vrrp_notify_fifo|lvs_notify_fifo) {DIRECTORY}/fifo
     5 default_interface <DEVICE>
     5 vrrp_mcast_group4 (224.0.0.18|224.0.0.19~192.0.2.1)
     5 vrrp_startup_delay <SECONDS>
     4 vrrp_min_garp<BOOL>
-    4 vrrp_strict
-    8 vrrp_skip_check_adv_addr
+    6 vrrp_strict<BOOL>
+    8 vrrp_skip_check_adv_addr<BOOL>
     5 vrrp_notify_priority_changes<BOOL>
     40 script_user <USER>
     60 enable_script_security
@@ -113,7 +115,8 @@ INSTANCE: Final = f"""
     8 dont_track_primary
     8 (accept|no_accept)
     4 strict_mode<BOOL>
-    5 skip_check_adv_addr(| on)
+    5 skip_check_adv_addr<BOOL>
+    5 check_unicast_src<BOOL>
     8 use_vmac
     5 notify_master_rx_lower_pri <SCRIPT>
     5 notify_deleted(| <SCRIPT>)
@@ -202,7 +205,7 @@ URL: Final = """
 CHECKS: Final = {
     "TCP_CHECK": CONNECTION,
     "HTTP_GET": HTTP,
-    "SSL_GET": f"20 enable_sni\n{HTTP}",
+    "SSL_GET": f"20 enable_sni<BOOL>\n{HTTP}",
     "SMTP_CHECK": f"30 helo_name lb.example.com\n{CONNECTION}",
     "DNS_CHECK": f"50 type (A|NS|SOA|MX|AAAA~a|PTR)\n50 name (example.com|example.com.|.)\n{CONNECTION}",
     "UDP_CHECK": f"30 require_reply\n{CONNECTION}",

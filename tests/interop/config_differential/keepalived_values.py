@@ -201,6 +201,7 @@ def _global_defs(record: str) -> Values:
         if values.get(label) == default:
             del values[label]  # Relevo's model does not contain host-specific defaults
     values["LVS timeouts"] = [float(seconds) for seconds in re.findall(r"LVS TCP (?:FIN )?timeout = (\d+)", record)]
+    values["LVS flush on stop"] = values.get("LVS flush on stop") == "full"  # Relevo always removes its own services
     for kind, path in re.findall(r" (\w+) notify fifo = (.*), uid", record):
         values[f"{kind} notify fifo"] = path
     return values

@@ -306,6 +306,25 @@ KNOWN_DIFFERENCES: Final = (
         diagnostic="keepalived the whole address",
     ),
     KnownDifference(
+        "`off` after `vrrp_skip_check_adv_addr`, `skip_check_adv_addr`, `check_unicast_src` or the global `v3_checksum_as_v2`",
+        _instance("skip_check_adv_addr off"),
+        "Skip checking|Check unicast src",
+        diagnostic="means off in Relevo, but on in keepalived",
+    ),
+    KnownDifference(
+        "`vrrp_strict off`",
+        "global_defs {; vrrp_strict off; }; " + _instance(""),
+        "",
+        diagnostic="on in earlier releases",
+    ),
+    KnownDifference(
+        "`vrrp_strict` with an invalid value",
+        "global_defs {; vrrp_strict 1; }; " + _instance(""),
+        "",
+        line=r"^\s*vrrp_strict +(?!(on|true|yes)\b)[^\s#!]",
+        reported_as="invalid boolean value",
+    ),
+    KnownDifference(
         "`lvs_id`",
         "global_defs {; lvs_id a; }",
         "Router ID: keepalived has None",

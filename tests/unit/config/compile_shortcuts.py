@@ -4,6 +4,7 @@ import textwrap
 from pathlib import Path
 
 from relevo.config import Compiled, Included, compile_text, render
+from relevo.config.text.includes import NO_INCLUDER
 from relevo.model import RealServer, VirtualServer, VrrpInstance
 
 CORPUS = Path(__file__).parents[2] / "corpus"
@@ -74,6 +75,8 @@ def corpus_text(path: Path) -> str:
 
 def read_corpus(pattern: str, including: str) -> list[Included]:
     """The include reader for the corpus: names are relative to its directory, and one file is always unreadable."""
+    if including == NO_INCLUDER:  # the golden files must not depend on the host's routing table names
+        return []
     directory = (CORPUS / including).parent
     if pattern.endswith("locked.conf"):
         return [Included("parts/locked.conf", error="Permission denied")]

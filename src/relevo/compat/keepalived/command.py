@@ -94,34 +94,28 @@ def run(arguments: Arguments) -> int:
     config_id = arguments.given.get("config-id")
     if arguments.has("config-test"):
         with _test_log(arguments.value("config-test")) as log:
-            return _test_configuration(file, config_id, log)
+            return _test_configuration(file, config_id, log, includes_required=arguments.has("all-config"))
     start = _prepare_start(arguments, file, config_id)
     return send_to_daemon(start)  # never returns: this child exits, and its parent runs the daemon
 
 
-def _test_configuration(file: str, config_id: str | None, out: TextIO) -> int:
+def _test_configuration(file: str, config_id: str | None, out: TextIO, *, includes_required: bool) -> int:
     """Check a file like ``keepalived -t``: write the diagnostics to ``out``, and return the exit status of the most severe."""
     # Imported late: the daemon loads this module but not the compiler, which ``load_in_child`` runs in another process.
-    from relevo.config import STATUS_UNREADABLE, PositionIndex, Severity, exit_status, render
-    from relevo.config.text.includes import INCLUDES
+    from relevo.config import STATUS_UNREADABLE, PositionIndex, exit_status, render
     from relevo.daemon.config.check_host import Preflight
-    from relevo.daemon.config.compile_file import compile_file
+    from relevo.daemon.config.compile_file import compile_file, include_failed, validation_failures
 
     positions = PositionIndex()
     try:
-        compiled = compile_file(file, config_id, positions)
+        compiled = compile_file(file, config_id, positions, includes_required=includes_required)
     except ConfigurationError as error:
         out.write(f"{error}\n")
         return STATUS_UNREADABLE
     Preflight(compiled, positions, file).run(as_keepalived=True)
     for diagnostic in compiled.diagnostics.in_order():
         out.write(render(diagnostic, compiled.sources) + "\n")
-    # For keepalived, a missing include file does not affect the exit status: the file may be created later.
-    return exit_status(
-        diagnostic
-        for diagnostic in compiled.diagnostics
-        if not (diagnostic.severity is Severity.WARNING and diagnostic.keyword in INCLUDES)
-    )
+    return EXIT_NO_CONFIG if include_failed(compiled) else exit_status(validation_failures(compiled.diagnostics))
 
 
 def _test_log(path: str) -> contextlib.AbstractContextManager[TextIO]:
@@ -138,7 +132,7 @@ def _test_log(path: str) -> contextlib.AbstractContextManager[TextIO]:
 
 def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> Start:
     """Return the daemon's start parameters; exit with keepalived's status if the daemon must not start."""
-    loaded = _read_or_exit(file, config_id, snmp=arguments.has("snmp"))
+    loaded = _read_or_exit(arguments, file, config_id)
     pid_files = pid_files_of(arguments, loaded.configuration.global_defs.processes)
     with contextlib.suppress(OSError):  # the daemon also runs without a PID file, and logs that it cannot write it
         pid_files["main"].parent.mkdir(mode=0o755, parents=True, exist_ok=True)
@@ -157,15 +151,17 @@ def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> St
     )
 
 
-def _read_or_exit(file: str, config_id: str | None, *, snmp: bool) -> LoadResult:
+def _read_or_exit(arguments: Arguments, file: str, config_id: str | None) -> LoadResult:
     """Load the configuration and print its diagnostics; exit if the daemon cannot start with it."""
-    loaded = load_in_child(file, config_id, strict=False, snmp=snmp)
+    loaded = load_in_child(
+        file, config_id, strict=False, snmp=arguments.has("snmp"), includes_required=arguments.has("all-config")
+    )
     if loaded.error:
         _fail(f"keepalived: {loaded.error}", EXIT_NO_CONFIG)
     for diagnostic in loaded.rendered:
         sys.stderr.write(diagnostic + "\n")
     if loaded.blocking:
-        _fail(f"keepalived: {loaded.blocking}", EXIT_CONFIG)
+        _fail(f"keepalived: {loaded.blocking}", EXIT_NO_CONFIG if loaded.include_failed else EXIT_CONFIG)
     return loaded
 
 
@@ -191,6 +187,8 @@ def _options(arguments: Arguments, file: str, config_id: str | None, loaded: Loa
         respawn=not arguments.has("dont-respawn"),
         net_namespace=arguments.value("namespace"),
         umask=umask,
+        includes_required=arguments.has("all-config"),
+        ignore_sigint=arguments.has("ignore-sigint"),
         snmp=arguments.has("snmp"),
         snmp_socket=arguments.value("snmp-agent-socket"),
         facility=arguments.value("log-facility"),

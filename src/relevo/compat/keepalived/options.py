@@ -54,6 +54,8 @@ OPTIONS: Final = {
     "namespace": Option("s", Value.REQUIRED),
     "core-dump": Option("m"),
     "config-id": Option("i", Value.REQUIRED),
+    "all-config": Option("e"),
+    "ignore-sigint": Option(),
     "signum": Option(value=Value.REQUIRED),
     "config-test": Option("t", Value.OPTIONAL),
     "genhash": Option("T"),
@@ -64,12 +66,11 @@ OPTIONS: Final = {
     "all": Option(no_effect_reason="processes are started as the configuration requires"),
     "release-vips": Option("X", no_effect_reason="addresses are always removed"),
     "dont-release-vrrp": Option("V", no_effect_reason="addresses and routes are removed at every stop"),
-    "all-config": Option(
-        "e", no_effect_reason="an unreadable include file is always reported, and the other files are still used"
-    ),
     "core-dump-pattern": Option("M", Value.OPTIONAL, no_effect_reason="the system's core dump pattern is always used"),
     "flush-log-file": Option(no_effect_reason="every log line is written immediately"),
     "no-mem-check": Option(no_effect_reason="there is no memory checker"),
+    "mem-check-log": Option("L", no_effect_reason="there is no memory checker"),
+    "openssl-mem-check": Option("O", no_effect_reason="there is no memory checker"),
     "config-fd": Option(value=Value.REQUIRED, no_effect_reason="the configuration is not passed between processes"),
     "perf": Option(value=Value.OPTIONAL, no_effect_reason="there is no built-in profiling"),
     "debug": Option(value=Value.OPTIONAL, no_effect_reason="there are no debugging options"),
@@ -110,6 +111,8 @@ HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in pla
   -s, --namespace=NAME         Run in network namespace NAME (overrides config)
   -m, --core-dump              Produce core dump if terminate abnormally
   -i, --config-id=ID           Skip lines beginning '@' that don't match ID
+  -e, --all-config             Treat every missing or unreadable include file as fatal
+      --ignore-sigint          Do not stop on SIGINT
       --signum=SIGFUNC         Return signal number for {", ".join(SIGNALS)}
   -t, --config-test[=LOG_FILE] Check the configuration
   -v, --version                Display the version number

@@ -23,7 +23,17 @@ import re
 from typing import Any, Final
 
 from relevo.config.language.argument_cursor import Cursor
-from relevo.config.language.argument_types import Argument, boolean, choice, entries, flag, secret_file, text, whole_seconds
+from relevo.config.language.argument_types import (
+    Argument,
+    advisory,
+    boolean,
+    choice,
+    entries,
+    flag,
+    secret_file,
+    text,
+    whole_seconds,
+)
 from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint
@@ -139,5 +149,5 @@ MAIL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("smtp_alert_vrrp", boolean(), "send email alerts for VRRP instances and sync groups that have no `smtp_alert` of their own", default_text="the value of `smtp_alert`"),
     Keyword("smtp_alert_checker", boolean(), "send email alerts for virtual and real servers that have no `smtp_alert` of their own", default_text="the value of `smtp_alert`"),
     Keyword("no_email_faults", flag(), "send no email when a VRRP instance enters FAULT"),
-    Keyword("no_checker_emails", flag(), "send email only when a real server enters or leaves service, not for individual health checks"),
+    Keyword("no_checker_emails", advisory(boolean()), "send email only when a real server enters or leaves service, not for individual health checks"),
 )  # fmt: skip

@@ -13,6 +13,7 @@
     }
 
 The keywords have keepalived's names: ``vrrp_`` configures the VRRP process, and ``checker_`` the balancer process.
+BFD runs in the VRRP process, so ``bfd_`` configures that process too.
 """
 
 from __future__ import annotations
@@ -23,12 +24,32 @@ from typing import Any, Final
 import msgspec
 
 from relevo.config.language.argument_cursor import Cursor
-from relevo.config.language.argument_types import MAX_UINT, Argument, boolean, flag, integer, script, seconds, text, whole_seconds
+from relevo.config.language.argument_types import (
+    MAX_UINT,
+    Argument,
+    advisory,
+    boolean,
+    flag,
+    integer,
+    script,
+    seconds,
+    text,
+    whole_seconds,
+)
 from relevo.config.language.block_values import Fields
 from relevo.config.language.no_effect_keywords import no_effect
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
-from relevo.model.process import DEFAULT_REALTIME_PRIORITY, NotifyFifo, NotifyFifos, Processes, ProcessSettings
+from relevo.config.text.includes import FAILURES, INCLUDE_CHECK
+from relevo.config.trackers.bfd import BFD_INSTANCES
+from relevo.model.process import (
+    DEFAULT_REALTIME_PRIORITY,
+    MIN_REALTIME_LIMIT_US,
+    NotifyFifo,
+    NotifyFifos,
+    Processes,
+    ProcessSettings,
+)
 
 MAX_CPUS: Final = 8192
 """Maximum number of CPUs in a kernel (NR_CPUS)."""
@@ -97,6 +118,17 @@ def _file(cursor: Cursor) -> str:
     return path if path.startswith("/") else f"/{path}"
 
 
+def _include_check(cursor: Cursor) -> None:
+    """Report invalid arguments. The preprocessor has already applied the valid ones."""
+    while cursor.has_more():
+        is_first, word = cursor.position == 0, cursor.word()
+        has_sign = word.startswith(("+", "-"))
+        if word[has_sign:] not in FAILURES:
+            cursor.report(Severity.ERROR, f"unknown include_check type '{word}': ignored", f"use one of: {' '.join(FAILURES)}")
+        elif not (has_sign or is_first):
+            cursor.report(Severity.ERROR, f"'{word}' is ignored: only the first type may have no sign", f"write +{word}")
+
+
 def _fifo(cursor: Cursor) -> NotifyFifo:
     path = cursor.word("a FIFO")
     if not path.startswith("/"):
@@ -112,7 +144,7 @@ def _worker_keywords(prefix: str, worker: str, role: str) -> tuple[Keyword[Any],
     """Return the keywords that both workers have. ``worker`` is the name in descriptions, ``role`` the one in the process name."""
     return (
         Keyword(f"{prefix}_priority", integer(-20, 19, "a nice value"), f"nice value of the {worker} process"),
-        Keyword(f"{prefix}_rlimit_rttime", integer(1, MAX_UINT, "a time", "µs"), f"CPU time that the {worker} process may use without blocking while it has real-time priority (RLIMIT_RTTIME)"),
+        Keyword(f"{prefix}_rlimit_rttime", integer(1, MAX_UINT, "a time", "µs"), f"CPU time that the {worker} process may use without blocking while it has real-time priority (RLIMIT_RTTIME); at least {MIN_REALTIME_LIMIT_US} applies"),
         Keyword(
             f"{prefix}_rlimit_rtime", integer(1, MAX_UINT, "a time", "µs"), f"old spelling of {prefix}_rlimit_rttime", alias_of=f"{prefix}_rlimit_rttime",
             note=f"'{prefix}_rlimit_rtime' is the old spelling",
@@ -124,8 +156,14 @@ def _worker_keywords(prefix: str, worker: str, role: str) -> tuple[Keyword[Any],
 
 
 _REALTIME: Final = integer(-(2**31), 2**31 - 1, "a real-time priority", clamp_min=1, clamp_max=99)
-_ALWAYS_REALTIME: Final = "the VRRP process has real-time priority from startup (vrrp_rt_priority)"
-_ALWAYS_NAMED: Final = "Relevo's processes always have distinct names"
+_ALWAYS_REALTIME: Final = "the VRRP process has real-time priority from startup; vrrp_rt_priority sets a higher one"
+_KEEPALIVED_NAMES: Final = {"vrrp": "keepalived_vrrp", "checker": "keepalived_lvs"}
+PROCESS_NAMES: Final = Keyword(
+    "process_names",
+    flag(),
+    f"name the VRRP and balancer processes {' and '.join(_KEEPALIVED_NAMES.values())}, unless they have names",
+)
+_WITH_BFD: Final = "the VRRP process, if it runs BFD sessions"
 
 FIFO_KEYWORDS: Final = {
     field: (
@@ -147,7 +185,7 @@ FIFO_KEYWORDS: Final = {
 KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("process_name", Argument(_process_name, "NAME"), "name of the supervisor process in ps and top", target="name", default_text="relevo"),
     Keyword("vrrp_rt_priority", _REALTIME, "real-time priority of the VRRP process", default_text=f"{DEFAULT_REALTIME_PRIORITY} where the kernel allows it"),
-    no_effect("process_names", flag(), "give each process a distinct name", _ALWAYS_NAMED),
+    PROCESS_NAMES,
     *_worker_keywords("vrrp", "VRRP", "director"),
     *_worker_keywords("checker", "balancer", "balancer"),
     Keyword("checker_rt_priority", _REALTIME, "real-time priority of the balancer process"),
@@ -155,6 +193,11 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
         "lvs_process_name", Argument(_process_name, "NAME"), "old spelling of checker_process_name", alias_of="checker_process_name",
         note="'lvs_process_name' is the old spelling of 'checker_process_name'",
     ),
+    Keyword("bfd_priority", integer(-20, 19, "a nice value"), f"nice value of {_WITH_BFD}; the lower of this and `vrrp_priority` applies"),
+    Keyword("bfd_rt_priority", _REALTIME, f"real-time priority of {_WITH_BFD}; the higher of this and `vrrp_rt_priority` applies"),
+    Keyword("bfd_no_swap", flag(), f"lock the memory of {_WITH_BFD}"),
+    Keyword("bfd_cpu_affinity", advisory(Argument(_cpus, "N …", "", f"0..{MAX_CPUS - 1}")), f"CPUs for {_WITH_BFD}, in addition to those of `vrrp_cpu_affinity`"),
+    Keyword("bfd_process_name", advisory(Argument(_process_name, "NAME")), f"name of {_WITH_BFD} and has no other configured name"),
     no_effect("max_auto_priority", Argument(_auto_priority, "[N]", "", "-1..99"), "highest real-time priority to which keepalived raises itself when its timers run late", _ALWAYS_REALTIME),
     no_effect("min_auto_priority_delay", integer(0, 10_000_000, "a delay", "µs"), "timer delay above which keepalived raises its real-time priority", _ALWAYS_REALTIME),
     Keyword("umask", Argument(_umask, "N | NAME …", "", "0..0777"), "permission bits that are cleared on the files that the daemon creates", default_text="inherited from the parent process"),
@@ -162,7 +205,7 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("startup_script_timeout", whole_seconds(1, MAX_SCRIPT_TIMEOUT_S, "a timeout"), "timeout of startup_script", target="startup_script_timeout_s"),
     Keyword("shutdown_script", script(), "script to run at shutdown, after everything else"),
     Keyword("shutdown_script_timeout", whole_seconds(1, MAX_SCRIPT_TIMEOUT_S, "a timeout"), "timeout of shutdown_script", target="shutdown_script_timeout_s"),
-    Keyword("set_supplementary_groups", flag(), "run scripts with the supplementary groups of their user", target="supplementary_groups"),
+    Keyword("set_supplementary_groups", advisory(boolean()), "run scripts with the supplementary groups of their user", target="supplementary_groups"),
     Keyword("random_seed", integer(0, MAX_UINT, "a number"), "seed that makes the values of ${_RANDOM} repeatable"),
     *(keyword_def for pair in FIFO_KEYWORDS.values() for keyword_def in pair),
     Keyword("fifo_write_vrrp_states_on_reload", flag(), "write the state of each VRRP instance to the notify FIFOs again after a reload", target="states_on_reload"),
@@ -176,6 +219,16 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
         "reload_file", Argument(lambda cursor: _file(cursor) if cursor.has_more() else DEFAULT_RELOAD_FILE, "[PATH]"),
         f"marker file that exists while the configuration is being read; {DEFAULT_RELOAD_FILE} if no path is given", target="marker", default_text="none",
     ),
+    Keyword(
+        "reload_check_config", advisory(Argument(lambda cursor: _file(cursor) if cursor.has_more() else "/dev/null", "[PATH]")),
+        "reject a reload if the new configuration has an error, a security risk, or a warning that the running one does not have; PATH receives the diagnostics", target="check_log", default_text="off",
+    ),
+    Keyword(
+        INCLUDE_CHECK, advisory(Argument(_include_check, "[[+|-]TYPE …]", "", " ".join(FAILURES))),
+        "make a later `include` fatal if a file is unreadable (`read`), or if nothing matches a name (`match`), a wildcard (`wildcard_match`) or an alternative in braces (`brace_match`); "
+        "`+` adds a type, `-` removes one, and no argument selects all", default_text="none",
+    ),
+    Keyword("config_save_dir", advisory(Argument(_file, "DIRECTORY")), "directory that receives the expanded configuration at startup and at each reload, as keepalived.conf.PID.N", target="save_directory", default_text="none"),
     *(
         Keyword(f"{name}_dump_file", text("a file"), f"file to which the {name} dump is written on {signal}, in keepalived's format", target=name, default_text="none with relevo run")
         for name, signal in (("state", "SIGUSR1"), ("stats", "SIGUSR2"), ("json", "SIGRTMIN+2"))
@@ -207,13 +260,29 @@ _WORKER_FIELDS: Final = {
 
 
 def processes(root: Fields, defaults: Fields) -> Processes:
-    workers = {"director": _worker(defaults, "vrrp"), "balancer": _worker(defaults, "checker")}
-    return defaults.into(Processes, **root.values_for(Processes), **workers)
+    vrrp = _worker(defaults, "vrrp")
+    if BFD_INSTANCES.key in root:
+        vrrp = _with_bfd(vrrp, _worker(defaults, "bfd"))
+    return defaults.into(Processes, **root.values_for(Processes), director=vrrp, balancer=_worker(defaults, "checker"))
 
 
 def _worker(defaults: Fields, prefix: str) -> ProcessSettings:
     settings = {field: defaults.effective(defaults.block.table[f"{prefix}_{word}"]) for word, field in _WORKER_FIELDS.items()}
+    if defaults.given(PROCESS_NAMES):
+        settings["name"] = settings["name"] or _KEEPALIVED_NAMES.get(prefix)
     return ProcessSettings(**{field: value for field, value in settings.items() if value is not None})
+
+
+def _with_bfd(vrrp: ProcessSettings, bfd: ProcessSettings) -> ProcessSettings:
+    """Return the settings of one process that runs both protocols. Neither gets a lower priority than it is configured with."""
+    return msgspec.structs.replace(
+        vrrp,
+        name=vrrp.name or bfd.name,
+        nice=min((nice for nice in (vrrp.nice, bfd.nice) if nice is not None), default=None),
+        realtime_priority=max(filter(None, (vrrp.realtime_priority, bfd.realtime_priority)), default=None),
+        no_swap=vrrp.no_swap or bfd.no_swap,
+        cpus=tuple(dict.fromkeys((*vrrp.cpus, *bfd.cpus))),
+    )
 
 
 def fifos(defaults: Fields) -> NotifyFifos:

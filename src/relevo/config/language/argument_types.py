@@ -163,6 +163,16 @@ def boolean(*, value: bool = True) -> Argument[bool]:
     )
 
 
+def advisory(argument: Argument[T]) -> Argument[T]:
+    """``argument`` for a keyword that an earlier release did not validate: see ``Diagnostics.advisory``."""
+
+    def read(cursor: Cursor) -> T:
+        with cursor.diagnostics.advisory():
+            return argument.read(cursor)
+
+    return msgspec.structs.replace(argument, read=read)
+
+
 def flag(*, value: bool = True) -> Argument[bool]:
     """A switch without an argument. As in keepalived, even ``off`` after it turns it on. ``value`` is as in ``boolean``."""
 
@@ -177,6 +187,23 @@ def flag(*, value: bool = True) -> Argument[bool]:
         return value
 
     return Argument(read, format=lambda default: format_value(default is value), absent=not value)
+
+
+def flag_or_off(*, value: bool = True, validated: bool = False) -> Argument[bool]:
+    """A switch that keepalived turns on even with ``off``. Relevo turns it off, with a warning. ``value`` is as in ``boolean``.
+
+    Any other word also means on, unless keepalived has ``validated`` it.
+    """
+
+    def read(cursor: Cursor) -> bool:
+        if not validated and cursor.peek() not in ("", *TRUE, *FALSE):
+            return flag(value=value).read(cursor)
+        is_on = cursor.boolean()
+        if not is_on:
+            cursor.warn(f"'{cursor.statement.keyword} off' means off in Relevo, but on in keepalived", "remove the line")
+        return is_on is value
+
+    return msgspec.structs.replace(boolean(value=value), read=read)
 
 
 def address(expected: str) -> Argument[str]:

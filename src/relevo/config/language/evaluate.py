@@ -10,6 +10,7 @@ the keyword has parsed before, and one for a block that is only appended to a li
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -103,7 +104,7 @@ def _evaluate_statement(keyword: Keyword[Any], statement: Statement, fields: Fie
         if cursor.position < len(statement.args) or (statement.block is not None and not keyword.argument.takes_block):
             _report_extra_arguments(keyword, cursor)
     if keyword.support is not SupportLevel.SUPPORTED:  # the argument was still parsed, so that an invalid one is reported
-        _report_unsupported(keyword, cursor)
+        _report_unsupported(keyword, cursor, fields)
         return
     _store(fields, keyword, value, cursor)
     # Only cache values without a diagnostic. ``added`` also counts the diagnostics beyond the list's limit.
@@ -163,11 +164,19 @@ def name_of(fields: Fields) -> str:
 # -- diagnostics -------------------------------------------------------------------------------------------------------
 
 
-def _report_unsupported(keyword: Keyword[Any], cursor: Cursor) -> None:
+def _report_unsupported(keyword: Keyword[Any], cursor: Cursor, fields: Fields) -> None:
     if keyword.support is SupportLevel.NO_EFFECT:
         cursor.report(Severity.NOTE, f"'{keyword.name}' has no effect in Relevo: {keyword.reason}", word=0)
+    elif keyword.conditional:
+        fields.origin[keyword.key] = cursor.statement
     else:
-        message = f"'{keyword.name}' is not implemented yet: {keyword.reason or 'it is ignored'}"
+        report_missing(keyword, cursor)
+
+
+def report_missing(keyword: Keyword[Any], cursor: Cursor) -> None:
+    """Warn that the function of a keyword is missing."""
+    message = f"'{keyword.name}' is not implemented yet: {keyword.reason or 'it is ignored'}"
+    with nullcontext() if keyword.fails_strict else cursor.diagnostics.advisory():
         cursor.report(Severity.WARNING, message, "see relevo.conf(5) for the support level of each keyword", word=0)
 
 

@@ -58,9 +58,9 @@ class SupportLevel(enum.Enum):
 
     SUPPORTED = "works"
     NO_EFFECT = "accepted, no effect here"
-    """It is parsed and validated, but Relevo has no need for it. ``Keyword.reason`` gives the reason."""
+    """It is parsed and validated, but the result is the same without it. ``Keyword.reason`` gives the reason."""
     NOT_IMPLEMENTED = "comes with a later version"
-    """It is parsed and validated, but not implemented."""
+    """It is parsed and validated, but its function is missing."""
 
 
 class Keyword(msgspec.Struct, Generic[T], frozen=True):
@@ -97,6 +97,10 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     support: SupportLevel = SupportLevel.SUPPORTED
     reason: str = ""
     """For a ``support`` other than ``SUPPORTED``: the consequence for the user."""
+    conditional: bool = False
+    """For ``NOT_IMPLEMENTED``: whether the function is missing only in some configurations, which the model builder reports."""
+    fails_strict: bool = False
+    """For ``NOT_IMPLEMENTED``: whether its warning prevents ``relevo run --strict``. See ``Diagnostics.advisory``."""
 
     # A declaration does not give the remaining fields. They are computed once, because parsing needs them for every line.
     key: str = ""

@@ -17,7 +17,7 @@ Options = dict[str, tuple[str, Callable[[Cursor, str], Any]]]
 
 NO_EFFECT: Final = {
     "no_track": "",  # only affects the interfaces that an instance tracks
-    "track_group": "Relevo restores routes and rules that another program removes",
+    "track_group": "",  # likewise; see ``skip_track_group``
     "protocol": "Relevo always sets keepalived's protocol number, to identify its own entries",
     "expires": "the entry exists for as long as the node needs it",
     "ttl-propagate": "it applies only to MPLS",
@@ -26,7 +26,7 @@ NO_EFFECT: Final = {
     "prepend": "",  # already the behaviour
 }
 """Options that do not change a route or rule, each with the reason for its note. An empty reason means no note."""
-_WITH_VALUE: Final = ("track_group", "protocol", "expires", "ttl-propagate")
+_WITH_VALUE: Final = ("protocol", "expires", "ttl-propagate")
 _UNSUPPORTED: Final = {
     "encap": "encapsulation is not supported",
     "vrf": "VRF names are not supported (use the VRF's table)",
@@ -74,10 +74,19 @@ def table(cursor: Cursor, option: str) -> int | str:
 
 def skip_option(cursor: Cursor, word: str) -> None:
     """Skip an option of ``NO_EFFECT`` and its value."""
-    if word in _WITH_VALUE:
+    if word == "track_group":
+        skip_track_group(cursor)
+    elif word in _WITH_VALUE:
         cursor.value_of(word, "a value")
     if NO_EFFECT[word]:
         cursor.report(Severity.NOTE, f"'{word}' has no effect: {NO_EFFECT[word]}")
+
+
+def skip_track_group(cursor: Cursor) -> None:
+    """Skip the value of ``track_group``, which ``trackers.track_groups`` reads from the lines of the ``static_…`` blocks."""
+    cursor.value_of("track_group", "a group")
+    if not cursor.statement.keyword.startswith("static_"):
+        cursor.report(Severity.NOTE, "'track_group' has no effect: it applies only to static addresses, routes and rules")
 
 
 def reject_option(cursor: Cursor, word: str, kind: str) -> Rejected:

@@ -47,7 +47,7 @@ from relevo.config.services.keywords import (
     SORRY_SERVER,
     endpoint_of,
 )
-from relevo.config.services.persistence import persistence
+from relevo.config.services.persistence import persistence, persistence_engine
 from relevo.config.text.diagnostics import Diagnostics, Severity
 from relevo.config.text.parse_tree import Statement
 from relevo.config.text.position import DeclarationSite, PositionIndex
@@ -185,6 +185,7 @@ def _service(
         local_addresses=_local_addresses(fields, local_groups),
         persistence_timeout_s=persistence_timeout_s,
         persistence_granularity=granularity,
+        persistence_engine=persistence_engine(fields, persistence_timeout_s),
         quorum=quorum,
         hysteresis=hysteresis,
         sorry_server=sorry and _sorry_server(fields, sorry, endpoint, client_ports),

@@ -33,7 +33,7 @@ from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.flood_protection import FLOOD_PROTECTION_KEYWORDS
 from relevo.config.services.forwarding import METHOD_ARGUMENT, Method
 from relevo.config.services.groups import PORT_RANGE, mark
-from relevo.config.services.persistence import GRANULARITY, PERSISTENCE
+from relevo.config.services.persistence import ENGINE, GRANULARITY, PERSISTENCE
 from relevo.config.snmp.keywords import SNMP_NAME
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, RealServer, Shield, VirtualServer
@@ -338,6 +338,7 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     LOCAL_GROUP,
     PERSISTENCE,
     GRANULARITY,
+    ENGINE,
     Keyword("delay_loop", DELAY_LOOP, "interval between health checks", target="delay_loop_s"),
     Keyword("retry", integer(1, MAX_UINT, "a count", lenient=False), "number of retries after a failed health check before the server is taken out of service", default_text="depends on the check type"),
     Keyword("delay_before_retry", DELAY, "delay between a failed health check and its retry", default_text="depends on the check type"),

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from relevo.config.language.argument_cursor import Cursor, is_decimal
-from relevo.config.language.argument_types import Argument
+from relevo.config.language.argument_types import Argument, advisory
 from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
 from relevo.config.language.registry import Keyword
@@ -25,6 +25,8 @@ MAX_PERSISTENCE_S: Final = 31 * 86400
 """keepalived's limit."""
 DEFAULT_PERSISTENCE_S: Final = 360
 """The timeout of ``persistence_timeout`` without a value, as in keepalived."""
+MAX_ENGINE_NAME: Final = 15
+"""IP_VS_PENAME_MAXLEN without the terminating zero."""
 _MASK: Final = r"[0-9]{1,10}(\.[0-9]{1,10}){0,3}"
 """The netmask syntax that keepalived accepts, with any bits set: one to four numbers (inet_aton(3))."""
 
@@ -59,6 +61,20 @@ def _length(cursor: Cursor) -> int:
     return 128
 
 
+def _engine(cursor: Cursor) -> str:
+    name = cursor.word("a name")
+    if not re.fullmatch(rf"\w{{1,{MAX_ENGINE_NAME}}}", name, re.ASCII):
+        raise cursor.reject(f"invalid persistence engine '{name}'", "write sip")
+    return name
+
+
+ENGINE: Final = Keyword(
+    "persistence_engine",
+    advisory(Argument(_engine, "NAME")),
+    "IPVS module that identifies a persistent session instead of the client's address; `sip` uses the Call-ID of SIP over UDP; "
+    "requires `persistence_timeout` and the `ipvs` data plane",
+    default_text="none",
+)
 PERSISTENCE: Final = Keyword(
     "persistence_timeout",
     Argument(_timeout, "[N]", "s", f"1..{MAX_PERSISTENCE_S}", format=lambda seconds: str(seconds or "off")),
@@ -89,6 +105,17 @@ def persistence(fields: Fields, members: Sequence[Member]) -> tuple[int, int]:
     if length is None:
         return timeout_s, 128 if ipv6 else default_of(fields.block, GRANULARITY)
     return timeout_s, length
+
+
+def persistence_engine(fields: Fields, timeout_s: int) -> str:
+    """Return the name of the persistence engine, which only a persistent service can have."""
+    engine = fields.given(ENGINE, "")
+    if engine and not timeout_s:
+        message = "persistence_engine requires persistence: ignored, as in keepalived"
+        with fields.diagnostics.advisory():
+            fields.report(Severity.WARNING, ENGINE.key, message, "add persistence_timeout")
+        return ""
+    return engine
 
 
 def _declared_length(fields: Fields, *, ipv6: bool) -> int | None:

@@ -53,6 +53,8 @@ class HostEnvironment(msgspec.Struct, frozen=True):
     """Creates the generator for ``${_RANDOM}`` from ``random_seed``, which may be ``None``."""
     snmp: bool = False
     """Whether the command line enables every SNMP MIB (``--snmp``)."""
+    includes_required: bool = False
+    """Whether the command line makes every failed ``include`` fatal (``--all-config``)."""
 
 
 EMPTY_ENVIRONMENT: Final = HostEnvironment()

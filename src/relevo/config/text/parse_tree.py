@@ -53,10 +53,11 @@ class Statement(msgspec.Struct, eq=False, gc=False):
 
 
 class Tree(msgspec.Struct):
-    """Top-level statements of a configuration, and the lines of every file read."""
+    """Top-level statements of a configuration, and the lines of every file read. ``parts`` are the preprocessor's output."""
 
     statements: list[Statement]
     sources: dict[str, list[str]]
+    parts: list[LineRun | SplitLine]
 
 
 def parse(
@@ -75,7 +76,7 @@ def parse(
         parser = _RepairingParser(diagnostics)
         parser.reread(parts, None if grammar is None else grammar())
     parser.finish()
-    return Tree(parser.top, diagnostics.sources)
+    return Tree(parser.top, diagnostics.sources, parts)
 
 
 class _BraceError(msgspec.Struct, frozen=True):
@@ -205,7 +206,7 @@ class _RepairingParser(_Parser):
     def __init__(self, diagnostics: Diagnostics) -> None:
         super().__init__(diagnostics)
         self._closed_by_repair: list[Statement] = []
-        self._suspect: Statement | None = None  # the first block whose "}" is indented less than its keyword
+        self._suspect: Statement | None = None  # the first block whose "}" seems to belong to an outer block
 
     def reread(self, parts: list[LineRun | SplitLine], grammar: Grammar | None) -> None:
         """Parse piece by piece. Without a ``grammar`` nothing is repaired, and brace errors are only reported."""
@@ -233,12 +234,13 @@ class _RepairingParser(_Parser):
         if self.open_blocks and self._suspect is None:
             _, opener = self.open_blocks[-1]
             both_begin_a_line = index == 0 and opener.first == 0
-            if both_begin_a_line and _indent(line) < _indent(opener.source):
+            is_outdented = both_begin_a_line and _indent(line) < _indent(opener.source)
+            if is_outdented or line.file != opener.source.file:  # an included file may be only partly written
                 self._suspect = opener
         super()._close_block(line, index)
 
     def _never_closed(self) -> list[Statement]:
-        """Report the suspect instead of the last open block: its indentation shows that its brace belongs to an outer block."""
+        """Report the suspect instead of the last open block, whose brace it has taken."""
         openers = [*self._closed_by_repair, *super()._never_closed()]
         if openers and self._suspect is not None:
             openers[-1] = self._suspect

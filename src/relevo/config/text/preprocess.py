@@ -23,7 +23,7 @@ import msgspec
 
 from relevo.config.text.diagnostics import Diagnostics, Severity
 from relevo.config.text.expansion_map import ExpandedLine, GeneratedLines
-from relevo.config.text.includes import INCLUDES, IncludeResolver, Reader
+from relevo.config.text.includes import INCLUDE_CHECK, INCLUDES, IncludeResolver, Reader
 from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, Definitions, HostEnvironment
 from relevo.config.text.macros import SPECIAL, Expander
 from relevo.config.text.mask_secrets import secret_start
@@ -81,7 +81,7 @@ class Preprocessor:
     def __init__(self, reader: Reader, diagnostics: Diagnostics, environment: HostEnvironment) -> None:
         self._diagnostics = diagnostics
         self._main_directory = environment.directory
-        self._includer = IncludeResolver(reader, diagnostics)
+        self._includer = IncludeResolver(reader, diagnostics, required=environment.includes_required)
         self._definitions = Definitions(environment, diagnostics.secrets)
         self._expander = Expander(environment.config_id, self._definitions, diagnostics)
         self._line_count = 0
@@ -124,7 +124,7 @@ class Preprocessor:
         """Return the words of each line, or ``None`` for a line that needs the slow path."""
         for text in set(lines).difference(self._plain_words):
             words = None
-            if len(text) <= MAX_LINE_LENGTH:
+            if len(text) <= MAX_LINE_LENGTH and INCLUDE_CHECK not in text:
                 words = Words.split_simple(text) or (Words.of(text) if _is_plain(text) else None)
             if words is not None and (words.keyword in INCLUDES or (words.others and words.others[0] in INCLUDES)):
                 words = None
@@ -152,6 +152,8 @@ class Preprocessor:
 
     def _line_or_included(self, line: Line, words: Words, outer: tuple[str, ...]) -> Iterator[LineRun | SplitLine]:
         """Yield the line if it has words; in place of an ``include``, the parts of its files."""
+        if INCLUDE_CHECK in line.text:
+            self._includer.apply_include_check(words.all)
         if words.single and words.keyword not in INCLUDES:  # the common case, without making a list of all words
             yield line, words
         elif words.all and words.all[0] in INCLUDES:
@@ -199,7 +201,11 @@ def _is_plain(text: str) -> bool:
 
 def flatten(text: str, file: str, reader: Reader, environment: HostEnvironment = EMPTY_ENVIRONMENT) -> str:
     """Return ``text`` as the parser sees it: with includes and macros expanded, and without the lines of other nodes."""
-    return "".join(f"{line.text}\n" for line, _ in Preprocessor(reader, Diagnostics(), environment).read(text, file))
+    return text_of(Preprocessor(reader, Diagnostics(), environment).parts(text, file))
+
+
+def text_of(parts: Iterable[LineRun | SplitLine]) -> str:
+    return "".join(f"{line.text}\n" for line, _ in lines_of(parts))
 
 
 # Checks for misleading characters that editors and web pages leave in files: byte-order marks, no-break spaces, curly quotes,

@@ -35,7 +35,8 @@ def likely_mistakes(configuration: Configuration, positions: PositionIndex, plan
     for instance in configuration.vrrp_instances:
         yield from weights_with_nopreempt(instance)
         if not instance.accept:
-            yield from _dropped_by_strict_mode(instance, configuration, positions, plane)
+            yield from _dropped_by_strict_mode(instance, configuration, positions)
+    yield from _unsupported_persistence_engines(configuration, plane)
     yield from _hidden_client_addresses(configuration, plane)
 
 
@@ -87,14 +88,13 @@ def _methods(service: VirtualServer) -> set[Forwarding]:
 
 
 def _dropped_by_strict_mode(
-    instance: VrrpInstance, configuration: Configuration, positions: PositionIndex, plane: str
+    instance: VrrpInstance, configuration: Configuration, positions: PositionIndex
 ) -> Iterator[ModelDiagnostic]:
     """Warn of VIPs for which strict mode drops every packet."""
     block = ("vrrp_instance", instance.name)
     if positions.has(*block, "accept"):  # no_accept is intentional; the compiler reports an accept that has no effect
         return
-    # A data plane in the kernel handles the packets of its virtual servers before the drop rules; the proxy does not.
-    keys = [key for service in configuration.virtual_servers for key in service.keys] if plane != "proxy" else []
+    keys = [key for service in configuration.virtual_servers for key in service.keys]  # the drop rules do not affect these
     if any(key.mark for key in keys):  # only the firewall rules have their addresses
         return
     served = {key.endpoint.address for key in keys}
@@ -112,6 +112,18 @@ def _dropped_by_strict_mode(
     )
     hint = f"remove {keyword}, or add no_accept to the instance if the VIP is only a gateway address"
     yield ModelDiagnostic(Severity.WARNING, message, hint, path)
+
+
+def _unsupported_persistence_engines(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
+    """Warn of each ``persistence_engine`` that the data plane ignores. With ``auto``, the data plane is not known."""
+    for service in configuration.virtual_servers if plane not in ("ipvs", "auto") else ():
+        if service.persistence_engine:
+            message = (
+                f"{service.name}: data plane '{plane}' does not support persistence_engine: all sessions of a client address go "
+                "to one real server"
+            )
+            path = ("virtual_server", service.name, "persistence_engine")
+            yield ModelDiagnostic(Severity.WARNING, message, "use data_plane ipvs", path)
 
 
 def _hidden_client_addresses(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:

@@ -24,13 +24,10 @@ from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, address, boolean, flag, format_value, integer
 from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces, read_name
-from relevo.config.language.no_effect_keywords import no_effect
 from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.keywords import MAX_WEIGHT, Weight, weight, weight_help
 from relevo.model.bfd import BfdSession
-
-_NO_EFFECT_REASON: Final = "the session always affects exactly the trackers and checks that refer to it"
 
 
 def _milliseconds(low: float, high: float) -> Argument[float]:
@@ -52,6 +49,8 @@ SOURCE: Final = Keyword(
     target="source",
     default_text="chosen by the routing table",
 )
+FOR_VRRP: Final = Keyword("vrrp", flag(), "allow only `track_bfd` to use the session, unless `checker` is also set")
+FOR_CHECKS: Final = Keyword("checker", flag(), "allow only BFD_CHECK to use the session, unless `vrrp` is also set")
 BFD_INSTANCE: Final = Block(
     "bfd_instance",
     (
@@ -97,8 +96,8 @@ BFD_INSTANCE: Final = Block(
             f"effect on a tracking instance; {weight_help('the session is up', 'it is down')}",
             default=Weight(0),
         ),
-        no_effect("vrrp", flag(), "report the BFD session's state only to VRRP", _NO_EFFECT_REASON),
-        no_effect("checker", flag(), "report the BFD session's state only to health checks", _NO_EFFECT_REASON),
+        FOR_VRRP,
+        FOR_CHECKS,
     ),
     (BfdSession,),
     header=read_name,
@@ -110,6 +109,11 @@ BFD_INSTANCES: Final[Keyword[Any]] = Keyword(
     "BFD (Bidirectional Forwarding Detection) session with a neighbour, for `track_bfd` and BFD_CHECK",
     repeat=Repeat.EACH,
 )
+
+
+def is_available(session: Fields, user: Keyword[bool]) -> bool:
+    """Whether a session reports its state to ``user``, which is ``FOR_VRRP`` or ``FOR_CHECKS``. By default it reports to both."""
+    return user.key in session or not (FOR_VRRP.key in session or FOR_CHECKS.key in session)
 
 
 def sessions(blocks: Mapping[str, Fields]) -> tuple[BfdSession, ...]:

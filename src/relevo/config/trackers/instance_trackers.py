@@ -23,7 +23,7 @@ priority change makes no sense. Relevo follows the same rules, and warns about e
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -49,8 +49,12 @@ def with_trackers(
     declared: DeclaredTrackers,
     services: Sequence[VirtualServer],
     positions: PositionIndex,
+    static: Mapping[str, Sequence[TrackLine]],
 ) -> tuple[VrrpInstance, ...]:
-    """Return the instances with their ``tracked`` sources. ``blocks`` has the block of each instance by its name."""
+    """Return the instances with their ``tracked`` sources.
+
+    By instance name, ``blocks`` has the block of each instance, and ``static`` the interfaces of its track groups.
+    """
     resolver = TrackerResolver(declared, services)
     by_name = {instance.name: instance for instance in instances}
     group_lines: dict[str, list[TrackLine]] = {}  # by member
@@ -70,7 +74,8 @@ def with_trackers(
         if instance.priority == PRIORITY_OWNER or name in without_weights:
             lines = _drop_weighted(instance, lines, fields, in_group=name in without_weights)
         # A virtual link is down on a backup, so an instance that tracked it would stay in FAULT.
-        routed = [line for line in _interfaces_of_routes(fields) if line.tracked.name not in (instance.interface, *virtual_links)]
+        implied = (*_interfaces_of_routes(fields), *static.get(name, ()))
+        routed = [line for line in implied if line.tracked.name not in (instance.interface, *virtual_links)]
         positions.record(_positions([*lines, *routed], "vrrp_instance", name))
         own = _unweight_needed_interfaces(instance, lines, routed, fields)
         from_group = _unweight_needed_interfaces(instance, group_lines.get(name, []), routed, fields)

@@ -16,6 +16,7 @@ from relevo.config.language.argument_types import Located
 from relevo.config.language.block_values import Fields
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.parse_tree import Statement
+from relevo.config.trackers.bfd import FOR_VRRP, is_available
 from relevo.config.trackers.build_model import DeclaredTrackers
 from relevo.config.trackers.keywords import Weight
 from relevo.config.trackers.track_list_keywords import TRACKS, Reference
@@ -81,12 +82,17 @@ class TrackerResolver:
         return [Tracked(kind, reference.name, weight, reverse)]
 
     def _declared_weight(self, kind: TrackerKind, entry: Located[Reference], fields: Fields) -> Weight | None:
-        """Return the weight in the declaration of a tracker; ``None`` if it is not declared."""
+        """Return the weight in the declaration of a tracker; ``None`` if it is not declared or cannot be tracked."""
         name, keyword, position = entry.value.name, TRACKS[kind].name, entry.at.position(1)
         weight = self._declared.weights[kind].get(name)
         if weight is None:
             message = f"{keyword} '{name}' is not declared: ignored, as in keepalived"
             fields.diagnostics.add(Severity.ERROR, position, message, f"declare it: {_DECLARED_BY[kind]} {name} {{ … }}", keyword)
+        elif kind is TrackerKind.BFD and not is_available(self._declared.blocks[kind][name], FOR_VRRP):
+            message = f"bfd_instance '{name}' has 'checker' without 'vrrp': it is not tracked, as in keepalived"
+            with fields.diagnostics.advisory():
+                fields.diagnostics.add(Severity.WARNING, position, message, "add 'vrrp' to the bfd_instance", keyword)
+            return None
         elif self._declared.is_declared_after(kind, name, fields.cursor.statement):
             message = f"{keyword} '{name}' is declared after this line: Relevo tracks it, but keepalived ignores this line"
             fields.diagnostics.add(Severity.WARNING, position, message, "move the declaration before this block", keyword)

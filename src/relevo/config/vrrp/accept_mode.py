@@ -16,15 +16,18 @@ address owner always accepts packets.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final
 
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, flag, integer
 from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
+from relevo.config.language.evaluate import report_missing
+from relevo.config.language.no_effect_keywords import IPTABLES
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
-from relevo.model.vrrp import PRIORITY_OWNER
+from relevo.model.vrrp import PRIORITY_OWNER, VrrpInstance
 
 DEFAULT_TABLE: Final = "keepalived"
 """The table of an ``nftables`` line without a name, as in keepalived."""
@@ -66,3 +69,9 @@ def accepts(fields: Fields, priority: int, version: int, *, strict: bool) -> boo
         fields.report(Severity.WARNING, ACCEPT.key, message, "write version 3")
         return False
     return accept
+
+
+def check_iptables_chains(defaults: Fields, instances: Iterable[VrrpInstance]) -> None:
+    """Warn about ``vrrp_iptables`` if an instance drops packets. Otherwise the keyword makes no difference."""
+    if IPTABLES.key in defaults.origin and not all(instance.accept for instance in instances):
+        report_missing(IPTABLES, Cursor(defaults.origin[IPTABLES.key], defaults.diagnostics))

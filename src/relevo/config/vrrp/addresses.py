@@ -23,6 +23,7 @@ import msgspec
 from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal
 from relevo.config.language.argument_types import MAX_INTERFACE_NAME, MAX_UINT, Located, listing, valid_entries
 from relevo.config.language.registry import Keyword, Repeat
+from relevo.config.routes.common_options import skip_track_group
 from relevo.config.text.diagnostics import Severity
 from relevo.model import VirtualAddress
 
@@ -35,10 +36,6 @@ USE_VMAC_OPTION: Final = "use_vmac"
 _NO_TRACK: Final = "no_track"
 _IPV6_FLAGS: Final = ("home", "mngtmpaddr")
 _FLAGS: Final = (*_IPV6_FLAGS, "noprefixroute", "autojoin", USE_VMAC_OPTION, _NO_TRACK)
-_NO_EFFECT: Final = {
-    "-nodad": "IPv6 addresses are always added without duplicate address detection",
-    "track_group": "Relevo restores addresses that another program removes",
-}
 
 
 class _Options(msgspec.Struct):
@@ -189,10 +186,11 @@ def _read_options(cursor: Cursor) -> _Options:
                 cursor.warn(f"duplicate option '{word}': the first value is used", "remove one of the two")
         elif word in _FLAGS:
             flags.append(word)
-        elif word in _NO_EFFECT:
-            if word == "track_group":
-                cursor.value_of(word, "a group")
-            cursor.report(Severity.NOTE, f"'{word}' has no effect: {_NO_EFFECT[word]}")
+        elif word == "track_group":
+            skip_track_group(cursor)
+        elif word == "-nodad":
+            message = "'-nodad' has no effect: IPv6 addresses are always added without duplicate address detection"
+            cursor.report(Severity.NOTE, message)
         else:
             message = f"unknown address option '{word}': ignored"
             cursor.warn(message, "valid options include dev IF, label NAME, scope S and brd A")

@@ -21,8 +21,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.language.argument_cursor import FALSE, TRUE, Cursor
-from relevo.config.language.argument_types import Argument, boolean, flag, integer, multicast
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, advisory, boolean, flag_or_off, integer, multicast
 from relevo.config.language.defaults import defaults_of
 from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.model import VrrpInstance, VrrpTransport
@@ -32,19 +32,6 @@ def _transport(cursor: Cursor) -> VrrpTransport:
     if cursor.choice(("ip", "udp"), "a transport") == "ip":
         return VrrpTransport()
     return VrrpTransport(cursor.integer(1, 65535, "a UDP port"))
-
-
-def _skip_check_adv_addr(cursor: Cursor) -> bool:
-    """``on`` or ``off``; keepalived reads either as on."""
-    value = cursor.boolean()
-    if not value:
-        cursor.warn(f"'{cursor.statement.keyword} off' means off in Relevo, but on in keepalived", "remove the line")
-    return value
-
-
-def _global_skip_check_adv_addr(cursor: Cursor) -> bool:
-    """Parse the global keyword. keepalived reads no argument for it, so any word other than a false value means on."""
-    return _skip_check_adv_addr(cursor) if cursor.peek() in ("", *TRUE, *FALSE) else flag().read(cursor)
 
 
 _VERSION: Final = integer(2, 3, "a VRRP version")
@@ -65,8 +52,8 @@ GLOBAL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("vrrp_down_timer_adverts", _DOWN_TIMER_ADVERTS, "number of missed adverts after which a backup takes over"),
     Keyword("vrrp_lower_prio_no_advert", boolean(), "as master, send no immediate advert in reply to an advert with a lower priority"),
     Keyword("vrrp_higher_prio_send_advert", boolean(), "as master, send a final advert before stepping down for a higher priority"),
-    Keyword("vrrp_skip_check_adv_addr", Argument(_global_skip_check_adv_addr, "[on|off]"), "do not check the address list of an advert from the same master as the previous advert"),
-    Keyword("v3_checksum_as_v2", boolean(value=False), "compute the VRRPv3 checksum over IPv4 without the pseudo-header, as RFC 9568 and hardware routers do"),
+    Keyword("vrrp_skip_check_adv_addr", flag_or_off(), "do not check the address list of an advert from the same master as the previous advert"),
+    Keyword("v3_checksum_as_v2", advisory(flag_or_off(value=False)), "compute the VRRPv3 checksum over IPv4 without the pseudo-header, as RFC 9568 and hardware routers do"),
 )  # fmt: skip
 
 VERSION: Final = Keyword(
@@ -87,7 +74,7 @@ INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("lower_prio_no_advert", boolean(), "as master, send no immediate advert in reply to an advert with a lower priority", inherits=("global_defs.vrrp_lower_prio_no_advert",)),
     Keyword("higher_prio_send_advert", boolean(), "as master, send a final advert before stepping down for a higher priority", inherits=("global_defs.vrrp_higher_prio_send_advert",)),
     Keyword(
-        "skip_check_adv_addr", Argument(_skip_check_adv_addr, "[on|off]"), "do not check the address list of an advert from the same master as the previous advert",
+        "skip_check_adv_addr", flag_or_off(validated=True), "do not check the address list of an advert from the same master as the previous advert",
         inherits=("global_defs.vrrp_skip_check_adv_addr",),
     ),
     Keyword(

@@ -16,8 +16,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.config.language.argument_cursor import Rejected
-from relevo.config.language.argument_types import boolean, flag
+from relevo.config.language.argument_cursor import Cursor, Rejected
+from relevo.config.language.argument_types import Argument, advisory, boolean
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
@@ -27,9 +27,18 @@ from relevo.model.vrrp import PRIORITY_OWNER
 DOWN_TIMER_ADVERTS: Final = 3
 """RFC 9568 §6.1: the master-down interval is three advert intervals and the skew time."""
 
+
+def _vrrp_strict(cursor: Cursor) -> bool:
+    value = cursor.boolean()
+    if not value:
+        message = "'vrrp_strict off' means off in Relevo and since keepalived 2.3.0, but on in earlier releases"
+        cursor.report(Severity.NOTE, message, "remove the line if a node runs such a release")
+    return value
+
+
 VRRP_STRICT: Final = Keyword(
     "vrrp_strict",
-    flag(),
+    advisory(Argument(_vrrp_strict, "[on|off]", absent=False)),
     "enforce the VRRP RFC in all instances: no authentication, no preempt_delay, packets to the VIPs are dropped by "
     "default, and `state MASTER` requires priority 255",
 )

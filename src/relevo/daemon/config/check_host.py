@@ -230,6 +230,8 @@ class HostChecks:
         # For another user, ``auto`` may select a different data plane than for the daemon.
         warns = not self._as_keepalived and (self.model.global_defs.plane != "auto" or os.geteuid() == 0)
         for unsupported in unsupported_features(self.model, capabilities):
+            if unsupported.keyword == "persistence_engine":  # ``likely_mistakes`` reports it as a warning, also offline
+                continue
             name = unsupported.message.partition(": ")[0]
             path = ("virtual_server", name) if name in names else ("global_defs",)
             severity = Severity.WARNING if unsupported.rejected and warns else Severity.NOTE

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
-from relevo.config import Compiled, PositionIndex, Severity, compile_text, flatten
+from msgspec.structs import replace
+
+from relevo.config import Compiled, Diagnostic, PositionIndex, Severity, compile_text, flatten
+from relevo.config.text.includes import INCLUDES
 from relevo.host.files.configuration_file import read_configuration
 from relevo.host.files.host_facts import collect_host_facts
 from relevo.host.files.read_includes import read_included
@@ -13,15 +17,33 @@ BLOCKING: Final = (Severity.MISSING, Severity.FATAL)
 """Severities that prevent a start or reload."""
 
 
-def compile_file(file: str, config_id: str | None = None, positions: PositionIndex | None = None) -> Compiled:
+def compile_file(
+    file: str, config_id: str | None = None, positions: PositionIndex | None = None, *, includes_required: bool = False
+) -> Compiled:
     """Read and compile a configuration file; ``ConfigurationError`` if it cannot be read. ``config_id`` is for ``@id`` lines."""
     text, environment = read_configuration(file), collect_host_facts(file, config_id)
+    environment = replace(environment, includes_required=includes_required)
     return compile_text(text, file, read_included, positions=positions, environment=environment)
 
 
 def flat_text(file: str, config_id: str | None = None) -> str:
     """Return the text of a configuration file with includes and definitions expanded."""
     return flatten(read_configuration(file), file, read_included, collect_host_facts(file, config_id))
+
+
+def validation_failures(diagnostics: Iterable[Diagnostic]) -> list[Diagnostic]:
+    """Return the diagnostics that fail ``keepalived -t``. A failed optional include does not."""
+    return [
+        diagnostic
+        for diagnostic in diagnostics
+        if diagnostic.severity is not Severity.NOTE
+        and not (diagnostic.severity is Severity.WARNING and diagnostic.keyword in INCLUDES)
+    ]
+
+
+def include_failed(compiled: Compiled) -> bool:
+    """Whether a required file cannot be included. keepalived then exits as if it had no configuration."""
+    return any(diagnostic.severity is Severity.FATAL and diagnostic.keyword in INCLUDES for diagnostic in compiled.diagnostics)
 
 
 def blocking_error(compiled: Compiled, *, strict: bool) -> str:

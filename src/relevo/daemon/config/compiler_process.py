@@ -29,6 +29,7 @@ from relevo.daemon.config.load_protocol import (
     LoadResult,
     MainFile,
     SourceFile,
+    ValidationFailure,
     encode,
     next_frame,
 )
@@ -37,7 +38,7 @@ from relevo.non_utf8 import decode_lossless
 from relevo.wire.ipc_framing import Deframer, decoder, frame
 
 if TYPE_CHECKING:
-    from relevo.config import Compiled, Included
+    from relevo.config import Compiled, Diagnostic, Included
 
 MAX_MEMORY: Final = 4 << 30
 """Address space limit of the compiler, in bytes. A file of the maximum size needs less."""
@@ -74,7 +75,7 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
     from relevo.host.files.host_facts import collect_host_facts
 
     environment = collect_host_facts(job.file, job.config_id)  # before the sandbox: routing table names are read from files
-    environment = replace(environment, snmp=job.snmp)
+    environment = replace(environment, snmp=job.snmp, includes_required=job.includes_required)
     gc.disable()  # the process is too short-lived to need garbage collection
     sandbox_errors = _confine()
     reader, positions = _Reader(sock), PositionIndex()
@@ -85,8 +86,13 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
         compiled = compile_text(main.text, job.file, reader.include, positions=positions, environment=environment)
         loaded = _as_load_result(compiled, blocking_error(compiled, strict=job.strict), sandbox_errors)
         if job.check_host and not loaded.blocking:
-            add_diagnostics(compiled, positions, job.file, reader.inspect)
-            loaded = replace(loaded, diagnostics=(*sandbox_errors, *_log_lines(compiled)))
+            first_mistake = add_diagnostics(compiled, positions, job.file, reader.inspect)
+            failures = _validation_failures(compiled.diagnostics.items[:first_mistake])
+            loaded = replace(loaded, diagnostics=(*sandbox_errors, *_log_lines(compiled)), failures=failures)
+        empty = [_encodable(f"{path}: note: the included file is empty") for path in reader.empty_files()]
+        loaded = replace(loaded, diagnostics=(*loaded.diagnostics, *empty), rendered=(*loaded.rendered, *empty))
+        if compiled.configuration.global_defs.reload.save_directory:
+            loaded.texts.expanded.extend(compiled.expanded_text().split("\n"))
         loaded.texts.files.extend([SourceFile(decode_lossless(os.fsencode(job.file)), main.text), *reader.included_texts()])
     except RelevoError as error:
         loaded = LoadResult(error=_encodable(str(error)), hint=_encodable(error.hint))
@@ -133,6 +139,11 @@ class _Reader:
         self._sock.sendall(frame(INSPECT + request))
         return self.receive().removeprefix(INSPECT)
 
+    def empty_files(self) -> list[str]:
+        """Return the included files without contents. Such a file is valid, but another program may be about to write it."""
+        files = (file for include, files in self._included.items() if include.including for file in files)
+        return [os.fsdecode(file.path) for file in files if not (file.text or file.error)]
+
     def included_texts(self) -> Iterator[SourceFile]:
         for include, files in self._included.items():
             pattern, including = decode_lossless(include.pattern), decode_lossless(include.including)
@@ -142,6 +153,7 @@ class _Reader:
 
 def _as_load_result(compiled: Compiled, blocking: str, sandbox_errors: list[str]) -> LoadResult:
     from relevo.config import Severity, exit_status, render
+    from relevo.daemon.config.compile_file import include_failed
 
     diagnostics = compiled.diagnostics.in_order()
     errors = [
@@ -153,9 +165,20 @@ def _as_load_result(compiled: Compiled, blocking: str, sandbox_errors: list[str]
         diagnostics=(*sandbox_errors, *_log_lines(compiled)),
         rendered=(*sandbox_errors, *(_encodable(render(diagnostic, compiled.sources)) for diagnostic in diagnostics)),
         blocking=_encodable(blocking),
+        include_failed=include_failed(compiled),
         status=exit_status(compiled.diagnostics),
         truncated=_encodable(compiled.diagnostics.truncation_reason),
         ignored_errors=_encodable(f"{errors[0]}{more}" if errors else ""),
+    )
+
+
+def _validation_failures(diagnostics: list[Diagnostic]) -> tuple[ValidationFailure, ...]:
+    from relevo.config import Severity
+    from relevo.daemon.config.compile_file import validation_failures
+
+    return tuple(
+        ValidationFailure(_encodable(str(failure.position)), _encodable(failure.message), failure.severity is Severity.WARNING)
+        for failure in validation_failures(diagnostics)
     )
 
 

@@ -11,7 +11,7 @@ The inspector is a separate process because a file system may hang. Its diagnost
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import msgspec
@@ -44,21 +44,31 @@ class HostCheckResponse(msgspec.Struct, frozen=True):
     plane: str
 
 
-def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, send_request: Callable[[bytes], bytes]) -> None:
-    """Add the host checks and likely mistakes to the diagnostics. ``send_request`` returns no bytes if the inspector fails."""
+def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, send_request: Callable[[bytes], bytes]) -> int:
+    """Add the host checks and then the likely mistakes to the diagnostics, and return the index at which the latter begin.
+
+    ``send_request`` returns no bytes if the inspector fails.
+    """
     model = compiled.configuration
     try:
         body = send_request(msgspec.msgpack.encode(HostCheckRequest(model, sync_path(model, positions))))
     except UnicodeEncodeError:  # the caller rejects the file for this error
-        return
+        return len(compiled.diagnostics)
     response: HostCheckResponse = (
         decoder(HostCheckResponse)(body) if body else HostCheckResponse([NOT_CHECKED], model.global_defs.plane)
     )
-    for diagnostic in (*response.diagnostics, *likely_mistakes(model, positions, response.plane)):
-        if diagnostic.severity is not Severity.NOTE:  # notes also apply to correct files, and would repeat at every reload
-            diagnostic.add_to(compiled.diagnostics, positions, file)
+
+    def add(diagnostics: Iterable[ModelDiagnostic]) -> None:
+        for diagnostic in diagnostics:
+            if diagnostic.severity is not Severity.NOTE:  # notes also apply to correct files, and would repeat at every reload
+                diagnostic.add_to(compiled.diagnostics, positions, file)
+
+    add(response.diagnostics)
+    first_mistake = len(compiled.diagnostics)
+    add(likely_mistakes(model, positions, response.plane))
     compiled.diagnostics.release_likely_mistakes()
     compiled.diagnostics.hide_secrets()
+    return first_mistake
 
 
 def serve(reader: socket.socket) -> None:

@@ -45,10 +45,24 @@ class SourceFile(msgspec.Struct, frozen=True, omit_defaults=True):
     including: str = ""
 
 
-class SourceFiles(msgspec.Struct, frozen=True):
+class SourceFiles(msgspec.Struct, frozen=True, omit_defaults=True):
     """All files of a configuration, main file first. They suffice to compile it again after the files on disk have changed."""
 
     files: list[SourceFile] = []
+    expanded: list[str] = []
+    """For ``config_save_dir``: the lines with includes and macros expanded."""
+
+    def clear(self) -> None:
+        self.files.clear()
+        self.expanded.clear()
+
+
+class ValidationFailure(msgspec.Struct, frozen=True):
+    """A diagnostic that fails ``keepalived -t``."""
+
+    position: str
+    message: str
+    is_warning: bool
 
 
 class LoadResult(msgspec.Struct, frozen=True):
@@ -56,6 +70,8 @@ class LoadResult(msgspec.Struct, frozen=True):
     diagnostics: tuple[str, ...] = ()  # one log line each; includes the host checks, which never block
     rendered: tuple[str, ...] = ()  # the compiler's diagnostics, with source excerpts
     blocking: str = ""  # why the file must not be used
+    include_failed: bool = False  # whether a required file cannot be included
+    failures: tuple[ValidationFailure, ...] = ()  # for reload_check_config; only with the host checks
     status: int = 0  # keepalived's exit status for these diagnostics
     truncated: str = ""  # why the file appears to be partially written
     ignored_errors: str = ""  # the errors that caused parts of the file to be ignored
@@ -72,6 +88,7 @@ class LoadRequest(msgspec.Struct, frozen=True):
     strict: bool  # whether any diagnostic blocks the file
     check_host: bool = False  # whether to run the host checks
     snmp: bool = False  # whether the command line enables SNMP
+    includes_required: bool = False  # whether the command line makes every failed include fatal
 
     @property
     def file(self) -> str:

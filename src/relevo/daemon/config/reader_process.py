@@ -46,10 +46,12 @@ _decode_result: Final = decoder(LoadResult)
 # -- in the caller ---------------------------------------------------------------------------------------------------
 
 
-def load_in_child(file: str, config_id: str | None, *, strict: bool, snmp: bool = False) -> LoadResult:
+def load_in_child(
+    file: str, config_id: str | None, *, strict: bool, snmp: bool = False, includes_required: bool = False
+) -> LoadResult:
     """Read and compile ``file`` in child processes, and wait for the result."""
     try:
-        pid, sock = fork_reader(LoadRequest(file, config_id, strict, snmp=snmp))
+        pid, sock = fork_reader(LoadRequest(file, config_id, strict, snmp=snmp, includes_required=includes_required))
     except OSError as error:
         return fork_failure(error)
     try:
@@ -155,7 +157,9 @@ def _from_disk(include: Include) -> list[IncludedFile]:
 def _from_texts(include: Include, texts: SourceFiles) -> list[IncludedFile]:
     pattern, including = decode_lossless(include.pattern), decode_lossless(include.including)
     files = [file for file in texts.files[1:] if file.pattern == pattern and file.including == including]
-    if not files:  # a variable in the pattern has changed; skipping the files would remove their services
+    # A variable in the pattern has changed, and skipping the files would remove their services. Files that are not included,
+    # such as routing table names, were not stored by every release.
+    if not files and including:
         raise ConfigurationError(f"include {pattern} does not match any file stored for rollback")
     return [IncludedFile(encode_lossless(file.path), file.text, file.error, file.missing) for file in files]
 

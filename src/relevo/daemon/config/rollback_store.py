@@ -97,8 +97,15 @@ class RollbackStore:
         version = self._index().former
         if version is None or not version.copies.files:
             raise ControlError("no previous configuration is stored: this node has used only one so far")
-        texts = SourceFiles([replace(copy, text=self._text(copy.text)) for copy in version.copies.files])
-        return PreviousConfiguration(texts, version.used_at, str(self.directory / version.copies.files[0].text))
+        return PreviousConfiguration(self._texts(version), version.used_at, str(self.directory / version.copies.files[0].text))
+
+    def current(self) -> SourceFiles | None:
+        """Return the texts of the configuration in use; ``None`` if they are not stored."""
+        try:
+            version = None if self._failure else self._index().present
+            return self._texts(version) if version is not None and version.copies.files else None
+        except ControlError:
+            return None
 
     def record_rollback(self) -> None:
         """Record a rollback. The target remains the previous configuration, so a second rollback does not restore the bad one."""
@@ -139,6 +146,9 @@ class RollbackStore:
         with open(os.open(self.directory / name, flags, 0o600), "wb") as file:
             file.write(content)
         return name
+
+    def _texts(self, version: Version) -> SourceFiles:
+        return SourceFiles([replace(copy, text=self._text(copy.text)) for copy in version.copies.files])
 
     def _text(self, name: str) -> str:
         if not name:

@@ -6,11 +6,13 @@ import asyncio
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from typing import Final
 
 import msgspec
 
 from relevo.daemon.config.load_protocol import CHUNK, LOAD_TIMEOUT_S, LoadRequest, LoadResult, SourceFiles
 from relevo.daemon.config.reader_process import TIMED_OUT, decode_result, fork_failure, fork_reader
+from relevo.daemon.config.rollback_store import RollbackStore
 from relevo.daemon.options import Options, apply_options
 from relevo.errors import PlaneError
 from relevo.fsm.reporting import Incident, Reporter
@@ -19,6 +21,9 @@ from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind
 from relevo.planes import registry
 from relevo.wire.ipc_framing import MAX_BODY
+
+_CREATE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+"""For a file that root creates in a possibly world-writable directory: follow no symlink, and never block on a FIFO."""
 
 
 async def read_candidate(
@@ -53,10 +58,43 @@ def _restart_required(previous: Configuration, new: Configuration) -> str:
     return ""
 
 
+async def check_reload(candidate: LoadResult, current: Configuration, store: RollbackStore, options: Options) -> LoadResult:
+    """Apply ``reload_check_config`` of the running or the new configuration: set the ``error`` if the candidate fails ``-t``.
+
+    A warning that the running configuration also has is accepted. Relevo warns about more than keepalived does, so a file that
+    keepalived could reload might otherwise never be reloaded.
+    """
+    if candidate.error or not any(each.global_defs.reload.check_log for each in (current, candidate.configuration)):
+        return candidate
+    failures = list(candidate.failures)
+    if any(failure.is_warning for failure in failures) and (texts := store.current()) is not None:
+        known = {failure.message for failure in (await load_async(texts, options)).failures if failure.is_warning}
+        failures = [failure for failure in failures if failure.message not in known]
+    if not failures:
+        return candidate
+    first = min(failures, key=lambda failure: failure.is_warning)
+    more = f", and {len(failures) - 1} more" if len(failures) > 1 else ""
+    return msgspec.structs.replace(candidate, error=f"{first.position}: {first.message}{more} (reload_check_config)")
+
+
+def write_check_log(path: str, candidate: LoadResult, report: Reporter) -> None:
+    """Replace the contents of the log file of ``reload_check_config`` with the candidate's diagnostics and error."""
+    if path:
+        lines = (*candidate.diagnostics, *([f"reload rejected: {candidate.error}"] if candidate.error else ()))
+        try:
+            with open(os.open(path, _CREATE_FLAGS, 0o600), "w", encoding="utf-8", errors="backslashreplace") as log:
+                log.writelines(f"{line}\n" for line in lines)
+        except OSError as error:
+            report(Incident(f"cannot write reload_check_config {path}: {error.strerror}", kind=IncidentKind.NOT_WRITTEN))
+
+
 async def load_async(file: str | SourceFiles, options: Options) -> LoadResult:
     """Read and compile ``file`` and run the host checks in child processes, without blocking the event loop."""
+    request = LoadRequest(
+        file, options.config_id, options.strict, check_host=True, snmp=options.snmp, includes_required=options.includes_required
+    )
     try:
-        pid, sock = fork_reader(LoadRequest(file, options.config_id, options.strict, check_host=True, snmp=options.snmp))
+        pid, sock = fork_reader(request)
     except OSError as error:
         return fork_failure(error)
     sock.setblocking(False)
@@ -81,10 +119,8 @@ def reload_marker(marker: str, report: Reporter) -> Iterator[None]:
     if not marker:
         yield
         return
-    # Root opens this in a possibly world-writable directory: follow no symlink, and never block on a FIFO without a reader.
-    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     try:
-        os.close(os.open(marker, flags, 0o644))
+        os.close(os.open(marker, _CREATE_FLAGS, 0o644))
     except OSError as error:
         report(Incident(f"cannot create reload_file {marker}: {error.strerror}", kind=IncidentKind.NOT_WRITTEN))
     try:

@@ -7,9 +7,10 @@ from collections.abc import Callable
 from typing import Final
 
 from relevo.config import HostEnvironment
+from relevo.config.routes.table_names import ETC_DIRECTORY, USR_DIRECTORIES, parse_table_names
 from relevo.non_utf8 import decode_lossless
 
-_TABLE_NAMES: Final = ("/usr/share/iproute2/rt_tables", "/usr/lib/iproute2/rt_tables", "/etc/iproute2/rt_tables")
+_TABLE_NAMES: Final = tuple(f"{directory}/rt_tables" for directory in (*USR_DIRECTORIES, ETC_DIRECTORY))
 """iproute2's routing table name files; later ones override earlier ones. Each may have a ``.d`` drop-in directory."""
 MAX_TABLE_NAMES_BYTES: Final = 1 << 16
 
@@ -45,23 +46,9 @@ def routing_tables() -> dict[str, int]:
 
 
 def _read_table_names(file: str) -> dict[str, int]:
-    """Parse lines such as ``254 main``. Missing files and invalid lines are ignored."""
+    """Return the names in a file, or none if it cannot be read."""
     try:
         with open(file, "rb") as opened:
-            lines = opened.read(MAX_TABLE_NAMES_BYTES).decode("utf-8", "replace").splitlines()
+            return parse_table_names(opened.read(MAX_TABLE_NAMES_BYTES).decode("utf-8", "replace"))
     except OSError:
         return {}
-    tables = {}
-    for line in lines:
-        words = line.partition("#")[0].split()
-        if len(words) == 2 and (number := _table_number(words[0])) is not None:
-            tables[words[1]] = number
-    return tables
-
-
-def _table_number(text: str) -> int | None:
-    try:
-        number = int(text, 0) if text.isascii() and text.isalnum() else -1
-    except ValueError:
-        return None
-    return number if 0 <= number < 2**32 else None

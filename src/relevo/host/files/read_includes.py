@@ -44,7 +44,7 @@ def read_included(pattern: str, including: str) -> list[Included]:
             if len(files) + len(matches) > MAX_ALTERNATIVES:
                 raise ConfigurationError(f"the pattern matches more than {MAX_ALTERNATIVES} files")
             if not matches:
-                files.append(Included(os.path.join(directory, path), error="no file matches", missing=True))
+                files.append(Included(_missing_path(directory, path), error="no file matches", missing=True))
             for match in sorted(matches):
                 files.append(_read_file(match))
                 size += len(files[-1].text)
@@ -53,6 +53,13 @@ def read_included(pattern: str, including: str) -> list[Included]:
     except ConfigurationError as error:
         return [Included(pattern, error=str(error))]
     return files
+
+
+def _missing_path(directory: str, pattern: str) -> str:
+    """Return what is missing for a pattern without a match: the directory before its first wildcard, or else the pattern."""
+    parent = os.path.join(directory, os.path.dirname(re.split(r"[*?[]", pattern)[0]))
+    is_parent_missing = not _WILDCARDS.isdisjoint(pattern) and not os.path.exists(parent)
+    return parent if is_parent_missing else os.path.join(directory, pattern)
 
 
 def _read_file(path: str) -> Included:

@@ -7,6 +7,7 @@ The rules are one table of our own, which ``nft`` replaces in one transaction:
       chain input {
         type filter hook input priority 101; policy accept;
         icmpv6 type { nd-neighbor-solicit, … } accept     keeps neighbour discovery working
+        ip6 daddr 2001:db8::9 tcp dport 80 accept         a virtual server of the proxy data plane
         ip6 daddr @ip6_no_accept drop
       }
       chain output { … }
@@ -24,14 +25,15 @@ from typing import Final
 from relevo.errors import HostError
 from relevo.host.processes.resolve_script import DEFAULT_PATH
 from relevo.model.configuration import Firewall
+from relevo.model.services import ServiceKey
 
 TIMEOUT_S: Final = 10.0
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_/\\.-]{0,30}")
 """Table names that nft accepts and that cannot inject commands."""
 
 
-def ruleset(firewall: Firewall, addresses: Collection[str]) -> str:
-    """Return the input for ``nft -f -`` that drops packets to and from these addresses, and nothing else."""
+def ruleset(firewall: Firewall, addresses: Collection[str], proxied: Collection[ServiceKey] = ()) -> str:
+    """Return the input for ``nft -f -`` that drops packets to and from these addresses, except for the ``proxied`` services."""
     table = f"table inet {firewall.table}"
     removal = [table, f"delete {table}"]  # deleting a missing table fails, so the first line creates it
     if not addresses:
@@ -43,6 +45,14 @@ def ruleset(firewall: Firewall, addresses: Collection[str]) -> str:
     if ipv6:
         for rules in chains.values():
             rules.append("icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, nd-router-advert } accept")
+    for key in sorted(proxied, key=str):
+        family, protocol = "ip6" if key.is_ipv6 else "ip", key.protocol.value.lower()
+        address, port = key.endpoint.address, key.endpoint.port
+        chains["input"].append(f"{family} daddr {address} {protocol} dport {port} accept")
+        chains["output"].append(f"{family} saddr {address} {protocol} sport {port} accept")
+    for address in sorted({key.endpoint.address for key in proxied}):  # path MTU discovery of their connections
+        too_big = "ip6 daddr {} icmpv6 type packet-too-big" if ":" in address else "ip daddr {} icmp type destination-unreachable"
+        chains["input"].append(f"{too_big.format(address)} accept")
     for family, kind, members in (("ip", "ipv4_addr", ipv4), ("ip6", "ipv6_addr", ipv6)):
         if members:
             sets.append(f"  set {family}_no_accept {{ type {kind}; elements = {{ {', '.join(members)} }} }}")
@@ -63,9 +73,9 @@ async def is_installed(firewall: Firewall) -> bool:
     return " drop" in listed
 
 
-async def apply(firewall: Firewall, addresses: Collection[str]) -> str:
+async def apply(firewall: Firewall, addresses: Collection[str], proxied: Collection[ServiceKey] = ()) -> str:
     """Replace the rules; return an error message, or an empty string on success."""
-    _, failure = await _nft(firewall, ruleset(firewall, addresses))
+    _, failure = await _nft(firewall, ruleset(firewall, addresses, proxied))
     return failure
 
 

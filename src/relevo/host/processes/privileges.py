@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from relevo.host import libc
-from relevo.model.process import DEFAULT_REALTIME_PRIORITY, ProcessSettings
+from relevo.model.process import DEFAULT_REALTIME_PRIORITY, MIN_REALTIME_LIMIT_US, ProcessSettings
 
 CAP_CHOWN: Final = 0
 CAP_DAC_OVERRIDE: Final = 1
@@ -77,7 +77,8 @@ def apply_settings(settings: ProcessSettings) -> list[str]:
     if settings.cpus:
         steps.append((f"set CPU affinity {' '.join(map(str, settings.cpus))}", lambda: os.sched_setaffinity(0, settings.cpus)))
     if settings.realtime_limit_us is not None:
-        limit = (settings.realtime_limit_us, settings.realtime_limit_us)
+        limit_us = max(settings.realtime_limit_us, MIN_REALTIME_LIMIT_US)
+        limit = (limit_us, limit_us)
         steps.append(("set the real-time CPU time limit", lambda: resource.setrlimit(resource.RLIMIT_RTTIME, limit)))
     if settings.no_swap:
         steps.append(("lock memory", libc.lock_memory))

@@ -84,7 +84,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     VirtualServer: {
         "real_servers": services.server_added_or_removed,
         "scheduler": services.scheduler,
-        **_all(services.moves_clients, "persistence_timeout_s persistence_granularity"),
+        **_all(services.moves_clients, "persistence_timeout_s persistence_granularity persistence_engine"),
         **_all(services.table_only, "quorum hysteresis"),
         **_all(services.default_forwarding, "forwarding tunnel"),
         "delay_loop_s": services.inherited,
@@ -103,7 +103,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     check.CheckTiming: _all(checks.covered_by_trial, "delay_loop_s retry delay_before_retry_s warmup_s alpha log_all_failures"),
     check.TcpCheck: _trial_rules(),
     check.PingCheck: _trial_rules(),
-    check.HttpCheck: _trial_rules("urls enable_sni sni_name verify http_protocol virtualhost"),
+    check.HttpCheck: _trial_rules("urls enable_sni sni_name verify tls_compliant http_protocol virtualhost"),
     check.SmtpCheck: _trial_rules("helo_name"),
     check.DnsCheck: _trial_rules("domain record_type"),
     check.UdpCheck: _trial_rules("payload require_reply reply ignored min_reply_length max_reply_length"),

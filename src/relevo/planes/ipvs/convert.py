@@ -65,6 +65,7 @@ def service_of(entry: ServiceEntry) -> Service:
         flags=flags,
         timeout_s=entry.persistence_timeout_s,
         netmask=netmask(entry.key.is_ipv6, entry.persistence_granularity),
+        engine=entry.persistence_engine,
     )
 
 
@@ -110,6 +111,7 @@ def entry_of(service: Service, key: ServiceKey) -> ServiceEntry:
         one_packet=bool(service.flags & wire.ONE_PACKET),
         persistence_timeout_s=service.timeout_s if service.flags & wire.PERSISTENT else 0,
         persistence_granularity=length,
+        persistence_engine=service.engine,
     )
 
 

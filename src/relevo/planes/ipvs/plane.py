@@ -3,9 +3,9 @@
 The table is shared with other programs, and persists after the daemon exits. Netlink blocks, so every call runs in a thread
 (``_with_kernel``).
 
-The kernel stores less than a configuration declares, and a scheduler may be missing. If ``observe`` returned the kernel's
-entries, every reconciliation would find the same difference and try to fix it. This data plane therefore remembers the entries
-that it has applied, and reports them as long as the kernel's entries are equivalent.
+The kernel stores less than a configuration declares, and a scheduler or persistence engine may be missing. If ``observe``
+returned the kernel's entries, every reconciliation would find the same difference and try to fix it. This data plane therefore
+remembers the entries that it has applied, and reports them as long as the kernel's entries are equivalent.
 """
 
 from __future__ import annotations
@@ -75,6 +75,7 @@ def ipvs_capabilities() -> Capabilities:
         any_port=True,
         marks=True,
         one_packet=True,
+        persistence_engines=True,
         tunnels=frozenset(TunnelKind),
         tunnel_checksums=frozenset(TunnelChecksum),
         connection_sync=True,
@@ -91,6 +92,7 @@ class IpvsPlane(NoAccessLists):
         self._timeouts = timeouts or PlaneTimeouts()
         self._kernel: KernelIpvs | None = None
         self._lock = asyncio.Lock()  # one request at a time on the socket
+        self._without_engine: set[ServiceKey] = set()  # the services whose persistence engine the kernel has rejected
         self._events: list[PlaneEvent] = []
         self._declared: dict[ServiceKey, ServiceEntry] = {}  # the services as they were applied
         self._servers: dict[ServiceKey, dict[Endpoint, ServerEntry]] = {}  # likewise their servers
@@ -123,10 +125,14 @@ class IpvsPlane(NoAccessLists):
                 continue
             entry = convert.entry_of(service, key)
             declared = self._declared.get(key)
-            if declared is not None and _matches(declared, entry):
+            if declared is not None and _matches(declared, entry, may_lack_engine=key in self._without_engine):
                 if entry.scheduler == FALLBACK != declared.scheduler:
                     text = f"scheduler '{declared.scheduler}' is not available in this kernel: {key} uses {FALLBACK} instead"
                     self._events.append(PlaneEvent(text, subject=f"lb_algo {declared.scheduler}"))
+                if entry.persistence_engine != declared.persistence_engine:
+                    subject = f"persistence_engine {declared.persistence_engine}"
+                    text = f"{subject} is not available in this kernel: {key} uses the client's address instead"
+                    self._events.append(PlaneEvent(text, subject=subject))
                 entry = declared
             servers = tuple(
                 convert.server_state(destination, self._server_entry(key, destination))
@@ -165,15 +171,20 @@ class IpvsPlane(NoAccessLists):
         return [Refused(operations[index], refused[index]) for index in sorted(refused)]
 
     def _apply_fallback(self, kernel: KernelIpvs, operations: Sequence[Operation], errors: dict[int, int]) -> None:
-        """Retry with ``FALLBACK`` each service whose scheduler is missing, and then its servers. Update ``errors``."""
+        """Retry each service without its missing module, and then its servers. Update ``errors``."""
         retried: set[ServiceKey] = set()
         for index, error in errors.items():
             operation = operations[index]
-            if error == errno.ENOENT and isinstance(operation, AddService | EditService):  # no such scheduler
-                retry = type(operation)(_with_fallback(operation.service))
-                (errors[index],) = kernel.change([command_of(retry)])
-                if not errors[index]:
-                    retried.add(operation.service.key)
+            if isinstance(operation, AddService | EditService):
+                key = operation.service.key
+                self._without_engine.discard(key)
+                for entry in _fallbacks(operation.service) if error == errno.ENOENT else ():  # no such scheduler or engine
+                    (errors[index],) = kernel.change([command_of(type(operation)(entry))])
+                    if not errors[index]:
+                        retried.add(key)
+                        if entry.persistence_engine != operation.service.persistence_engine:
+                            self._without_engine.add(key)
+                        break
             elif error == errno.ESRCH and isinstance(operation, AddServer) and operation.key in retried:  # no such service
                 (errors[index],) = kernel.change([command_of(operation)])
 
@@ -336,14 +347,19 @@ def _settings(kernel: KernelIpvs) -> PlaneSettings:
     return PlaneSettings(kernel.info().table_size, PlaneTimeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s))
 
 
-def _with_fallback(entry: ServiceEntry) -> ServiceEntry:
-    """Return the service with the fallback scheduler, which has no flags."""
-    return msgspec.structs.replace(entry, scheduler=FALLBACK, scheduler_flags=())
+def _fallbacks(entry: ServiceEntry) -> list[ServiceEntry]:
+    """Return the replacements of a service in order of preference. ENOENT does not indicate which module is missing."""
+    entries = [msgspec.structs.replace(entry, scheduler=FALLBACK, scheduler_flags=())]
+    if entry.persistence_engine:
+        entries += [msgspec.structs.replace(each, persistence_engine="") for each in (entry, *entries)]
+    return entries
 
 
-def _matches(declared: ServiceEntry, present: ServiceEntry) -> bool:
-    """Whether the kernel's service is the equivalent of the applied one, with its own scheduler or the fallback."""
-    entries = (declared, _with_fallback(declared))
+def _matches(declared: ServiceEntry, present: ServiceEntry, *, may_lack_engine: bool) -> bool:
+    """Whether the kernel's service is the equivalent of the applied one or of a fallback."""
+    entries = (declared, *_fallbacks(declared))
+    if declared.persistence_engine != present.persistence_engine and not may_lack_engine:
+        return False
     return any(convert.entry_of(convert.service_of(entry), entry.key) == present for entry in entries)
 
 

@@ -5,7 +5,7 @@ import pytest
 from relevo.model import GlobalDefs, Script
 from relevo.model.configuration import Firewall
 from relevo.model.process import NotifyFifo, NotifyFifos, Processes, ProcessSettings
-from tests.unit.config.compile_shortcuts import INSTANCE, compiled, messages, out_of_range, with_globals
+from tests.unit.config.compile_shortcuts import INSTANCE, compiled, messages, out_of_range, with_globals, with_instance
 
 
 def declared(body: str, outside: str = "") -> GlobalDefs:
@@ -103,8 +103,28 @@ def test_out_of_range_value_is_reported(line):
         ("notify_fifo /a\nvrrp_notify_fifo /a", "error: FIFO /a is already used by another keyword: vrrp_notify_fifo is ignored"),
         ("process_name much-too-long-a-name", "warning: process name 'much-too-long-a-name' is truncated to 15 characters"),
         ("reload_file reading", "warning: 'reading' is not an absolute path: /reading is used, as in keepalived"),
-        ("include_check", "note: 'include_check' has no effect in Relevo: every failed include is reported"),
     ],
 )
 def test_invalid_or_ineffective_line_is_reported(body, message):
     assert message in messages(with_globals(body))
+
+
+def test_vrrp_process_gets_the_higher_priorities_of_its_own_and_the_bfd_settings():
+    keywords = (
+        "vrrp_priority -5\nbfd_priority -2\nvrrp_rt_priority 10\nbfd_rt_priority 20\nbfd_no_swap\n"
+        "vrrp_cpu_affinity 1\nbfd_cpu_affinity 2\nbfd_process_name bfd"
+    )
+    without_sessions = with_globals(keywords).configuration.global_defs.processes.director
+    assert without_sessions == ProcessSettings(nice=-5, realtime_priority=10, cpus=(1,))
+    model = with_instance("", f"global_defs {{\n{keywords}\n}}\nbfd_instance B {{\nneighbor_ip 192.0.2.9\n}}").configuration
+    expected = ProcessSettings(name="bfd", nice=-5, realtime_priority=20, no_swap=True, cpus=(1, 2))
+    assert model.global_defs.processes.director == expected
+
+
+def test_invalid_include_check_types_are_errors_that_allow_a_strict_start():
+    result = with_globals("include_check read match +readable")
+    assert messages(result) == [
+        "error: 'match' is ignored: only the first type may have no sign",
+        "error: unknown include_check type '+readable': ignored",
+    ]
+    assert result.diagnostics.strict_failure() is None

@@ -31,7 +31,7 @@ def lint_messages(tmp_path: Path, text: str) -> list[tuple[str, str]]:
     [
         (STRICT % "" + instance(), "vrrp_strict"),
         (instance("strict_mode"), "strict_mode"),
-        (STRICT % "data_plane proxy" + instance() + SERVED, "vrrp_strict"),
+        (STRICT % "data_plane proxy" + instance() + SERVED, ""),
         (STRICT % "lvs_sync_daemon eth0 A" + instance() + SERVED, ""),
         (STRICT % "" + instance("no_accept"), ""),
         (STRICT % "" + instance("version 3\naccept"), ""),
@@ -41,6 +41,24 @@ def lint_messages(tmp_path: Path, text: str) -> list[tuple[str, str]]:
 )
 def test_vip_blocked_by_strict_mode_is_reported(tmp_path: Path, text: str, word: str) -> None:
     assert lint_messages(tmp_path, text) == [(word, f"{word} {DROPPED}")] * bool(word)
+
+
+@pytest.mark.parametrize(
+    ("plane", "timeout", "warning"),
+    [
+        ("ipvs", "persistence_timeout", ""),
+        ("ebpf", "persistence_timeout", "data plane 'ebpf' does not support persistence_engine"),
+        ("proxy", "persistence_timeout", "data plane 'proxy' does not support persistence_engine"),
+        ("ipvs", "", "persistence_engine requires persistence"),
+    ],
+)
+def test_ineffective_persistence_engine_is_a_warning(tmp_path: Path, plane: str, timeout: str, warning: str) -> None:
+    service = (
+        f"virtual_server 192.0.2.1 5060 {{\nprotocol UDP\n{timeout}\npersistence_engine sip\nreal_server 10.0.0.1 {{\n}}\n}}"
+    )
+    diagnostics = run_check(tmp_path, f"global_defs {{\ndata_plane {plane}\n}}\n{service}\n", "--offline")
+    found = [(each["severity"], each["line"], warning in each["message"]) for each in diagnostics if "engine" in each["keyword"]]
+    assert found == [("warning", 7, True)] * bool(warning)
 
 
 @pytest.mark.parametrize(

@@ -272,7 +272,7 @@ def test_ttl_limits_are_ignored_with_udp_transport():
 @pytest.mark.parametrize(
     ("line", "reported"),
     [
-        ("10.0.0.1 track_group G", "note: 'track_group' has no effect: Relevo restores addresses that another program removes"),
+        ("10.0.0.1 track_group G", "note: 'track_group' has no effect: it applies only to static addresses, routes and rules"),
         ("10.0.0.1 metric", "warning: unknown address option 'metric': ignored"),
     ],
 )

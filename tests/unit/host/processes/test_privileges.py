@@ -53,12 +53,12 @@ def test_capabilities_required_to_load_bpf(monkeypatch: pytest.MonkeyPatch, held
 
 def test_failing_process_setting_does_not_block_the_others() -> None:
     def use(cpu: int) -> tuple[int, int, set[int], tuple[int, int]]:
-        refused = privileges.apply_settings(ProcessSettings(nice=19, cpus=(cpu,), realtime_limit_us=5000))
+        refused = privileges.apply_settings(ProcessSettings(nice=19, cpus=(cpu,), realtime_limit_us=9_000_000))
         return len(refused), os.nice(0), os.sched_getaffinity(0), resource.getrlimit(resource.RLIMIT_RTTIME)
 
     allowed = os.sched_getaffinity(0)
-    assert in_child(lambda: use(max(allowed))) == (0, 19, {max(allowed)}, (5000, 5000))
-    assert in_child(lambda: use(100_000)) == (1, 19, allowed, (5000, 5000))
+    assert in_child(lambda: use(max(allowed))) == (0, 19, {max(allowed)}, (9_000_000, 9_000_000))
+    assert in_child(lambda: use(100_000)) == (1, 19, allowed, (9_000_000, 9_000_000))
     assert privileges.apply_settings(ProcessSettings()) == []
 
 

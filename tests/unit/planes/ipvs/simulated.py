@@ -20,7 +20,7 @@ from relevo.wire.netlink import attribute, attributes, nested, read_text, read_u
 # The attribute numbers are those of linux/ip_vs.h.
 SERVICE, SERVER, DAEMON = 1, 2, 3
 SERVICE_KEY, SERVER_KEY = (1, 2, 3, 4, 5), (1, 2)
-SCHEDULER = 6
+SCHEDULER, ENGINE = 6, 11
 NO_CONNECTIONS = u32(7, 0) + u32(8, 0) + u32(9, 0)
 SCHEDULERS = ("rr", "wrr", "wlc", "sh", "mh", "nq")
 
@@ -82,6 +82,7 @@ class SimulatedIpvs:
             del self.services[key]
             return
         require(read_text(attributes(memoryview(service))[SCHEDULER]) in SCHEDULERS, errno.ENOENT)
+        require(read_text(attributes(memoryview(service)).get(ENGINE)) in ("", "sip"), errno.ENOENT)
         self.services[key] = service, {} if new else self.services[key][1]
 
     def _server(self, command: Command, body: bytes, servers: dict[object, bytes]) -> None:

@@ -228,3 +228,21 @@ def test_complete_sync_sends_transferable_connections_from_master() -> None:
         (0, 0, template, 30, 7),
         (52968, 8, 0, 0, 0),
     ]
+
+
+@pytest.mark.parametrize("scheduler", ["rr", "twos"])
+def test_missing_persistence_engine_is_replaced_by_address_persistence(scheduler: str) -> None:
+    plane = IpvsPlane()
+    service = ServiceEntry(key=WEB, scheduler=scheduler, persistence_timeout_s=60, persistence_engine="absent")
+    assert table(plane, AddService(service), AddServer(WEB, FIRST)) == {service: [FIRST]}
+    texts = [event.text for event in plane.events()]
+    assert texts[-1] == f"persistence_engine absent is not available in this kernel: {WEB} uses the client's address instead"
+    assert len(texts) == 1 + (scheduler == "twos")
+
+
+def test_persistence_engine_that_another_program_removes_is_a_difference() -> None:
+    plane, service = IpvsPlane(), ServiceEntry(key=WEB, scheduler="rr", persistence_timeout_s=60, persistence_engine="sip")
+    assert table(plane, AddService(service)) == table(IpvsPlane()) == {service: []}
+    changed = replace(service, persistence_engine="")
+    table(IpvsPlane(), EditService(changed))
+    assert (table(plane), plane.events()) == ({changed: []}, [])

@@ -16,10 +16,11 @@ from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.services.checks import CheckType, CommonSettings, from_server, register
 from relevo.config.text.diagnostics import Severity
+from relevo.config.trackers.bfd import FOR_CHECKS, is_available
 from relevo.model.checks import BfdCheck
 
-SESSIONS: Final = "names of BFD sessions"
-"""Key in ``global_defs`` for the names of all BFD sessions, which may be declared after the check."""
+SESSIONS: Final = "BFD sessions"
+"""Key in ``global_defs`` for the blocks of all BFD sessions by name, which may be declared after the check."""
 NAME: Final = Keyword(
     "name",
     text("a bfd_instance"),
@@ -41,9 +42,15 @@ def _build(fields: Fields, _common: CommonSettings) -> BfdCheck | None:
     if name is None:
         fields.report(Severity.ERROR, "", "BFD_CHECK has no bfd_instance name: the check is ignored", "write name SESSION")
         return None
-    if name not in fields.enclosing.value((("global_defs", SESSIONS),), ()):
+    sessions: dict[str, Fields] = fields.enclosing.value((("global_defs", SESSIONS),), {})
+    if name not in sessions:
         message = f"bfd_instance '{name}' does not exist: the check is ignored, as in keepalived"
         fields.report(Severity.ERROR, NAME.key, message, f"declare bfd_instance {name} {{ neighbor_ip ADDRESS }}")
+        return None
+    if not is_available(sessions[name], FOR_CHECKS):
+        message = f"bfd_instance '{name}' has 'vrrp' without 'checker': the check is ignored, as in keepalived"
+        with fields.diagnostics.advisory():
+            fields.report(Severity.WARNING, NAME.key, message, "add 'checker' to the bfd_instance")
         return None
     return fields.into(BfdCheck, session=name)
 

@@ -146,8 +146,12 @@ _REGEX: Final = (
     OPTIONS,
     MIN_OFFSET,
     MAX_OFFSET,
-    no_effect("regex_stack", ONE_OR_MORE_WORDS, "stack size for the `regex` search", "the search has its own limits"),
-    no_effect("tls_compliant", boolean(), "close TLS connections with a close_notify alert", "Relevo always does"),
+    no_effect(
+        "regex_stack", ONE_OR_MORE_WORDS, "stack size for the `regex` search", "the search uses up to 4 MB of heap memory instead"
+    ),
+)
+TLS_COMPLIANT: Final = Keyword(
+    "tls_compliant", boolean(), "end TLS connections with a close_notify alert, and wait until the server closes them"
 )
 URL: Final = Block(
     "url",
@@ -162,6 +166,7 @@ URL: Final = Block(
         STATUS_CODE,
         Keyword("virtualhost", host_name("a host name"), "Host header of the request for this URL"),
         *_REGEX,
+        TLS_COMPLIANT,
     ),
     (Url,),
 )
@@ -188,7 +193,7 @@ _KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("http_protocol", Argument(_protocol, "VERSION", "", "1.0 1.0C 1.1"), "HTTP version of the requests; `1.0C` is HTTP/1.0 with `Connection: close`"),
     Keyword("fast_recovery", Argument(_fast_recovery, "[on|off]"), "accepted without effect: all URLs of a recovering server are always checked without delay"),
     Keyword("sni_name", host_name("a host name"), "host name to send in the TLS handshake (SNI); implies `enable_sni`", default_text="the host name of the request"),
-    no_effect("tls_compliant", boolean(), "close TLS connections with a close_notify alert", "Relevo always does"),
+    TLS_COMPLIANT,
     ENABLE_SNI,
 )  # fmt: skip
 HTTP_GET: Final = Block("HTTP_GET", _KEYWORDS, (HttpCheck, CheckTiming))

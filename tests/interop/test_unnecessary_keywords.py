@@ -1,0 +1,300 @@
+"""Each keyword that Relevo declares unnecessary has a test of the result for which a keepalived user sets it.
+
+The tests that use ``start`` also run with keepalived under ``make proof``, with the same file and the same assertions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import resource
+import signal
+import socket
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import TypeVar
+
+import pytest
+
+from relevo.config import compile_text
+from relevo.config.language.keyword_reference import support_levels
+from relevo.config.language.registry import SupportLevel
+from relevo.host.processes import track_processes
+from relevo.model import TrackProcess
+from relevo.probes import run_probe
+from tests.conftest import program, shell
+from tests.interop import either_daemon
+from tests.interop.config_differential.keepalived import build_library, run_in_sandbox
+from tests.interop.either_daemon import OWN, VIP, Start, configuration, has_vip, vrrp_pid
+from tests.interop.keepalived_checks import keepalived_check_results, skip_without_ipvs
+from tests.interop.test_track_process_vs_keepalived import kernel_reports_processes
+from tests.unit.in_process_daemon import RunningDaemon, until
+
+pytestmark = pytest.mark.namespaces
+host, start = either_daemon.host, either_daemon.start
+
+TESTED: set[str] = set()
+
+Test = TypeVar("Test", bound=Callable[..., None])
+
+
+def covers(keywords: str) -> Callable[[Test], Test]:
+    TESTED.update(keywords.split())
+    return lambda test: test
+
+
+def test_every_unnecessary_keyword_has_a_test() -> None:
+    assert {name for name, level in support_levels().items() if level is SupportLevel.NO_EFFECT} == TESTED
+
+
+@contextlib.contextmanager
+def paused(pid: int) -> Iterator[None]:
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        until(lambda: Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("T"), "the process has stopped")
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+# -- receive buffers -------------------------------------------------------------------------------------------------
+
+
+def netlink_buffers(prefix: str) -> list[str]:
+    return [f"{prefix}_netlink_{kind}_rcv_bufs{force}" for kind in ("cmd", "monitor") for force in ("", "_force")]
+
+
+def large_buffers(prefix: str) -> str:
+    return "\n".join(name if name.endswith("_force") else f"{name} 16000000" for name in netlink_buffers(prefix))
+
+
+def flood_netlink() -> None:
+    """Add more addresses than the events or the dump of a netlink socket with the default buffer can hold."""
+    commands = "".join(f"address add 10.9.{number // 250}.{number % 250}/32 dev lo\n" for number in range(1500))
+    subprocess.run([program("ip"), "-batch", "-"], input=commands, text=True, check=True)
+
+
+def has_dropped_netlink_events() -> bool:
+    return any(int(line.split()[8]) for line in Path("/proc/thread-self/net/netlink").read_text().splitlines()[1:])
+
+
+@covers(" ".join(netlink_buffers("vrrp")))
+def test_link_failure_is_detected_after_a_burst_of_netlink_events(start: Start, request: pytest.FixtureRequest) -> None:
+    pid = start(configuration(large_buffers("vrrp")))
+    until(has_vip, "the node is master")
+    with paused(pid()):
+        flood_netlink()
+        shell("ip link set eth1 down")
+        until(lambda: "NO-CARRIER" in shell("ip link show eth0"), "the carrier is lost")
+        assert has_dropped_netlink_events() is (request.node.callspec.params["start"] == "relevo")
+    until(lambda: not has_vip(), "the node has released the VIP")
+
+
+@covers(" ".join(netlink_buffers("lvs")))
+@pytest.mark.full
+@pytest.mark.usefixtures("host")
+def test_ha_suspend_follows_the_vip_after_a_burst_of_netlink_events(tmp_path: Path) -> None:
+    service = f"virtual_server {VIP} 80 {{\nprotocol TCP\nha_suspend\nalpha\ndelay_loop 0.05\n"
+    service += f"real_server {OWN} 8080 {{\nTCP_CHECK {{\n}}\n}}\n}}\n"
+    shell("ip link set eth1 down")
+    text = configuration(f"data_plane memory\n{large_buffers('lvs')}") + service
+    with socket.create_server((OWN, 8080)), RunningDaemon(tmp_path, text) as daemon:
+        snapshot = daemon.wait_for(
+            lambda snapshot: snapshot.director.instances[0].state == "FAULT" and snapshot.balancer.services
+        )
+        assert not snapshot.balancer.services[0].servers[0].up
+        with contextlib.ExitStack() as workers:
+            for worker in snapshot.workers:
+                workers.enter_context(paused(worker.pid))
+            flood_netlink()
+            shell("ip link set eth1 up")
+            assert has_dropped_netlink_events()
+        daemon.wait_for(lambda snapshot: snapshot.balancer.services[0].servers[0].up)
+
+
+@covers("process_monitor_rcv_bufs process_monitor_rcv_bufs_force")
+def test_tracked_process_is_found_after_its_event_was_dropped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not kernel_reports_processes():
+        pytest.skip("the kernel sends process events only to root in the initial network namespace")
+    monkeypatch.setattr(track_processes, "BUFFER", 1)
+    (tmp_path / "rl-overflow").symlink_to(program("sleep"))
+    with contextlib.closing(track_processes.ProcessWatcher()) as watcher:
+        watcher.open()
+        watcher.watch([TrackProcess(name="tracked", process="rl-overflow")])
+        for _ in range(20):
+            shell("true")
+        assert has_dropped_netlink_events()
+        with subprocess.Popen([tmp_path / "rl-overflow", "60"]) as tracked:
+            try:
+                until(lambda: Path(f"/proc/{tracked.pid}/comm").read_text() == "rl-overflow\n", "the program runs")
+                watcher.read_events()
+                assert watcher.counts() == {"tracked": 1}
+            finally:
+                tracked.kill()
+
+
+@covers("vrrp_rx_bufs_policy vrrp_rx_bufs_multiplier kernel_rx_buf_size")
+@pytest.mark.usefixtures("host")
+def test_no_advert_of_a_thousand_is_dropped_while_the_vrrp_process_is_busy(tmp_path: Path) -> None:
+    def queues() -> list[tuple[int, int]]:
+        """Return the queued bytes and the dropped packets of each raw socket."""
+        rows = [line.split() for line in Path("/proc/thread-self/net/raw").read_text().splitlines()[1:]]
+        return [(int(row[4].partition(":")[2], 16), int(row[-1])) for row in rows]
+
+    advert = bytes((0x31, 41, 50, 1, 0, 5, 0, 0)) + socket.inet_aton(VIP)
+    packet = bytes.fromhex("45c0 0020 0000 0000 ff70 d095 0a04 0002 e000 0012") + advert
+    text = configuration("vrrp_rx_bufs_policy ADVERT\nvrrp_rx_bufs_multiplier 1000", "kernel_rx_buf_size 2000000")
+    with RunningDaemon(tmp_path, text) as daemon, socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender:
+        until(has_vip, "the node is master")
+        with paused(vrrp_pid(daemon)):
+            for _ in range(1000):
+                sender.sendto(packet, ("eth1", 0x0800, 0, 0, bytes.fromhex("01005e000012")))
+            queued, dropped = max(queues())
+    assert (queued > 1000 * len(packet), dropped) == (True, 0)
+
+
+# -- scheduling ------------------------------------------------------------------------------------------------------
+
+
+@covers("max_auto_priority min_auto_priority_delay")
+@pytest.mark.usefixtures("host")
+def test_vrrp_process_has_real_time_priority_before_any_timer_is_late(tmp_path: Path) -> None:
+    if subprocess.run([program("chrt"), "--rr", "1", "true"], check=False, capture_output=True).returncode:
+        pytest.skip("this host does not allow real-time scheduling")
+    with RunningDaemon(tmp_path, configuration("max_auto_priority 1\nmin_auto_priority_delay 1000")) as daemon:
+        until(has_vip, "the node is master")
+        assert os.sched_getscheduler(vrrp_pid(daemon)) & ~os.SCHED_RESET_ON_FORK == os.SCHED_RR
+
+
+@covers("bfd_rlimit_rttime bfd_rlimit_rtime")
+@pytest.mark.usefixtures("host")
+def test_process_that_runs_bfd_has_no_cpu_time_limit_to_raise(tmp_path: Path) -> None:
+    session = "bfd_instance B {\nneighbor_ip 10.4.0.2\n}\n"
+    with RunningDaemon(tmp_path, configuration("bfd_rlimit_rttime 100000\nbfd_rlimit_rtime 100000") + session) as daemon:
+        until(has_vip, "the node is master")
+        limits = Path(f"/proc/{vrrp_pid(daemon)}/limits").read_text().splitlines()
+        assert limits[resource.RLIMIT_RTTIME + 1].split() == ["Max", "realtime", "timeout", "unlimited", "unlimited", "us"]
+
+
+# -- interfaces and the firewall -------------------------------------------------------------------------------------
+
+
+@covers("linkbeat_use_polling linkbeat_interfaces")
+def test_vip_follows_the_carrier_of_a_polled_interface(start: Start) -> None:
+    start("linkbeat_interfaces {\neth0 ETHTOOL\n}\n" + configuration(instance="linkbeat_use_polling"))
+    until(has_vip, "the node is master")
+    shell("ip link set eth1 down")
+    until(lambda: not has_vip(), "the node has released the VIP")
+    shell("ip link set eth1 up")
+    until(has_vip, "the node is master again")
+
+
+@covers("dynamic_interfaces")
+def test_instance_uses_an_interface_that_is_created_and_recreated_later(start: Start) -> None:
+    start(configuration("dynamic_interfaces allow_if_changes", interface="late0"))
+    for _ in range(2):
+        shell("ip link add late0 up type veth peer name late1")
+        shell("ip address add 10.5.0.1/24 dev late0")
+        shell("ip link set late1 up")
+        until(has_vip, "the node is master")
+        shell("ip link delete late0")
+
+
+@covers("vrrp_ipsets nftables_ifindex namespace_with_ipsets")
+def test_no_accept_blocks_the_vip_in_a_network_namespace(start: Start) -> None:
+    def connection_error(address: str) -> OSError | None:
+        try:
+            socket.create_connection((address, 8080), 0.1, (OWN, 0)).close()
+        except OSError as error:
+            return error
+        return None
+
+    program("nft")
+    start("namespace_with_ipsets\n" + configuration("nftables\nnftables_ifindex\nvrrp_ipsets vips", "no_accept"))
+    until(has_vip, "the node is master")
+    with socket.create_server(("", 8080)):
+        until(lambda: isinstance(connection_error(VIP), TimeoutError), "packets to the VIP are dropped")
+        assert connection_error(OWN) is None
+
+
+# -- files and scripts -----------------------------------------------------------------------------------------------
+
+
+@covers("use_symlink_paths")
+@pytest.mark.usefixtures("host")
+def test_script_runs_by_its_symlink_and_follows_a_change_of_the_target(tmp_path: Path) -> None:
+    link, log = tmp_path / "notify", tmp_path / "calls"
+    for name in ("old", "new"):
+        (tmp_path / name).write_text(f'#!/bin/sh\necho "{name} $0 $3" >>{log}\n')
+        (tmp_path / name).chmod(0o755)
+    log.touch()
+    link.symlink_to("old")
+    with RunningDaemon(tmp_path / "daemon", configuration("use_symlink_paths\nscript_user root", f"notify {link}")):
+        until(lambda: f"old {link} MASTER" in log.read_text(), "the script has run")
+        link.unlink()
+        link.symlink_to("new")
+        shell("ip link set eth1 down")
+        until(lambda: f"new {link} FAULT" in log.read_text(), "the new target has run")
+
+
+@covers("tmp_config_directory")
+def test_daemon_leaves_no_copy_of_the_configuration_in_tmp_config_directory(start: Start, tmp_path: Path) -> None:
+    (directory := tmp_path / "copies").mkdir()
+    start(configuration(f"tmp_config_directory {directory}"))
+    until(has_vip, "the node is master")
+    assert list(directory.iterdir()) == []
+
+
+@covers("debug hashed")
+@pytest.mark.full
+@pytest.mark.usefixtures("namespaces")
+def test_keepalived_only_records_debug_and_ignores_hashed(tmp_path: Path) -> None:
+    def text(instance: str, service: str) -> str:
+        server = "real_server 10.0.1.1 80 {\n}\n"
+        return configuration(instance=instance) + f"virtual_server {VIP} 80 {{\nprotocol TCP\nlb_algo sh\n{service}\n{server}}}\n"
+
+    texts = text("", ""), text("debug 4", "hashed")
+    without, with_them = run_in_sandbox(build_library(tmp_path), lambda keepalived: [keepalived.read(t).dump for t in texts])
+    assert "Hashed = disabled" in without
+    differing = {*with_them.splitlines()} ^ {*without.splitlines()}
+    assert [line.strip() for line in differing if "Last transition" not in line] == ["Debug level = 4"]
+
+
+# -- health checks ---------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def regex_server(host: None) -> Iterator[Callable[[str], str]]:
+    """Serve a page for which a search backtracks deeply. Yield a function that returns its ``real_server`` block."""
+
+    def serve(server: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                with server.accept()[0] as client:
+                    client.recv(4096)
+                    client.sendall(b"HTTP/1.0 200 OK\r\n\r\nx" + b"ab" * 1900 + b"c")
+
+    with socket.create_server((OWN, 8080)) as server:
+        threading.Thread(target=serve, args=(server,), daemon=True).start()
+        yield lambda more: f'real_server {OWN} 8080 {{\nHTTP_GET {{\nurl {{\npath /\nregex "x(a|b)*c"\n{more}\n}}\n}}\n}}'
+        server.shutdown(socket.SHUT_RDWR)
+
+
+@covers("regex_stack")
+def test_regex_that_needs_a_large_stack_matches(regex_server: Callable[[str], str]) -> None:
+    text = f"virtual_server {VIP} 80 {{\nprotocol TCP\n{regex_server('regex_stack 32768 1048576')}\n}}\n"
+    (check,) = compile_text(text, "f").configuration.virtual_servers[0].real_servers[0].checks
+    assert asyncio.run(run_probe(check)).passed
+
+
+@pytest.mark.full
+def test_keepalived_needs_regex_stack_for_that_regex(regex_server: Callable[[str], str], tmp_path: Path) -> None:
+    skip_without_ipvs()
+    results = []
+    for number, keyword in enumerate(("", "regex_stack 32768 1048576")):  # the stack is shared by all checks of a daemon
+        (tmp_path / str(number)).mkdir()
+        results += keepalived_check_results([regex_server(keyword)], tmp_path / str(number))
+    assert results == [False, True]
