@@ -199,6 +199,8 @@ if a pattern,
 if an alternative in braces matches none,
 .B includea
 for each of these reasons.
+.B include_check
+in global_defs applies such rules to a plain include.
 .TP
 .BI @ ID \ LINE
 The line applies only if

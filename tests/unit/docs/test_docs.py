@@ -11,6 +11,8 @@ import pytest
 from click.testing import CliRunner
 
 from relevo.cli.commands import COMMANDS, relevo
+from relevo.config.language.keyword_reference import support_levels
+from relevo.config.language.registry import SupportLevel
 
 ROOT = Path(__file__).parents[3]
 PAGES = [
@@ -31,6 +33,23 @@ def test_generated_pages_agree_with_the_code() -> None:
         [sys.executable, ROOT / "scripts" / "reference", "--check"], capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("name", ["README.md", "docs/reference/keepalived-differences.md"])
+def test_keyword_figures_and_lists_agree_with_the_keyword_table(name: str) -> None:
+    text, levels = " ".join((ROOT / name).read_text(encoding="utf-8").split()), support_levels()
+    implemented, unnecessary, missing = ({key for key in levels if levels[key] is level} for level in SupportLevel)
+    figures = f"{len(implemented)} are implemented, {len(unnecessary)} are unnecessary, and {len(missing)} are missing"
+    assert f"Of keepalived's {len(levels)} keywords, {figures}" in text
+    if name == "README.md":
+        lists = [(text.partition(figures)[2].partition(". ")[0], missing)]
+    else:
+        lines = (ROOT / name).read_text(encoding="utf-8").partition("## Keywords without effect")[2].partition("\n## ")[0]
+        tables = re.findall(r"(?:^\| .*\n)+", lines.replace("|---|---|---|\n", ""), re.M)
+        columns = [" ".join(row.split(" | ")[1] for row in table.splitlines()) for table in tables]
+        lists = list(zip(columns, (missing, unnecessary), strict=True))
+    for listed, expected in lists:
+        assert set(re.findall(r"`(\w+)`", listed)) == expected
 
 
 def anchors(page: Path) -> set[str]:
