@@ -107,6 +107,7 @@ def test_absent_or_restarted_bus_is_a_problem_until_it_is_back(host: BusHost) ->
     assert worker(host)["restarts"] == 0
 
 
+@pytest.mark.full
 def test_reloads_start_and_stop_the_service(tmp_path: Path) -> None:
     with bus_host(tmp_path, has_accounts=False) as host:
         host.start_bus()
@@ -174,3 +175,17 @@ def test_replacement_process_signals_the_states_and_a_last_instance_its_removal(
     reload(host, "global_defs {\nenable_dbus\n}\n")
     host.wait_for_signal("Vrrp", "VrrpStopped")
     assert host.signals(f"Instance/{V}")[-1] == "3"
+
+
+@pytest.mark.full
+def test_instances_without_an_interface_use_the_configured_name_and_may_conflict(host: BusHost) -> None:
+    def unbound(name: str, number: int, device: str) -> str:
+        unicast = f"unicast_src_ip 10.9.0.1\nunicast_peer {{\n10.9.0.{number}\n}}"
+        return instance(name, 7, f"10.9.0.{100 + number}/24 dev {device}", unicast).replace("interface v-0\n", "")
+
+    host.start_bus()
+    settings = "global_defs {\nenable_dbus\ndbus_no_interface_name un-bound\n}\n"
+    host.start_daemon(RELEVO_KEEPALIVED, settings + unbound("A", 2, "v-0") + unbound("B", 3, "v1"))
+    host.wait_for_signal("Instance/un_bound/7/IPv4", "2")
+    reasons = {problem["subject"]: problem["reason"] for problem in status(host)["conditions"]}
+    assert reasons["D-Bus object of B"] == f"its path {ROOT}/Instance/un_bound/7/IPv4 already belongs to A"

@@ -174,6 +174,8 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     """How long a returning master waits for connection sync before it preempts; 0 disables the wait."""
     preempt_failing_master: bool = False
     """While a weighted tracker fails, the priority drops to 1, and such a master is preempted despite ``nopreempt``."""
+    interface_omitted: bool = False
+    """The block has no ``interface`` line, so ``interface`` is the VRF or the device of a VIP."""
     strict: bool = False
     """Whether strict mode is on. Its effects are already applied to the other fields."""
     down_timer_adverts: int = 3

@@ -134,6 +134,7 @@ class InstanceBuilder:
             VrrpInstance,
             name=name_of(fields),
             interface=interface,
+            interface_omitted=not fields.given(INTERFACE),
             virtual_router_id=router_id,
             priority=priority,
             starts_as_master=starts_as_master,

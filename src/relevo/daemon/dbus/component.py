@@ -52,7 +52,7 @@ def root_path(settings: GlobalDefs) -> str:
 
 
 def instance_path(instance: VrrpInstance, settings: GlobalDefs) -> str:
-    interface = _path_element(instance.interface or settings.dbus_no_interface_name)
+    interface = _path_element(settings.dbus_no_interface_name if instance.interface_omitted else instance.interface)
     return f"{root_path(settings)}/Instance/{interface}/{instance.virtual_router_id}/{'IPv6' if instance.is_ipv6 else 'IPv4'}"
 
 

@@ -58,6 +58,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     },
     GlobalDefs: {
         **_all(no_impact, "router_id no_email_faults no_checker_emails log_unknown_vrids"),
+        **_all(no_impact, "enable_dbus dbus_service_name dbus_no_interface_name"),
         **_all(script, "script_user script_group script_timeout_s enable_script_security"),
         **_all(access, "deny_file allow_file"),
         "lvs_sync_daemon": synchronisation,
@@ -71,7 +72,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     VrrpInstance: {
         **_must_agree(VrrpInstance),
         **_all(routers.election, "priority preempt preempt_delay_s preempt_when_synced_s"),
-        **_all(no_impact, "starts_as_master smtp_alert promote_secondaries"),
+        **_all(no_impact, "interface_omitted starts_as_master smtp_alert promote_secondaries"),
         **_all(always(Certainty.NOT_KNOWN, Why.ADDRESSES_MUST_AGREE), "addresses excluded_addresses"),
         "advert_interval_s": routers.interval,
         **_all(routers.tracked, "tracked preempt_failing_master"),
