@@ -20,7 +20,7 @@ from typing import Final, NoReturn, TextIO
 
 import msgspec
 
-from relevo import __version__
+from relevo import KEEPALIVED_VERSION, __version__
 from relevo.alerts.log_output import FACILITIES
 from relevo.compat.keepalived.options import HELP, SIGNALS, Arguments, BadOption, parse_arguments
 from relevo.daemon.config.load_protocol import LoadResult
@@ -35,8 +35,6 @@ from relevo.host.files.state_dir import fallback_warnings, state_directory
 from relevo.model.process import PlaneAtStop, Processes
 from relevo.observe.redacted_config import without_secrets
 
-KEEPALIVED_VERSION: Final = "2.4.3"
-"""The keepalived release whose configuration language Relevo implements. Scripts parse it from line 1 of ``--version``."""
 FEATURES: Final = """
 configure options: --enable-json --enable-bfd --enable-regex --enable-snmp --enable-snmp-rfcv2 --enable-snmp-rfcv3 --enable-dbus
 
