@@ -18,6 +18,7 @@ from tests.sim.heartbeat_differential.generate import SCRIPT_TIMEOUT_S, MoreFaul
 GATEWAY, WRONG_GATEWAY = "10.0.0.254", "10.0.0.253"
 QUEUE_GROWTH = 0.3
 """A queue grows by at most this many seconds at once, and by as much again every 0.3 s."""
+DRAIN_STEP_S = 0.05
 
 
 class Neighbour(Member):
@@ -149,8 +150,15 @@ class Network(SimulatedCluster):
 
     def _fill_queue(self, delays: dict[str, float], event: Event) -> None:
         if event not in self.active_faults:
-            delays[event.node] = 0.0
+            self._drain_queue(delays, event)
             return
         delays[event.node] = min(event.amount, delays.get(event.node, 0.0) + QUEUE_GROWTH)
         if delays[event.node] < event.amount:
             self.simulation.at(self.simulation.now + QUEUE_GROWTH, partial(self._fill_queue, delays, event))
+
+    def _drain_queue(self, delays: dict[str, float], event: Event) -> None:
+        """Shorten the delay in real time. The backlog is other traffic, so it also delays a node that has sent nothing."""
+        active = {(other.node, other.trouble, other.subject) for other in self.active_faults}
+        if delays.get(event.node) and (event.node, event.trouble, event.subject) not in active:
+            delays[event.node] = max(0.0, delays[event.node] - DRAIN_STEP_S)
+            self.simulation.at(self.simulation.now + DRAIN_STEP_S, partial(self._drain_queue, delays, event))
