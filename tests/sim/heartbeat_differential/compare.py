@@ -22,6 +22,7 @@ class TradeOff(enum.StrEnum):
     EARLY_TAKEOVER = "an outage longer than the detection time moves the VIP"
     ISOLATED_NODE = "a node that reaches neither its gateway nor a known host does not serve"
     SECOND_FAULT = "a second fault hits a node that VRRP would have given another role"
+    USEFUL_MOVE = "the VIP moves on request, or to shorten an outage"
     QUORUM = "no_quorum_policy yield"
     FENCING = "fence_script"
 
@@ -67,8 +68,7 @@ def _differences(scenario: Scenario, plain: Result, heartbeats: Result, allowed:
     diverged = len(set(heartbeats.holders) - set(plain.holders)) if TradeOff.SECOND_FAULT in allowed else 0
     isolated_s = heartbeats.isolated_s if TradeOff.ISOLATED_NODE in allowed else {}
     extra_moves = 2 * (early + diverged + (heartbeats.isolations if TradeOff.ISOLATED_NODE in allowed else 0))
-    if len(scenario.events) > 1:  # the operator has requested these moves, although another fault may keep VRRP from making them
-        extra_moves += 2 * sum(event.trouble is Fault.HAND_OVER for event in scenario.events)
+    extra_moves += 2 * _useful_moves(scenario, plain, heartbeats) if TradeOff.USEFUL_MOVE in allowed else 0
     faults = len({event.at for event in scenario.events})
     extra_s = TOLERANCE_S * (faults + early) + diverged * scenario.master_down_s
     extra_s += (faults - 1) * scenario.advert_int  # after the first fault, the adverts of the two runs are out of phase
@@ -91,3 +91,10 @@ def _differences(scenario: Scenario, plain: Result, heartbeats: Result, allowed:
     if heartbeats.script_lead_s < min(plain.script_lead_s, skew_s) - 0.01 and faults == 1:
         found.append(f"the old master's notify script has a lead of only {heartbeats.script_lead_s:.2f} s")
     return found
+
+
+def _useful_moves(scenario: Scenario, plain: Result, heartbeats: Result) -> int:
+    """Count the requested moves, which another fault may keep VRRP from making, and one that saves every client an outage."""
+    requested = sum(event.trouble is Fault.HAND_OVER for event in scenario.events) if len(scenario.events) > 1 else 0
+    gains_s = [plain.outage_s[client] - heartbeats.outage_s[client] for client in plain.lost]
+    return requested + (min(gains_s) > scenario.master_down_s)
