@@ -22,7 +22,6 @@ from relevo.host.network import firewall
 from relevo.host.network.netlink import NETFILTER
 from relevo.host.network.netlink_monitor import NetlinkMonitor
 from relevo.host.network.sysctl import Sysctl
-from relevo.host.processes import track_processes
 from relevo.host.processes.resolve_script import prepare
 from relevo.host.processes.run_command import run_for_error
 from relevo.model import Configuration, Script
@@ -46,6 +45,8 @@ def set_up_process(configuration: Configuration, name: str) -> socket.socket | N
     processes = configuration.global_defs.processes
     connector = None
     if processes.net_namespace:
+        from relevo.host.processes import track_processes  # imported lazily: few configurations have a namespace
+
         connector = track_processes.connector()  # open it first: the kernel reports processes only in the initial namespace
         path = os.path.join(NETWORK_NAMESPACES, processes.net_namespace)
         try:

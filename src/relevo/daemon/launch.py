@@ -26,6 +26,7 @@ from relevo.daemon.config.load_protocol import SourceFiles
 from relevo.daemon.config.reader_process import read_to_end
 from relevo.daemon.options import EXIT_FAILED, Options, lock_directories
 from relevo.errors import RelevoError
+from relevo.host.files import release_archive
 from relevo.host.processes import pid1
 from relevo.model import Configuration
 
@@ -82,6 +83,11 @@ def send_to_daemon(start: Start) -> NoReturn:
 
 def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback for Ctrl-C until the supervisor has its handler
+    archive_error = ""
+    try:
+        release_archive.create()  # before the imports, for which Python would otherwise keep a listing of each directory
+    except OSError as error:
+        archive_error = error.strerror or str(error)
     from relevo.daemon.supervisor import run
 
     data = read_to_end(sock)
@@ -97,7 +103,7 @@ def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
     report_start = _daemonise() if start.background else _report_in_foreground  # forks: before the event loop
     try:
         options = lock_directories(start.options)
-        sys.exit(run(options, start.configuration, start.texts, started=lambda: report_start("", os.EX_OK)))
+        sys.exit(run(options, start.configuration, start.texts, lambda: report_start("", os.EX_OK), archive_error))
     except RelevoError as error:
         hint = f"  hint: {error.hint}\n" if error.hint else ""
         report_start(f"{program}: {error}\n{hint}", EXIT_FAILED)

@@ -24,7 +24,6 @@ from relevo.model.problem_kinds import MAILS, WEBHOOK_ALERTS, Kind, Level
 from relevo.model.reason import Reason, Why, join_reasons, text_reason
 from relevo.model.service_table import SyncRole, SyncState
 from relevo.observe.certificates import to_replace
-from relevo.observe.explain import MAX_LISTED, worst_check
 from relevo.observe.problem_grouping import MIN_GROUP_SIZE, group_by_cause
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import InstanceSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
@@ -32,6 +31,8 @@ from relevo.wire.hello import MAX_NAME, truncate
 
 TAKEOVER_SETTLE_S: Final = 5.0
 """Seconds after a takeover by which the previous master has stopped reporting itself as master."""
+MAX_LISTED: Final = 5
+"""Maximum number of servers listed in one sentence."""
 DISABLED_MODES: Final = ("drain", "maint")
 """Override modes in which a server that is down is not a problem."""
 _TRACKER_FAILURES: Final = {
@@ -333,6 +334,13 @@ def _certificates(snapshot: Snapshot) -> Iterator[Condition]:
 def _explain_command(service: ServiceSnapshot) -> str:
     """Return the command that explains a virtual server. A firewall mark service has no address, so its name is used."""
     return f"relevo explain '{service.name}'" if service.mark else f"relevo explain {service.endpoint}"
+
+
+def worst_check(real: ServerSnapshot) -> Reason | None:
+    """Return the last result of a failing check, else of the first check; ``None`` if no check has a result."""
+    checks = (check for check in real.checks if check.last_result)
+    worst = min(checks, key=lambda check: check.up, default=None)
+    return None if worst is None else Reason(Why.OF, (worst.kind, worst.why or worst.last_result))
 
 
 def _first_names(names: Sequence[str]) -> str:

@@ -18,6 +18,9 @@ NOT_IN_THE_SUPERVISOR = (
     "aiosmtplib click dns email http jeepney jinja2 pyroute2 rich starlette uvicorn",
     "relevo.alerts.outbox relevo.alerts.spool relevo.fsm.mail_queue",
     "relevo.compat relevo.config relevo.lab relevo.sim relevo.web",
+    # Needed only for a command, a signal or a rare keyword.
+    "relevo.observe.explain relevo.observe.keepalived_dumps relevo.node.recorder.recording_file",
+    "relevo.host.processes.track_processes",
     # Easily imported for one function, at 100 kB and more each.
     "argparse difflib json pickle pkgutil shutil statistics tempfile",
 )

@@ -17,7 +17,6 @@ from relevo.daemon.clock import Clock
 from relevo.daemon.control.event_files import EventFiles
 from relevo.model.reason import Reason, Why
 from relevo.observe.event_history import Event, EventKind, History
-from relevo.observe.explain import format_duration
 from relevo.observe.rate_history import INTERVAL_S, Rates
 from relevo.observe.snapshot import Snapshot
 
@@ -58,6 +57,8 @@ class HistoryStore:
     def _record_clock_step(self) -> None:
         """Add an event if the clock was stepped. Earlier events keep their times, as log lines do; numbers give the order."""
         if step_s := self._clock.offset - self._offset:
+            from relevo.observe.explain import format_duration  # imported lazily: the daemon needs nothing else of that package
+
             self._offset = self._clock.offset  # update first, because ``add`` calls this method again
             why = Reason(Why.SET_FORWARD if step_s > 0 else Why.SET_BACK, (format_duration(abs(step_s)),))
             self.add(EventKind.DAEMON, "clock", "set", why)

@@ -29,7 +29,6 @@ from relevo.model import Configuration, PlaneTimeouts, ServerMode, service_table
 from relevo.model.access_lists import AccessListSummary
 from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, Why
-from relevo.node.recorder.recording_file import encode_recording
 from relevo.non_utf8 import escape_line
 from relevo.observe.event_history import EventKind
 from relevo.observe.service_names import is_same
@@ -103,6 +102,8 @@ async def _events(request: schema.Events, daemon: Daemon) -> schema.EventList:
 
 @dispatch.register
 async def _record(_: schema.Record, daemon: Daemon) -> schema.Recording:
+    from relevo.node.recorder.recording_file import encode_recording  # imported lazily: most daemons never need it
+
     recordings = {"director": daemon.find(VrrpComponent).recording, "balancer": daemon.find(BalancerComponent).recording}
     node = daemon.configuration.global_defs.router_id or gethostname()
     # This takes about a second, so it runs in a thread to avoid delaying other requests.

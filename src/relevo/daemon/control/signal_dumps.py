@@ -11,8 +11,9 @@ import os
 import signal
 import socket
 from collections.abc import Callable, Iterator
+from functools import cached_property
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -20,10 +21,11 @@ from relevo.daemon.component import Component, Daemon
 from relevo.fsm.reporting import Incident
 from relevo.host.files.atomic_write import write_atomically
 from relevo.model.problem_kinds import IncidentKind
-from relevo.observe import keepalived_dumps
-from relevo.observe.keepalived_json import json_dump
 from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
+
+if TYPE_CHECKING:
+    from relevo.observe.keepalived_dumps import Statistics
 
 DATA: Final = signal.SIGUSR1
 STATS: Final = signal.SIGUSR2
@@ -45,9 +47,14 @@ class DumpsComponent(Component):
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self._statistics = keepalived_dumps.Statistics()
         self._writing: set[int] = set()
         self._requested: set[int] = set()
+
+    @cached_property
+    def _statistics(self) -> Statistics:
+        from relevo.observe.keepalived_dumps import Statistics
+
+        return Statistics()
 
     def start(self) -> None:
         for number in RELEVO_FILES:
@@ -84,6 +91,10 @@ class DumpsComponent(Component):
 
     def _keepalived_files(self, number: int, snapshot: Snapshot) -> Iterator[tuple[Path, str]]:
         """Yield the path and content of each file that keepalived writes on a signal."""
+        # Imported lazily: most daemons never receive these signals.
+        from relevo.observe import keepalived_dumps
+        from relevo.observe.keepalived_json import json_dump
+
         configuration = self.daemon.configuration
         declared, processes = configuration.global_defs.dumps, configuration.global_defs.processes
         if number == JSON:

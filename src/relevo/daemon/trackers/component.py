@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from relevo.daemon.component import Component, Daemon
 from relevo.errors import HostError
@@ -21,13 +21,15 @@ from relevo.host.files.track_files import read_number
 from relevo.host.files.watched_files import FileWatcher
 from relevo.host.processes.resolve_script import Command, prepare, start_error
 from relevo.host.processes.run_command import CommandResult, Outcome, run_command
-from relevo.host.processes.track_processes import ProcessWatcher
 from relevo.model import Configuration, TrackerKind, TrackFile
 from relevo.model.problem_kinds import IncidentKind
 from relevo.node.balancer.effects import ServiceFound
 from relevo.node.trackers import Effect, RunScript, StopScript, Trackers, WatchFiles, WatchProcesses
 from relevo.node.vrrp.effects import SessionChanged
 from relevo.node.vrrp.inputs import Observation
+
+if TYPE_CHECKING:
+    from relevo.host.processes.track_processes import ProcessWatcher
 
 SWEEP_S: Final = 1.0
 """Polling interval for changes that the kernel does not report."""
@@ -188,6 +190,8 @@ class TrackersComponent(Component):
             return
         loop = asyncio.get_running_loop()
         if self._processes is None:
+            from relevo.host.processes.track_processes import ProcessWatcher  # imported lazily: few configurations need it
+
             self._processes = ProcessWatcher(self.daemon.connector)
             self._processes.open()
             descriptor = self._processes.fileno()

@@ -11,9 +11,8 @@ sentence may be reworded, together with its translation in ``web/locale``: progr
 
 from relevo.observe.explain.routers import WAITING, instance, recently_dropped, route
 from relevo.observe.explain.sentence import Sentence, format_duration
-from relevo.observe.explain.servers import override_text, remarks, server, state_of_server, worst_check
+from relevo.observe.explain.servers import override_text, remarks, server, state_of_server
 from relevo.observe.explain.services import (
-    MAX_LISTED,
     firewall,
     inactive_instance,
     is_filtering,
@@ -22,6 +21,7 @@ from relevo.observe.explain.services import (
     state_of_service,
 )
 from relevo.observe.explain.subjects import explain
+from relevo.observe.health import MAX_LISTED, worst_check
 
 __all__ = [
     "MAX_LISTED",

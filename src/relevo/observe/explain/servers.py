@@ -100,13 +100,6 @@ def state_of_server(real: ServerSnapshot) -> str:
     return "UP" if real.up else "DOWN"
 
 
-def worst_check(real: ServerSnapshot) -> Reason | None:
-    """Return the last result of a failing check, else of the first check; ``None`` if no check has a result."""
-    checks = (check for check in real.checks if check.last_result)
-    worst = min(checks, key=lambda check: check.up, default=None)
-    return None if worst is None else Reason(Why.OF, (worst.kind, worst.why or worst.last_result))
-
-
 def remarks(real: ServerSnapshot, now: float) -> list[Reason | str]:
     """Return the remarks for a server's table row: its override, and why it is unused."""
     candidates = (override_text(real, now), "" if is_disabled(real) else real.unused)

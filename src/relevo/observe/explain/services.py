@@ -9,16 +9,13 @@ The data plane has failed: …                                flood protection, 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from relevo.model.reason import Reason, Why, join_reasons, text_reason
 from relevo.model.service_table import ShieldState
 from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
 from relevo.observe.explain.servers import why_idle
+from relevo.observe.health import MAX_LISTED
 from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
-
-MAX_LISTED: Final = 5
-"""Maximum number of servers listed in one sentence."""
 
 
 def state_of_service(virtual: ServiceSnapshot) -> str:
