@@ -125,6 +125,7 @@ def test_lowest_declared_versions_of_the_dependencies_work(tmp_path: Path) -> No
     done = run("-m", "pip", "install", "--quiet", "--target", str(tmp_path), *lowest)
     assert done.returncode == 0, done.stderr
     tests = [str(ROOT / "tests/unit" / name) for name in ("alerts", "api", "cli", "daemon", "discovery", "lab", "web")]
+    tests.append(str(ROOT / "tests/interop/test_dbus.py"))
     done = run("-m", "pytest", "-q", "-p", "no:cacheprovider", *tests, PYTHONPATH=str(tmp_path), RELEVO_FULL="")
     assert done.returncode == 0, done.stdout[-5000:]
 
