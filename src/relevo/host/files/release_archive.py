@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
@@ -170,7 +171,9 @@ def _write(descriptor: int, roots: Iterable[str]) -> tuple[int, int]:
         index_at = archive.tell()
         archive.write(index + b"\0")
         os.fchmod(descriptor, 0o400)
-        return os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY), index_at
+        with open(f"/proc/self/fd/{descriptor}", "rb", buffering=0) as reader:
+            # The number must be above 2 even if the standard streams are closed, because a daemon redirects those.
+            return fcntl.fcntl(reader, fcntl.F_DUPFD_CLOEXEC, 3), index_at
 
 
 def _files(root: str) -> Iterator[str]:
