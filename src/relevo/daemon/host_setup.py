@@ -24,11 +24,12 @@ from relevo.host.network.netlink_monitor import NetlinkMonitor
 from relevo.host.network.sysctl import Sysctl
 from relevo.host.processes.resolve_script import prepare
 from relevo.host.processes.run_command import run_for_error
-from relevo.model import Configuration, Script
+from relevo.model import Configuration, Script, ServiceKey
 from relevo.model.configuration import Firewall as FirewallSettings
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.process import NETWORK_NAMESPACES
 from relevo.node.vrrp.effects import LocalAddresses
+from relevo.planes import registry
 from relevo.wire import nftables
 
 IGMP_REPORTS: Final = Path("/proc/sys/net/ipv4/igmp_link_local_mcast_reports")
@@ -139,6 +140,7 @@ class Firewall(Component):
         super().__init__(daemon)
         self._local: frozenset[str] = frozenset()
         self._dropped: frozenset[str] = frozenset()
+        self._proxied: frozenset[ServiceKey] = frozenset()
         self._settings = FirewallSettings()  # the settings of the installed rules
         self._failed = False
         self._changing = asyncio.Lock()
@@ -178,15 +180,16 @@ class Firewall(Component):
         """Update the rules to match the VIPs that are currently on this node."""
         async with self._changing:  # read the addresses under the lock, so that a delayed call applies the latest
             addresses = self._to_drop()
+            proxied = self._proxied_services(addresses)
             settings, previous = self.daemon.configuration.global_defs.firewall, self._settings
-            is_unchanged = addresses == self._dropped and (settings == previous or not addresses)
+            is_unchanged = (addresses, proxied) == (self._dropped, self._proxied) and (settings == previous or not addresses)
             if is_unchanged and not self._failed:
                 return
-            problems = [await firewall.apply(settings, addresses)]
+            problems = [await firewall.apply(settings, addresses, proxied)]
             if self._dropped and settings.table != previous.table:  # remove the old table last, so that no packet slips through
                 problems.append(await firewall.apply(previous, frozenset()))
             problem = "; ".join(filter(None, problems))
-            self._dropped, self._settings = addresses, settings
+            self._dropped, self._proxied, self._settings = addresses, proxied, settings
             self._failed = bool(problem and addresses)  # retried at the next reload
             if addresses:
                 self._changes.subscribe()
@@ -195,6 +198,13 @@ class Firewall(Component):
             self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "no_accept", problem if self._failed else ""))
             if problem and not addresses:
                 self.report(Incident(f"no_accept: {problem}", kind=IncidentKind.CONTINUED))
+
+    def _proxied_services(self, addresses: frozenset[str]) -> frozenset[ServiceKey]:
+        """Return the services at ``addresses`` that need an exception: a data plane in the kernel runs before the rules."""
+        if not addresses or not registry.needs_process(self.daemon.plane.name):
+            return frozenset()
+        keys = (key for service in self.daemon.configuration.virtual_servers for key in service.keys)
+        return frozenset(key for key in keys if key.endpoint.address in addresses and key.endpoint.port)
 
     def _to_drop(self) -> frozenset[str]:
         no_accept = (instance for instance in self.daemon.configuration.vrrp_instances if not instance.accept)

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from relevo.wire import arp
-from tests.conftest import shell
-from tests.unit.in_process_daemon import FIRST, RunningDaemon, servers, service, until
+from tests.conftest import program, shell
+from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, real_server, servers, service, until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 
@@ -148,3 +148,38 @@ def test_reloads_that_add_or_remove_directors_end_in_the_state_of_a_fresh_start(
         for text in (directors, plain, directors):
             daemon.reload(text)
             until(lambda text=text: state(daemon) == fresh[text], "the state is that of a fresh start")
+
+
+def test_virtual_server_on_the_proxy_is_reachable_in_strict_mode(tmp_path: Path) -> None:
+    def is_dropped(port: int) -> bool:
+        try:
+            socket.create_connection((vip, port), 0.1, ("10.4.0.1", 0)).close()
+        except OSError as error:
+            return isinstance(error, TimeoutError)
+        return False
+
+    program("nft")
+    vip = "10.4.0.100"
+    shell("ip addr add 10.4.0.1/24 dev eth0")
+    text = FILE.replace("disable_local_igmp", "vrrp_strict\ndata_plane proxy") % ""
+    with real_server(FIRST, 8041), RunningDaemon(tmp_path, text + service(8041, FIRST).replace(VIRTUAL, vip)) as daemon:
+        daemon.wait_for(lambda snapshot: servers(snapshot)[FIRST])
+        until(lambda: placed()[0] and is_dropped(8042), "other ports of the VIP are blocked")
+        with socket.create_connection((vip, 8041), 5, ("10.4.0.1", 0)) as client:
+            assert client.recv(100).decode() == FIRST
+        daemon.reload(text)
+        until(lambda: is_dropped(8041), "the exception is removed with the virtual server")
+
+
+def test_vrrp_process_runs_with_process_names_bfd_settings_and_a_low_cpu_time_limit(tmp_path: Path) -> None:
+    shell("ip addr add 10.4.0.1/24 dev eth0")
+    cpu = max(os.sched_getaffinity(0))
+    keywords = f"process_names\nbfd_priority 19\nvrrp_rlimit_rttime 1000\nbfd_cpu_affinity {cpu}\ndata_plane memory"
+    text = FILE.replace("disable_local_igmp", keywords) % "" + service(8041, FIRST)
+    text += "bfd_instance B {\nneighbor_ip 10.4.0.2\n}\n"
+    with RunningDaemon(tmp_path, text) as daemon:
+        snapshot = daemon.wait_for(lambda snapshot: snapshot.director.instances[0] and snapshot.balancer.services[0])
+        pids = {Path(f"/proc/{worker.pid}/comm").read_text().strip(): worker.pid for worker in snapshot.workers}
+        assert {"keepalived_vrrp", "keepalived_lvs"} <= pids.keys()
+        vrrp = pids["keepalived_vrrp"]
+        assert (os.getpriority(os.PRIO_PROCESS, vrrp), os.sched_getaffinity(vrrp)) == (19, {cpu})
