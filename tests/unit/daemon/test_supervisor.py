@@ -84,6 +84,20 @@ def test_burst_of_script_exits_loses_no_signal(tmp_path: Path, monkeypatch: pyte
     asyncio.run(work())
 
 
+@pytest.mark.parametrize("ignore_sigint", [False, True])
+def test_sigint_stops_the_daemon_unless_it_is_ignored(tmp_path: Path, ignore_sigint: bool) -> None:
+    async def work() -> list[str]:
+        supervisor, calls = supervisor_in(tmp_path, ignore_sigint=ignore_sigint), []
+        supervisor.stop = lambda *_: calls.append("stop")
+        supervisor.log = lambda text, *_: calls.append(text)
+        supervisor._handle_signals(asyncio.get_running_loop())
+        os.kill(os.getpid(), signal.SIGINT)
+        await until(lambda: calls != [])
+        return calls
+
+    assert asyncio.run(work())[0] == ("Ignoring SIGINT (--ignore-sigint)" if ignore_sigint else "stop")
+
+
 # -- races between reloads, restarts and stops ------------------------------------------------------------------------
 
 
