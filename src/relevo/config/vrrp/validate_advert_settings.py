@@ -196,7 +196,8 @@ def source(fields: Fields, *, ipv6: bool) -> str:
     declared = fields.given(SOURCE, "")
     if declared and is_ipv6(declared) != ipv6:
         message = f"source address {declared} has a different IP version than the VIPs: ignored"
-        fields.report(Severity.ERROR, SOURCE.key, message, "use a local address of the VIPs' IP version")
+        with fields.diagnostics.advisory(not fields.given(ADDRESSES)):
+            fields.report(Severity.ERROR, SOURCE.key, message, "use a local address of the VIPs' IP version")
         return ""
     return declared
 
