@@ -31,6 +31,7 @@ NOTIFYING = (
         ("/bin/ps aux|grep nginx", "|"),
         ("/bin/curl -s localhost 2>&1", "2>"),
         ("/bin/test -f /a && /bin/b", "&&"),
+        ("/bin/systemctl is-active ssh && /bin/b", "&&"),
         ("/bin/a||/bin/b", "||"),
         ("/bin/a; /bin/b", ";"),
         ("/bin/a &", "&"),

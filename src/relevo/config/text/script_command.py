@@ -35,6 +35,8 @@ _DELIMITER_OPTION: Final = r"(?:\S*/)?(?:cut|g?awk|sort) (?:.* )?-[dFt] ?[|;]"
 """A command up to a field delimiter that looks like an operator."""
 _OWN_OPERATORS: Final = {"test": "< >", "[": "< >", "expr": "< > | &", "find": ";"}
 """Programs that take some operators as arguments."""
+_WRAPPERS: Final = ("env", "nice", "runuser", "sshpass", "sudo", "timeout")
+"""Programs whose arguments include another command."""
 _LETTER_ESCAPES: Final = {"a": "\a", "b": "\b", "E": "\x1b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 
 
@@ -69,7 +71,8 @@ def shell_operator(command: str) -> str:
     accepted: list[str] = []
     words = re.findall(_WORD, re.sub(_ESCAPED_QUOTES, _as_plain_quotes, command))
     for number, word in enumerate(words):
-        unquoted, program = re.sub(_QUOTED, "_", word), word.rpartition("/")[2]
+        may_be_program = number == 0 or words[0].rpartition("/")[2] in _WRAPPERS
+        unquoted, program = re.sub(_QUOTED, "_", word), word.rpartition("/")[2] if may_be_program else ""
         if program == "ssh":  # the remote shell interprets the rest
             break
         is_redirection = number == 0 and word[0] in "<>"  # Relevo executes a leading redirection itself
