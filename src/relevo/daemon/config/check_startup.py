@@ -15,7 +15,6 @@ from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_server_lists
 from relevo.errors import HostError
 from relevo.host.processes.resolve_script import missing_identity
-from relevo.host.sockets.agentx_socket import parse_address
 from relevo.model import Configuration, Endpoint, Protocol
 from relevo.model.process import NETWORK_NAMESPACES
 
@@ -105,9 +104,12 @@ def _check_firewall(configuration: Configuration) -> Iterator[ModelDiagnostic]:
 
 def _check_snmp_socket(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     """Only the notation is checked, because snmpd may start after the daemon."""
+    if configuration.snmp is None:
+        return
+    from relevo.host.sockets.agentx_socket import parse_address  # imports asyncio, which is slow
+
     try:
-        if configuration.snmp is not None:
-            parse_address(configuration.snmp.socket)
+        parse_address(configuration.snmp.socket)
     except HostError as error:
         yield _warning(str(error), "use the address of agentXSocket in snmpd.conf", "global_defs", "snmp_socket")
 
