@@ -46,7 +46,7 @@ class Preflight:
         checks = HostChecks(model, list_references.sync_path(model, self._positions), as_keepalived=as_keepalived)
         checks.run()
         self.plane = checks.plane
-        for diagnostic in checks.diagnostics:
+        for diagnostic in *checks.diagnostics, *checks.mistakes:
             diagnostic.add_to(self._compiled.diagnostics, self._positions, self._file)
 
 
@@ -57,6 +57,7 @@ class HostChecks:
         self.model = model
         self._as_keepalived = as_keepalived
         self.diagnostics: list[ModelDiagnostic] = []
+        self.mistakes: list[ModelDiagnostic] = []  # ``keepalived -t``, and so ``reload_check_config``, accepts these
         self.plane = model.global_defs.plane  # after the checks, the data plane that "auto" selects on this host
         self._sync_path = sync_path
 
@@ -66,7 +67,7 @@ class HostChecks:
         self._check_mail_server()
         self.diagnostics += check_prefix_lists(self.model)
         if not self._as_keepalived:
-            self.diagnostics += check_startup(self.model, self.plane)
+            self.mistakes += check_startup(self.model, self.plane)
 
     def run_in_daemon(self) -> None:
         """Run the checks that are safe in the daemon: root parses no regex or prefix list, and a reload must not wait for DNS."""
@@ -76,7 +77,7 @@ class HostChecks:
         self._check_own_addresses()
         self.diagnostics += check_files(self.model)
         if not self._as_keepalived:
-            self.diagnostics += check_network(self.model, self._sync_path)
+            self.mistakes += check_network(self.model, self._sync_path)
         if self._uses_data_plane():
             self._check_data_plane()
 
@@ -233,9 +234,12 @@ class HostChecks:
             if unsupported.keyword == "persistence_engine":  # ``likely_mistakes`` reports it as a warning, also offline
                 continue
             name = unsupported.message.partition(": ")[0]
-            path = ("virtual_server", name) if name in names else ("global_defs",)
-            severity = Severity.WARNING if unsupported.rejected and warns else Severity.NOTE
-            self._add(severity, unsupported.message, unsupported.hint, *path, unsupported.keyword)
+            path: list_references.KeywordPath = ("virtual_server", name) if name in names else ("global_defs",)
+            path += (unsupported.keyword,)
+            if unsupported.rejected and warns:
+                self.mistakes.append(ModelDiagnostic(Severity.WARNING, unsupported.message, unsupported.hint, path))
+            else:
+                self._add(Severity.NOTE, unsupported.message, unsupported.hint, *path)
         for message in registry.host_limitations(plane.name, self.model) if self.model.virtual_servers else ():
             text = f"data plane {plane.name} on this host: {message}"
             hint = "run relevo doctor to see what the other data planes support"

@@ -42,6 +42,8 @@ class HostCheckResponse(msgspec.Struct, frozen=True):
 
     diagnostics: list[ModelDiagnostic]
     plane: str
+    mistakes: list[ModelDiagnostic] = []
+    """The diagnostics that ``keepalived -t`` does not have."""
 
 
 def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, send_request: Callable[[bytes], bytes]) -> int:
@@ -65,6 +67,7 @@ def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, sen
 
     add(response.diagnostics)
     first_mistake = len(compiled.diagnostics)
+    add(response.mistakes)
     add(likely_mistakes(model, positions, response.plane))
     compiled.diagnostics.release_likely_mistakes()
     compiled.diagnostics.hide_secrets()
@@ -79,4 +82,4 @@ def serve(reader: socket.socket) -> None:
         request: HostCheckRequest = decoder(HostCheckRequest)(body)
         checks = HostChecks(request.model, request.sync_path)
         checks.run_in_daemon()
-        reader.sendall(msgspec.msgpack.encode(HostCheckResponse(checks.diagnostics, checks.plane)))
+        reader.sendall(msgspec.msgpack.encode(HostCheckResponse(checks.diagnostics, checks.plane, checks.mistakes)))

@@ -1,5 +1,6 @@
 """``relevo check`` compares VRRP instances with the interfaces and addresses of the host."""
 
+import asyncio
 import io
 import subprocess
 from pathlib import Path
@@ -7,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from relevo.compat.keepalived.command import _test_configuration
+from relevo.daemon.config.validate_candidate import load_async
+from relevo.daemon.options import Options
 from tests.unit.daemon.config.test_check_host import run_check
 
 pytestmark = pytest.mark.usefixtures("lone_host")
@@ -83,4 +86,12 @@ def test_vip_on_an_interface_without_ipv6_is_reported(tmp_path: Path) -> None:
 
 def test_configuration_test_of_keepalived_accepts_what_keepalived_accepts(tmp_path: Path) -> None:
     assert diagnostics(tmp_path, f"{VIP}\n{BRIDGED}", instance())
-    assert _test_configuration(str(tmp_path / "test.conf"), None, io.StringIO()) == 0
+    assert _test_configuration(str(tmp_path / "test.conf"), None, io.StringIO(), includes_required=False) == 0
+
+
+def test_reload_shows_the_warning_but_does_not_fail_its_validation(tmp_path: Path) -> None:
+    assert diagnostics(tmp_path, f"{OWN}\n{BRIDGED}", instance())
+    file = str(tmp_path / "test.conf")
+    loaded = asyncio.run(load_async(file, Options(file, tmp_path, tmp_path)))
+    assert any("eth0 is a port of bridge br0" in line for line in loaded.diagnostics)
+    assert (loaded.error, loaded.failures) == ("", ())
