@@ -19,6 +19,7 @@ REGRESSIONS = {
     705584: "one of three masters steps down",
     712865: "backup's heartbeats return before those of the preferred master",
     715832: "master crashes while the backup is isolated",
+    731485: "gratuitous ARP of the interim master arrives after its correction",
 }
 
 

@@ -37,6 +37,8 @@ from relevo.wire.vrrp import PRIORITY_STOP, Advert
 
 FRESH_STATUS_S: Final = (DOUBTED_AFTER + 2) * POLL_INTERVAL_S
 """Seconds after a stall within which each peer either replies to a poll with its current status, or is doubted."""
+QUEUED_GARP_S: Final = 1.0
+"""Seconds for which a peer's gratuitous ARP may wait in a queue, and so arrive after the announcement that corrects it."""
 
 
 class HeartbeatFailover:
@@ -232,7 +234,8 @@ class HeartbeatFailover:
                 # A new status, such as the end of its isolation, may be the first sign that the network has been repaired.
                 is_due = was_possible or self._still_cut_off.get(other.key) != were_cut_off[other.key]
                 if is_due and not any(each.peer.is_alive for each in rivals):  # a preferred master keeps its clients
-                    self._announcements.announce_all(other.router, other.router.instance.garp.lower_prio_repeat, now)
+                    for at in (now, now + QUEUED_GARP_S):
+                        self._announcements.announce_all(other.router, other.router.instance.garp.lower_prio_repeat, at)
 
     def _may_be_master(self, other: PeerInstance, now: float, *, was_possible: bool, has_rivals: bool) -> bool:
         if not other.peer.is_alive:
