@@ -268,7 +268,7 @@ def processes(root: Fields, defaults: Fields) -> Processes:
 
 def _worker(defaults: Fields, prefix: str) -> ProcessSettings:
     settings = {field: defaults.effective(defaults.block.table[f"{prefix}_{word}"]) for word, field in _WORKER_FIELDS.items()}
-    if defaults.given(PROCESS_NAMES):
+    if defaults.effective(PROCESS_NAMES):
         settings["name"] = settings["name"] or _KEEPALIVED_NAMES.get(prefix)
     return ProcessSettings(**{field: value for field, value in settings.items() if value is not None})
 

@@ -109,7 +109,7 @@ def persistence(fields: Fields, members: Sequence[Member]) -> tuple[int, int]:
 
 def persistence_engine(fields: Fields, timeout_s: int) -> str:
     """Return the name of the persistence engine, which only a persistent service can have."""
-    engine = fields.given(ENGINE, "")
+    engine = fields.effective(ENGINE)
     if engine and not timeout_s:
         message = "persistence_engine requires persistence: ignored, as in keepalived"
         with fields.diagnostics.advisory():

@@ -113,7 +113,7 @@ BFD_INSTANCES: Final[Keyword[Any]] = Keyword(
 
 def is_available(session: Fields, user: Keyword[bool]) -> bool:
     """Whether a session reports its state to ``user``, which is ``FOR_VRRP`` or ``FOR_CHECKS``. By default it reports to both."""
-    return user.key in session or not (FOR_VRRP.key in session or FOR_CHECKS.key in session)
+    return session.effective(user) or not (session.effective(FOR_VRRP) or session.effective(FOR_CHECKS))
 
 
 def sessions(blocks: Mapping[str, Fields]) -> tuple[BfdSession, ...]:
