@@ -140,6 +140,7 @@ def test_only_a_wheel_needs_a_compiler(backend: dict[str, str], tmp_path: Path) 
     assert done.stderr.splitlines()[-1] == "[True, False]", done.stderr
 
 
+@pytest.mark.full
 def test_wheel_build_is_reproducible(wheel: Path, requirements: Path, backend: dict[str, str], tmp_path: Path) -> None:
     """The second build runs later, in another directory and with another umask."""
     directory = tmp_path / "another" / "directory"
@@ -166,6 +167,7 @@ def test_ebpf_programs_of_a_wheel_load(wheel: Path, tmp_path: Path) -> None:
     assert "accepted by the verifier" in line
 
 
+@pytest.mark.full
 def test_ebpf_compile_error_produces_a_wheel_without_ebpf_programs(
     requirements: Path, backend: dict[str, str], tmp_path: Path
 ) -> None:

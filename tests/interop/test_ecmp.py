@@ -63,14 +63,8 @@ def test_director_crash_and_recovery_lose_no_connections_with_sync(synchronised:
     assert lost_in_crash_and_recovery(synchronised) == (0, 0)
 
 
-@pytest.mark.parametrize(
-    ("engine", "router"),
-    [
-        pytest.param("frr", "frr", marks=pytest.mark.full),
-        pytest.param("exabgp", "bird", marks=pytest.mark.full),
-        ("exabgp", "frr"),
-    ],
-)
+@pytest.mark.full
+@pytest.mark.parametrize(("engine", "router"), [("frr", "frr"), ("exabgp", "bird"), ("exabgp", "frr")])
 def test_no_connections_are_lost_with_frr_or_exabgp(engine: str, router: str) -> None:
     for cluster in racks(sync=True, engine=engine, router=router):
         assert lost_in_crash_and_recovery(cluster) == (0, 0)

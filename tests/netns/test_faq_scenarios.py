@@ -101,7 +101,7 @@ class Scenario:
         return subprocess.run(argv, capture_output=True, text=True, check=False, timeout=30).stdout
 
 
-@pytest.mark.parametrize("plane", ["auto", "proxy"])
+@pytest.mark.parametrize("plane", ["auto", pytest.param("proxy", marks=pytest.mark.full)])
 def test_commands_answer_frequent_questions(plane: str, start_example: StartExample, tmp_path: Path) -> None:
     scenario = Scenario(start_example(proxy_configs(tmp_path) if plane == "proxy" else FILES))
     wait_until(lambda: scenario.servers_up() == 2, 20, "the servers are up")

@@ -346,7 +346,7 @@ class Ipvsadm:
         return out.partition("\n")[2]
 
 
-@pytest.fixture(scope="module", params=["ebpf", "proxy"])
+@pytest.fixture(scope="module", params=["ebpf", pytest.param("proxy", marks=pytest.mark.full)])
 def plane(request: pytest.FixtureRequest, namespace_refusal: str) -> str:
     if namespace_refusal or os.geteuid() != 0:
         pytest.skip(namespace_refusal or "not root")

@@ -44,8 +44,8 @@ def test_cluster_recovers_after_faults(plane: str, rounds: str) -> None:
     ("breakage", "plane", "violation"),
     [
         ("keeps_the_address", "proxy", "addresses: "),
-        ("loses_notifications", "proxy", "last notified states: "),
-        ("no_announcement", "ebpf", "without a response"),
+        pytest.param("loses_notifications", "proxy", "last notified states: ", marks=pytest.mark.full),
+        pytest.param("no_announcement", "ebpf", "without a response", marks=pytest.mark.full),
     ],
 )
 def test_injected_bug_is_detected(breakage: str, plane: str, violation: str) -> None:
