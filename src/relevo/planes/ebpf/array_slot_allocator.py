@@ -6,6 +6,7 @@ are far larger than their contents and only the used part has to be mapped into 
 
 from __future__ import annotations
 
+import itertools
 from collections import OrderedDict
 from collections.abc import Collection
 
@@ -14,6 +15,7 @@ class Allocator:
     """Allocates the lowest range that fits. A freed one is reused only after ``reclaim``: a CPU may still be reading it."""
 
     def __init__(self, size: int) -> None:
+        self._size = size
         self._free = [range(size)]  # sorted; adjacent ranges are merged
         self._pending: list[range] = []  # freed since the last ``reclaim``
 
@@ -40,6 +42,11 @@ class Allocator:
         if count:
             self._pending.append(range(first, first + count))
 
+    def extend(self, size: int) -> None:
+        """Add the entries of an array that has grown to ``size``. They are available after ``reclaim``."""
+        self.free(self._size, size - self._size)
+        self._size = size
+
     def reclaim(self) -> None:
         merged: list[range] = []
         for free in sorted(self._free + self._pending, key=lambda entries: entries.start):
@@ -57,7 +64,8 @@ class SlotAllocator:
     """
 
     def __init__(self, first: int, end: int, used: Collection[int]) -> None:
-        self._unused = (number for number in range(first, end) if number not in used)
+        self._end = end
+        self._unused = (number for number in itertools.count(first) if number not in used)
         self._unused_count = end - first - len(used)
         self._freed: OrderedDict[int, None] = OrderedDict()
 
@@ -72,6 +80,11 @@ class SlotAllocator:
         if not self._freed:
             raise IndexError("cannot allocate a slot: the eBPF array is full")
         return self._freed.popitem(last=False)[0]
+
+    def extend(self, end: int) -> None:
+        """Add the slots of an array that has grown to ``end`` entries."""
+        self._unused_count += end - self._end
+        self._end = end
 
     def release(self, number: int) -> None:
         self._freed[number] = None

@@ -76,6 +76,7 @@ class Attacher:
         self._device_flags: dict[int, int] = {}  # the values in the map ``devices``, by interface index
         self._ebpf_hooks = hooks
         self._attachments: dict[int, Attachment] = {}  # by interface index
+        self._stale_filters: set[int] = set()  # the interfaces whose tc filter runs a replaced program
 
     def audit(self, *, after_tc_filters: bool = False) -> list[PlaneEvent]:
         """Attach to new interfaces, restore lost attachments, and clean up after removed interfaces; return the changes."""
@@ -100,13 +101,19 @@ class Attacher:
             self._remove_interface(index)
         return events
 
+    def follow_programs(self) -> None:
+        """Expect the instance's new programs, which its links already run. The next ``audit`` replaces the tc filters."""
+        self._program_ids = {name: syscall.program_id(program) for name, program in self._programs.items()}
+        self._stale_filters = {index for index, attachment in self._attachments.items() if Hook.TC in attachment.hooks}
+
     def summary(self) -> tuple[str, ...]:
         """Return one line per interface, with its hooks and the reason for any missing hook."""
         return tuple(str(attachment) for _, attachment in sorted(self._attachments.items()))
 
     def _ensure_attached(self, attachment: Attachment | None, device: Device, after_tc_filters: bool) -> Attachment:
         """Attach to an interface unless its attachment is intact; return the attachment with its current notes."""
-        if attachment is None or not self._is_intact(attachment, device, after_tc_filters):
+        if attachment is None or device.index in self._stale_filters or not self._is_intact(attachment, device, after_tc_filters):
+            self._stale_filters.discard(device.index)
             attachment = self._attach(device, after_tc_filters)
         if not after_tc_filters:  # otherwise other filters are meant to run first
             attachment = replace(attachment, warning=self._foreign_programs(device, attachment))

@@ -35,6 +35,19 @@ class DeleteRequest(LittleEndianStructure):
     _fields_ = [("ethernet", c_uint8 * ETHERNET), ("client_port", c_uint16), ("place", c_uint32), ("done", c_uint32)]
 
 
+class AdjustRequest(LittleEndianStructure):
+    """Packet of ``relevo_adjust``. The differences are unsigned, and wrap around like the counters."""
+
+    _fields_ = [
+        ("ethernet", c_uint8 * ETHERNET),
+        ("reserved", c_uint8 * 2),
+        ("server", c_uint32),
+        ("active", c_uint32),
+        ("inactive", c_uint32),
+        ("templates", c_uint32),
+    ]
+
+
 class Outcome(enum.IntEnum):
     """``enum outcome``: the result of inserting a connection."""
 

@@ -86,10 +86,12 @@ def read_object(path: Path) -> bytes:
 
 
 class Object:
-    def __init__(self, path: Path) -> None:
+    """The object file at ``path``. A process that can no longer read the file passes its ``content``."""
+
+    def __init__(self, path: Path, content: bytes = b"") -> None:
         self._library = library()
         self._path = path
-        self._content = read_object(path)  # libbpf refers to it until the object is loaded
+        self._content = content or read_object(path)  # libbpf refers to it until the object is loaded
         self._handle = self._library.bpf_object__open_mem(self._content, len(self._content), None)
         if not self._handle:
             raise PlaneError(f"cannot read {path}: {os.strerror(ctypes.get_errno())}", hint="run 'make bpf' to build it")

@@ -20,9 +20,7 @@ import secrets
 import time
 from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import Final
-
-import msgspec
+from typing import Final, NamedTuple
 
 from relevo.errors import PlaneError
 from relevo.planes.ebpf import fullnat_port_range, netfilter, syscall
@@ -44,7 +42,8 @@ REPLIES_PER_SECOND: Final = 1000
 
 def open_instance(path: Path, sizes: Sizes) -> Instance:
     """Adopt the instance at ``path``, or create it. Raise ``PlaneError`` or ``OSError`` on failure."""
-    build = f"programs-{fingerprint()}"
+    objects = read_objects()
+    build = build_directory(objects)
     ensure_bpf_fs(path.parent.parent)
     path.mkdir(parents=True, exist_ok=True, mode=0o700)  # access to a map allows redirecting connections
     maps = _pinned_maps(path / "maps")
@@ -52,9 +51,9 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
     # Loading takes over a second, so pinned programs of the same build are reused, unless a conversion has removed maps.
     programs = _pinned_programs(path / build) if adopted and not has_missing_maps(maps) else {}
     if not programs:
-        if adopted:  # new per-service maps must have the same size as the adopted ones
-            sizes = msgspec.structs.replace(sizes, services=maps["services"].max_entries)
-        _load(path / "maps", path / build, sizes, {name: pinned.descriptor for name, pinned in maps.items()})
+        if adopted:  # new per-service and per-server maps must have the same size as the adopted ones
+            sizes = sizes.of_maps(maps)
+        _load_and_pin(objects, path / "maps", path / build, sizes, maps)
         for pinned in maps.values():
             pinned.close()
         maps, programs = _opened_maps(path / "maps"), _pinned_programs(path / build)
@@ -63,7 +62,7 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
     if not adopted:
         _initialise(instance)
     instance.settings.version = LAYOUT_VERSION  # set last, because it marks the instance as adoptable
-    _update_links(path / LINKS, programs)
+    update_links(path / LINKS, programs)
     for directory in path.glob("programs-*"):
         if directory.name != build:
             remove_pins(directory)
@@ -81,9 +80,14 @@ def try_load() -> float:
     return time.monotonic() - started
 
 
-def fingerprint() -> str:
-    """Return a hash of the compiled objects, which identifies their build; ``PlaneError`` if one is missing."""
-    return hashlib.sha256(b"".join(read_object(object_file(name)) for name in PROGRAMS)).hexdigest()[:16]
+def read_objects() -> dict[str, bytes]:
+    """Return the compiled objects by name; ``PlaneError`` if one is missing."""
+    return {name: read_object(object_file(name)) for name in PROGRAMS}
+
+
+def build_directory(objects: Mapping[str, bytes]) -> str:
+    """Return the name of the directory in which the programs of these objects are pinned. It identifies their build."""
+    return f"programs-{hashlib.sha256(b''.join(objects.values())).hexdigest()[:16]}"
 
 
 # -- pinned objects ----------------------------------------------------------------------------------------------------
@@ -122,45 +126,63 @@ def _pinned_programs(directory: Path) -> dict[str, int]:
 # -- loading -----------------------------------------------------------------------------------------------------------
 
 
-def _load(maps: Path, programs: Path, sizes: Sizes, known: Mapping[str, int]) -> None:
-    """Load all objects with shared maps: those in ``known``, and new ones. Pin the new maps and the programs."""
-    descriptors = dict(known)
-    remove_pins(programs)  # a previous daemon may have been killed while loading
-    maps.mkdir(exist_ok=True)
-    programs.mkdir()
-    try:
-        for name in PROGRAMS:
+class Loaded(NamedTuple):
+    """The descriptors of newly created maps and of loaded programs, by name."""
+
+    maps: dict[str, int]
+    programs: dict[str, int]
+
+    def close(self) -> None:
+        for descriptor in (*self.maps.values(), *self.programs.values()):
+            os.close(descriptor)
+
+
+def load(objects: Mapping[str, bytes], sizes: Sizes, reused: Mapping[str, Map], required: Collection[str] = REQUIRED) -> Loaded:
+    """Load all objects with shared maps: those in ``reused``, and new ones. Only ``required`` objects raise ``PlaneError``."""
+    loaded = Loaded({}, {})
+    with contextlib.ExitStack() as on_error:
+        on_error.callback(loaded.close)
+        for name, content in objects.items():
             try:
-                _load_object(name, maps, programs, sizes, descriptors)
-            except OSError as error:
-                raise syscall.as_plane_error(f"cannot set up {maps.parent}", error) from error
+                _load_object(name, content, sizes, reused, loaded)
             except PlaneError:
-                if name in REQUIRED:
+                if name in required:
                     raise
-    finally:
-        for name in descriptors.keys() - known.keys():
-            os.close(descriptors[name])
+        on_error.pop_all()
+    return loaded
 
 
-def _load_object(name: str, maps: Path, programs: Path, sizes: Sizes, descriptors: dict[str, int]) -> None:
-    """Load an object that reuses the maps in ``descriptors``, and add its new maps to ``descriptors``."""
-    with contextlib.closing(Object(object_file(name))) as opened:
+def _load_object(name: str, content: bytes, sizes: Sizes, reused: Mapping[str, Map], loaded: Loaded) -> None:
+    """Load an object that shares the maps of ``reused`` and ``loaded``, and add its programs and new maps to ``loaded``."""
+    shared = {map_name: opened.descriptor for map_name, opened in reused.items()} | loaded.maps
+    with contextlib.closing(Object(object_file(name), content)) as opened:
         opened.set_sizes(sizes.entries())
-        opened.reuse(descriptors)
+        opened.reuse(shared)
         if name == "filters":
             opened.set_type("relevo_filters", syscall.NETFILTER_PROGRAM, syscall.NETFILTER_ATTACH)
         opened.load()
         for map_name, descriptor in opened.map_descriptors().items():
-            if map_name in descriptors or "." in map_name:  # each program has its own .rodata
+            if map_name in shared or "." in map_name:  # each program has its own .rodata
                 os.close(descriptor)
-                continue
-            descriptors[map_name] = descriptor
-            syscall.pin(descriptor, str(maps / map_name))
-        for program, descriptor in opened.program_descriptors().items():
-            try:
-                syscall.pin(descriptor, str(programs / program))
-            finally:
-                os.close(descriptor)
+            else:
+                loaded.maps[map_name] = descriptor
+        loaded.programs.update(opened.program_descriptors())
+
+
+def _load_and_pin(objects: Mapping[str, bytes], maps: Path, programs: Path, sizes: Sizes, reused: Mapping[str, Map]) -> None:
+    try:
+        with contextlib.closing(load(objects, sizes, reused)) as loaded:
+            remove_pins(programs)  # a previous daemon may have been killed while pinning
+            pin_all(loaded.maps, maps)
+            pin_all(loaded.programs, programs)
+    except OSError as error:
+        raise syscall.as_plane_error(f"cannot set up {maps.parent}", error) from error
+
+
+def pin_all(descriptors: Mapping[str, int], directory: Path) -> None:
+    directory.mkdir(exist_ok=True)
+    for name, descriptor in descriptors.items():
+        syscall.pin(descriptor, str(directory / name))
 
 
 def _initialise(instance: Instance) -> None:
@@ -184,7 +206,7 @@ def measure_hz(instance: Instance) -> int:
     return min(HZ_VALUES, key=lambda hz: abs(hz - rate))
 
 
-def _update_links(links: Path, programs: Mapping[str, int]) -> None:
+def update_links(links: Path, programs: Mapping[str, int]) -> None:
     for file in links.glob("*"):
         program = programs.get(f"relevo_{file.name.split('-')[0]}")
         if program is None:

@@ -21,6 +21,7 @@ from relevo.model import PlaneTimeouts
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.control_calls import (
     INSERT_MAX,
+    AdjustRequest,
     ClockRequest,
     DeleteRequest,
     InsertItem,
@@ -98,6 +99,9 @@ class Instance:
         request = DeleteRequest(place=slot, client_port=client_port)
         data = syscall.test_run(self.programs["relevo_delete"], bytes(request)).data
         return bool(DeleteRequest.from_buffer_copy(data).done)
+
+    def adjust_counters(self, request: AdjustRequest) -> None:
+        syscall.test_run(self.programs["relevo_adjust"], bytes(request))
 
     def insert(self, connections: Sequence[bytes]) -> list[tuple[Outcome, int]]:
         """Insert or update connections that were not opened by a packet; return the outcome and slot of each.

@@ -27,8 +27,11 @@ class MmapArray(Generic[Value]):
         self._value_type = value_type
         self._size = ctypes.sizeof(value_type)
         self._chunks: dict[int, mmap.mmap] = {}
+        self._entries = array.max_entries
 
     def __getitem__(self, number: int) -> Value:
+        if self._entries != self._array.max_entries:  # a larger map has replaced the array (``resize_maps.py``)
+            self._chunks, self._entries = {}, self._array.max_entries
         chunk, index = divmod(number, CHUNK)
         memory = self._chunks.get(chunk)
         if memory is None:

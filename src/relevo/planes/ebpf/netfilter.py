@@ -100,6 +100,13 @@ class NetfilterProgram:
             self.attach_error = attach(self._links, program)
             self._attached = not self.attach_error
 
+    def follow_program(self) -> None:
+        """Attach the instance's new program in place of the previous one. After a failure, the next ``update`` retries."""
+        defragmented, self._attached, self._defragments = self._defragments, False, False
+        self._attach()
+        if defragmented:
+            self._defragment()
+
     def _defragment(self) -> list[PlaneEvent]:
         """Make the kernel reassemble IPv6 fragments before the firewall, as IPVS does once it has an IPv6 service."""
         if self._defragments:

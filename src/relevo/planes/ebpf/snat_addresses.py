@@ -17,8 +17,17 @@ ADDRESS_BYTES: Final = 16
 
 class SnatAddresses:
     def __init__(self, array: Map) -> None:
-        self.capacity = array.max_entries
-        self._memory = array.mapped()
+        self._array = array
+        self.remap()
+
+    def remap(self) -> None:
+        """Map the array, also after a larger one has replaced it."""
+        self.capacity = self._array.max_entries
+        self._memory = self._array.mapped()
+
+    @property
+    def used(self) -> int:
+        return -(-len(bytes(self._memory).rstrip(b"\0")) // ADDRESS_BYTES)  # the last address may itself end with zeros
 
     def find_or_add(self, addresses: Sequence[str]) -> int | None:
         """Return the first index of a range with these addresses, adding them if necessary; ``None`` if the array is full."""
@@ -29,7 +38,7 @@ class SnatAddresses:
             begin = memory.find(row, begin + 1)
         if begin >= 0:
             return begin // ADDRESS_BYTES
-        used = -(-len(memory.rstrip(b"\0")) // ADDRESS_BYTES)  # the last address may itself end with zeros
+        used = self.used
         if used + len(addresses) > self.capacity:  # the mapping is whole pages, so it may be larger than the array
             return None
         self._memory[used * ADDRESS_BYTES : used * ADDRESS_BYTES + len(row)] = row

@@ -145,10 +145,11 @@ def read_info(descriptor: int, info: Structure, operation: str) -> None:
 
 PER_CPU_TYPES: Final = frozenset((5, 6, 10))
 """BPF_MAP_TYPE_PERCPU_HASH, PERCPU_ARRAY and LRU_PERCPU_HASH: a lookup returns one value for every possible CPU."""
+_MAPPABLE: Final = 1 << 10  # BPF_F_MMAPABLE
 
 
 class _MapInfo(Structure):
-    _fields_ = [("type", c_uint32), ("id", c_uint32), ("key_size", c_uint32), ("value_size", c_uint32), ("max_entries", c_uint32)]
+    _fields_ = [(name, c_uint32) for name in ("type", "id", "key_size", "value_size", "max_entries", "map_flags")]
 
 
 class _ElementAttr(Structure):
@@ -170,7 +171,7 @@ class Map:
     """A BPF map, which owns its descriptor. Thread-safe. Its entries can be accessed in three ways:
 
         lookup, update, delete, keys                one entry per system call
-        batches, chunks, update_many, delete_many   many entries per system call; not for per-CPU maps
+        batches, chunks, update_many, delete_many   many entries per system call; ``chunks`` is not for per-CPU maps
         mapped                                      an array as memory, without system calls
 
     Keys and values are bytes; ``layout.py`` defines their structures. Multiple keys or values are passed concatenated.
@@ -183,6 +184,7 @@ class Map:
         self.key_size: int = info.key_size
         self.value_size: int = info.value_size
         self.max_entries: int = info.max_entries
+        self.is_mappable = bool(info.map_flags & _MAPPABLE)
         self._cpus = _possible_cpus() if info.type in PER_CPU_TYPES else 1
         self._stride = _padded(self.value_size) if info.type in PER_CPU_TYPES else self.value_size
         # The single-entry buffers are allocated once, because thousands of counters are looked up. The lock protects them.
@@ -197,6 +199,11 @@ class Map:
 
     def close(self) -> None:
         os.close(self.descriptor)
+
+    def redirect(self, other: Map) -> None:
+        """Make this object and its descriptor refer to ``other``, a map of another size. Memory mappings keep the old map."""
+        os.dup2(other.descriptor, self.descriptor, inheritable=False)
+        self.max_entries = other.max_entries
 
     def lookup(self, key: bytes) -> bytes | None:
         """Return the value at ``key``, or ``None``. For a per-CPU map, the values of all CPUs are concatenated."""
@@ -240,10 +247,10 @@ class Map:
                 key.raw, attr.key = next_key.raw, addressof(key)
 
     def batches(self, entries: int) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys and the values of a hash or trie, up to ``entries`` at a time."""
-        keys, values = _lazy_buffer(self.key_size * entries), _lazy_buffer(self.value_size * entries)
+        """Yield the keys and the values of a map, up to ``entries`` at a time."""
+        keys, values = _lazy_buffer(self.key_size * entries), _lazy_buffer(len(self._value) * entries)
         for count in self._read_into(keys, values, entries):
-            yield string_at(keys, count * self.key_size), string_at(values, count * self.value_size)
+            yield string_at(keys, count * self.key_size), string_at(values, count * len(self._value))
 
     def chunks(self, entries: int) -> Iterator[tuple[int, memoryview]]:
         """Yield an array's values, up to ``entries`` at a time, with the index of the first. The next chunk overwrites them."""

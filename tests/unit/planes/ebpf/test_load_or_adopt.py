@@ -8,14 +8,15 @@ from pathlib import Path
 import pytest
 
 from relevo.errors import PlaneError
-from relevo.planes.ebpf import load_or_adopt, syscall
+from relevo.planes.ebpf import load_or_adopt
 from relevo.planes.ebpf.map_sizes import Sizes
+from relevo.planes.ebpf.object_paths import PROGRAMS
 
 
 class FakeObject:
     """A fake BPF object. The objects before ``xdp`` load and create maps, and ``xdp`` is rejected."""
 
-    def __init__(self, file: Path) -> None:
+    def __init__(self, file: Path, content: bytes) -> None:
         self._name = file.name.partition(".")[0]
 
     def set_sizes(self, sizes: object) -> None: ...
@@ -35,11 +36,10 @@ class FakeObject:
     def close(self) -> None: ...
 
 
-def test_rejected_program_leaks_no_descriptors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejected_program_leaks_no_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
     """The balancer process retries the load, so a leak would exhaust its file descriptor limit."""
     monkeypatch.setattr(load_or_adopt, "Object", FakeObject)
-    monkeypatch.setattr(syscall, "pin", lambda descriptor, path: None)
     before = os.listdir("/proc/self/fd")
     with pytest.raises(PlaneError):
-        load_or_adopt._load(tmp_path / "maps", tmp_path / "programs", Sizes(), {})
+        load_or_adopt.load(dict.fromkeys(PROGRAMS, b""), Sizes(), {})
     assert os.listdir("/proc/self/fd") == before

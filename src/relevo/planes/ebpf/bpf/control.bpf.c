@@ -124,6 +124,36 @@ int relevo_delete(struct __sk_buff *frame)
 	return TC_ACT_OK;
 }
 
+struct adjust_request {
+	__u8 ethernet[ETHERNET];
+	__u8 reserved[2];
+	__u32 server;
+	__u32 active;           /* this and the following fields are differences */
+	__u32 inactive;
+	__u32 templates;
+};
+
+/* Adds to a server's connection counters. The daemon cannot do that atomically while packets change them. */
+SEC("tc")
+int relevo_adjust(struct __sk_buff *frame)
+{
+	struct adjust_request *request = frame_begin(frame);
+	struct server *s;
+	__u32 number;
+
+	if ((void *)(request + 1) > frame_end(frame))
+		return TC_ACT_SHOT;
+	number = request->server;
+	s = bpf_map_lookup_elem(&servers, &number);
+	if (!s)
+		return TC_ACT_SHOT;
+	ADD(s->active, request->active);
+	ADD(s->inactive, request->inactive);
+	ADD(s->templates, request->templates);
+	update_overload(s);
+	return TC_ACT_OK;
+}
+
 #define INSERT_MAX 32 /* per run: a request must fit in one page */
 
 enum outcome { NO_ROOM, INSERTED, UPDATED, IGNORED };

@@ -1,0 +1,46 @@
+"""Selects the virtual servers that fit into a data plane, so that one that is too large takes no resources from the others.
+
+A virtual server is counted with all of its configured servers, including those that are down. Otherwise another service could
+take the space of a failed server, which could then not return.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Sequence
+from typing import NamedTuple
+
+from relevo.model import ServiceKey, VirtualServer
+
+
+class Resource(NamedTuple):
+    """A resource that all services share. ``demand`` returns the amount that a virtual server needs."""
+
+    size: int
+    demand: Callable[[VirtualServer], int]
+    error: str
+    """The reason for rejecting a virtual server that exceeds this resource."""
+
+
+def find_oversized(
+    services: Iterable[VirtualServer], present: Container[ServiceKey], resources: Sequence[Resource]
+) -> dict[ServiceKey, str]:
+    """Return the keys of the virtual servers that do not fit, with the reasons.
+
+    Virtual servers that are ``present`` in the data plane take precedence, smallest first. New ones follow in their given order.
+    """
+
+    def precedence(service: VirtualServer) -> tuple[bool, float]:
+        if not any(key in present for key in service.keys):
+            return True, 0.0
+        return False, max(resource.demand(service) / resource.size for resource in resources)
+
+    free = [resource.size for resource in resources]
+    oversized: dict[ServiceKey, str] = {}
+    for service in sorted(services, key=precedence):
+        remaining = [amount - resource.demand(service) for amount, resource in zip(free, resources, strict=True)]
+        if min(remaining) >= 0:
+            free = remaining
+        else:
+            error = next(resource.error for resource, amount in zip(resources, remaining, strict=True) if amount < 0)
+            oversized |= dict.fromkeys(service.keys, error)
+    return oversized
