@@ -203,7 +203,8 @@ class Firewall(Component):
         """Return the services at ``addresses`` that need an exception: a data plane in the kernel runs before the rules."""
         if not addresses or not registry.needs_process(self.daemon.plane.name):
             return frozenset()
-        keys = (key for service in self.daemon.configuration.virtual_servers for key in service.keys)
+        services = registry.adapt(self.daemon.plane.name, self.daemon.configuration).virtual_servers
+        keys = (key for service in services for key in service.keys)
         return frozenset(key for key in keys if key.endpoint.address in addresses and key.endpoint.port)
 
     def _to_drop(self) -> frozenset[str]:

@@ -106,5 +106,5 @@ def _at_port(server: ServerEntry, key: ServiceKey) -> ServerEntry:
 
 
 def at_port(server: Endpoint, key: ServiceKey) -> Endpoint:
-    """Return the server with the port of ``key`` if it has none of its own."""
-    return server if server.port or not key.endpoint.port else Endpoint(server.address, key.endpoint.port)
+    """Return the server with the port of ``key`` if it has none of its own. In a range, port 0 keeps the client's port."""
+    return server if server.port or key.last_port or not key.endpoint.port else Endpoint(server.address, key.endpoint.port)

@@ -101,6 +101,8 @@ class DeleteService(msgspec.Struct, frozen=True, tag="DeleteService"):
     """Remove a service with its servers."""
 
     key: ServiceKey
+    successors: tuple[ServiceKey, ...] = ()
+    """Services that take over ports of this one, because a port range has changed. Connections to their servers are kept."""
 
 
 class AddServer(msgspec.Struct, frozen=True, tag="AddServer"):

@@ -71,7 +71,7 @@ class Tunnel(msgspec.Struct, frozen=True, gc=False):
 
 
 class ServiceKey(msgspec.Struct, frozen=True, order=True, gc=False):
-    """Key of a virtual service: protocol, address and port, or a firewall mark."""
+    """Key of a virtual service: protocol, address and port or port range, or a firewall mark."""
 
     protocol: Protocol
     """Transport protocol; not meaningful for a firewall mark service."""
@@ -79,11 +79,27 @@ class ServiceKey(msgspec.Struct, frozen=True, order=True, gc=False):
     """Address and port; for a firewall mark service, the unspecified address of its IP version."""
     mark: int = 0
     """Firewall mark; 0 if there is none."""
+    last_port: int = 0
+    """Last port of a port range, whose first port is that of ``endpoint``; 0 if the service is not a range."""
 
     def __str__(self) -> str:
         if self.mark:
             return f"FWM {self.mark}" + (" IPv6" if self.is_ipv6 else "")
-        return f"{self.protocol.value} {self.endpoint}"
+        return f"{self.protocol.value} {self.socket_address}"
+
+    @property
+    def socket_address(self) -> str:
+        """The address with its port or port range: ``192.0.2.1:5000-5999``."""
+        return f"{self.endpoint}-{self.last_port}" if self.last_port else str(self.endpoint)
+
+    @property
+    def ports(self) -> range:
+        """The ports of a range, or the single port."""
+        return range(self.endpoint.port, (self.last_port or self.endpoint.port) + 1)
+
+    def with_ports(self, first: int, last: int) -> ServiceKey:
+        """Return the key for these ports of the same address. A range of one port is a single port."""
+        return ServiceKey(self.protocol, Endpoint(self.endpoint.address, first), last_port=last if last > first else 0)
 
     @property
     def is_ipv6(self) -> bool:
@@ -189,7 +205,9 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Firewall mark that selects the service's packets; 0 if there is none."""
     group: str = ""
     members: tuple[ServiceKey, ...] = ()
-    """The addresses and marks of the ``group``, which all share this pool."""
+    """The addresses, port ranges and marks of the ``group``, which all share this pool."""
+    port_ranges: str = ""
+    """The port ranges of the ``group`` as text, for ``label``; also on a data plane that has a member for each port."""
     namesakes: int = 0
     """Number of earlier services in the file that have the same group or mark but another protocol or IP version."""
     scheduler: str = "wlc"
@@ -247,6 +265,13 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return self.endpoint.formatted(self.protocol)
 
     @property
+    def label(self) -> str:
+        """The name in logs and diagnostics. It differs from ``name`` only for port ranges: ``[rtp]:udp:5000-5999``."""
+        if not self.port_ranges:
+            return self.name
+        return f"[{self.group}]:{self.protocol.lower()}:{self.port_ranges}"
+
+    @property
     def identity(self) -> str:
         """Identifies the service across reloads. Unlike the name, it does not depend on earlier services in the file."""
         if self.group:
@@ -271,6 +296,15 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     def possible_servers(self) -> tuple[RealServer, ...]:
         """The configured servers and the template for discovered ones: every kind of server that the data plane may get."""
         return self.real_servers if self.discovered is None else (*self.real_servers, self.discovered)
+
+    @property
+    def has_ranges(self) -> bool:
+        return any(key.last_port for key in self.members)
+
+    @property
+    def port_count(self) -> int:
+        """The number of ports on all addresses. A firewall mark counts as one."""
+        return sum(len(key.ports) for key in self.keys)
 
     @property
     def keys(self) -> tuple[ServiceKey, ...]:

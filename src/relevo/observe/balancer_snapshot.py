@@ -14,6 +14,7 @@ from msgspec import UNSET
 
 from relevo.fsm import pool as pooling
 from relevo.fsm.pool import PoolMachine
+from relevo.fsm.pool_entries import at_port
 from relevo.fsm.server_health import ServerHealth
 from relevo.model import Endpoint, Protocol, RealServer, ServiceKey, VirtualServer
 from relevo.model.reason import Reason, Why
@@ -49,6 +50,8 @@ class ServiceView(msgspec.Struct, frozen=True):
             protocol=key.protocol.value,
             address=key.endpoint.address,
             port=key.endpoint.port,
+            first_port=key.endpoint.port if key.last_port else 0,
+            last_port=key.last_port,
             mark=key.mark,
             group=service.group,
             scheduler=service.scheduler,
@@ -61,7 +64,7 @@ class ServiceView(msgspec.Struct, frozen=True):
             quorum=service.quorum,
             live_weight=pool.live_weight(),
             uses_sorry_server=pool.uses_sorry,
-            sorry_server=str(_with_port(sorry, key)) if sorry else "",
+            sorry_server=str(at_port(sorry, key)) if sorry else "",
             waits=waits,
             listening=state.listening,
             refused=state.refused,
@@ -78,14 +81,14 @@ class ServiceView(msgspec.Struct, frozen=True):
         """Yield the real servers, then the sorry server if it is in the data plane."""
         service = pool.service
         in_plane = {entry.server.endpoint: entry for entry in state.servers}
-        in_pool = {_with_port(declared, key): health for declared, health in pool.servers.items()}
+        in_pool = {at_port(declared, key): health for declared, health in pool.servers.items()}
         preferred = preferred_server(service.scheduler, in_plane)
         for endpoint, health in in_pool.items():
             entry = in_plane.get(endpoint)
             yield self._server(service, endpoint, health, entry, why_unused(pool, health, entry, preferred, waits=waits))
         if service.sorry_server is None:
             return
-        endpoint = _with_port(service.sorry_server, key)
+        endpoint = at_port(service.sorry_server, key)
         if endpoint in in_plane and endpoint not in in_pool:  # a real server can be the sorry server too
             placeholder = ServerHealth(RealServer(endpoint=endpoint, forwarding=service.forwarding), since=pool.since)
             unused = None if pool.uses_sorry else Reason(Why.STANDS_BY)  # ``sorry_server_inhibit`` keeps it installed
@@ -153,11 +156,6 @@ class ServiceView(msgspec.Struct, frozen=True):
             awaited=runner.is_pending,
             certificate=None if last is None else last.certificate,
         )
-
-
-def _with_port(server: Endpoint, service: ServiceKey) -> Endpoint:
-    """Return a server's endpoint in the data plane: without a port, it inherits that of the service or group member."""
-    return Endpoint(server.address, server.port or service.endpoint.port)
 
 
 # Why a server that is up receives no new connections. All front ends display this one reason from the snapshot.

@@ -323,7 +323,11 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     address: str
     """Virtual IP address (VIP) of the service."""
     port: int
-    """Port of the service."""
+    """Port of the service. For a port range: the first port, or the port by which the request has selected the range."""
+    first_port: int = 0
+    """First port of a port range; 0 if the service is not a range. Only the ``ebpf`` data plane lists a range as one service."""
+    last_port: int = 0
+    """Last port of a port range; 0 if the service is not a range."""
     mark: int = 0
     """Firewall mark that selects the service's packets; 0 if there is none."""
     group: str = ""
@@ -373,7 +377,9 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def endpoint(self) -> str:
-        """Its address and port."""
+        """Its address and its port or port range."""
+        if self.last_port:
+            return f"{Endpoint(self.address, self.first_port)}-{self.last_port}"
         return str(Endpoint(self.address, self.port))
 
     @property

@@ -34,6 +34,7 @@ class Kind(enum.StrEnum):
 
     NO_MARKS = "no_marks", "fwmark services require the ipvs or ebpf data plane"
     NO_ANY_PORT = "no_any_port", "wildcard-port services require the ipvs or ebpf data plane"
+    NO_PORT_RANGES = "no_port_ranges", "a virtual server with more than {limit} ports requires the ebpf data plane"
     NO_SCTP = "no_sctp", "SCTP services require the ipvs data plane"
     NOT_PERSISTENT = "not_persistent", "wildcard-port services require persistence"
     NO_FORWARDING = "no_forwarding", "the kernel's IPVS does not support forwarding method {detail}"

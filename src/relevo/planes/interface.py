@@ -67,6 +67,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     forwarding: frozenset[Forwarding]
     any_port: bool
     """Whether wildcard-port services (port 0) are supported."""
+    port_ranges: bool = False
+    """Whether a port range is one service. Otherwise the balancer adds a service for each port (``model.port_ranges``)."""
     any_address: bool = False
     """Whether addresses that are not assigned to this node can be served."""
     translates_versions: bool = False

@@ -5,7 +5,7 @@ No other module depends on the name of a data plane. Each is imported on demand,
 ``data_plane auto`` selects the first that applies:
 
     proxy   the configuration needs a proxy feature, such as the PROXY protocol
-    ipvs    the kernel supports it, and the configuration does not use FULLNAT
+    ipvs    the kernel supports it, and the configuration uses neither FULLNAT nor a very large port range
     ebpf    the kernel accepts its programs
     proxy   always available, because it needs no privileges
 """
@@ -23,6 +23,7 @@ import msgspec
 from relevo.errors import PlaneError
 from relevo.host.network.inspect_firewall_and_routing import survey_host_network
 from relevo.model import Configuration, Forwarding
+from relevo.model.port_ranges import MAX_EXPANDED_PORTS, expand_ranges
 from relevo.planes import host_compatibility
 from relevo.planes.interface import Capabilities, Plane
 from relevo.planes.unsupported_features import unsupported_features
@@ -77,6 +78,8 @@ def _ipvs_unsuitable_reason(configuration: Configuration) -> str:
     """Return why the kernel's IPVS cannot serve these services; empty when it can."""
     if any(server.forwarding is Forwarding.FULLNAT for server in configuration.possible_servers()):
         return "ipvs does not support lb_kind FULLNAT"
+    if any(service.port_count > MAX_EXPANDED_PORTS for service in configuration.virtual_servers if service.has_ranges):
+        return f"ipvs does not support more than {MAX_EXPANDED_PORTS} ports per virtual server"
     return ""
 
 
@@ -138,6 +141,12 @@ def capabilities(name: str) -> Capabilities:
             from relevo.planes.user_space import user_space_capabilities
 
             return user_space_capabilities(name)
+
+
+def adapt(name: str, configuration: Configuration) -> Configuration:
+    """Return the configuration as the balancer applies it: with a service for each port, if the data plane has no ranges."""
+    has_ranges = any(service.has_ranges for service in configuration.virtual_servers)
+    return expand_ranges(configuration) if has_ranges and not capabilities(name).port_ranges else configuration
 
 
 def needs_process(name: str) -> bool:

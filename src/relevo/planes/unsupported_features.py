@@ -13,6 +13,7 @@ from ipaddress import ip_address
 import msgspec
 
 from relevo.model import Configuration, Forwarding, GlobalDefs, RealServer, TunnelChecksum, VirtualServer
+from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.service_table import AddService, EditService, Operation
 from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Capabilities
@@ -62,6 +63,8 @@ def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterat
         yield UnsupportedFeature(
             "virtual_server", f"{name}: {plane} does not support firewall marks", "specify addresses and ports", rejected=True
         )
+    if not capabilities.port_ranges and service.has_ranges:
+        yield _check_port_ranges(service, plane)
     if (limit := capabilities.max_servers) is not None and len(service.real_servers) > limit:
         message = f"{name}: {plane} supports at most {limit} servers per service: the others are not used"
         yield UnsupportedFeature("virtual_server", message, "use data_plane ipvs, or fewer servers", rejected=True)
@@ -73,6 +76,20 @@ def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterat
     if not capabilities.flood_protection:
         yield from _check_flood_protection(service, plane)
     yield from _check_forwarding(service, capabilities)
+
+
+def _check_port_ranges(service: VirtualServer, plane: str) -> UnsupportedFeature:
+    ports, hint = service.port_count, "use data_plane ebpf, on which a port range of any size is one service"
+    if ports > MAX_EXPANDED_PORTS:
+        message = f"{service.label}: {plane} supports at most {MAX_EXPANDED_PORTS} ports per virtual server, not {ports}"
+        return UnsupportedFeature(
+            "virtual_server", f"{message}: a range that exceeds the limit is not served", hint, rejected=True
+        )
+    message = (
+        f"{service.label}: {plane} needs a separate service for each of the {ports} ports (at most {MAX_EXPANDED_PORTS}): "
+        "scheduling, persistence and connection limits apply per port"
+    )
+    return UnsupportedFeature("virtual_server_group", message, hint)
 
 
 def _check_flood_protection(service: VirtualServer, plane: str) -> Iterator[UnsupportedFeature]:

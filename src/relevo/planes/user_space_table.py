@@ -19,6 +19,7 @@ from copy import copy
 import msgspec
 
 from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -131,6 +132,8 @@ class ServiceTable:
             return Refusal(Kind.NO_MARKS)
         if entry.key.endpoint.port == 0:
             return Refusal(Kind.NO_ANY_PORT)
+        if entry.key.last_port:
+            return Refusal(Kind.NO_PORT_RANGES, limit=MAX_EXPANDED_PORTS)
         self.services[entry.key] = Service(entry, _scheduler(entry))
         return None
 

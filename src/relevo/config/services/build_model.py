@@ -53,6 +53,10 @@ from relevo.config.text.parse_tree import Statement
 from relevo.config.text.position import DeclarationSite, PositionIndex
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
 from relevo.model.discovery import ANY, Discovery, Source, SourceKind
+from relevo.model.port_ranges import KeyIndex
+
+MAX_NAMED_RANGES: Final = 3
+"""Maximum number of port ranges in the label of a service, which appears in each of its log lines."""
 
 
 def services(
@@ -85,11 +89,15 @@ def services(
 
 
 class _ServiceTable:
-    """The services built so far. The data plane looks up a service by key (an address or a mark), so keys must be unique."""
+    """The services built so far. The data plane looks up a service by key (an address or a mark), so keys must be unique.
+
+    Of two services with the same port, the first in the file gets it.
+    """
 
     def __init__(self) -> None:
         self.by_declared_keys: dict[frozenset[ServiceKey], VirtualServer] = {}
         self._owners: dict[ServiceKey, str] = {}  # the name of the service that has each key
+        self._ports = KeyIndex()  # the same keys, by port
         self._name_collisions: Counter[tuple[str, int]] = Counter()  # counts services per group and mark, to make names unique
 
     def add(self, service: VirtualServer, fields: Fields) -> VirtualServer | None:
@@ -100,17 +108,55 @@ class _ServiceTable:
             return merged
         if (service.group or service.mark) and self._name_collisions[head]:
             service = msgspec.structs.replace(service, namesakes=self._name_collisions[head])
-        remaining = _without_conflicts(service, self._owners, fields)
+        remaining = self._without_conflicts(service, fields)
         if remaining is not None:
             self.by_declared_keys[keys] = remaining
-            self._owners.update(dict.fromkeys(remaining.keys, remaining.name))
+            self._owners.update(dict.fromkeys(remaining.keys, remaining.label))
+            for key in remaining.keys:
+                self._ports.add(key)
             self._name_collisions[head] += 1
         return remaining
+
+    def _without_conflicts(self, service: VirtualServer, fields: Fields) -> VirtualServer | None:
+        """Return the service without the ports and marks of other services, or ``None`` if none remain."""
+        overlaps = [
+            (key, other) for key in service.keys for other in ([key] if key in self._owners else self._ports.overlapping(key))
+        ]
+        if not overlaps:
+            return service
+        free = tuple(part for key in service.keys if key not in self._owners for part in self._ports.free_parts(key))
+        conflicts = [(key, other) for key, other in overlaps if other.last_port or not key.last_port or not free]
+        if conflicts:
+            fields.report(Severity.ERROR, "", *self._describe_conflict(service, *conflicts[0], free))
+        else:
+            key, inside = overlaps[0]
+            message = (
+                f"{inside} belongs to virtual server {self._owners[inside]}, and is excluded from the range {key.socket_address}"
+            )
+            fields.report(Severity.NOTE, "", message + (f"; so are {len(overlaps) - 1} more ports" if len(overlaps) > 1 else ""))
+        return msgspec.structs.replace(service, endpoint=free[0].endpoint, members=free) if free else None
+
+    def _describe_conflict(
+        self, service: VirtualServer, key: ServiceKey, other: ServiceKey, free: Sequence[ServiceKey]
+    ) -> tuple[str, str]:
+        """Return the message and the hint for a ``key`` of ``service`` that overlaps the ``other`` key of an earlier service."""
+        owner, remaining = self._owners[other], sum(len(part.ports) for part in free)
+        unit = "ports" if service.has_ranges else "members"
+        consequence = f"{service.label} " + (f"serves {remaining} of its {service.port_count} {unit}" if free else "is ignored")
+        if key == other:
+            return (
+                f"{key} already belongs to virtual server {owner}: {consequence}",
+                "use each address and mark in only one virtual server",
+            )
+        message = f"{key} overlaps {other.socket_address} of virtual server {owner}: {consequence}"
+        if key.last_port:
+            return message, "use each port in only one virtual server"
+        return message, "to exclude this port from the range, declare this virtual server before that of the range"
 
 
 def _merged(first: VirtualServer, second: VirtualServer, fields: Fields) -> VirtualServer:
     """Merge two blocks with the same keys. keepalived has the same result: it adds the service twice and ignores EEXIST."""
-    message = f"virtual server {first.name} is declared twice: the real servers of both blocks are merged"
+    message = f"virtual server {first.label} is declared twice: the real servers of both blocks are merged"
     same_settings = msgspec.structs.replace(second, real_servers=first.real_servers, namesakes=first.namesakes) == first
     if same_settings:
         fields.report(Severity.NOTE, "", message)
@@ -120,18 +166,6 @@ def _merged(first: VirtualServer, second: VirtualServer, fields: Fields) -> Virt
     listed = {server.endpoint for server in first.real_servers}
     added = (server for server in second.real_servers if server.endpoint not in listed)
     return msgspec.structs.replace(first, real_servers=(*first.real_servers, *added))
-
-
-def _without_conflicts(service: VirtualServer, taken: Mapping[ServiceKey, str], fields: Fields) -> VirtualServer | None:
-    """Return the service without the addresses and marks of other services, or ``None`` if none remain."""
-    conflict = next((key for key in service.keys if key in taken), None)
-    if conflict is None:
-        return service
-    free = tuple(key for key in service.keys if key not in taken)
-    consequence = f"serves {len(free)} of its {len(service.keys)} members" if free else "is ignored"
-    message = f"{conflict} already belongs to virtual server {taken[conflict]}: {service.name} {consequence}"
-    fields.report(Severity.ERROR, "", message, "use each address and mark in only one virtual server")
-    return msgspec.structs.replace(service, endpoint=free[0].endpoint, members=free) if free else None
 
 
 def _positions(fields: Fields, service: VirtualServer) -> Iterator[DeclarationSite]:
@@ -157,7 +191,9 @@ def _service(
     if not members:
         return None
     endpoint = members[0].endpoint  # the first member represents a group
-    client_ports = {member.endpoint.port for member in members if not member.mark}
+    client_ports = {
+        port for member in members if not member.mark for port in (member.endpoint.port, member.last_port or member.endpoint.port)
+    }
     sources, sorry = fields.given(DISCOVER, ()), fields.given(SORRY_SERVER)
     if not fields.given(REAL_SERVERS) and sorry is None and not sources:
         message = f"virtual server {_describe_header(fields, endpoint)} has no real server: ignored, as in keepalived"
@@ -177,7 +213,8 @@ def _service(
         protocol=protocol,
         mark=fields.get("mark", 0),
         group=fields.get("group", ""),
-        members=keys_of(members, protocol) if "group" in fields else (),
+        members=tuple(member.key(protocol) for member in members) if "group" in fields else (),
+        port_ranges=_describe_ranges(members),
         scheduler_flags=tuple(dict.fromkeys(fields.get("scheduler_flags", ()))),
         shield=flood_protection_settings(fields, protocol),
         forwarding=method.forwarding,
@@ -254,6 +291,12 @@ def _disable_inapplicable_flags(fields: Fields, protocol: Protocol, members: Seq
         fields.report(Severity.WARNING, ONE_PACKET.key, "ops applies only to UDP: ignored", "remove the line")
         off["one_packet"] = False
     return off
+
+
+def _describe_ranges(members: Sequence[Member]) -> str:
+    """Return the distinct port ranges of a group as ``5000-5999,7000-7099``; empty if it has none."""
+    ranges = list(dict.fromkeys(f"{member.endpoint.port}-{member.last_port}" for member in members if member.last_port))
+    return ",".join(ranges[:MAX_NAMED_RANGES]) + (",..." if len(ranges) > MAX_NAMED_RANGES else "")
 
 
 def _describe_header(fields: Fields, endpoint: Endpoint) -> str:
@@ -375,11 +418,6 @@ def _destinations(fields: Fields) -> Iterator[tuple[str, Forwarding]]:
         yield endpoint_of(server).address, server.given(METHOD, default).forwarding
     if sorry := fields.given(SORRY_SERVER):
         yield sorry.address, fields.given(SORRY_METHOD, default).forwarding
-
-
-def keys_of(members: Sequence[Member], protocol: Protocol) -> tuple[ServiceKey, ...]:
-    """Return the data plane keys. A mark has no protocol, so its key always has TCP and equal marks compare equal."""
-    return tuple(ServiceKey(Protocol.TCP if member.mark else protocol, member.endpoint, member.mark) for member in members)
 
 
 # Line order in a ``virtual_server`` block matters in two cases.

@@ -19,7 +19,7 @@ for connections to real servers, as in DPVS.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -31,25 +31,31 @@ from relevo.config.language.argument_types import Located, entries, listing
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
-from relevo.model import Endpoint, ServiceKey
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.port_ranges import KeyIndex
 
 if TYPE_CHECKING:
     from ipaddress import IPv4Address, IPv6Address
 
 MAX_MEMBERS: Final = 16_384
-"""Maximum group size. Each address and port is a separate service in the data plane, which a /8 would fill."""
+"""Maximum group size. Each address is a separate service in the data plane, which a /8 would fill. A port range counts once."""
 MAX_MARK: Final = 0xFFFFFFFF
 """Firewall marks have 32 bits."""
 PORT_RANGE: Final = re.compile(r"([0-9]{1,9})-([0-9]{1,9})")
 
 
 class Member(msgspec.Struct, frozen=True):
-    """An address and port, or a firewall mark with the unspecified address of its IP version."""
+    """An address and port or port range, or a firewall mark with the unspecified address of its IP version."""
 
     endpoint: Endpoint
     mark: int = 0
     any_version: bool = False
     """Whether this is a mark without an IP version, which takes the version of each service that uses the group."""
+    last_port: int = 0
+
+    def key(self, protocol: Protocol) -> ServiceKey:
+        """Return the data plane key. A mark has no protocol, so its key always has TCP and equal marks compare equal."""
+        return ServiceKey(Protocol.TCP if self.mark else protocol, self.endpoint, self.mark, self.last_port)
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -121,28 +127,24 @@ def _service_members(line: Cursor) -> Iterator[Member]:
         family = line.choice(("inet", "inet6"), "an IP version") if line.has_more() else ""
         yield Member(ServiceKey.of_mark(number, ipv6=family == "inet6").endpoint, number, any_version=not family)
         return
-    listed, ports = addresses(line), _ports(line)
-    if (count := len(listed) * len(ports)) > MAX_MEMBERS:
-        message = f"the line has {count} members: the maximum is {MAX_MEMBERS}"
-        raise line.reject(message, "use a firewall mark instead, or omit the port to serve all ports")
+    listed, (port, last_port) = addresses(line), _ports(line)
     if line.has_more():
         with line.diagnostics.advisory():
             line.warn(f"'{line.word()}' and the rest of the line are ignored", "write a line for each address and port")
     for address in listed:
-        for port in ports:
-            yield Member(Endpoint(address, port))
+        yield Member(Endpoint(address, port), last_port=last_port)
 
 
-def _ports(line: Cursor) -> Sequence[int]:
-    """Read ``PORT`` or ``PORT-LAST``. The default is 0, which means every port."""
+def _ports(line: Cursor) -> tuple[int, int]:
+    """Read ``PORT`` or ``PORT-LAST``; the last port is 0 unless there are several. The default port 0 means every port."""
     ends = PORT_RANGE.fullmatch(line.peek())
     if ends is None:
-        return (line.port() if line.has_more() else 0,)
+        return line.port() if line.has_more() else 0, 0
     word = line.word()
     first, last = map(int, ends.groups())
     if not 1 <= first <= last <= 65_535:
         raise line.reject(f"invalid port range {word}", "write two ports from 1 to 65535, the lower one first")
-    return range(first, last + 1)
+    return first, last if last > first else 0
 
 
 def _local_members(line: Cursor) -> Iterator[Member]:
@@ -156,21 +158,39 @@ def _local_members(line: Cursor) -> Iterator[Member]:
 def _group(members: Callable[[Cursor], Iterator[Member]], cursor: Cursor) -> Located[Group]:
     name = str(cursor.word("a name"))
     listed: dict[Member, None] = {}  # an ordered set: the first member determines the IP version
-    lines = []
+    index, lines = KeyIndex(), []
     for line in entries(cursor):
         with suppress(Rejected):  # the line is reported and skipped; the group remains
             of_line = list(members(line))
             lines.append((of_line[0], of_line[-1]))
             for member in of_line:
-                if member in listed:
+                if member in listed and not member.last_port:
                     line.warn(f"duplicate member {member.mark or member.endpoint}: ignored", word=1)
-                listed[member] = None
+                else:
+                    listed.update(dict.fromkeys(_new_ports(member, index, line)))
     if len(listed) > MAX_MEMBERS:
         message = f"group '{name}' has {len(listed)} members: the maximum is {MAX_MEMBERS}"
         raise cursor.reject(message, "use a firewall mark instead")
     if not listed:
         cursor.warn(f"group '{name}' is empty", "add at least one address", word=1)
     return Located(Group(name, tuple(listed), tuple(lines)), cursor.statement)
+
+
+def _new_ports(member: Member, earlier: KeyIndex, line: Cursor) -> list[Member]:
+    """Return the parts of a member that the ``earlier`` members of its group do not cover, and add them to that index."""
+    key = member.key(Protocol.TCP)  # a group has no protocol
+    overlapping = earlier.overlapping(key)
+    parts = earlier.free_parts(key) if overlapping else [key]
+    for part in parts:
+        earlier.add(part)
+    if not overlapping:
+        return [member]
+    line.warn(
+        f"{key.socket_address} overlaps {overlapping[0].socket_address}: the duplicate ports are ignored",
+        "list each port once",
+        word=1,
+    )
+    return [Member(part.endpoint, last_port=part.last_port) for part in parts]
 
 
 def named_groups(root: Fields, keyword_def: Keyword[Any]) -> dict[str, Group]:

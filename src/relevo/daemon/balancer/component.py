@@ -125,7 +125,9 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._first, self._had_worker = False, True
         # Create the data plane before the fork: importing it in the worker during an upgrade would mix two releases.
         data_plane = registry.make(plane.name, self.daemon.options.runtime, configuration)
-        return partial(worker.serve, ipc_messages.Start(configuration, plane.reason, state), data_plane, self.recording)
+        return partial(
+            worker.serve, ipc_messages.Start(self._adapted(configuration), plane.reason, state), data_plane, self.recording
+        )
 
     # -- configuration -----------------------------------------------------------------------------------------
 
@@ -133,7 +135,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         """Send a configuration to the worker, with the keys and certificates that it references."""
         self._commands.configure(configuration)
         self._allow_echo(configuration)
-        services = {key for service in configuration.virtual_servers for key in service.keys}
+        adapted = self._adapted(configuration)
+        services = {key for service in adapted.virtual_servers for key in service.keys}
         self._removed, self._services = (self._removed | self._services) - services, services
         if self._local is None and configuration.vrrp_instances:  # no VIP is local until VRRP reports one
             self.receive(LocalAddresses(frozenset(), frozenset()))
@@ -145,13 +148,16 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._first = False
         keys = read_keys(configuration.key_files())
         self.send(read_tls_files(configuration))  # before the checks that use them start
-        response = self.request(lambda number: Reload(number, configuration, keys))
+        response = self.request(lambda number: Reload(number, adapted, keys))
         self.overrides.configure(configuration)  # after the reload, so that a removed server in maint gets no traffic meanwhile
         self._read_access_files()
         return response
 
     def dry_run(self, configuration: Configuration) -> StepsFuture:
-        return self.request(lambda number: DryRun(number, configuration))
+        return self.request(lambda number: DryRun(number, self._adapted(configuration)))
+
+    def _adapted(self, configuration: Configuration) -> Configuration:
+        return registry.adapt(self.daemon.plane.name, configuration)
 
     def start(self) -> None:
         """Start the worker unless discovery is pending: a service without real servers would refuse its first clients."""
@@ -197,7 +203,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 self.send(event)
             case UseConfiguration(configuration=configuration):
                 self._commands.configure(configuration)
-                self.send(event)
+                self.send(UseConfiguration(self._adapted(configuration)))
                 self.overrides.configure(configuration)
 
     def handle_message(self, message: Any) -> None:

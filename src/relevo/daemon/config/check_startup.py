@@ -16,6 +16,7 @@ from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_serv
 from relevo.errors import HostError
 from relevo.host.processes.resolve_script import missing_identity
 from relevo.model import Configuration, Endpoint, Protocol
+from relevo.model.port_ranges import expand_ranges
 from relevo.model.process import NETWORK_NAMESPACES
 
 OWN_PROGRAMS: Final = ("relevo", "keepalived")
@@ -119,7 +120,7 @@ def _check_ports(configuration: Configuration, plane: str) -> Iterator[ModelDiag
     wanted: dict[int, list[tuple[Endpoint, tuple[str, ...]]]] = {}
     for endpoint in configuration.web.listen if configuration.web is not None else ():
         wanted.setdefault(endpoint.port, []).append((endpoint, ("web", "listen", endpoint.address)))
-    for service in configuration.virtual_servers if plane == "proxy" else ():
+    for service in expand_ranges(configuration).virtual_servers if plane == "proxy" else ():
         for key in service.keys if service.protocol is Protocol.TCP else ():
             wanted.setdefault(key.endpoint.port, []).append((key.endpoint, ("virtual_server", service.name)))
     if not wanted:

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ProblemLog, raise_or_clear
 from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl, VrrpInstance
+from relevo.model.port_ranges import KeyIndex
 from relevo.model.problem_kinds import Kind
 from relevo.model.service_table import Desired, Operation, RetainedServers, ServiceState, SyncRole, SyncTask
 from relevo.model.sysctls import EXPIRE_QUIESCENT
@@ -126,6 +127,9 @@ class PlaneTable:
         if awaited := self._services.initial_checks.pending:
             waiting = {key for name in awaited for key in self._services.pools[name].service.keys}
             desired = [item for item in desired if item.service.key not in waiting]
+            declared, index = {item.service.key for item in desired}, KeyIndex(waiting)
+            # That includes the services that it will replace, if its port range has changed.
+            waiting |= {key for state in owned if (key := state.service.key) not in declared and index.overlapping(key)}
             owned = [state for state in owned if state.service.key not in waiting]
         return reconcile(desired, owned)
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from relevo.model import ServiceKey
+from relevo.model.port_ranges import equivalent_endpoints
 from relevo.model.reload_plan import Step, StepAction
 from relevo.model.service_table import (
     AddServer,
@@ -34,6 +35,7 @@ def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) 
     observed = {state.service.key: state for state in table}
     touched = {operation.key for operation in operations if isinstance(operation, EditServer | DeleteServer)}
     servers = {key: {server.server.endpoint: server for server in observed[key].servers} for key in touched}
+    after = _servers_of_successors(operations, observed)
     steps: list[Step] = []
     for operation in operations:
         match operation:
@@ -42,6 +44,11 @@ def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) 
             case EditService(service=service):
                 settings = changed_settings(observed[service.key].service, service)
                 steps.append(Step(StepAction.EDIT_SERVICE, str(service.key), settings))
+            case DeleteService(key=key, successors=successors) if successors:
+                broken = sum(
+                    _connections(state) for state in observed[key].servers if not _is_inherited(state.server, operation, after)
+                )
+                steps.append(Step(StepAction.DELETE_SERVICE, str(key), f"replaced by {successors[0]}", _breaks(broken)))
             case DeleteService(key=key):
                 broken = sum(map(_connections, observed[key].servers))
                 steps.append(Step(StepAction.DELETE_SERVICE, str(key), "", _breaks(broken)))
@@ -54,6 +61,29 @@ def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) 
                 broken = _connections(servers[key][endpoint])
                 steps.append(Step(StepAction.DELETE_SERVER, f"{endpoint} of {key}", "", _breaks(broken)))
     return [*steps, *_rehash_steps(operations, observed)]
+
+
+def _servers_of_successors(
+    operations: Sequence[Operation], observed: Mapping[ServiceKey, ServiceState]
+) -> dict[ServiceKey, list[ServerEntry]]:
+    """Return the servers, after the operations, of each service that takes over the ports of a deleted one."""
+    changes: dict[ServiceKey, list[Operation]] = {
+        key: [] for operation in operations if isinstance(operation, DeleteService) for key in operation.successors
+    }
+    for operation in operations:
+        if isinstance(operation, AddServer | EditServer | DeleteServer) and operation.key in changes:
+            changes[operation.key].append(operation)
+    before = {key: [state.server for state in observed[key].servers] for key in changes.keys() & observed.keys()}
+    return {key: _servers_after(its_changes, before.get(key, ())) for key, its_changes in changes.items()}
+
+
+def _is_inherited(server: ServerEntry, deletion: DeleteService, servers: Mapping[ServiceKey, list[ServerEntry]]) -> bool:
+    """Whether a server of a deleted service keeps its connections, because a successor has the same server."""
+    return any(
+        heir.forwarding is server.forwarding and heir.endpoint in equivalent_endpoints(server.endpoint, deletion.key, key)
+        for key in deletion.successors
+        for heir in servers[key]
+    )
 
 
 def _connections(server: ServerState) -> int:

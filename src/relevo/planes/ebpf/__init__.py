@@ -3,7 +3,8 @@
 Packets are processed by the programs in ``bpf``; start reading at ``balance.h``. The Python modules fill their maps:
 
     plane              implements the data plane interface with the modules below
-    table              services and servers: map_entries, server_lists, server_slots, snat_addresses, array_slot_allocator
+    table              services and servers: map_entries, server_lists, server_slots, snat_addresses, array_slot_allocator,
+                       service_index, replace_service
     loaded_instance    open maps and programs: layout, control_calls, mmap_array, syscall
     load_or_adopt      loading, pinning and upgrades: map_sizes, build, object_paths, libbpf, pins
     host_integration   host setup: attach, select_interfaces, netfilter, loopback_sysctls, fullnat_port_range

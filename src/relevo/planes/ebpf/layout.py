@@ -105,6 +105,12 @@ class ServiceKeyValue(_Value):
     ]
 
 
+class RangeKey(_Value):
+    """The key of the map ``service_ranges``."""
+
+    _fields_ = [("prefix", c_uint32), ("address", c_uint8 * 16), ("protocol", c_uint8), ("reserved", c_uint8), ("port", c_uint16)]
+
+
 class SchedulerNumber(enum.IntEnum):
     """``enum scheduler``."""
 
@@ -134,6 +140,7 @@ class ServiceFlag(enum.IntFlag):
     RESET = 64
     SYN_PROOF = 128
     LIMITED = 256
+    RANGE = 512
 
 
 class Counters(_Value):

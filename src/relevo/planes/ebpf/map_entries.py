@@ -57,6 +57,12 @@ class Server(msgspec.Struct, eq=False):
     """The slot's memory in the map: a change to it takes effect with the next packet."""
     last_weight: int
     """Its last non-zero weight, which preserves its share of a Maglev table while it is drained."""
+    inherited: list[Server] = []
+    """Its slots in replaced services, until their connections have ended (``replace_service.py``)."""
+
+    def slots(self) -> list[Server]:
+        """Return all slots that may have connections to this server."""
+        return [self, *self.inherited]
 
 
 class Service(msgspec.Struct, eq=False):
@@ -142,7 +148,7 @@ def is_ipv6(value: ServiceValue) -> bool:
     return value.family == 6 if value.family else ":" in address_text(bytes(value.address.bytes))
 
 
-def service_entry(value: ServiceValue, hz: int, shield: Shield) -> ServiceEntry:
+def service_entry(value: ServiceValue, hz: int, shield: Shield, last_port: int) -> ServiceEntry:
     address = address_text(bytes(value.address.bytes))
     prefix_length = int.from_bytes(bytes(value.mask.bytes), "big").bit_count()
     scheduler = {SchedulerNumber.SH: "sh", SchedulerNumber.MH: "mh"}.get(value.scheduler, "")
@@ -154,7 +160,7 @@ def service_entry(value: ServiceValue, hz: int, shield: Shield) -> ServiceEntry:
     if value.family:  # a firewall mark, stored in place of the address
         key = ServiceKey.of_mark(int(IPv4Address(address)), ipv6=value.family == 6)
     else:
-        key = ServiceKey(PROTOCOL_OF[value.protocol], Endpoint(address, port_from_network(value.port)))
+        key = ServiceKey(PROTOCOL_OF[value.protocol], Endpoint(address, port_from_network(value.port)), last_port=last_port)
     return ServiceEntry(
         key=key,
         scheduler=SCHEDULER_NAMES[value.scheduler],

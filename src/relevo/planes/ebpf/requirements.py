@@ -48,6 +48,7 @@ def capabilities_of_ebpf() -> Capabilities:
         schedulers=frozenset(SCHEDULERS),
         forwarding=frozenset(Forwarding),
         any_port=True,
+        port_ranges=True,
         any_address=True,
         translates_versions=True,
         marks=True,

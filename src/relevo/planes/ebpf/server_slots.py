@@ -51,6 +51,14 @@ class ServerSlots:
     def is_full(self) -> bool:
         return not self._free
 
+    def unlisted(self, listed: set[int]) -> list[int]:
+        """Return the slots of a previous daemon that have connections, but are neither ``listed`` by a service nor removed."""
+        return [
+            number
+            for number, copy in self._values.copies()
+            if (copy.active or copy.inactive) and not (copy.generation & 1 or copy.is_retained or number in listed)
+        ]
+
     def adopt(self, used: set[int]) -> None:
         """Take over the array of a previous daemon, in which the slots in ``used`` are occupied."""
         self._free = SlotAllocator(FIRST, self.capacity, used)

@@ -175,11 +175,15 @@ class SyncImport(msgspec.Struct):
 
     def _find(self, entry: Entry) -> Target | None:
         address = str(ip_address(entry.server))
-        for key in _service_keys(entry):
+        for key in _service_keys(entry, self.table):
             service = self.table.services.get(key)
             if service is None:
                 continue
             server = service.find(Endpoint(address, entry.server_port))
+            if (
+                server is None and key.last_port and entry.server_port == entry.virtual_port
+            ):  # a server without a port receives the client's port
+                server = service.find(Endpoint(address))
             # For FTP data, and in a service for all ports, the entry has the client's port or none: match the address alone.
             if server is None and (entry.server_port in (0, entry.virtual_port) or service.value.flags & ServiceFlag.ANY_PORT):
                 server = next((candidate for candidate in service.servers if candidate.entry.endpoint.address == address), None)
@@ -208,8 +212,10 @@ class SyncImport(msgspec.Struct):
         virtual = entry.virtual
         if entry.is_template and not entry.protocol:  # a firewall-mark template has the mark in place of the address
             virtual = entry.mark.to_bytes(4, "big")
+        # A range has one template per client. A peer with a service for each port sends templates for any of them.
+        in_range = entry.is_template and service.entry.key.last_port
         connection = Connection(
-            virtual_port=port_to_network(entry.virtual_port),
+            virtual_port=service.value.port if in_range else port_to_network(entry.virtual_port),
             protocol=entry.protocol,
             state=state,
             flags=flags,
@@ -238,13 +244,15 @@ def _connection_key(entry: Entry) -> tuple[object, ...]:
     return (entry.protocol, entry.client, entry.client_port, entry.virtual, entry.virtual_port)
 
 
-def _service_keys(entry: Entry) -> list[ServiceKey]:
-    """Return the keys of services to try, in the order of IPVS: by mark, by address and port, by address alone."""
+def _service_keys(entry: Entry, table: Table) -> list[ServiceKey]:
+    """Return the keys of services to try, in the order of the programs: by mark, port, port range, and address alone."""
     keys = []
     if entry.mark:
         keys.append(ServiceKey.of_mark(entry.mark, ipv6=len(entry.client) == 16))
     protocol: Protocol | None = PROTOCOL_OF.get(entry.protocol)
     if protocol is not None:
         virtual = str(ip_address(entry.virtual))
-        keys += [ServiceKey(protocol, Endpoint(virtual, port)) for port in (entry.virtual_port, 0)]
+        key = ServiceKey(protocol, Endpoint(virtual, entry.virtual_port))
+        keys += [key] if key in table.services else table.ranges.ranges(key)
+        keys.append(ServiceKey(protocol, Endpoint(virtual)))
     return keys

@@ -15,7 +15,10 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from ipaddress import IPv4Address, ip_address
 
+from msgspec.structs import replace
+
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, TunnelChecksum
+from relevo.model.port_ranges import KeyIndex, equivalent_endpoints
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -58,7 +61,6 @@ from relevo.planes.ebpf.map_entries import (
     counter_value,
     family_of,
     is_ipv6,
-    key_bytes,
     known_scheduler,
     mask_bytes,
     server_entry,
@@ -66,9 +68,11 @@ from relevo.planes.ebpf.map_entries import (
     traffic_of,
 )
 from relevo.planes.ebpf.mmap_array import MmapArray
+from relevo.planes.ebpf.replace_service import Heirs, copy_templates
 from relevo.planes.ebpf.requirements import MAX_SERVERS
 from relevo.planes.ebpf.server_lists import ServerLists, restart_wrr
 from relevo.planes.ebpf.server_slots import ServerSlots
+from relevo.planes.ebpf.service_index import ServiceIndex
 from relevo.planes.ebpf.snat_addresses import SnatAddresses
 from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Refused
@@ -98,7 +102,12 @@ class Table:
         self._removed: deque[tuple[Service, Server]] = deque()  # deleted by ``apply``, until ``_release_removed``
         self._retained: RetainedServers = frozenset()
         self._out_of_memory: MemoryError | None = None
+        self._index = ServiceIndex(instance)
+        self._added: list[Service] = []  # by ``apply``, until ``_activate_added``
+        self._replaced: list[tuple[Service, tuple[ServiceKey, ...]]] = []  # deleted with successors, likewise
         self.services: dict[ServiceKey, Service] = {}
+        self.ranges = KeyIndex()
+        """The keys of ``services`` that are port ranges."""
         if adopt:
             self._adopt()
 
@@ -123,6 +132,7 @@ class Table:
         self._release_removed()
         self._free_retained(retained_before - self._retained)  # after the operations, which may have added such a server again
         self._publish_changed()
+        self._activate_added()
         self._set_flags()
         if self._out_of_memory is not None:
             raise self._out_of_memory
@@ -134,8 +144,8 @@ class Table:
                 return self._add_service(entry)
             case EditService(service=entry):
                 return self._edit_service(entry)
-            case DeleteService(key=key):
-                return self._delete_service(key)
+            case DeleteService(key=key, successors=successors):
+                return self._delete_service(key, successors)
             case AddServer(key=key, server=server):
                 return self._add_server(key, server)
             case EditServer(key=key, server=server):
@@ -182,7 +192,7 @@ class Table:
         self._write_service(service)
         self._mark_changed(service)
         self._add_to_filter(entry.key)
-        self._instance.maps["service_index"].update(key_bytes(entry.key), number.to_bytes(4, "little"))  # last: this publishes it
+        self._added.append(service)
         return None
 
     def _edit_service(self, entry: ServiceEntry) -> Refusal | None:
@@ -199,11 +209,19 @@ class Table:
             self._delete_templates(service)
         return None
 
-    def _delete_service(self, key: ServiceKey) -> Refusal | None:
+    def _delete_service(self, key: ServiceKey, successors: tuple[ServiceKey, ...]) -> Refusal | None:
         service = self.services.pop(key, None)
         if service is None:
             return Refusal(Kind.NO_SERVICE)
-        self._instance.maps["service_index"].delete(key_bytes(key))  # first, so that no packet finds the service any more
+        if successors:
+            self._replaced.append((service, successors))
+        else:
+            self._free_service(service)
+        return None
+
+    def _free_service(self, service: Service) -> None:
+        key = service.entry.key
+        self._index.remove(key, service.number)  # first, so that no packet finds the service any more
         service.value.flags = 0
         if not key.mark:
             self._virtual_filter.discard(key.endpoint.address)
@@ -211,7 +229,52 @@ class Table:
             self._free_server(service, server)
         self._lists.drop(service)
         self._free_services.release(service.number)
+
+    def _activate_added(self) -> None:
+        """Direct packets to the added services, now that they have servers. Then free the services that they replace."""
+        added = dict.fromkeys(service for service in self._added if self.services.get(service.entry.key) is service)
+        replaced, self._added, self._replaced = self._replaced, [], []
+        heirs = {
+            server: heir
+            for service, successors in replaced
+            for server in service.all_servers()
+            if (heir := self._heir(server, service.entry.key, successors))
+        }
+        obsolete_templates = copy_templates(self._instance, heirs, added)
+        for service in added:
+            self._index.add(service.entry.key, service.number)
+        for service, successors in replaced:
+            self._hand_over(service, heirs)
+            self._free_service(service)
+            if successor := self.services.get(successors[0]):
+                _add_traffic(successor.value.former, service.value.former)
+        for slot in obsolete_templates:
+            self._instance.delete(slot, 0)
+        self.ranges = KeyIndex(key for key in self.services if key.last_port)
+
+    def _heir(self, server: Server, key: ServiceKey, successors: tuple[ServiceKey, ...]) -> tuple[Service, Server] | None:
+        """Return the successor of service ``key`` and its server that inherit the connections of ``server``, if there are any."""
+        for successor in filter(None, map(self.services.get, successors)):
+            for endpoint in equivalent_endpoints(server.entry.endpoint, key, successor.entry.key):
+                heir = successor.find(endpoint) or successor.retained.get(endpoint)
+                if heir is None and (successor.entry.key, endpoint) in self._retained and not self._slots.is_full:
+                    heir = successor.retained[endpoint] = self._new_server(successor, replace(server.entry, endpoint=endpoint))
+                    heir.value.is_retained = True
+                    self._write_server(heir)
+                if heir is not None and heir.entry.forwarding is server.entry.forwarding:
+                    return successor, heir
         return None
+
+    def _hand_over(self, service: Service, heirs: Heirs) -> None:
+        """Move the server slots of a replaced service to their heirs. The other servers stay, and are freed with the service."""
+        for server in filter(heirs.__contains__, service.all_servers()):
+            successor, heir = heirs[server]
+            slots, server.inherited = server.slots(), []
+            for slot in slots:
+                slot.value.service = successor.number
+                self._write_inherited(slot, heir)
+            heir.inherited += slots
+        service.servers, service.retained = [server for server in service.all_servers() if server not in heirs], {}
 
     def _add_to_filter(self, key: ServiceKey) -> None:
         """Add a service's address to the programs' Bloom filter. A firewall-mark service has no address."""
@@ -231,6 +294,8 @@ class Table:
         # a firewall mark may combine ports 80 and 443, while its servers specify only one port, for their health checks.
         if entry.persistence_timeout_s and not key.endpoint.port:
             flags |= ServiceFlag.ANY_PORT
+        if key.last_port:
+            flags |= ServiceFlag.RANGE
         if entry.one_packet:
             flags |= ServiceFlag.ONE_PACKET
         if entry.refuses_by_reset:
@@ -296,7 +361,7 @@ class Table:
         if server.entry.forwarding is not entry.forwarding:
             self._free_server(service, server)
             return None
-        return Server(entry, server.number, server.value, entry.weight)
+        return Server(entry, server.number, server.value, entry.weight, server.inherited)
 
     def _new_server(self, service: Service, entry: ServerEntry) -> Server:
         number, value = self._slots.allocate(service.entry.key, entry)
@@ -333,7 +398,8 @@ class Table:
         while self._removed:
             service, server = self._removed.popleft()
             if (service.entry.key, server.entry.endpoint) in self._retained:
-                server.value.is_retained, server.value.weight = True, 0
+                for slot in server.slots():
+                    slot.value.is_retained, slot.value.weight = True, 0
                 service.retained[server.entry.endpoint] = server
             else:
                 self._free_server(service, server)
@@ -346,10 +412,9 @@ class Table:
 
     def _free_server(self, service: Service, server: Server) -> None:
         """Free a removed server's slot, which orphans its connections, and add its traffic counters to the service's."""
-        traffic = self._traffic(server.number)
-        previous = service.value.former
-        for name in COUNTER_NAMES:
-            setattr(previous, name, getattr(previous, name) + getattr(traffic, name))
+        while server.inherited:
+            self._free_server(service, server.inherited.pop())
+        _add_traffic(service.value.former, self._traffic(server.number))
         self._server_filter.discard(server.entry.endpoint.address)
         self._slots.release(service.entry.key, server)
 
@@ -385,6 +450,23 @@ class Table:
             first = self._snat_addresses.find_or_add(addresses)  # ``None`` only after the node's address has changed
             value.snat_first, value.snat_count = (0, 0) if first is None else (first, len(addresses))
         _update_overload(value)
+        for slot in server.inherited:
+            self._write_inherited(slot, server)
+
+    def _write_inherited(self, slot: Server, heir: Server) -> None:
+        """Give an inherited slot the settings of its heir. It keeps its port, which its connections use."""
+        slot.entry, slot.value.is_retained = replace(heir.entry, endpoint=slot.entry.endpoint), heir.value.is_retained
+        self._write_server(slot)
+
+    def _free_unused_inherited(self) -> None:
+        for service in self.services.values():
+            for server in (server for server in service.all_servers() if server.inherited):
+                slots, server.inherited = server.inherited, []
+                for slot in slots:
+                    if counter_value(slot.value.active) or counter_value(slot.value.inactive):
+                        server.inherited.append(slot)
+                    else:
+                        self._free_server(service, slot)
 
     def _local_addresses(self, value: ServerValue) -> tuple[str, ...]:
         """Return a server's configured local addresses, or none if it uses only the default, this node's own address."""
@@ -451,6 +533,7 @@ class Table:
     def observe(self) -> list[ServiceState]:
         """Return the whole table; servers in the order in which they were added, oldest first."""
         self._flood_protection.rotate_keys()
+        self._free_unused_inherited()
         services = self.services.values()
         if any(self._flood_protection.refused_recently(service.number, service.value.flags) for service in services):
             self._flood_protection.find_offenders()
@@ -465,16 +548,20 @@ class Table:
         servers = [
             ServerState(
                 server=server.entry,
-                active=counter_value(server.value.active),
-                inactive=counter_value(server.value.inactive),
+                active=sum(counter_value(slot.value.active) for slot in server.slots()),
+                inactive=sum(counter_value(slot.value.inactive) for slot in server.slots()),
                 persistent=counter_value(server.value.templates),
                 overloaded=bool(server.value.overloaded),
                 traffic=counted,
             )
             for server, counted in zip(service.servers, traffic, strict=True)
         ]
-        retained = (self._traffic(server.number) for server in service.retained.values())
-        parts = [*traffic, *retained, service.value.former]  # include removed servers, so that the totals never decrease
+        unlisted = [*service.retained.values(), *(slot for server in service.all_servers() for slot in server.inherited)]
+        parts = [
+            *traffic,
+            *(self._traffic(slot.number) for slot in unlisted),
+            service.value.former,
+        ]  # include removed servers, so that the totals never decrease
         refused = int(service.value.refused)
         return ServiceState(
             service=service.entry,
@@ -487,34 +574,62 @@ class Table:
     def server_numbers(self) -> dict[int, tuple[ServiceKey, ServerEntry, int]]:
         """Return service key, entry and generation of each server, by index."""
         return {
-            server.number: (key, server.entry, int(server.value.generation))
+            slot.number: (key, slot.entry, int(slot.value.generation))
             for key, service in self.services.items()
             for server in service.all_servers()
+            for slot in server.slots()
         }
 
     # -- adoption ----------------------------------------------------------------------------------------------
 
     def _adopt(self) -> None:
+        last_ports = self._index.last_ports()
         for number, copy in self._service_values.copies():  # the memory of free slots need not be mapped
-            if copy.flags & ServiceFlag.USED:
-                self._adopt_service(number, self._service_values[number])
-        numbers = {service.number for service in self.services.values()}
-        self._free_services = SlotAllocator(0, self._instance.maps["services"].max_entries, numbers)
-        self._slots.adopt({server.number for server in self._servers()})
+            if copy.flags & ServiceFlag.RANGE and number not in last_ports:  # the daemon was killed before it activated the range
+                self._service_values[number].flags = 0
+            elif copy.flags & ServiceFlag.USED:
+                self._adopt_service(number, self._service_values[number], last_ports.get(number, 0))
+        self.ranges = KeyIndex(key for key in self.services if key.last_port)
+        numbers = {service.number: service for service in self.services.values()}
+        for number in self._slots.unlisted({server.number for server in self._servers()}):
+            self._adopt_inherited(number, numbers.get(self._slots[number].service))
+        self._free_services = SlotAllocator(0, self._instance.maps["services"].max_entries, numbers.keys())
+        self._slots.adopt(set(self.server_numbers()))
         self._set_flags()
 
-    def _adopt_service(self, number: int, value: ServiceValue) -> None:
+    def _adopt_service(self, number: int, value: ServiceValue, last_port: int) -> None:
         shield = self._flood_protection.read(number, value.flags, ipv6=is_ipv6(value))
-        service = Service(service_entry(value, self._instance.settings.hz, shield), number, value)
+        service = Service(service_entry(value, self._instance.settings.hz, shield, last_port), number, value)
         self._lists.adopt(service)
         service.servers = [self._adopted_server(slot, self._slots[slot]) for slot in service.written]
         self.services[service.entry.key] = service
         self._add_to_filter(service.entry.key)
+        if not last_port:
+            self._index.add(service.entry.key, number)  # the daemon may have been killed before it activated the service
+
+    def _adopt_inherited(self, number: int, service: Service | None) -> None:
+        """Return a slot that no service lists to the server that has inherited it. Without one, its connections are orphaned."""
+        value = self._slots[number]
+        entry = server_entry(value, ())
+        servers = (
+            (server for server in service.servers if server.entry.endpoint.address == entry.endpoint.address) if service else ()
+        )
+        ports = (0, entry.endpoint.port)
+        heir = next((server for server in servers if server.entry.endpoint.port in ports or not entry.endpoint.port), None)
+        if heir is None:
+            value.generation += 1
+        else:
+            heir.inherited.append(self._adopted_server(number, value))
 
     def _adopted_server(self, slot: int, value: ServerValue) -> Server:
         entry = server_entry(value, self._local_addresses(value))
         self._server_filter.add(entry.endpoint.address)
         return Server(entry, slot, value, last_weight=value.weight or 1)  # a drained server's previous weight is not stored
+
+
+def _add_traffic(total: Counters, part: Counters | Traffic) -> None:
+    for name in COUNTER_NAMES:
+        setattr(total, name, getattr(total, name) + getattr(part, name))
 
 
 def _can_translate_family(entry: ServerEntry) -> bool:

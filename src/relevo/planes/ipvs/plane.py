@@ -21,6 +21,7 @@ import msgspec
 
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl, TunnelChecksum, TunnelKind, sysctls
+from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -417,6 +418,8 @@ def refusal_of(operation: Operation, error: int) -> Refusal:
 
 def precheck(operation: Operation) -> Refusal | None:
     """Return why an operation is invalid, or ``None``. IPVS would accept some that cannot work, or reject them unclearly."""
+    if (operation.service if isinstance(operation, AddService | EditService) else operation).key.last_port:
+        return Refusal(Kind.NO_PORT_RANGES, limit=MAX_EXPANDED_PORTS)
     match operation:
         case AddService(service=entry) | EditService(service=entry):
             # ip_vs_schedule() never assigns a server to connections of such a service.

@@ -31,7 +31,8 @@ def tcp(address: str, port: int = 80) -> ServiceKey:
         ("192.0.2.1 80", [tcp("192.0.2.1")]),
         ("192.0.2.1", [tcp("192.0.2.1", 0)]),
         ("192.0.2.1 65535-65535", [tcp("192.0.2.1", 65535)]),
-        ("192.0.2.1-2 80-81", [tcp(f"192.0.2.{last}", port) for last in (1, 2) for port in (80, 81)]),
+        ("192.0.2.1-2 80-81", [tcp(f"192.0.2.{last}").with_ports(80, 81) for last in (1, 2)]),
+        ("192.0.2.1 1-65535", [tcp("192.0.2.1").with_ports(1, 65535)]),
         ("192.0.2.254-255 80", [tcp("192.0.2.254"), tcp("192.0.2.255")]),
         ("192.0.2.255-192.0.3.0 80", [tcp("192.0.2.255"), tcp("192.0.3.0")]),
         ("192.0.2.9-9 80", [tcp("192.0.2.9")]),
@@ -57,7 +58,6 @@ def test_group_line_expands_to_service_keys(line: str, keys: list[ServiceKey]) -
         ("192.0.2.1 81-80", "error: invalid port range 81-80"),
         ("192.0.2.1 0-80", "error: invalid port range 0-80"),
         ("192.0.2.1 80-65536", "error: invalid port range 80-65536"),
-        ("192.0.2.0/24 1-65535", f"error: the line has 16776960 members: the maximum is {MAX_MEMBERS}"),
         ("192.0.2.9-3 80", "error: invalid range 192.0.2.9-3: the end is below the start"),
         ("192.0.2.9-256 80", "error: '256' is not the end of a range"),
         ("192.0.2.9-2001:db8::1 80", "error: 192.0.2.9 and 2001:db8::1 have different IP versions"),
@@ -251,11 +251,9 @@ def test_ipv6_to_ipv4_requires_fullnat_or_proxy_data_plane(plane: str, kind: str
     assert any("IP versions" in message for message in messages(compiled(text))) is not mixes
 
 
-def test_port_range_maps_to_same_ports_on_server_without_port() -> None:
-    table = PoolMachine(only(group("192.0.2.1 8000-8002")), 0.0).desired()
-    assert [(entry.service.key.endpoint.port, entry.servers[0].endpoint.port) for entry in table] == [
-        (8000 + n,) * 2 for n in range(3)
-    ]
+def test_port_range_is_one_entry_whose_server_keeps_the_clients_port() -> None:
+    (entry,) = PoolMachine(only(group("192.0.2.1 8000-8002")), 0.0).desired()
+    assert (str(entry.service.key), entry.servers[0].endpoint.port) == ("TCP 192.0.2.1:8000-8002", 0)
 
 
 def test_port_range_outside_group_gets_note() -> None:

@@ -251,6 +251,12 @@ GLOBAL int has_collision(__u32 server_number)
 	return find_reverse(settings, &response, 0) != NOWHERE || find_translation(&response) != NOWHERE;
 }
 
+/* Whether the packet has reached its service by the FTP rule (service.h). */
+INLINE int is_ftp_data(const struct packet *p, const struct service *service)
+{
+	return service->port && service->port != p->destination_port && !(service->flags & SERVICE_RANGE);
+}
+
 /* Fills in the connection of `p` to server `number`. */
 INLINE void fill_connection(const struct settings *settings, const struct packet *p, const struct service *service, struct connection *c,
 		     __u32 number, const struct server *s)
@@ -271,7 +277,7 @@ INLINE void fill_connection(const struct settings *settings, const struct packet
 		c->flags |= CONNECTION_FULLNAT;
 	if (p->origin == LOCAL_PROCESS)
 		c->flags |= CONNECTION_FROM_HERE;
-	if (service->flags & SERVICE_ANY_PORT || (service->port && service->port != p->destination_port))
+	if (service->flags & SERVICE_ANY_PORT || is_ftp_data(p, service))
 		c->flags |= CONNECTION_KEEP_PORT;
 	if (p->protocol == IPPROTO_TCP) {
 		enum tcp_view view = c->flags & CONNECTION_NO_OUTPUT ? VIEW_INPUT_ONLY : VIEW_INPUT;

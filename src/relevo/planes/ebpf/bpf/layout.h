@@ -72,6 +72,14 @@ struct service_key {
 	__u32 reserved;
 };
 
+struct range_key {           /* a prefix of the ports of an address (service_index.py) */
+	__u32 prefix;            /* bits */
+	__u8 address[16];
+	__u8 protocol;
+	__u8 reserved;
+	__be16 port;
+};
+
 enum scheduler {
 	SCHEDULER_NONE, SCHEDULER_RR, SCHEDULER_WRR, SCHEDULER_LC, SCHEDULER_WLC, SCHEDULER_SED, SCHEDULER_NQ, SCHEDULER_FO,
 	SCHEDULER_OVF, SCHEDULER_SH, SCHEDULER_DH, SCHEDULER_MH,
@@ -87,6 +95,7 @@ enum service_flag {
 	SERVICE_RESET = 1 << 6,       /* without a server, TCP clients get a reset instead of an ICMP error */
 	SERVICE_SYN_PROOF = 1 << 7,   /* TCP: the SYN challenge is configured (syn_challenge) */
 	SERVICE_LIMITED = 1 << 8,     /* per-source limits are configured */
+	SERVICE_RANGE = 1 << 9,       /* a port range: `port` is its first port, and identifies its persistence templates */
 };
 
 struct counters {

@@ -29,6 +29,15 @@ struct {
 	TYPE(value, __u32);
 } service_index SEC(".maps");
 
+/* Port ranges → service index. Entries are allocated on demand, and a range needs at most 30. */
+struct {
+	NUMBER(type, BPF_MAP_TYPE_LPM_TRIE);
+	NUMBER(map_flags, BPF_F_NO_PREALLOC);
+	NUMBER(max_entries, 1 << 24);
+	TYPE(key, struct range_key);
+	TYPE(value, __u32);
+} service_ranges SEC(".maps");
+
 struct {
 	NUMBER(type, BPF_MAP_TYPE_ARRAY);
 	NUMBER(map_flags, BPF_F_MMAPABLE);

@@ -3,6 +3,8 @@
  * Finds a packet's service, in the same order as IPVS: by firewall mark, by address and port, by the FTP rule, then by address
  * alone. The FTP rule: a persistent service on port 21 also receives connections to unprivileged ports of its address that match
  * no other service, so that a passive-mode data connection reaches the same server as its control connection.
+ *
+ * IPVS has no port ranges. They come after the single ports, so that a single-port service inside a range takes precedence.
  */
 #pragma once
 #include "packet.h"
@@ -34,6 +36,22 @@ INLINE struct service *service_by_key(const struct service_key *key, __u32 *numb
 	return bpf_map_lookup_elem(&services, number);
 }
 
+INLINE struct service *service_by_range(const struct packet *p, struct range_key *key, __u32 *number)
+{
+	__u32 *found;
+
+	key->prefix = 8 * (sizeof(*key) - sizeof(key->prefix));
+	__builtin_memcpy(key->address, __builtin_assume_aligned(&p->destination, 4), sizeof(key->address));
+	key->protocol = p->protocol;
+	key->reserved = 0;
+	key->port = p->destination_port;
+	found = bpf_map_lookup_elem(&service_ranges, key);
+	if (!found)
+		return 0;
+	*number = *found;
+	return bpf_map_lookup_elem(&services, number);
+}
+
 #define FTP be16(21)
 #define FTP_MIN_PORT 1024
 
@@ -41,6 +59,7 @@ INLINE struct service *service_by_key(const struct service_key *key, __u32 *numb
 INLINE __u32 service_of(const struct packet *p)
 {
 	struct service_key key;
+	struct range_key range;
 	struct service *s = 0;
 	__u32 number = NOWHERE;
 
@@ -57,6 +76,8 @@ INLINE __u32 service_of(const struct packet *p)
 		key.protocol = p->protocol;
 		s = service_by_key(&key, &number);
 	}
+	if (!s)
+		s = service_by_range(p, &range, &number);
 	if (!s && p->protocol == IPPROTO_TCP && be16(p->destination_port) >= FTP_MIN_PORT) {
 		key.port = FTP;
 		s = service_by_key(&key, &number);

@@ -1,0 +1,70 @@
+"""Overlapping port ranges have a defined result, and data planes without ranges get a service for each port."""
+
+from __future__ import annotations
+
+import pytest
+
+from relevo.model import Configuration
+from relevo.model.port_ranges import MAX_EXPANDED_PORTS
+from relevo.planes import registry
+from tests.unit.config.compile_shortcuts import compiled, messages
+
+BODY = "{\nprotocol TCP\nreal_server 10.0.0.1 {\n}\n}\n"
+
+
+def group(name: str, *ports: str) -> str:
+    lines = "".join(f"192.0.2.1 {text}\n" for text in ports)
+    return f"virtual_server_group {name} {{\n{lines}}}\nvirtual_server group {name} {BODY}"
+
+
+def single(port: int) -> str:
+    return f"virtual_server 192.0.2.1 {port} {BODY}"
+
+
+def ports_of(configuration: Configuration) -> list[str]:
+    services = configuration.virtual_servers
+    return [" ".join(key.socket_address.partition(":")[2] for key in service.keys) for service in services]
+
+
+@pytest.mark.parametrize(
+    ("text", "ports", "reported"),
+    [
+        (group("A", "10-20") + group("B", "21-30"), ["10-20", "21-30"], None),
+        (
+            group("A", "10-20") + group("B", "5-30"),
+            ["10-20", "5-9 21-30"],
+            "5-30 overlaps 192.0.2.1:10-20 of virtual server [A]:tcp:10-20: [B]:tcp:5-30 serves 15 of its 26 ports",
+        ),
+        (group("A", "10-20") + group("B", "12-13"), ["10-20"], "[B]:tcp:12-13 is ignored"),
+        (group("A", "10-20") + group("B", "9-20"), ["10-20", "9"], "serves 1 of its 12 ports"),
+        (group("A", "10-20") + single(15), ["10-20"], "error: TCP 192.0.2.1:15 overlaps 192.0.2.1:10-20"),
+        (
+            single(15) + group("A", "10-20"),
+            ["15", "10-20"],
+            "note: TCP 192.0.2.1:15 belongs to virtual server [192.0.2.1]:tcp:15",
+        ),
+        (single(10) + group("A", "10-20"), ["10", "11-20"], "is excluded from the range 192.0.2.1:10-20"),
+        (single(10) + single(11) + group("A", "10-11"), ["10", "11"], "[A]:tcp:10-11 is ignored"),
+        (group("A", "10-20", "15-25"), ["10-20 21-25"], "warning: 192.0.2.1:15-25 overlaps 192.0.2.1:10-20"),
+        (group("A", "10-20", "15"), ["10-20"], "warning: 192.0.2.1:15 overlaps 192.0.2.1:10-20"),
+    ],
+)
+def test_first_declaration_of_a_port_wins(text: str, ports: list[str], reported: str | None) -> None:
+    result = compiled(text)
+    assert ports_of(result.configuration) == ports
+    assert [reported in message for message in messages(result)] == [True] if reported else not messages(result)
+
+
+@pytest.mark.parametrize(("plane", "ports"), [("ebpf", "10-13"), ("ipvs", "10 11 13"), ("proxy", "10 11 13")])
+def test_range_is_expanded_only_for_data_planes_without_ranges(plane: str, ports: str) -> None:
+    configuration = compiled(single(12) + group("A", "10-13")).configuration
+    assert ports_of(registry.adapt(plane, configuration)) == ["12", ports]
+    assert bool(registry.general_limitations(plane, configuration)) is (plane != "ebpf")
+
+
+@pytest.mark.parametrize("plane", ["ipvs", "proxy"])
+def test_range_beyond_the_limit_is_reported_and_not_expanded(plane: str) -> None:
+    configuration = compiled(group("A", "10-11", "1000-65535")).configuration
+    assert ports_of(registry.adapt(plane, configuration)) == ["10 11 1000-65535"]
+    (limitation,) = registry.general_limitations(plane, configuration)
+    assert f"at most {MAX_EXPANDED_PORTS} ports per virtual server, not 64538" in limitation
