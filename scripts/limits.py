@@ -26,6 +26,7 @@ from relevo.observe import event_history
 from relevo.planes import persistence
 from relevo.planes.ebpf import layout
 from relevo.planes.ebpf import requirements
+from relevo.planes.proxy import lingering
 from relevo.web import server
 
 Row = tuple[str, float, str, str]
@@ -66,6 +67,7 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("prefixes in the deny and allow lists", layout.MAX_LISTINGS, "", "the file is not applied: the previous list, or none at a start, stays in use"),
         ("size of a `deny_file` or `allow_file`", prefix_lists.MAX_FILE, "bytes", "the file is not applied: the previous list, or none at a start, stays in use"),
         ("persistent clients per service on the `proxy` data plane", persistence.MAX_TEMPLATES, "", "further clients have no persistence"),
+        ("delivery of data sent before a reset on the `proxy` data plane", lingering.LINGER_S, "s", "the rest is discarded, and the peer is reset"),
     ),
     "Alerts, events and clients": (
         ("queued emails, and queued webhook alerts", mail_queue.MAX_QUEUED, "", "further ones are dropped, counted and logged"),

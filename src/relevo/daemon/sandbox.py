@@ -94,6 +94,8 @@ class Role(msgspec.Struct, frozen=True):
     purpose: str
     capabilities: frozenset[int] = frozenset()
     calls: frozenset[str] = BASE_CALLS | IO_CALLS
+    ioctls: tuple[int, ...] = ()
+    """The ioctl(2) requests that it may use in addition to ``IOCTLS``."""
     families: tuple[socket.AddressFamily, ...] = ()
     """The families of the sockets that it may open. asyncio needs AF_UNIX: signals and threads wake its loop by a socket pair."""
     files: tuple[tuple[Path, Access], ...] = ()
@@ -255,7 +257,7 @@ def confine(role: Role, files: Iterable[tuple[Path, Access]] = (), *, group: int
     # Both need access that is about to be dropped: Landlock opens the paths now, and libseccomp is loaded from a file.
     try:
         ruleset = landlock.prepare((*role.files, *files))
-        calls = seccomp.prepare(role.calls, role.families, IOCTLS.values(), threads=role.threads)
+        calls = seccomp.prepare(role.calls, role.families, (*IOCTLS.values(), *role.ioctls), threads=role.threads)
     except OSError as error:
         ruleset = calls = None
         errors.append(f"{role.name}: cannot restrict file access and system calls: {error.strerror}")

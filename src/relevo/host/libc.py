@@ -34,6 +34,8 @@ _CAPABILITY_VERSION_3: Final = 0x20080522
 _MFD_CLOEXEC: Final = 1
 SPLICE_F_MOVE: Final = 1
 SPLICE_F_NONBLOCK: Final = 2
+SIOCOUTQ: Final = 0x5411
+SIOCATMARK: Final = 0x8905
 _SYS_PIDFD_OPEN: Final = 434
 """The system call has this number on x86, Arm, RISC-V, POWER and s390. glibc has a wrapper only from version 2.36."""
 _M_ARENA_MAX: Final = -8

@@ -8,6 +8,7 @@ from typing import Final
 
 from relevo.daemon.component import ComponentSpec, lazy_factory
 from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, OPEN_CALLS, SERVER_CALLS, Role
+from relevo.host import libc
 from relevo.host.processes import privileges
 from relevo.host.processes.landlock import READ
 from relevo.planes import registry
@@ -19,6 +20,7 @@ ROLE: Final = Role(
     purpose="listens on the VIPs, also on ports below 1024, and relays connections",
     capabilities=frozenset((privileges.CAP_NET_BIND_SERVICE,)),
     calls=BASE_CALLS | IO_CALLS | CONNECT_CALLS | SERVER_CALLS | OPEN_CALLS,
+    ioctls=(libc.SIOCATMARK, libc.SIOCOUTQ),
     families=(*INET, socket.AF_UNIX),
     files=((Path("/proc/sys/net/ipv4/ip_local_port_range"), READ),),
 )

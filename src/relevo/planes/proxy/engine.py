@@ -3,7 +3,7 @@
 The event loop is in ``event_loop``; ``python_relay`` and ``udp`` forward the data. A TCP connection passes through these
 methods::
 
-    accepted ─▶ _connect ─▶ half_closed ─▶ relay_closed
+    accepted ─▶ _connect ─▶ half_closed, or lingering after an error ─▶ relay_closed
                  ▲   │
                  │   ▼
             _retry ◀─ connect_failed     rejected after MAX_TRIES; without a source port it may wait in ``PortQueue``
@@ -25,6 +25,7 @@ from relevo.model.service_table import Connection, ConnectionFilter, Flow, Opera
 from relevo.planes.interface import Refused, RejectReason
 from relevo.planes.proxy.detect_keepalive_probes import Keepalives
 from relevo.planes.proxy.event_loop import Loop
+from relevo.planes.proxy.lingering import LingeringRelays
 from relevo.planes.proxy.listener import REBIND_S, TcpListener
 from relevo.planes.proxy.native_relay import NativeBackend
 from relevo.planes.proxy.python_relay import PythonBackend
@@ -68,6 +69,7 @@ class Engine(Loop):
         self.exhaustion = ExhaustionLog()
         self._ports = PortQueue()
         self._keepalives = Keepalives()
+        self._lingering = LingeringRelays()
         self.local: frozenset[str] | None = None
         self._elsewhere: frozenset[str] = frozenset()
         self.timeouts = DEFAULT_TIMEOUTS
@@ -161,7 +163,8 @@ class Engine(Loop):
     def _wait_s(self, timeout_s: float | None) -> float:
         if self._deferred:
             return 0.0
-        wait = max(0.0, min(self._next_sweep, self._next_overdue, self._next_bind, self._ports.retry_at) - self.clock())
+        due_at = min(self._next_sweep, self._next_overdue, self._next_bind, self._ports.retry_at, self._lingering.poll_at)
+        wait = max(0.0, due_at - self.clock())
         return wait if timeout_s is None else min(wait, timeout_s)
 
     def _timers(self) -> None:
@@ -171,6 +174,8 @@ class Engine(Loop):
         self.backend.flush()  # starts the connections that this round of events has requested
         if self._next_overdue <= self.now:
             self._expire_connect_attempts()
+        if self._lingering.poll_at <= self.now:
+            self._lingering.poll(self.now)
         if self._next_bind <= self.now:
             self._reconcile_listeners()
         if self._next_sweep <= self.now:
@@ -204,7 +209,7 @@ class Engine(Loop):
         """Return when a connection is reset if it stays idle."""
         left_at = self._vip_left_at.get(relay.assignment.service.entry.key.endpoint.address)
         timeout_s = self.timeouts.tcp_fin_s if relay.assignment.inactive else self.timeouts.tcp_s
-        expires_at = self._keepalives.last_activity(relay) + timeout_s
+        expires_at = min(self._keepalives.last_activity(relay) + timeout_s, self._lingering.deadline(relay))
         return expires_at if left_at is None else min(expires_at, max(relay.seen, left_at) + MOVED_VIP_IDLE_S)
 
     def close(self) -> None:
@@ -350,7 +355,13 @@ class Engine(Loop):
     def half_closed(self, relay: Relay) -> None:
         self.table.half_close(relay.assignment)
 
+    def lingering(self, relay: Relay) -> None:
+        self.table.half_close(relay.assignment)
+        self._lingering.add(relay, self.now)
+
     def relay_closed(self, relay: Relay) -> None:
+        if self._lingering.since:
+            self._lingering.since.pop(relay, None)
         server = relay.assignment.server
         server.connections.discard(relay)
         server.ended_at = self.now

@@ -34,6 +34,10 @@ class Loop:
         self._handlers[descriptor] = handler
         self._epoll.register(descriptor, mask)
 
+    def rearm(self, descriptor: int) -> None:
+        """Have epoll report the events of a relayed socket again if any still apply."""
+        self._epoll.modify(descriptor, RELAY_EVENTS)
+
     def unwatch(self, descriptor: int) -> None:
         """Stop watching a descriptor that is about to be closed."""
         if self._handlers.pop(descriptor, None) is not None:

@@ -119,6 +119,7 @@ def bound_socket(key: ServiceKey) -> socket.socket:
         if kind == socket.SOCK_STREAM:
             # Connections of a previous process stay in TIME_WAIT for a minute, and would block the bind.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_OOBINLINE, 1)  # otherwise the next urgent byte can replace an unread one
             detect_keepalive_probes.enable(sock)  # a client may have ended its connection while another node had the VIP
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # [::]:80 and 0.0.0.0:80 are two services

@@ -33,7 +33,7 @@ _CONNECT_REQUEST: Final = struct.Struct("@i28s??110p")  # descriptor, server add
 _REPORT: Final = struct.Struct("@iB?HQQd")  # descriptor, state, needs ACK, detail, bytes up, bytes down, time of the last data
 _MAX_REPORTS: Final = 1024
 
-_EVENT, _CONNECTING, _CONNECTED, _HALF_CLOSED, _FAILED, _ENDED = range(6)  # the states of a report
+_EVENT, _CONNECTING, _CONNECTED, _HALF_CLOSED, _LINGERING, _FAILED, _ENDED = range(7)  # the states of a report
 
 _POINTER, _INT, _DOUBLE = ctypes.c_void_p, ctypes.c_int, ctypes.c_double
 _FUNCTIONS: Final = {
@@ -43,6 +43,7 @@ _FUNCTIONS: Final = {
     "relevo_accept": (_INT, _POINTER, _INT, _INT),
     "relevo_connect": (_INT, _POINTER, _POINTER, _INT),
     "relevo_server": (_INT, _POINTER, _INT),
+    "relevo_delivered": (_INT, _POINTER, _INT),
     "relevo_disconnect": (None, _POINTER, _INT),
     "relevo_reset": (_INT, _POINTER, _INT),
     "relevo_close": (None, _POINTER),
@@ -102,6 +103,9 @@ class NativeRelay:
     def abort(self) -> None:
         if not self.closed:
             self.backend.read_reports(self.backend.library.relevo_reset(self.backend.handle, self.client))
+
+    def delivered(self) -> bool:
+        return bool(self.backend.library.relevo_delivered(self.backend.handle, self.client))
 
     def descriptors(self) -> tuple[int, int]:
         return self.client, self.backend.library.relevo_server(self.backend.handle, self.client)
@@ -171,6 +175,8 @@ class NativeBackend:
                 relay.connected = state != _CONNECTING
                 if state == _HALF_CLOSED:
                     owner.half_closed(relay)
+                elif state == _LINGERING:
+                    owner.lingering(relay)
         return events
 
     def update_counters(self) -> None:

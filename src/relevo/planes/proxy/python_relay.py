@@ -3,16 +3,18 @@
     client ──up──▶ server
     client ◀─down─ server
 
-Small messages are read and written; a flow that keeps filling its buffer switches to ``splice`` through a pipe, so that the
-bytes never enter this process. The end of one direction is passed on as a half-close, and the other stays open.
+Small messages are read and written; a flow that fills its buffer switches to ``splice`` through a pipe, so that the bytes never
+enter this process. A FIN is passed on as a half-close, and the other direction stays open. After an error on one side, the other
+side receives the remaining data and then a reset.
 
-Sockets are watched edge-triggered and registered once: a flow therefore moves data until the kernel returns EAGAIN, and an
-event is only a hint to try. ``relay.c`` is used instead if it can be loaded, and saves a packet. Keep the two in step.
+Sockets are watched edge-triggered and registered once: a flow records the events of its source, and keeps them until it has read
+the data. ``relay.c`` is used instead if it can be loaded, and saves a packet. Keep the two in step.
 """
 
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import socket
 import struct
@@ -27,23 +29,21 @@ from relevo.planes.proxy.splice_pipes import Pipe, PipePool
 from relevo.planes.user_space_server import Server, address_number
 from relevo.planes.user_space_table import Assignment
 
-CHUNK: Final = 32_768
-"""Read size. Requests and small responses fit; two full chunks in a row indicate bulk transfer."""
-FULL_READS_BEFORE_SPLICE: Final = 2
+CHUNK: Final = 65_536
+"""Read size. Requests and small responses fit; a full chunk indicates bulk transfer."""
 SPLICE_SIZE: Final = 1 << 20
 """Bytes requested per ``splice``, limited by the pipe size (1 MiB, the unprivileged maximum)."""
 ROUNDS: Final = 16
 """Chunks that one flow copies before other connections are served."""
-ENDED: Final = EPOLLPRI | EPOLLRDHUP | EPOLLHUP | EPOLLERR
-"""Events after which a short read does not mean an empty socket: an end, an error or an urgent byte may follow."""
-READABLE: Final = EPOLLIN | ENDED
+SOURCE_EVENTS: Final = EPOLLIN | EPOLLPRI | EPOLLRDHUP
+_TCP_INQ: Final = 36
+_INT: Final = struct.Struct("i")
 _SPLICE_FLAGS: Final = libc.SPLICE_F_MOVE | libc.SPLICE_F_NONBLOCK
 _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER on, 0 s: close sends RST
 _IP_LOCAL_PORT_RANGE: Final = 51
 _ALL_PORTS: Final = struct.pack("I", 65_535 << 16)
 """The kernel finds a free port faster for a socket with its own port range. It clamps this range to the host's."""
 
-_read, _write = os.read, os.write  # saves one lookup per chunk
 _splice: Callable[..., int] = getattr(os, "splice", libc.splice)  # Python's own is faster, but optional
 
 
@@ -55,6 +55,9 @@ class Owner(relay_interface.Owner, Protocol):
     def watch(self, descriptor: int, mask: int, handler: Callable[[int], None]) -> None:
         """Call ``handler`` with the mask of each event."""
 
+    def rearm(self, descriptor: int) -> None:
+        """Have epoll report the events of a socket again if any still apply."""
+
     def closing(self, *descriptors: int) -> None:
         """Remove the handlers of descriptors that are about to be closed."""
 
@@ -63,145 +66,159 @@ class Owner(relay_interface.Owner, Protocol):
 
 
 class Flow:
-    """One direction of a relay, between two descriptors."""
+    """One direction of a relay. Its methods raise ``OSError`` when the sink has failed."""
 
-    __slots__ = ("eof", "full_reads", "pending", "pipe", "piped", "relay", "shut", "sink", "source", "transferred", "writes")
+    __slots__ = (
+        "eof",
+        "events",
+        "failed",
+        "pending",
+        "pipe",
+        "piped",
+        "shut",
+        "sink",
+        "source",
+        "transferred",
+        "urgent",
+        "writes",
+    )
 
-    relay: Relay
-
-    def __init__(self, source: int, sink: int) -> None:
+    def __init__(self, source: socket.socket, sink: socket.socket) -> None:
         self.source = source
         self.sink = sink
+        self.events = 0  # the SOURCE_EVENTS that still apply; EPOLLRDHUP means that nothing more will arrive
         self.pending = b""  # read, but not yet taken by the sink
+        self.urgent = False  # ``pending`` is an urgent byte
         self.pipe: Pipe | None = None  # once the flow splices
         self.piped = 0  # bytes in the pipe
-        self.full_reads = 0
         self.transferred = 0  # bytes since the last ``Relay.update_counters``
         self.writes = 0
-        self.eof = False  # the source has reached EOF
-        self.shut = False  # the sink has been shut down
+        self.failed = False  # the source has had an error; the data that it received before can still be read
+        self.eof = False  # the source has been read to its end, which is a FIN or an error
+        self.shut = False  # the FIN has been forwarded
 
-    def pump(self, ended: bool) -> None:
-        """Forward the source's data. With ``ended``, EOF or an error follows the data."""
-        if self.eof or ((self.pending or self.piped) and not self.flush()):
-            return  # backpressure: the source is not read while the sink is full
-        if self.pipe is not None:
-            self._splice()
-            return
+    def record(self, mask: int) -> None:
+        """Record the events of the source."""
+        if mask & ~self.events & EPOLLPRI:  # a client's socket has inherited this option; for a server it is set only on demand
+            self.source.setsockopt(socket.SOL_SOCKET, socket.SO_OOBINLINE, 1)
+        self.events |= mask & SOURCE_EVENTS
+        if mask & EPOLLERR:
+            self.failed = True
+
+    def pump(self, owner: Owner) -> bool:
+        """Forward the source's data until its events are used up or the sink is full. Return True at the end of the data."""
         for _ in range(ROUNDS):
-            size = self._copy()
-            if size <= 0:
-                return
-            if size < CHUNK:
-                if not ended:
-                    return  # a short read has emptied the socket (epoll(7)): new data raises an event
-                self.full_reads = 0
-                continue
-            self.full_reads += 1
-            if self.full_reads >= FULL_READS_BEFORE_SPLICE and self._take_pipe():
-                self._splice()
-                return
-        self.relay.owner.defer(self._resume)
+            if (self.pending or self.piped) and not self._flush():
+                return False  # backpressure: the source is not read while the sink is full
+            if self.eof:
+                return True
+            if self.events & EPOLLPRI and _ioctl(self.source, libc.SIOCATMARK):
+                self._take_urgent_byte(owner)
+            elif not self.events & (EPOLLIN | EPOLLRDHUP):
+                return False
+            elif self.pipe is None:
+                self._copy(owner)
+            else:
+                self._fill_pipe(self.pipe)
+        owner.rearm(self.source.fileno())
+        return (not (self.pending or self.piped) or self._flush()) and self.eof
 
-    def _copy(self) -> int:
-        """Read and write once; return the bytes moved, 0 when there is nothing more to do now."""
-        try:
-            data = _read(self.source, CHUNK)
-        except BlockingIOError:
-            return 0
-        except OSError:
-            self.relay.abort()
-            return 0
-        size = len(data)
-        if not size:
-            self._finish()
-            return 0
-        self.transferred += size
-        try:
-            sent = _write(self.sink, data)
-        except BlockingIOError:
-            sent = 0
-        except OSError:
-            self.relay.abort()
-            return 0
-        if sent < size:
-            self.pending = data[sent:]
-            return 0
-        self.writes += 1
-        if self.writes == 2:  # the first message is never delayed, and many connections have only one
-            self.relay.no_delay(self)
-        return size
-
-    def flush(self) -> bool:
+    def _flush(self) -> bool:
         """Write pending data to the sink; True when nothing is left."""
         try:
             if self.pending:
-                sent = _write(self.sink, self.pending)
-                self.pending = self.pending[sent:]
-                if self.pending:
-                    return False
+                self.pending = self.pending[self.sink.send(self.pending, socket.MSG_OOB if self.urgent else 0) :]
+                self.urgent = False
             while self.piped:
                 assert self.pipe is not None
-                self.piped -= _splice(self.pipe[0], self.sink, self.piped, flags=_SPLICE_FLAGS)
+                self.piped -= _splice(self.pipe[0], self.sink.fileno(), self.piped, flags=_SPLICE_FLAGS)
         except BlockingIOError:
             return False
-        except OSError:
-            self.relay.abort()
+        return not self.pending
+
+    def _copy(self, owner: Owner) -> None:
+        """Read one chunk into ``pending``.
+
+        A read stops before an urgent byte, but a read that starts at one loses its mark. Each read therefore needs a new event,
+        which shows whether such a byte has arrived.
+        """
+        if not self._receive(CHUNK):
+            return
+        full = len(self.pending) == CHUNK
+        if full:
+            self.pipe = owner.pipes.take()  # splice never reads an urgent byte
+        emptied = not full and not self.events & EPOLLPRI
+        if self.events & EPOLLRDHUP:
+            self.eof = emptied
+        elif self.pipe is None:
+            self.events &= ~EPOLLIN
+            if not emptied:
+                owner.rearm(self.source.fileno())
+
+    def _take_urgent_byte(self, owner: Owner) -> None:
+        if self._receive(1):
+            self.urgent = True
+            self.events &= EPOLLRDHUP
+            owner.rearm(self.source.fileno())
+
+    def _receive(self, size: int) -> bool:
+        try:
+            self.pending = self.source.recv(size)
+        except BlockingIOError:
+            self.events &= ~EPOLLIN
             return False
-        if self.eof:
-            self._shut_sink()
+        except OSError:
+            self.failed = True
+        return self._has_read(len(self.pending))
+
+    def _fill_pipe(self, pipe: Pipe) -> None:
+        try:
+            self.piped = _splice(self.source.fileno(), pipe[1], SPLICE_SIZE, flags=_SPLICE_FLAGS)
+        except BlockingIOError:
+            self.events &= ~EPOLLIN
+            return
+        except OSError:
+            self.failed = True
+        self._has_read(self.piped)
+
+    def _has_read(self, size: int) -> bool:
+        """Account for the result of a read from the source; return whether it has read data."""
+        if not size:
+            self.eof = bool(self.events & EPOLLRDHUP)  # without that event, splice may have stopped at an unreported urgent byte
+            self.events = 0
+            return False
+        self.transferred += size
+        self.writes += 1
+        if self.writes == 2:  # from here on, Nagle's algorithm would delay small messages; many connections have only one
+            self.sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return True
 
-    def _splice(self) -> None:
-        assert self.pipe is not None
-        reader, writer = self.pipe
-        for _ in range(ROUNDS):
-            try:
-                moved = _splice(self.source, writer, SPLICE_SIZE, flags=_SPLICE_FLAGS)
-                if moved == 0:
-                    self._finish()
-                    return
-                self.transferred += moved
-                self.piped += moved
-            except BlockingIOError:  # the source is empty, or the pipe is full
-                if not self.piped:
-                    return
-            except OSError:
-                self.relay.abort()
-                return
-            try:
-                while self.piped:
-                    self.piped -= _splice(reader, self.sink, self.piped, flags=_SPLICE_FLAGS)
-            except BlockingIOError:
-                return
-            except OSError:
-                self.relay.abort()
-                return
-        self.relay.owner.defer(self._resume)
+    def received_fin(self) -> bool:
+        """Return whether a failed source received a FIN before its error.
 
-    def _resume(self) -> None:
-        """Continue a flow that yielded to other connections: no new event will arrive for this data."""
-        if not self.relay.closed:
-            self.pump(ended=True)
+        Only one system call reports the error, and a read then returns EOF in both cases. TCP_INQ counts a FIN as one unread
+        byte (tcp_inq_hint()).
+        """
+        try:
+            self.source.setsockopt(socket.IPPROTO_TCP, _TCP_INQ, 1)
+            _, control, _, _ = self.source.recvmsg(1, socket.CMSG_SPACE(_INT.size))
+        except OSError:
+            return False
+        return control == [(socket.IPPROTO_TCP, _TCP_INQ, _INT.pack(1))]
 
-    def _take_pipe(self) -> bool:
-        self.pipe = self.relay.owner.pipes.take()
-        return self.pipe is not None
-
-    def _finish(self) -> None:
-        self.eof = True
-        if not self.pending and not self.piped:
-            self._shut_sink()
-
-    def _shut_sink(self) -> None:
-        if not self.shut:
-            self.shut = True
-            self.relay.finished(self)
+    def discard(self, owner: Owner) -> None:
+        """Discard the data for a failed sink. A peer that is blocked in a send would otherwise never read what is left for it."""
+        try:
+            if all(self.source.recv(CHUNK) for _ in range(ROUNDS)):
+                owner.rearm(self.source.fileno())
+        except BlockingIOError:
+            pass
+        except OSError:
+            self.failed = True
 
 
-NO_FLOW: Final = Flow(-1, -1)
-"""Both flows of a relay that has ended."""
-NO_FLOW.eof = NO_FLOW.shut = True
+def _ioctl(sock: socket.socket, request: int) -> int:
+    return int(_INT.unpack(fcntl.ioctl(sock, request, bytes(_INT.size)))[0])
 
 
 class Relay:
@@ -244,9 +261,11 @@ class Relay:
     def attach(self, server: socket.socket, preface: bytes) -> None:
         """Set the socket to the server; ``preface`` is sent before the client's first byte."""
         self.server = server
-        self.up = Flow(self.client.fileno(), server.fileno())
-        self.down = Flow(server.fileno(), self.client.fileno())
-        self.up.relay = self.down.relay = self
+        if self.watched:  # this is a retry, and the client's events still apply
+            self.up.sink = server
+        else:
+            self.up = Flow(self.client, server)
+        self.down = Flow(server, self.client)
         self.up.pending = preface
 
     def connect(self, server: Server, preface: bytes) -> None:
@@ -288,44 +307,65 @@ class Relay:
 
     def on_client(self, mask: int) -> None:
         self.seen = self.owner.now
-        if mask & READABLE and self.connected:
-            self.up.pump(bool(mask & ENDED))
-        if mask & EPOLLOUT and not self.closed and (self.down.pending or self.down.piped) and self.down.flush():
-            self.down.pump(ended=True)  # the source was not read while the sink was full, and may have ended
+        self.up.record(mask)
+        if self.connected:
+            self._on_event(mask, self.up, self.down)
 
     def on_server(self, mask: int) -> None:
         self.seen = self.owner.now
+        self.down.record(mask)
         if not self.connected:
             if mask & (EPOLLERR | EPOLLHUP):
-                self.disconnect()
-                self.owner.connect_failed(self)
-                return
+                try:
+                    self.server.recv(1, socket.MSG_PEEK)  # a server that has sent something before its reset has accepted
+                except OSError as error:
+                    self.disconnect()
+                    self.owner.connect_failed(self, error.errno or 0)
+                    return
             if not mask & EPOLLOUT:
                 return
             self.connected = True
-            self.up.pump(ended=True)  # data and EOF that the client sent in the meantime
-            if self.closed:
-                return
-        if mask & READABLE:
-            self.down.pump(bool(mask & ENDED))
-        if mask & EPOLLOUT and not self.closed and (self.up.pending or self.up.piped) and self.up.flush():
-            self.up.pump(ended=True)
+            self._resume(self.up, self.down)  # the preface, and what the client sent in the meantime
+        self._on_event(mask, self.down, self.up)
 
-    def no_delay(self, flow: Flow) -> None:
-        """Disable Nagle's algorithm, which would delay small messages after the first until an ACK arrives."""
-        sink = self.server if flow is self.up else self.client
-        sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    def _on_event(self, mask: int, incoming: Flow, outgoing: Flow) -> None:
+        if mask & EPOLLOUT and (outgoing.pending or outgoing.piped):
+            self._resume(outgoing, incoming)
+        if mask & SOURCE_EVENTS:
+            self._forward(incoming, outgoing)
 
-    def finished(self, flow: Flow) -> None:
-        """Forward the EOF of ``flow``, which has delivered all its data; close when both directions have ended."""
-        if self.up.shut and self.down.shut:
-            self.close()
+    def _resume(self, flow: Flow, reverse: Flow) -> None:
+        """Forward a flow after this batch. A read would otherwise make a later event of the batch out of date."""
+        self.owner.defer(lambda: self._forward(flow, reverse))
+
+    def _forward(self, flow: Flow, reverse: Flow) -> None:
+        """Pump a flow unless its sink, which is the source of ``reverse``, has failed. End the relay if nothing is left."""
+        if self.closed:
             return
-        self.owner.half_closed(self)
         try:
-            (self.server if flow is self.up else self.client).shutdown(socket.SHUT_WR)
+            if not reverse.failed and flow.pump(self.owner) and not flow.shut and (not flow.failed or flow.received_fin()):
+                flow.shut = True
+                if reverse.shut:
+                    self.close()
+                    return
+                self.owner.half_closed(self)
+                flow.sink.shutdown(socket.SHUT_WR)
         except OSError:
-            self.abort()
+            reverse.failed = True
+        if flow.failed != reverse.failed:
+            (reverse if flow.failed else flow).discard(self.owner)
+        if flow.failed or reverse.failed:
+            if self.delivered():
+                self.abort()
+            else:
+                self.owner.lingering(self)
+
+    def delivered(self) -> bool:
+        """Return whether nothing is left to deliver after an error. A reset would discard data that is not acknowledged yet."""
+        if self.up.failed and self.down.failed:
+            return True
+        flow = self.up if self.up.failed else self.down
+        return flow.eof and not flow.pending and not flow.piped and not _ioctl(flow.sink, libc.SIOCOUTQ)
 
     def update_counters(self) -> None:
         """Add the bytes transferred since the last call to the server's counters."""
@@ -351,7 +391,6 @@ class Relay:
         self.closed = True
         self.update_counters()
         for flow in (self.up, self.down):
-            flow.eof = flow.shut = True
             if flow.pipe is not None:
                 self.owner.pipes.put(flow.pipe, clean=not flow.piped)
                 flow.pipe = None
@@ -361,8 +400,6 @@ class Relay:
         self.client.close()
         self.server.close()
         self.owner.relay_closed(self)
-        # Break the reference cycle with the flows; otherwise each connection stays in memory until garbage collection.
-        self.up = self.down = NO_FLOW
 
 
 class PythonBackend:

@@ -2,7 +2,7 @@
  * The native relay of the proxy data plane: it copies data between connected pairs in its own epoll loop, as python_relay.py does.
  *
  * Python accepts, schedules and times out connections; see native_relay.py. Everything runs in the caller's thread. Sockets are
- * registered once, edge-triggered: a flow copies data until the kernel has no more, and an event is only a hint to try.
+ * registered once, edge-triggered: a flow records the events of its source, and keeps them until it has read the data.
  * relevo_wait opens no descriptors except pipes, which are not in the epoll set, so a stale event cannot reach a recycled
  * descriptor.
  *
@@ -18,11 +18,12 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <time.h>
 #include <unistd.h>
 
-#define CHUNK 32768 /* read size; two full chunks in a row indicate bulk transfer */
+#define CHUNK 65536 /* read size; a full chunk indicates bulk transfer */
 #define SPLICE_SIZE (1 << 20)
 #define ROUNDS 16 /* chunks that one flow copies before other connections are served */
 #define MAX_PIPES 256 /* idle pipes kept for reuse */
@@ -37,11 +38,10 @@
 #endif
 
 #define EDGES (EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLPRI | EPOLLET)
-#define READABLE (EPOLLIN | EPOLLRDHUP | EPOLLPRI | EPOLLHUP | EPOLLERR)
-#define UNCERTAIN (EPOLLPRI | EPOLLHUP | EPOLLERR) /* a short read may not be the last one */
+#define SOURCE_EVENTS (EPOLLIN | EPOLLRDHUP | EPOLLPRI)
 
 /* The subject of a report: a descriptor that Python watches, or a pair in one of these states. */
-enum state { EVENT, CONNECTING, CONNECTED, HALF_CLOSED, FAILED, ENDED };
+enum state { EVENT, CONNECTING, CONNECTED, HALF_CLOSED, LINGERING, FAILED, ENDED };
 
 struct report {
 	int32_t descriptor; /* of a pair's client */
@@ -79,17 +79,21 @@ struct flow {
 	int source, sink, pipe[2];
 	char *pending;
 	uint32_t from, until, piped;
-	uint8_t full_reads, writes, begun, eof, shut;
+	uint32_t events; /* the SOURCE_EVENTS that still apply; EPOLLRDHUP means that nothing more will arrive */
+	uint8_t urgent; /* ``pending`` is an urgent byte */
+	uint8_t failed; /* the source has had an error; the data that it received before can still be read */
+	uint8_t eof; /* the source has been read to its end, which is a FIN or an error */
+	uint8_t shut; /* the FIN has been forwarded */
+	uint8_t writes, begun;
 	uint64_t moved;
 };
 
 struct pair {
 	struct flow up, down;
 	double seen, connected_at;
-	uint32_t client_mask; /* the client's events before the server was connected */
 	uint64_t call; /* the last call that reported this pair, and the index of that report */
 	int32_t report_index;
-	uint8_t connected, used, watched, was_full, eager, delays_acks;
+	uint8_t connected, used, watched, was_full, eager, delays_acks, lingering;
 };
 
 struct loop {
@@ -136,6 +140,13 @@ static int watch(struct loop *loop, int operation, int descriptor, uint32_t mask
 	return epoll_ctl(loop->epoll, operation, descriptor, &(struct epoll_event){ .events = mask, .data.fd = descriptor });
 }
 
+static enum state state_of(const struct pair *pair)
+{
+	if (pair->lingering)
+		return LINGERING;
+	return pair->up.shut || pair->down.shut ? HALF_CLOSED : pair->connected ? CONNECTED : CONNECTING;
+}
+
 /* Update the report of a pair. Each call from Python produces at most one report per pair. */
 static struct report *report(struct loop *loop, struct pair *pair, enum state state)
 {
@@ -154,13 +165,26 @@ static struct report *report(struct loop *loop, struct pair *pair, enum state st
 	return made;
 }
 
-/* -- one direction: each function returns -1 when a side has failed ------------------------------------------------ */
+/* -- one direction: each function returns -1 when the sink has failed ---------------------------------------------- */
+
+/* Handle an error of this process, after which neither side can be served. */
+static int fail_both(struct flow *flow)
+{
+	flow->failed = 1;
+	return -1;
+}
+
+/* Have epoll report the source's events again if any still apply. */
+static int rearm(struct loop *loop, struct flow *flow)
+{
+	return watch(loop, EPOLL_CTL_MOD, flow->source, EDGES) ? fail_both(flow) : 0;
+}
 
 static int keep(struct flow *flow, const char *data, size_t size)
 {
 	flow->pending = malloc(size);
 	if (!flow->pending)
-		return -1;
+		return fail_both(flow);
 	memcpy(flow->pending, data, size);
 	flow->from = 0;
 	flow->until = size;
@@ -171,13 +195,15 @@ static int keep(struct flow *flow, const char *data, size_t size)
 static int flush(struct flow *flow)
 {
 	while (flow->pending) {
-		ssize_t sent = RETRY(send(flow->sink, flow->pending + flow->from, flow->until - flow->from, MSG_NOSIGNAL));
+		int flags = MSG_NOSIGNAL | (flow->urgent ? MSG_OOB : 0);
+		ssize_t sent = RETRY(send(flow->sink, flow->pending + flow->from, flow->until - flow->from, flags));
 		if (sent < 0)
 			return errno == EAGAIN ? 0 : -1;
 		flow->from += sent;
 		if (flow->from == flow->until) {
 			free(flow->pending);
 			flow->pending = NULL;
+			flow->urgent = 0;
 		}
 	}
 	while (flow->piped) {
@@ -202,65 +228,144 @@ static void take_pipe(struct loop *loop, struct flow *flow)
 	}
 }
 
-/* Forward the EOF of a flow that has delivered all its data. */
+/*
+ * Whether a failed socket received a FIN before its error. Only one system call reports the error, and a read then returns 0 in
+ * both cases. TCP_INQ counts a FIN as one unread byte (tcp_inq_hint()).
+ */
+static int received_fin(int descriptor)
+{
+	union {
+		struct cmsghdr header;
+		char space[CMSG_SPACE(sizeof(int))];
+	} control = { 0 };
+	char byte;
+	int unread;
+	struct msghdr message = {
+		.msg_iov = &(struct iovec){ &byte, 1 }, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control
+	};
+	if (setsockopt(descriptor, IPPROTO_TCP, TCP_INQ, &(int){ 1 }, sizeof(int)) || recvmsg(descriptor, &message, 0))
+		return 0;
+	memcpy(&unread, CMSG_DATA(&control.header), sizeof unread);
+	return unread == 1;
+}
+
+/* Forward the FIN of a flow that has delivered all its data. A stream that ended with an error gets none. */
 static int finish(struct loop *loop, struct pair *pair, struct flow *flow)
 {
-	if (flow->shut)
+	if (flow->shut || (flow->failed && !received_fin(flow->source)))
 		return 0;
 	flow->shut = 1;
 	if (pair->up.shut && pair->down.shut)
 		return 0;
 	if (pair->eager)
-		report(loop, pair, HALF_CLOSED);
+		report(loop, pair, state_of(pair));
 	return shutdown(flow->sink, SHUT_WR);
 }
 
-/* Forward the source's data. ``mask`` has its events, which show whether EOF follows and whether a short read is the last. */
-static int pump(struct loop *loop, struct pair *pair, struct flow *flow, uint32_t mask)
+/* Account for the result of a read from the source; return whether it has read data. */
+static int has_read(struct flow *flow, ssize_t size)
 {
-	int flushed = flush(flow);
-	if (flushed <= 0)
-		return flushed;
-	for (int round = 0; !flow->eof; round++) {
-		if (round == ROUNDS) /* modifying the registration raises the event again if data is left */
-			return watch(loop, EPOLL_CTL_MOD, flow->source, EDGES);
-		int piped = flow->pipe[0] >= 0;
-		ssize_t size = piped ? RETRY(splice(flow->source, NULL, flow->pipe[1], NULL, SPLICE_SIZE, SPLICE_F_MOVE | SPLICE_F_NONBLOCK))
-				     : RETRY(recv(flow->source, loop->buffer, CHUNK, 0));
-		if (size < 0)
-			return errno == EAGAIN ? 0 : -1;
-		flow->eof = size == 0;
-		flow->begun |= size > 0;
+	if (size > 0) {
+		flow->begun = 1;
 		flow->moved += size;
-		if (piped) {
-			flow->piped += size;
-			flushed = flush(flow);
-			if (flushed <= 0)
-				return flushed;
-			continue;
-		}
-		if (!size)
-			break;
-		if (size < CHUNK && !(mask & UNCERTAIN))
-			flow->eof = !!(mask & EPOLLRDHUP); /* all data before the EOF has been read */
-		int more = flow->eof ? MSG_MORE : 0; /* send the FIN in the same packet as the data */
-		ssize_t sent = RETRY(send(flow->sink, loop->buffer, size, MSG_NOSIGNAL | more));
-		if (sent < 0 && errno != EAGAIN)
-			return -1;
-		if (sent < size)
-			return keep(flow, loop->buffer + (sent < 0 ? 0 : sent), size - (sent < 0 ? 0 : sent));
 		if (flow->writes < 2 && ++flow->writes == 2) /* from here on, Nagle's algorithm would delay small messages */
 			setsockopt(flow->sink, IPPROTO_TCP, TCP_NODELAY, &(int){ 1 }, sizeof(int));
-		if (size < CHUNK) {
-			flow->full_reads = 0;
-			if (!(mask & UNCERTAIN) && !flow->eof)
-				return 0;
-		} else if (++flow->full_reads == 2) {
-			take_pipe(loop, flow);
-			flow->full_reads = 0;
+		return 1;
+	}
+	if (size < 0 && errno == EAGAIN) {
+		flow->events &= ~EPOLLIN;
+		return 0;
+	}
+	flow->failed |= size < 0;
+	flow->eof = !!(flow->events & EPOLLRDHUP); /* without that event, splice may have stopped at an unreported urgent byte */
+	flow->events = 0;
+	return 0;
+}
+
+/*
+ * Read one chunk and send it. A read stops before an urgent byte, but a read that starts at one loses its mark. Each read therefore
+ * needs a new event, which shows whether such a byte has arrived.
+ */
+static int copy(struct loop *loop, struct flow *flow)
+{
+	ssize_t size = RETRY(recv(flow->source, loop->buffer, CHUNK, 0));
+	if (!has_read(flow, size))
+		return 0;
+	if (size == CHUNK)
+		take_pipe(loop, flow); /* splice never reads an urgent byte */
+	int emptied = size < CHUNK && !(flow->events & EPOLLPRI);
+	if (flow->events & EPOLLRDHUP) {
+		flow->eof = emptied;
+	} else if (flow->pipe[0] < 0) {
+		flow->events &= ~EPOLLIN;
+		if (!emptied && rearm(loop, flow))
+			return -1;
+	}
+	int more = flow->eof && !flow->failed ? MSG_MORE : 0; /* send the FIN in the same packet as the data */
+	ssize_t sent = RETRY(send(flow->sink, loop->buffer, size, MSG_NOSIGNAL | more));
+	if (sent < 0 && errno != EAGAIN)
+		return -1;
+	if (sent < 0)
+		sent = 0;
+	return sent < size ? keep(flow, loop->buffer + sent, size - sent) : 0;
+}
+
+/* Read the urgent byte at the head of the source, which ``flush`` then sends as urgent data. */
+static int take_urgent_byte(struct loop *loop, struct flow *flow)
+{
+	if (!has_read(flow, RETRY(recv(flow->source, loop->buffer, 1, 0))))
+		return 0;
+	flow->urgent = 1;
+	flow->events &= EPOLLRDHUP;
+	return keep(flow, loop->buffer, 1) || rearm(loop, flow) ? -1 : 0;
+}
+
+static int blocked(const struct flow *flow)
+{
+	return flow->pending || flow->piped;
+}
+
+/* Forward the source's data until its events are used up or the sink is full. */
+static int pump(struct loop *loop, struct pair *pair, struct flow *flow)
+{
+	for (int round = 0;; round++) {
+		int flushed = flush(flow), at_mark = 0;
+		if (flushed <= 0)
+			return flushed;
+		if (flow->eof)
+			return finish(loop, pair, flow);
+		if (flow->events & EPOLLPRI && ioctl(flow->source, SIOCATMARK, &at_mark))
+			return fail_both(flow);
+		if (!at_mark && !(flow->events & (EPOLLIN | EPOLLRDHUP)))
+			return 0;
+		if (round == ROUNDS)
+			return rearm(loop, flow);
+		if (at_mark) {
+			if (take_urgent_byte(loop, flow))
+				return -1;
+		} else if (flow->pipe[0] >= 0) {
+			ssize_t size = RETRY(splice(flow->source, NULL, flow->pipe[1], NULL, SPLICE_SIZE, SPLICE_F_MOVE | SPLICE_F_NONBLOCK));
+			if (has_read(flow, size))
+				flow->piped = size;
+		} else if (copy(loop, flow)) {
+			return -1;
+		} else if (blocked(flow)) {
+			return 0;
 		}
 	}
-	return finish(loop, pair, flow);
+}
+
+/* Read and discard the data for a failed sink. A peer that is blocked in a send would otherwise never read what is left for it. */
+static void discard(struct loop *loop, struct flow *flow)
+{
+	for (int round = 0; round < ROUNDS; round++) {
+		ssize_t size = RETRY(recv(flow->source, loop->buffer, CHUNK, MSG_TRUNC));
+		if (size <= 0) {
+			flow->failed |= size < 0 && errno != EAGAIN;
+			return;
+		}
+	}
+	rearm(loop, flow);
 }
 
 /* -- pairs --------------------------------------------------------------------------------------------------------- */
@@ -285,6 +390,7 @@ static void leave_server(struct loop *loop, struct pair *pair)
 	pair->up.sink = pair->down.source = -1;
 	free(pair->up.pending);
 	pair->up.pending = NULL;
+	pair->down.events = pair->down.failed = 0;
 }
 
 /* Make close(2) reset the connection. */
@@ -310,14 +416,33 @@ static void end(struct loop *loop, struct pair *pair, int failed)
 	free(pair);
 }
 
-static enum state state_of(const struct pair *pair)
+/* Whether a pair with a failed side has nothing left to deliver. A reset would discard data that is not acknowledged yet. */
+static int delivered(const struct pair *pair)
 {
-	return pair->up.shut || pair->down.shut ? HALF_CLOSED : pair->connected ? CONNECTED : CONNECTING;
+	const struct flow *flow = pair->up.failed ? &pair->up : &pair->down;
+	int unacknowledged = 0;
+	if (pair->up.failed && pair->down.failed)
+		return 1;
+	if (!flow->eof || blocked(flow))
+		return 0;
+	ioctl(flow->sink, TIOCOUTQ, &unacknowledged);
+	return !unacknowledged;
 }
 
-static int blocked(const struct flow *flow)
+/* Reset a pair with a failed side once its data is delivered. No event reports the last ACK, so Python polls for it. */
+static int linger(struct loop *loop, struct pair *pair)
 {
-	return flow->pending || flow->piped;
+	if (pair->up.failed != pair->down.failed)
+		discard(loop, pair->up.failed ? &pair->down : &pair->up);
+	if (delivered(pair)) {
+		end(loop, pair, 1);
+		return 0;
+	}
+	if (pair->lingering)
+		return 0;
+	pair->lingering = 1;
+	report(loop, pair, LINGERING);
+	return 1;
 }
 
 /*
@@ -348,41 +473,58 @@ static void on_first_response(struct loop *loop, struct pair *pair)
 		delay_acks(pair, 0);
 }
 
-/* Handle an event of one side; return whether Python has to act at once. */
+/* Record the events of a flow's source. */
+static void record(struct flow *flow, uint32_t mask)
+{
+	if (mask & ~flow->events & EPOLLPRI) /* a client's socket has inherited this option; for a server it is set only on demand */
+		setsockopt(flow->source, SOL_SOCKET, SO_OOBINLINE, &(int){ 1 }, sizeof(int));
+	flow->events |= mask & SOURCE_EVENTS;
+	flow->failed |= !!(mask & EPOLLERR);
+}
+
+/* Pump a flow unless its sink, which is the source of ``reverse``, has failed. */
+static void forward(struct loop *loop, struct pair *pair, struct flow *flow, struct flow *reverse)
+{
+	if (!reverse->failed && pump(loop, pair, flow))
+		reverse->failed = 1;
+}
+
+/* Handle an event of one side, which ``record`` has seen; return whether Python has to act at once. */
 static int on_event(struct loop *loop, struct pair *pair, int descriptor, uint32_t mask)
 {
 	int is_client = descriptor == pair->up.source;
 	struct flow *from = is_client ? &pair->up : &pair->down, *to = is_client ? &pair->down : &pair->up;
-	int failed = 0, had_response = pair->down.begun;
+	int had_response = pair->down.begun;
 	if (!pair->connected) {
-		if (is_client) {
-			pair->client_mask |= mask;
+		if (is_client)
 			return 0;
-		}
-		if (mask & (EPOLLERR | EPOLLHUP)) {
+		/* A server that has sent something before its reset has accepted the connection. */
+		if (mask & (EPOLLERR | EPOLLHUP) && recv(descriptor, loop->buffer, 1, MSG_PEEK) < 0) {
+			int error = errno;
 			leave_server(loop, pair);
-			report(loop, pair, FAILED);
+			report(loop, pair, FAILED)->detail = error;
 			return 1;
 		}
 		if (!(mask & EPOLLOUT))
 			return 0;
 		pair->connected = 1;
 		pair->connected_at = pair->seen;
-		if (pair->client_mask & READABLE || blocked(to)) /* data and EOF that the client sent in the meantime */
-			failed = pump(loop, pair, to, pair->client_mask);
+		forward(loop, pair, to, from); /* the preface, and what the client sent in the meantime */
 	}
-	if (!failed && mask & READABLE)
-		failed = pump(loop, pair, from, mask);
-	if (!failed && mask & EPOLLOUT && blocked(to))
-		failed = pump(loop, pair, to, UNCERTAIN);
-	if (!failed && blocked(&pair->down) && !pair->was_full) { /* only now is EPOLLOUT on the client needed */
+	if (mask & SOURCE_EVENTS)
+		forward(loop, pair, from, to);
+	if (mask & EPOLLOUT && blocked(to))
+		forward(loop, pair, to, from);
+	if (blocked(&pair->down) && !pair->was_full) { /* only now is EPOLLOUT on the client needed */
 		pair->was_full = 1;
-		failed = watch(loop, EPOLL_CTL_MOD, pair->down.sink, EDGES);
+		pair->down.failed |= !!rearm(loop, &pair->up);
 	}
 	if (pair->down.begun && !had_response)
 		on_first_response(loop, pair);
-	if (failed || (pair->up.shut && pair->down.shut))
-		end(loop, pair, failed);
+	if (pair->up.shut && pair->down.shut)
+		end(loop, pair, 0);
+	else if (pair->up.failed || pair->down.failed)
+		return linger(loop, pair);
 	return 0;
 }
 
@@ -412,6 +554,11 @@ int relevo_wait(struct loop *loop, double now, double limit_s)
 		passed = clock_s() - begun;
 		if (count < 0)
 			break; /* a signal: Python handles it */
+		for (int i = 0; i < count; i++) { /* before any read, which would make a later event of the batch out of date */
+			struct pair *pair = pair_of(loop, events[i].data.fd);
+			if (pair)
+				record(events[i].data.fd == pair->up.source ? &pair->up : &pair->down, events[i].events);
+		}
 		for (int i = 0; i < count; i++) {
 			int descriptor = events[i].data.fd;
 			struct pair *pair = pair_of(loop, descriptor);
@@ -528,6 +675,12 @@ int relevo_connect(struct loop *loop, const struct connect_request *orders, int 
 int relevo_server(struct loop *loop, int client)
 {
 	return loop->pairs[client]->up.sink;
+}
+
+/* Return whether a client's pair, which is LINGERING, has nothing left to deliver. */
+int relevo_delivered(struct loop *loop, int client)
+{
+	return delivered(loop->pairs[client]);
 }
 
 /* Abandon the attempt to connect a client. */

@@ -37,6 +37,9 @@ class Relay(Protocol):
     def abort(self) -> None:
         """Reset both sides."""
 
+    def delivered(self) -> bool:
+        """Return whether an open relay that is lingering has nothing left to deliver."""
+
     def descriptors(self) -> tuple[int, int]:
         """Return the sockets of the client and of the server, which must be connected."""
 
@@ -50,10 +53,16 @@ class Owner(Protocol):
         """Return the current time; ``now`` is that of the current batch."""
 
     def connect_failed(self, relay: Relay, error: int = 0) -> None:
-        """The connection attempt failed, and its socket is closed. ``error`` is the errno if it failed immediately."""
+        """The connection attempt failed, and its socket is closed. ``error`` is the errno, or 0 after a timeout."""
 
     def half_closed(self, relay: Relay) -> None:
         """One direction has ended."""
+
+    def lingering(self, relay: Relay) -> None:
+        """One side has failed, and the other has not acknowledged all its data yet. This may be reported repeatedly.
+
+        The owner must abort the relay once it has ``delivered``, or after a time limit.
+        """
 
     def relay_closed(self, relay: Relay) -> None:
         """The relay has ended, and its sockets are closed."""

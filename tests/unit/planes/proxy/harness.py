@@ -18,6 +18,8 @@ from typing import TypeVar
 
 import pytest
 
+from relevo.daemon import sandbox
+from relevo.daemon.proxy import ROLE
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import (
     AddServer,
@@ -110,7 +112,7 @@ def read_all(sock: socket.socket) -> bytes:
 class ProxyProcess:
     """The proxy process and its client, with blocking calls."""
 
-    def __init__(self, directory: Path, descriptors: int = 0, library: CDLL | None = None) -> None:
+    def __init__(self, directory: Path, descriptors: int = 0, library: CDLL | None = None, *, sandboxed: bool = False) -> None:
         self.path = str(directory / "proxy.sock")
         commands = socket.socket(socket.AF_UNIX)
         commands.bind(self.path)
@@ -118,7 +120,7 @@ class ProxyProcess:
         self._alive, theirs = socket.socketpair()
         self.pid = os.fork()
         if self.pid == 0:
-            _run_worker(commands, theirs, descriptors, library)
+            _run_worker(commands, theirs, descriptors, library, sandboxed=sandboxed)
         theirs.close()
         commands.close()
         self._runner = asyncio.Runner()
@@ -192,7 +194,9 @@ class ProxyProcess:
         return wait_until(idle, "no open connection")
 
 
-def _run_worker(commands: socket.socket, alive: socket.socket, descriptors: int, library: CDLL | None) -> None:
+def _run_worker(
+    commands: socket.socket, alive: socket.socket, descriptors: int, library: CDLL | None, *, sandboxed: bool
+) -> None:
     """Run the proxy in the child, keeping only two sockets of the test's descriptors; never returns."""
     status = 1
     try:
@@ -209,6 +213,8 @@ def _run_worker(commands: socket.socket, alive: socket.socket, descriptors: int,
             import resource
 
             resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
+        if sandboxed:
+            assert sandbox.confine(ROLE) == []
         worker.serve(commands, alive, library=library)
         status = 0
     except BaseException:
@@ -218,10 +224,10 @@ def _run_worker(commands: socket.socket, alive: socket.socket, descriptors: int,
 
 
 @contextlib.contextmanager
-def proxy_process(descriptors: int = 0, relay: str = "compiled") -> Iterator[ProxyProcess]:
+def proxy_process(descriptors: int = 0, relay: str = "compiled", *, sandboxed: bool = False) -> Iterator[ProxyProcess]:
     """Run a proxy process for one test; ``relay`` is one of ``RELAYS``."""
     with tempfile.TemporaryDirectory(prefix="relevo-") as directory:
-        process = ProxyProcess(Path(directory), descriptors, library_of(relay))
+        process = ProxyProcess(Path(directory), descriptors, library_of(relay), sandboxed=sandboxed)
         try:
             yield process
         finally:

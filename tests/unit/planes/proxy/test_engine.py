@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import select
 import socket
 import struct
@@ -16,6 +17,7 @@ from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry, ServiceState
 from relevo.planes.proxy.detect_keepalive_probes import IDLE_BEFORE_COUNT_S
 from relevo.planes.proxy.engine import CONNECT_TIMEOUT_S, MOVED_VIP_IDLE_S, Engine
+from relevo.planes.proxy.lingering import LINGER_S
 from relevo.planes.user_space import DEFAULT_TIMEOUTS
 from tests.conftest import program, shell
 from tests.unit.planes.proxy.harness import (
@@ -29,6 +31,7 @@ from tests.unit.planes.proxy.harness import (
     free_port,
     library_of,
     read_all,
+    reset,
 )
 
 Make = Callable[..., Backend]
@@ -185,6 +188,30 @@ def test_idle_connection_is_reset_and_busy_one_is_kept(bench: Bench, backend: Ma
         with pytest.raises(ConnectionResetError):
             idle.recv(1)
     assert counts(bench.service()) == [(1, 0)]
+
+
+@pytest.mark.parametrize("client_fails", [False, True], ids=["server fails", "client fails"])
+def test_peer_that_does_not_read_is_reset_at_the_time_limit_after_an_error(bench: Bench, client_fails: bool) -> None:
+    with socket.create_server((SERVERS + "1", 0)) as listener:
+        key = bench.serve(ServerEntry(endpoint=Endpoint(*listener.getsockname())))
+        before = os.listdir("/proc/self/fd")
+        with bench.dial(key) as client, listener.accept()[0] as server:
+            failing, stalled = (client, server) if client_fails else (server, client)
+            failing.setblocking(False)
+            with contextlib.suppress(BlockingIOError):
+                while failing.send(bytes(1 << 20)):
+                    bench.engine.run_once(0.002)
+            reset(failing)
+            bench.run(lambda: bench.states() == ["FIN_WAIT"])
+            bench.clock.now += LINGER_S - 1
+            bench.run()
+            assert [connection.expires_s for connection in bench.engine.connections()] == [1.0]
+            bench.clock.now += 1
+            bench.run(lambda: not bench.states())
+            with pytest.raises(ConnectionResetError):
+                read_all(stalled)
+        assert os.listdir("/proc/self/fd") == before, "the sockets and the pipe, which still held data, are closed"
+    assert counts(bench.service()) == [(0, 0)]
 
 
 def test_keepalive_probes_of_either_end_keep_a_connection_alive(bench: Bench, backend: Make) -> None:

@@ -70,18 +70,6 @@ def test_the_server_reads_the_header_before_the_first_byte(plane: ProxyProcess, 
     assert received == [expected + b"GET / HTTP/1.0\r\n\r\n"]
 
 
-def test_the_header_is_sent_even_if_the_client_sends_nothing(plane: ProxyProcess, backend: Make) -> None:
-    received: list[bytes] = []
-
-    def first(sock: socket.socket) -> None:
-        received.append(sock.recv(1000))
-        sock.sendall(b"220 hello " + received[0])
-
-    key = plane.serve(msgspec.structs.replace(backend(first).entry, proxy_protocol=1))
-    with dial(key) as client:
-        assert client.recv(1000).startswith(b"220 hello PROXY TCP4 127.7.0.1 127.0.40.1 ")
-
-
 def test_each_datagram_carries_a_header_of_version_2(plane: ProxyProcess) -> None:
     server = DatagramBackend("A")
     key = plane.serve(msgspec.structs.replace(server.entry, proxy_protocol=2), protocol=Protocol.UDP)

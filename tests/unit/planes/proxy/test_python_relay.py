@@ -1,14 +1,12 @@
-"""One TCP connection through the proxy: all data arrives, and each FIN or RST is forwarded as such."""
+"""TCP connections through a proxy process: counters, latency, backpressure and resources. See also ``test_byte_stream``."""
 
 from __future__ import annotations
 
 import contextlib
 import gc
 import hashlib
-import os
 import random
 import select
-import signal
 import socket
 import threading
 from collections.abc import Callable
@@ -16,14 +14,19 @@ from types import SimpleNamespace
 
 import pytest
 
-from relevo.planes.proxy.python_relay import Relay
+from relevo.model import Endpoint
+from relevo.model.service_table import ServerEntry
+from relevo.planes.proxy.python_relay import CHUNK, Relay
 from relevo.planes.proxy.splice_pipes import PipePool
+from tests.scale import sized
 from tests.unit.planes.proxy.harness import (
     SERVERS,
+    TIMEOUT_S,
     Backend,
     ProxyProcess,
     dial,
     echo,
+    proxy_process,
     read_all,
     read_exactly,
     read_line,
@@ -35,53 +38,16 @@ Make = Callable[..., Backend]
 BULK = 32 << 20
 
 
-def test_half_closed_client_still_receives_the_response(plane: ProxyProcess, backend: Make) -> None:
-    def count(sock: socket.socket) -> None:
-        received = read_all(sock)  # returns only if the client's FIN is forwarded
-        sock.sendall(b"%d bytes" % len(received))
-
-    key = plane.serve(backend(count).entry)
-    with dial(key) as client:
-        client.sendall(b"x" * 1000)
-        client.shutdown(socket.SHUT_WR)
-        assert read_all(client) == b"1000 bytes"
-    plane.wait_idle(key)
-
-
-def test_half_closed_server_still_receives_client_data(plane: ProxyProcess, backend: Make) -> None:
-    received: list[bytes] = []
-
-    def greet(sock: socket.socket) -> None:
-        sock.sendall(b"all I have to say")
+def test_half_closed_connection_counts_as_inactive(plane: ProxyProcess, backend: Make) -> None:
+    def half_close(sock: socket.socket) -> None:
         sock.shutdown(socket.SHUT_WR)
-        received.append(read_all(sock))
+        read_all(sock)
 
-    key = plane.serve(backend(greet).entry)
+    key = plane.serve(backend(half_close).entry)
     with dial(key) as client:
-        assert read_all(client) == b"all I have to say"
-        assert plane.service(key).servers[0].inactive == 1
-        client.sendall(b"late " * 1000)
-        client.shutdown(socket.SHUT_WR)
-        wait_until(lambda: received, "the server to receive everything")
-    assert received == [b"late " * 1000]
-    plane.wait_idle(key)
-
-
-def test_fin_after_bulk_data_follows_the_last_byte(plane: ProxyProcess, backend: Make) -> None:
-    received: list[bytes] = []
-    key = plane.serve(backend(lambda sock: received.append(read_all(sock))).entry)
-    data = random.Random(4).randbytes(3_333_333)
-    with dial(key) as client:
-        client.sendall(data)
-        client.shutdown(socket.SHUT_WR)
         assert read_all(client) == b""
-    assert received[0] == data
-
-
-def test_server_may_send_first(plane: ProxyProcess, backend: Make) -> None:
-    key = plane.serve(backend(echo("220 ready")).entry)
-    with dial(key) as client:
-        assert read_line(client) == b"220 ready\n"
+        assert plane.service(key).servers[0].inactive == 1
+    plane.wait_idle(key)
 
 
 def test_small_messages_keep_their_order_without_delay(plane: ProxyProcess, backend: Make) -> None:
@@ -93,30 +59,23 @@ def test_small_messages_keep_their_order_without_delay(plane: ProxyProcess, back
             assert read_line(client) == b"%d\n" % number
 
 
-def test_data_after_an_urgent_byte_is_not_delayed(plane: ProxyProcess, backend: Make) -> None:
-    received = bytearray()
-
-    def collect(sock: socket.socket) -> None:
-        while data := sock.recv(100):
-            received.extend(data)
-
-    key = plane.serve(backend(collect).entry)
-    with dial(key) as client:
-        client.sendall(b"one ")
-        wait_until(lambda: received == b"one ", "the connection")
-        os.kill(plane.pid, signal.SIGSTOP)  # so that it finds all the following data at once when it resumes
-        for data, flags in ((b"two ", 0), (b"!", socket.MSG_OOB), (b"three", 0)):
-            client.send(data, flags)
-        os.kill(plane.pid, signal.SIGCONT)
-        wait_until(lambda: received == b"one two three", "all data")
-
-
-def test_an_empty_connection_ends_on_both_sides(plane: ProxyProcess, backend: Make) -> None:
-    ends: list[bytes] = []
-    key = plane.serve(backend(lambda sock: ends.append(read_all(sock))).entry)
-    dial(key).close()
-    wait_until(lambda: ends == [b""], "the server to see the close")
-    plane.wait_idle(key)
+def test_sandboxed_proxy_keeps_the_mark_of_an_urgent_byte_that_arrives_during_a_read(relay: str) -> None:
+    rng = random.Random(5)
+    with contextlib.ExitStack() as stack:
+        plane = stack.enter_context(proxy_process(relay=relay, sandboxed=True))
+        listener = stack.enter_context(socket.create_server((SERVERS + "1", 0)))
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_OOBINLINE, 1)
+        key = plane.serve(ServerEntry(endpoint=Endpoint(*listener.getsockname())))
+        for _ in range(sized(30, 2000)):
+            with dial(key) as client, listener.accept()[0] as server:
+                server.settimeout(TIMEOUT_S)
+                for _ in range(10):
+                    size = rng.choice((1, 1000, CHUNK, CHUNK + 1))
+                    client.sendall(bytes(size))
+                    client.send(b"!", socket.MSG_OOB)
+                    assert read_exactly(server, size) == bytes(size)
+                    assert select.select([], [], [server], TIMEOUT_S)[2], "the byte has arrived without its mark"
+                    assert server.recv(1) == b"!"
 
 
 class Source:
@@ -238,58 +197,6 @@ def test_slow_client_applies_backpressure_to_the_server(plane: ProxyProcess, bac
         assert len(read_all(client)) == sent[0]
 
 
-@pytest.mark.parametrize("bulk", [False, True], ids=["after a few bytes", "during bulk transfer"])
-def test_client_reset_is_forwarded(plane: ProxyProcess, backend: Make, bulk: bool) -> None:
-    ends: list[str] = []
-
-    def watch(sock: socket.socket) -> None:
-        try:
-            read_all(sock)
-            ends.append("end")
-        except ConnectionResetError:
-            ends.append("reset")
-
-    key = plane.serve(backend(watch).entry)
-    client = dial(key)
-    client.sendall(bytes(5 << 20) if bulk else b"hello")
-    wait_until(lambda: plane.service(key).traffic.bytes_in, "the transfer to start")
-    reset(client)
-    wait_until(lambda: ends, "the server to see the close")
-    assert ends == ["reset"]
-    plane.wait_idle(key)
-
-
-@pytest.mark.parametrize("bulk", [False, True], ids=["after a few bytes", "during bulk transfer"])
-def test_server_reset_is_forwarded(plane: ProxyProcess, backend: Make, bulk: bool) -> None:
-    def die(sock: socket.socket) -> None:
-        sock.recv(1)
-        sock.sendall(bytes(5 << 20) if bulk else b"half an ans")
-        sock.recv(1)
-        reset(sock.dup())
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
-
-    key = plane.serve(backend(die).entry)
-    with dial(key) as client:
-        client.sendall(b"x")
-        read_exactly(client, 5 << 20 if bulk else 11)
-        client.sendall(b"y")
-        with pytest.raises(ConnectionResetError):
-            read_all(client)
-    plane.wait_idle(key)
-
-
-def test_a_reset_reaches_a_client_that_is_only_sending(plane: ProxyProcess, backend: Make) -> None:
-    def die(sock: socket.socket) -> None:
-        sock.recv(1 << 16)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
-
-    key = plane.serve(backend(die).entry)
-    with dial(key) as client, pytest.raises(ConnectionError):
-        for _ in range(10_000):
-            client.sendall(bytes(1 << 16))
-    plane.wait_idle(key)
-
-
 def test_connection_burst_leaks_no_descriptors(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry, backend(echo("B"), SERVERS + "2").entry)
     before = sorted(plane.descriptors())
@@ -324,12 +231,13 @@ class Owner:
         self.pipes = PipePool()
 
     def defer(self, task: Callable[[], None]) -> None:
-        pass
+        task()
 
     def closing(self, *descriptors: int) -> None:
         pass
 
-    connect_failed = half_closed = relay_closed = defer
+    def relay_closed(self, relay: Relay) -> None:
+        pass
 
 
 def test_closed_relay_leaves_no_reference_cycle() -> None:
@@ -346,6 +254,7 @@ def test_closed_relay_leaves_no_reference_cycle() -> None:
             far[0].setblocking(False)
             relay.attach(far[0], b"")
             near[1].sendall(b"a request")
+            relay.on_client(select.EPOLLIN)
             relay.on_server(select.EPOLLOUT)
             assert far[1].recv(100) == b"a request"
             relay.close()
