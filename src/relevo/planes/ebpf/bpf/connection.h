@@ -279,30 +279,28 @@ INLINE void put(struct bucket *b, int slot, struct scratch *work, __u8 tag)
 	b->tag[slot] = tag;
 }
 
-/* Slot states, in ascending order of preference for a new entry. */
-enum vacancy { TAKEN, EXPIRED, FREE };
+/* Returns the first free slot of a bucket, else the first with an expired entry, else BUCKET_SLOTS. */
+INLINE int vacant_slot(const struct bucket *b, __u32 now)
+{
+	int i;
 
-/* Writes `work->fresh` into bucket `b`: into a free slot, else over an expired entry. Returns the slot, or BUCKET_SLOTS. */
+	for (i = 0; i < BUCKET_SLOTS; i++)
+		if (!b->tag[i])
+			return i;
+	for (i = 0; i < BUCKET_SLOTS; i++)
+		if (is_expired(&b->slot[i], now))
+			return i;
+	return BUCKET_SLOTS;
+}
+
+/* Writes `work->fresh` into a vacant slot of bucket `b`. Returns the slot, or BUCKET_SLOTS. */
 INLINE int claim(struct bucket *b, struct scratch *work, __u8 tag, __u32 now)
 {
-	enum vacancy best = TAKEN;
-	int i, slot = BUCKET_SLOTS;
+	int slot;
 
 	work->previous.server = 0;
 	bpf_spin_lock(&b->lock);
-	for (i = 0; i < BUCKET_SLOTS; i++) {
-		struct connection *e = &b->slot[i];
-		enum vacancy vacancy = TAKEN;
-
-		if (!b->tag[i])
-			vacancy = FREE;
-		else if (is_expired(e, now))
-			vacancy = EXPIRED;
-		if (vacancy > best) {
-			best = vacancy;
-			slot = i;
-		}
-	}
+	slot = vacant_slot(b, now);
 	if (slot != BUCKET_SLOTS)
 		put(b, slot & (BUCKET_SLOTS - 1), work, tag);
 	bpf_spin_unlock(&b->lock);
