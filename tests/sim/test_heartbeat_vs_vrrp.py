@@ -20,6 +20,7 @@ REGRESSIONS = {
     712865: "backup's heartbeats return before those of the preferred master",
     715832: "master crashes while the backup is isolated",
     731485: "gratuitous ARP of the interim master arrives after its correction",
+    742130: "advert arrives between the last heartbeat and a short outage",
 }
 
 

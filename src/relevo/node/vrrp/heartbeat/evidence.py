@@ -162,7 +162,7 @@ class EvidenceCollector:
         if peer.address in self._advertising_peers or seen_by_third_node or not (peer.refused or host_is_down):
             return False
         detection_s = self._context.configuration.directors.detection_s(machine.instance.advert_interval_s)
-        return self._update.has_passed(peer.silent_since + detection_s, now)
+        return self._update.has_passed(max(peer.silent_since, other.advert_at) + detection_s, now)
 
     def _is_next_master(self, other: PeerInstance) -> bool:
         """Only the preferred backup takes over early. The skew time orders the others as usual."""
