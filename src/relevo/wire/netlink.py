@@ -186,6 +186,14 @@ def attributes(data: memoryview) -> dict[int, memoryview]:
     return values
 
 
+def repeated_attributes(data: memoryview) -> Iterator[memoryview]:
+    """Yield the values of a list. All its attributes have the same type, so ``attributes`` would keep only the last one."""
+    while data:
+        length = max(_ATTRIBUTE.size, unpack(_ATTRIBUTE, data, "attribute header")[0])
+        yield data[_ATTRIBUTE.size : length]
+        data = data[_aligned(length) :]
+
+
 def read_u32(value: memoryview | None, description: str = "number", default: int = 0) -> int:
     """Return a 32-bit number, or ``default`` if the attribute is missing. ``description`` names it in the error."""
     if value is None:

@@ -7,11 +7,10 @@ A message is a ``struct nfgenmsg`` followed by attributes, whose numbers are in 
 from __future__ import annotations
 
 import struct
-import sys
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from relevo.wire.netlink import LIST, Message, attribute, attributes, message, read_text
+from relevo.wire.netlink import LIST, Message, attribute, attributes, message, read_text, repeated_attributes
 
 CHANGES: Final = 1 << 6
 """The multicast group for change notifications (NFNLGRP_NFTABLES), as a bit in the socket address."""
@@ -75,7 +74,6 @@ _NFTA_CMP_OP, _NFTA_CMP_DATA = 2, 3
 _NFTA_DATA_VALUE: Final = 1
 _NFT_PAYLOAD_NETWORK_HEADER: Final = 1
 _NFT_CMP_EQ: Final = 0
-_NLA_HDRLEN: Final = 4
 _SOURCE_SIZE_AT_OFFSET: Final = {12: 4, 8: 16}  # in the headers of IPv4 and of IPv6
 
 
@@ -120,13 +118,9 @@ def source_of(rule: Message) -> Source | None:
 
 
 def _expressions(rule: Message) -> Iterator[tuple[str, dict[int, memoryview]]]:
-    # All items of the list have the same type, so ``attributes`` would keep only the last one.
-    items = _attributes_of(rule).get(_NFTA_RULE_EXPRESSIONS, _EMPTY)
-    while items:
-        length = max(_NLA_HDRLEN, int.from_bytes(items[:2], sys.byteorder))
-        expression = attributes(items[_NLA_HDRLEN:length])
+    for item in repeated_attributes(_attributes_of(rule).get(_NFTA_RULE_EXPRESSIONS, _EMPTY)):
+        expression = attributes(item)
         yield read_text(expression.get(_NFTA_EXPR_NAME)), attributes(expression.get(_NFTA_EXPR_DATA, _EMPTY))
-        items = items[length:]
 
 
 # -- values -----------------------------------------------------------------------------------------------------------

@@ -26,6 +26,7 @@ XFRM: Final = 6
 NETFILTER: Final = 12
 GENERIC: Final = 16
 _SOL_NETLINK: Final = 270
+_SO_SNDBUFFORCE: Final = 32
 _GET_STRICT_CHECK: Final = 12
 """Makes the kernel filter dumps by the fields of the request (Linux 4.20)."""
 _CAP_ACK: Final = 10
@@ -74,6 +75,12 @@ class NetlinkSocket:
 
     def set_timeout(self, timeout_s: float) -> None:
         self._socket.settimeout(timeout_s)
+
+    def allow_size(self, size: int) -> None:
+        """Make room for a request of ``size`` bytes that cannot be split. This requires CAP_NET_ADMIN on the host."""
+        if size > self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2:
+            with contextlib.suppress(PermissionError):  # the request may still fit; otherwise sending it fails
+                self._socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, size)
 
     def send(self, data: bytes) -> None:
         """Send one or more encoded requests."""
