@@ -206,6 +206,13 @@ class Kind(enum.StrEnum):
     SERVERS_DOWN = "servers_down", "is degraded"
     """Some real servers fail their health checks, but the virtual server still has quorum. Run ``relevo explain`` on the virtual
     server and restore the failed servers."""
+    CLIENTS_REFUSED = "clients_refused", "is refusing new clients"
+    """The virtual server has quorum but assigns no real server to new connections, usually because all servers have reached their
+    ``uthreshold``. Add servers or raise the threshold. With hashing, also set ``sh-fallback`` or ``mh-fallback``."""
+    HANDSHAKES_FAILING = "handshakes_failing", "passes its health checks, but TCP handshakes of clients with it fail"
+    """Clients cannot connect to this real server, although they can connect to the other servers. The health check takes another
+    path, so it does not detect a missing VIP (DR, TUN) or a wrong return route (NAT). Fix the cause that the problem names, and
+    drain the server until then."""
     CHECK_NOT_RUN = "check_not_run", "cannot run, so its target is not monitored", "fix the cause and reload"
     """A health check or ``vrrp_script`` cannot run on this node, for example because a script is missing or a privilege is not
     granted."""

@@ -170,6 +170,21 @@ class Why(enum.StrEnum):
     SERVERS_DISABLED = "servers_ordered_out", "{} set to drain or maint"
     NO_SERVERS = "no_servers", "no real servers"
     TOO_LITTLE_WEIGHT = "too_little_weight", "the total server weight is below the quorum"
+    ALL_OVERLOADED = "all_overloaded", "all of its servers have reached their uthreshold"
+    HASHED_TO_UNAVAILABLE = "hashed_to_unavailable", "lb_algo {} maps them to a server that is overloaded or has weight 0"
+    NO_CAPACITY = "no_capacity", "at times, every server is overloaded or has weight 0"
+    CONNECTS_FAIL = "connects_fail", "the connection attempts to its servers fail"
+    NO_VIP_ON_SERVER = "no_vip_on_server", "the VIP is probably missing on the server, or the service does not listen on it (DR)"
+    NO_TUNNEL_ON_SERVER = (
+        "no_tunnel_on_server",
+        "the VIP or the tunnel interface is probably missing on the server, or rp_filter drops the packets (TUN)",
+    )
+    NO_RETURN_ROUTE = "no_return_route", "the server's return route to the clients probably bypasses this node (NAT)"
+    SERVICE_PORT_FILTERED = (
+        "service_port_filtered",
+        "a firewall probably drops the connections, or the server has no route to their source address",
+    )
+    SERVICE_PORT_CLOSED = "service_port_closed", "the server refuses them; the check probably tests another port or address"
     ADVERTS_DROPPED = "adverts_dropped", "adverts from {} are dropped"
     MASTER_TOO = "master_too", "{} is also master, and adverts are not getting through"
     ALERTS_WAIT = "alerts_wait", "{} queued"

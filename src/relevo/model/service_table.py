@@ -14,10 +14,12 @@ The API returns many of these types, and their field docstrings are published in
 from __future__ import annotations
 
 import enum
+import operator
 from collections.abc import Callable, Iterator
 from ipaddress import ip_address, ip_network
 
 import msgspec
+from msgspec.structs import astuple
 
 from relevo.model.configuration import PlaneTimeouts
 from relevo.model.endpoint import Endpoint, Protocol
@@ -128,7 +130,10 @@ class DeleteServer(msgspec.Struct, frozen=True, tag="DeleteServer"):
 
 Operation = AddService | EditService | DeleteService | AddServer | EditServer | DeleteServer
 
-RetainedServers = frozenset[tuple[ServiceKey, Endpoint]]
+ServerKey = tuple[ServiceKey, Endpoint]
+"""The identity of a server in a data plane: one endpoint may be in many services."""
+
+RetainedServers = frozenset[ServerKey]
 """Removed servers whose connections are retained because they may return soon (``node.balancer.connection_retention``)."""
 
 
@@ -150,21 +155,46 @@ class Traffic(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Bytes from the server."""
 
 
+class Handshakes(msgspec.Struct, frozen=True, gc=False):
+    """Results of the TCP handshakes with a real server. The ipvs data plane estimates them from its traffic counters."""
+
+    succeeded: int = 0
+    """Handshakes to which the server responded."""
+    failed: int = 0
+    """Handshakes that timed out. With DR and TUN, this includes refused handshakes and SYNs with a forged source."""
+    refused: int = 0
+    """Handshakes that the server rejected with a reset or an ICMP error."""
+    confirmed: int = 0
+    """Failed and refused handshakes that neither a port scan nor a forged source explains."""
+
+    def __add__(self, other: Handshakes) -> Handshakes:
+        return Handshakes(*map(operator.add, astuple(self), astuple(other)))
+
+    def since(self, earlier: Handshakes) -> Handshakes:
+        """Return the increase since an ``earlier`` reading; all of the counts if they were reset in between."""
+        increase = tuple(map(operator.sub, astuple(self), astuple(earlier)))
+        return self if min(increase) < 0 else Handshakes(*increase)
+
+
 class ServerState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A real server as reported by the data plane."""
 
     server: ServerEntry
     """Settings of the server."""
     active: int = 0
-    """Open connections."""
+    """Open connections, including half-open ones."""
     inactive: int = 0
-    """Connections that are being opened or closed."""
+    """Connections that are being closed, and UDP flows."""
+    half_open: int | None = None
+    """Active connections whose TCP handshake is not complete; ``None`` if the data plane does not count them."""
     persistent: int = 0
     """Number of clients bound to the server by persistence."""
     overloaded: bool = False
     """Whether the server has exceeded its upper connection threshold."""
     traffic: Traffic = Traffic()
     """Traffic counters of the server."""
+    handshakes: Handshakes | None = None
+    """TCP handshakes since the server was last added; ``None`` if the data plane cannot count them."""
 
 
 class Offender(msgspec.Struct, frozen=True, kw_only=True, gc=False):

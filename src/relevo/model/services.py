@@ -246,6 +246,8 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether servers are checked only while the address is on this node."""
     max_unavailable: int = 0
     """Maximum percentage of servers that checks may take out of service (always at least one server); 0 for no limit."""
+    passive_check: bool = True
+    """Whether failed handshakes of clients run the health checks of their server early."""
     wait_for_checks: bool = False
     """Whether the service is installed in the data plane only after every check has a result."""
     discovery: Discovery | None = None

@@ -85,18 +85,19 @@ class ServiceView(msgspec.Struct, frozen=True):
         preferred = preferred_server(service.scheduler, in_plane)
         for endpoint, health in in_pool.items():
             entry = in_plane.get(endpoint)
-            yield self._server(service, endpoint, health, entry, why_unused(pool, health, entry, preferred, waits=waits))
+            yield self._server(service, key, endpoint, health, entry, why_unused(pool, health, entry, preferred, waits=waits))
         if service.sorry_server is None:
             return
         endpoint = at_port(service.sorry_server, key)
         if endpoint in in_plane and endpoint not in in_pool:  # a real server can be the sorry server too
             placeholder = ServerHealth(RealServer(endpoint=endpoint, forwarding=service.forwarding), since=pool.since)
             unused = None if pool.uses_sorry else Reason(Why.STANDS_BY)  # ``sorry_server_inhibit`` keeps it installed
-            yield self._server(service, endpoint, placeholder, in_plane[endpoint], unused, sorry=True)
+            yield self._server(service, key, endpoint, placeholder, in_plane[endpoint], unused, sorry=True)
 
     def _server(
         self,
         service: VirtualServer,
+        key: ServiceKey,
         endpoint: Endpoint,
         health: ServerHealth,
         observed: ServerState | None,
@@ -119,6 +120,8 @@ class ServiceView(msgspec.Struct, frozen=True):
             forwarding=server.forwarding.value,
             active=state.active,
             inactive=state.inactive,
+            half_open=state.half_open,
+            handshakes=self.balancer.traffic.handshakes(key, endpoint, state.handshakes),
             persistent=state.persistent,
             connections=state.traffic.connections,
             bytes_in=state.traffic.bytes_in,

@@ -20,7 +20,7 @@ from relevo.model.active_problem import Condition
 from relevo.model.certificate import Certificate
 from relevo.model.endpoint import Endpoint
 from relevo.model.reason import Reason, Why
-from relevo.model.service_table import ShieldState, SyncState
+from relevo.model.service_table import Handshakes, ShieldState, SyncState
 
 # -- VRRP and BFD (``observe.vrrp_snapshot``) ------------------------------------------------------------------------------
 
@@ -264,9 +264,13 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     forwarding: str
     """Forwarding method (``lb_kind``)."""
     active: int = 0
-    """Open connections."""
+    """Open connections, including half-open ones."""
     inactive: int = 0
-    """Connections that are being opened or closed."""
+    """Connections that are being closed, and UDP flows."""
+    half_open: int | None = None
+    """Active connections whose TCP handshake is not complete; ``None`` if the data plane does not count them."""
+    handshakes: Handshakes | None = None
+    """Results of the TCP handshakes with the server; ``None`` if the data plane cannot count them."""
     persistent: int = 0
     """Number of clients bound to the server by persistence."""
     connections: int = 0
@@ -306,6 +310,11 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     def endpoint(self) -> str:
         """Address and port, in the form that commands accept."""
         return str(Endpoint(self.address, self.port))
+
+    @property
+    def established(self) -> int:
+        """Active connections without the half-open ones, as far as the data plane counts those."""
+        return max(0, self.active - (self.half_open or 0))
 
     @property
     def gets_connections(self) -> bool:
@@ -463,6 +472,8 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Active nodes of the cluster, the local node first; empty if ``directors`` is not configured."""
     silent_directors: tuple[SilentDirectorSnapshot, ...] = ()
     """Configured peers that are unreachable."""
+    checks_triggered: int = 0
+    """Number of health checks that ran early because handshakes failed (``passive_check``)."""
     check_lateness_s: float = 0.0
     """99th percentile of the start delay of recent health checks, in seconds."""
     certificates: tuple[Certificate, ...] = ()

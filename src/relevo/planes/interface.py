@@ -8,6 +8,7 @@ The balancer calls a data plane in this order::
 
     prepare                                             once, before the process drops its privileges
     set_local, synchronise, observe, apply, events      each round
+    failing_servers                                     repeatedly, beside the rounds
     close                                               at exit, if the table is kept for the next balancer
     synchronise(None), remove                           at exit otherwise
 """
@@ -31,6 +32,7 @@ from relevo.model.service_table import (
     Operation,
     PlaneSettings,
     RetainedServers,
+    ServerKey,
     ServiceState,
     SyncState,
     SyncTask,
@@ -56,6 +58,8 @@ class RejectReason(enum.StrEnum):
     """Datagrams arrived faster than the data plane could read them."""
     CONNECT_FAILED = "connect_failed"
     """Every server that was tried refused the connection or timed out."""
+    TABLE_FULL = "table_full"
+    """The connection table has no free entry."""
 
 
 class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
@@ -97,6 +101,10 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """The default timeouts."""
     template_lag_s: float = 0.0
     """How long a persistence template may exceed its timeout after its last connection has ended."""
+    terminates: bool = False
+    """Whether it opens its own connections to the servers, whatever their forwarding method."""
+    counts_refusals: bool = True
+    """Whether it counts the connections that get no server."""
     shared: bool = False
     """Whether the table may hold services of other programs; those are left alone."""
 
@@ -159,6 +167,12 @@ class Plane(ConnectionSync, Protocol):
 
         A removed server keeps its connections while it is in ``retained``, and regains them when it is added again. ``None``
         leaves that set unchanged.
+        """
+
+    async def failing_servers(self) -> list[ServerKey]:
+        """Wait until servers refuse TCP handshakes or do not respond to them; return those servers.
+
+        A server is returned again for as long as new handshakes fail. Raises ``PlaneError`` if the data plane is unavailable.
         """
 
     async def connections(self) -> list[Connection]:

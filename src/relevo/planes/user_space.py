@@ -29,6 +29,7 @@ def user_space_capabilities(name: str) -> Capabilities:
         tunnels=frozenset(),
         connection_sync=False,
         timeouts=DEFAULT_TIMEOUTS,
+        terminates=True,
     )
 
 

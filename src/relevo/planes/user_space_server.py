@@ -6,7 +6,7 @@ import math
 import socket
 
 from relevo.model import ServiceKey
-from relevo.model.service_table import ServerEntry
+from relevo.model.service_table import Handshakes, ServerEntry
 from relevo.schedulers.base import fold
 
 
@@ -16,14 +16,18 @@ class Server:
     __slots__ = (
         "active",
         "answered",
+        "attempts",
         "bytes_in",
         "bytes_out",
         "connections",
         "ended_at",
         "entry",
+        "failed",
+        "half_open",
         "inactive",
         "needs_ack",
         "overloaded",
+        "refused",
         "sockaddr",
         "templates",
         "total",
@@ -39,6 +43,10 @@ class Server:
         self.templates = 0
         self.overloaded = False
         self.total = 0
+        self.attempts = 0  # TCP handshakes, including the following three
+        self.failed = 0
+        self.refused = 0
+        self.half_open = 0  # updated only before the table is read
         self.bytes_in = 0
         self.bytes_out = 0
         self.ended_at = -math.inf  # when its most recent connection ended
@@ -50,6 +58,11 @@ class Server:
     def hash_key(self) -> tuple[int, int]:
         """Its address folded to 32 bits, and its port."""
         return folded(self.entry.endpoint.address), self.entry.endpoint.port
+
+    def handshakes(self) -> Handshakes:
+        """Return the results of its handshakes. All failures are confirmed, because each client has completed its own."""
+        unsuccessful = self.failed + self.refused
+        return Handshakes(max(0, self.attempts - unsuccessful - self.half_open), self.failed, self.refused, unsuccessful)
 
     def update_overload(self) -> None:
         """Set or clear the overload flag: on at the upper threshold, off below the lower one, or below ¾ (IPVS)."""

@@ -168,6 +168,7 @@ class ServiceTable:
         retained = service.retained.pop(entry.endpoint, None)
         server = service.by_endpoint[entry.endpoint] = retained or Server(entry)
         server.entry, server.weight = entry, entry.weight
+        server.attempts = server.failed = server.refused = 0
         server.update_overload()
         service.servers.insert(0, server)  # at the head, as in __ip_vs_update_dest(): schedulers break ties by order
         service.scheduler.changed(service.servers)
@@ -360,6 +361,8 @@ def _service_state(service: Service) -> ServiceState:
             inactive=server.inactive,
             persistent=server.templates,
             overloaded=server.overloaded,
+            half_open=server.half_open,
+            handshakes=server.handshakes() if service.entry.key.protocol is Protocol.TCP else None,
             traffic=Traffic(connections=server.total, bytes_in=server.bytes_in, bytes_out=server.bytes_out),
         )
         for server in reversed(service.servers)

@@ -17,7 +17,7 @@ from relevo.model.problem_kinds import Kind, Level
 from relevo.observe.certificates import server_certificates
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.keepalived_dumps import NAMES, STATES, dropped, short_address
-from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
+from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.web.prometheus import MetricsWriter, Subjects, labels, unlabelled
 
 MAX_PROBLEM_SERIES: Final = 100
@@ -166,6 +166,8 @@ def _bgp(writer: MetricsWriter, snapshot: Snapshot) -> None:
 def _balancer(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
     lateness = "99th percentile of the start delay of recent health checks, in seconds."
     writer.gauge("relevo_check_lateness_seconds", lateness, unlabelled(balancer.check_lateness_s))
+    triggered = "Total number of health checks that ran early because TCP handshakes with their real server failed."
+    writer.counter("relevo_checks_triggered", triggered, unlabelled(balancer.checks_triggered))
     writer.gauge(
         "relevo_plane_up", "Whether the data plane accepts updates of the service table.", unlabelled(not balancer.plane_error)
     )
@@ -197,6 +199,14 @@ def _services(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
     services.counter(
         "relevo_service_connections", "Total number of connections to the virtual server.", lambda service: service.connections
     )
+    refused = [
+        (f"{service_labels},{labels(reason=reason)}", count)
+        for service_labels, service in labelled_services
+        for reason, count in service.refused.items()
+    ]
+    writer.counter(
+        "relevo_service_connections_refused", "Total number of connections that were sent to no real server, by reason.", refused
+    )
 
     labelled_servers = [  # addresses and check types need no escaping
         (f'{service_labels},remote_address="{server.address}",remote_port="{server.port}"', server)
@@ -211,7 +221,7 @@ def _services(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
     )
     servers.gauge(
         "relevo_server_connections_inactive",
-        "Number of inactive (opening or closing) connections to the real server.",
+        "Number of inactive connections to the real server: closing TCP connections, and UDP flows.",
         lambda server: server.inactive,
     )
     servers.counter(
@@ -223,6 +233,7 @@ def _services(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
     servers.counter(
         "relevo_server_outgoing_bytes", "Total bytes forwarded from the real server to clients.", lambda server: server.bytes_out
     )
+    _handshakes(writer, labelled_servers)
 
     checks: dict[str, bool] = {}  # a server's checks of one type share a series, which is 1 if all of them pass
     for server_labels, server in labelled_servers:
@@ -230,6 +241,26 @@ def _services(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
             check_labels = f'{server_labels},check="{check.kind}"'
             checks[check_labels] = check.up and checks.get(check_labels, True)
     writer.gauge("relevo_check_up", "Whether all of the real server's health checks of this type pass.", checks.items())
+
+
+def _handshakes(writer: MetricsWriter, servers: list[tuple[str, ServerSnapshot]]) -> None:
+    """Add no series for a server whose handshakes the data plane does not count, because 0 would mean "no failures"."""
+    writer.gauge(
+        "relevo_server_connections_half_open",
+        "Number of active connections to the real server whose TCP handshake is not complete.",
+        [(series, server.half_open) for series, server in servers if server.half_open is not None],
+    )
+    counted = writer.for_each((series, server.handshakes) for series, server in servers if server.handshakes is not None)
+    counted.counter(
+        "relevo_server_handshakes_failed",
+        "Total number of TCP handshakes with the real server that timed out.",
+        lambda handshakes: handshakes.failed,
+    )
+    counted.counter(
+        "relevo_server_handshakes_refused",
+        "Total number of TCP handshakes that the real server refused.",
+        lambda handshakes: handshakes.refused,
+    )
 
 
 def _service_labels(service: ServiceSnapshot) -> str:

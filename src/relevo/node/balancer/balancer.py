@@ -30,10 +30,12 @@ from relevo.node.balancer.inputs import (
     TableReconciled,
     UseConfiguration,
 )
+from relevo.node.balancer.passive_checks import PassiveChecks
 from relevo.node.balancer.plane_table import PlaneTable
 from relevo.node.balancer.resume_state import BalancerState
 from relevo.node.balancer.select_bgp_routes import BgpRoutes, ServingState
 from relevo.node.balancer.service_pools import Services
+from relevo.node.balancer.traffic_problems import TrafficMonitor
 from relevo.node.component import Component
 
 
@@ -46,11 +48,14 @@ class Balancer:
 
     def _assemble(self, services: Services, table: PlaneTable, consistency: ConsistencyCheck, routes: BgpRoutes) -> None:
         self.services, self.table, self.consistency, self.routes = services, table, consistency, routes
+        self.passive_checks, self.traffic = PassiveChecks(services), TrafficMonitor(services)
         # Each component that accepts an input gets it, in this order: routes are evaluated after the table has been recorded.
         self._components: tuple[Component[Effect], ...] = (
             services,
             table,
             RouteAnnouncer(routes, services, table, consistency),
+            self.passive_checks,
+            self.traffic,
         )
 
     def copy(self) -> Balancer:

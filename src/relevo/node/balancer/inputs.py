@@ -12,7 +12,7 @@ import msgspec
 from relevo.fsm.check import Result
 from relevo.model import Configuration, ServerOverride
 from relevo.model.bgp import BgpRoute
-from relevo.model.service_table import Operation, ServiceState
+from relevo.model.service_table import Operation, ServerKey, ServiceState
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation
@@ -69,6 +69,20 @@ class TableReconciled(msgspec.Struct, frozen=True, tag="TableMatched"):
     current: bool = True
 
 
+class CountersRead(msgspec.Struct, frozen=True, tag="CountersRead"):
+    """The data plane's table before a reconciliation changes it. The other fields are from its ``Capabilities``."""
+
+    observed: tuple[ServiceState, ...]
+    terminates: bool = False
+    counts_refusals: bool = True
+
+
+class HandshakesFailing(msgspec.Struct, frozen=True, tag="HandshakesFailing"):
+    """These servers refuse the TCP handshakes of clients, or do not respond to them."""
+
+    servers: tuple[ServerKey, ...]
+
+
 class PlaneFailed(msgspec.Struct, frozen=True, tag="PlaneFailed"):
     """The data plane does not respond."""
 
@@ -112,6 +126,8 @@ Input = (
     | Observation
     | ProbeFinished
     | TableReconciled
+    | CountersRead
+    | HandshakesFailing
     | PlaneFailed
     | DrainRoutes
     | RoutesInstalled

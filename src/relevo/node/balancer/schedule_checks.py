@@ -70,6 +70,8 @@ class CheckRunner(msgspec.Struct, eq=False):
     """Whether it has a result with its current settings, which an identical check may therefore copy."""
     weight: Weight | None = None
     """The weight that it has reported for the server."""
+    triggered_at: float = -math.inf
+    """When failed handshakes last caused an early probe."""
     suspended: bool = False
     leader: CheckRunner | None = None
     """The identical check whose probe results apply to this one."""
@@ -168,7 +170,7 @@ class Checks:
         ]
         if len({runner.key.server for runner in passing}) == 1:
             for runner in passing:
-                self._probe_early(runner.leader or runner, now)
+                self.probe_early(runner.leader or runner, now)
 
     def observe(self, source: tuple[TrackerKind, str], number: int | None) -> list[tuple[CheckRunner, Result]]:
         """Process the value of a tracker; return the checks that use it, with their results. An unreadable file counts as 0."""
@@ -178,7 +180,7 @@ class Checks:
             (runner, tracker_result(runner.check, number or 0)) for runner in runners if isinstance(runner.check, TrackerCheck)
         ]
 
-    def _probe_early(self, runner: CheckRunner, at: float) -> None:
+    def probe_early(self, runner: CheckRunner, at: float) -> None:
         """Schedule the next probe of a check no later than ``at``, unless one is running."""
         if not runner.running:
             runner.machine.reconfigure(runner.check.timing, at)
@@ -285,7 +287,7 @@ class Checks:
             runner.suspended = suspended
             (newly_suspended if suspended else resumed)[service] = None
             if not suspended:
-                self._probe_early(runner, self._first_at(runner.check, now))
+                self.probe_early(runner, self._first_at(runner.check, now))
         if newly_suspended or resumed:
             self._assign_leaders(now)
         return list(newly_suspended), list(resumed)
@@ -340,7 +342,7 @@ class Checks:
             return
         due = runner.machine.deadline()
         if due is not None:
-            self._probe_early(leader, max(due, now))
+            self.probe_early(leader, max(due, now))
 
 
 def _is_better_leader(candidate: CheckRunner, leader: CheckRunner) -> bool:

@@ -23,11 +23,13 @@ from relevo.fsm.events import Log
 from relevo.fsm.pool import CheckUpdate, CheckWeight, PoolMachine, State, WeightsRaised
 from relevo.fsm.pool import Effect as PoolEffect
 from relevo.fsm.reporting import ProblemLog
-from relevo.model import Configuration, Endpoint, ServerOverride, VirtualServer
+from relevo.fsm.server_health import ServerHealth
+from relevo.model import Configuration, Endpoint, ServerOverride, ServiceKey, VirtualServer
 from relevo.model.checks import TrackerCheck
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason
-from relevo.model.reload_diff import CheckName, changes
+from relevo.model.reload_diff import CheckName, changes, check_names
+from relevo.model.service_table import ServerKey
 from relevo.node.balancer.connection_retention import ConnectionRetention
 from relevo.node.balancer.effects import CancelProbe, Effect, ReconcileTable, ServerFound, ServiceFound, StartProbe
 from relevo.node.balancer.inputs import Input, ProbeFinished, RestoredState, UseOverrides
@@ -55,6 +57,7 @@ class Services:
         self.overrides: tuple[ServerOverride, ...] = ()
         self.local_vips: frozenset[str] | None = None
         """The VIPs that this node holds; ``None`` without VRRP, in which case it holds all of them."""
+        self._names: dict[ServiceKey, str] = {}  # the pool of each service in the data plane
         self._restored: RestoredState | None = None  # until the first configuration
         self._may_have_suspended = False  # false only if no check is suspended: it saves a scan of all checks
         self._in_slow_start: frozenset[str] = frozenset()  # the services in which a slow start may be in progress
@@ -66,6 +69,23 @@ class Services:
         clone.checks, clone.initial_checks = self.checks.copy(), copy(self.initial_checks)
         clone.retention = ConnectionRetention()  # a plan does not read it, but ``configure`` would prune a shared one
         return clone
+
+    def pool_of(self, key: ServiceKey) -> PoolMachine | None:
+        """Return the pool of a service in the data plane; ``None`` if it is not in the configuration."""
+        return self.pools.get(self._names.get(key, ""))
+
+    def health_of(self, server: ServerKey) -> ServerHealth | None:
+        """Return the state of a real server in the data plane, where one without a port has that of its service."""
+        key, endpoint = server
+        pool = self.pool_of(key)
+        return None if pool is None else pool.servers.get(endpoint) or pool.servers.get(Endpoint(endpoint.address))
+
+    def checks_of(self, server: ServerKey) -> list[CheckRunner]:
+        """Return the checks of a server in the data plane."""
+        if (health := self.health_of(server)) is None:
+            return []
+        service, declared = self._names[server[0]], health.server
+        return [self.checks.runners[CheckKey(service, declared.endpoint, name)] for name, _ in check_names(declared)]
 
     def shutdown_notice(self) -> dict[str, tuple[str, ...]]:
         """Return the ``omega`` services with their servers in the data plane, for the notifications at shutdown."""
@@ -201,6 +221,7 @@ class Services:
     def configure(self, configuration: Configuration, now: float, *, starting: bool) -> list[Effect]:
         previous, self.configuration = self.configuration, configuration
         services = configuration.virtual_servers
+        self._names = {key: service.name for service in services for key in service.keys}
 
         # Checks come first, because the pools are initialised from their status.
         statuses = self._server_status(services)

@@ -21,7 +21,15 @@ from relevo.model.checks import TrackerCheck
 from relevo.model.service_table import Desired, Operation, ServerState, ServiceState, Traffic
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.effects import Effect
-from relevo.node.balancer.inputs import DrainRoutes, Input, ProbeFinished, TableReconciled, UseConfiguration
+from relevo.node.balancer.inputs import (
+    CountersRead,
+    DrainRoutes,
+    HandshakesFailing,
+    Input,
+    ProbeFinished,
+    TableReconciled,
+    UseConfiguration,
+)
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.node.balancer.resume_state import BalancerState
 from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner
@@ -125,6 +133,8 @@ class BalancerRecorder(Recorder):
                 return None if self._changes_nothing(observed) else observed
             case TableReconciled():
                 return self._reduced_reconciliation(observed)
+            case CountersRead() | HandshakesFailing():
+                return None  # the result of an early probe is recorded like any other
             case DrainRoutes(back=back):
                 self._draining = not back
         return observed
@@ -146,7 +156,7 @@ class BalancerRecorder(Recorder):
             observed.append(
                 ServiceState(
                     service=state.service,
-                    servers=tuple(replace(server, active=0, inactive=0, persistent=0, traffic=Traffic()) for server in servers),
+                    servers=tuple(ServerState(server=server.server, overloaded=server.overloaded) for server in servers),
                     traffic=state.traffic if self._draining else Traffic(),
                     listening=state.listening,
                 )

@@ -91,7 +91,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         "delay_loop_s": services.inherited,
         **_all(script, "quorum_up quorum_down"),
         "shield": access,
-        "smtp_alert": no_impact,
+        **_all(no_impact, "smtp_alert passive_check"),
     },
     RealServer: {
         "weight": services.weight,

@@ -53,6 +53,8 @@ class ConnectionFlag(enum.IntFlag):
     FROM_HERE = 256
     ANSWERED_TWICE = 512
     STREAM = 1024
+    HANDSHAKE = 1 << 11
+    RETRANSMITTED = 1 << 12
     ODD = 1 << 14
     DOUBTED = 1 << 15
 
@@ -205,6 +207,30 @@ class ServerValue(_Value):
         ("is_local", c_uint32),
         ("is_retained", c_uint32),
     ]
+
+
+# -- passive health detection ------------------------------------------------------------------------------------------
+
+
+class HandshakesValue(_Value):
+    """The TCP handshakes of a server. Times are in jiffies."""
+
+    _fields_ = [
+        ("succeeded", c_uint64),
+        ("failed", c_uint64),
+        ("refused", c_uint64),
+        ("confirmed", c_uint64),
+        ("waiting_since", c_uint32),
+        ("notified_at", c_uint32),
+        ("half_open", c_uint32),
+        ("census", c_uint32),
+    ]
+
+
+class RefusalsValue(_Value):
+    """The new connections of a service that had a server but were dropped."""
+
+    _fields_ = [("table_full", c_uint64), ("no_port", c_uint64)]
 
 
 # -- routes ------------------------------------------------------------------------------------------------------------

@@ -49,6 +49,8 @@ class Sizes(msgspec.Struct, frozen=True):
             "services": self.services,
             "servers": self.servers,
             "traffic": self.servers,
+            "handshakes": self.servers,
+            "refusals": self.services,
             "nat_servers": self.servers,
             "server_lists": self.server_lists,
             "snat_addresses": self.snat_addresses,

@@ -36,6 +36,7 @@ from relevo.model.service_table import (
 )
 from relevo.planes.ebpf.array_slot_allocator import SlotAllocator
 from relevo.planes.ebpf.flood_protection import FloodProtection
+from relevo.planes.ebpf.handshakes import HandshakeCounters
 from relevo.planes.ebpf.layout import (
     ConnectionFlag,
     Counters,
@@ -96,6 +97,7 @@ class Table:
         self._lists = ServerLists(instance.maps["server_lists"], maglev_size)
         self._snat_addresses = SnatAddresses(instance.maps["snat_addresses"])
         self._flood_protection = FloodProtection(instance)
+        self.handshakes = HandshakeCounters(instance)
         self._virtual_filter = AddressFilter(instance.settings.virtual_filter)
         self._server_filter = AddressFilter(instance.settings.server_filter)
         self._closed: frozenset[str] | None = None  # VIPs that another node holds; ``None`` until that is known
@@ -189,6 +191,7 @@ class Table:
         value = self._service_values[number]
         ctypes.memset(ctypes.byref(value), 0, ctypes.sizeof(value))
         service = self.services[entry.key] = Service(entry, number, value)
+        self.handshakes.add_service(service)
         self._write_service(service)
         self._mark_changed(service)
         self._add_to_filter(entry.key)
@@ -348,6 +351,7 @@ class Table:
             return reason
         server = self._reuse_retained_server(service, entry) or self._new_server(service, entry)
         server.value.is_retained = False
+        self.handshakes.add_server(service, server)
         self._write_server(server)
         service.servers.insert(0, server)
         self._mark_changed(service)
@@ -553,6 +557,8 @@ class Table:
                 persistent=counter_value(server.value.templates),
                 overloaded=bool(server.value.overloaded),
                 traffic=counted,
+                half_open=self.handshakes.half_open(server),
+                handshakes=self.handshakes.handshakes(service, server),
             )
             for server, counted in zip(service.servers, traffic, strict=True)
         ]
@@ -562,12 +568,11 @@ class Table:
             *(self._traffic(slot.number) for slot in unlisted),
             service.value.former,
         ]  # include removed servers, so that the totals never decrease
-        refused = int(service.value.refused)
         return ServiceState(
             service=service.entry,
             servers=tuple(reversed(servers)),
             traffic=Traffic(**{name: sum(getattr(part, name) for part in parts) for name in COUNTER_NAMES}),
-            refused={"no_destination": refused} if refused else {},
+            refused=self.handshakes.refused(service),
             shield=self._flood_protection.state(service.number, service.value.flags),
         )
 
@@ -602,6 +607,8 @@ class Table:
         service = Service(service_entry(value, self._instance.settings.hz, shield, last_port), number, value)
         self._lists.adopt(service)
         service.servers = [self._adopted_server(slot, self._slots[slot]) for slot in service.written]
+        for server in service.servers:
+            self.handshakes.adopt_server(service, server)
         self.services[service.entry.key] = service
         self._add_to_filter(service.entry.key)
         if not last_port:

@@ -36,6 +36,7 @@ from relevo.model.service_table import (
     PlaneSettings,
     RetainedServers,
     ServerEntry,
+    ServerKey,
     ServiceEntry,
     ServiceState,
     SyncState,
@@ -46,6 +47,7 @@ from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.ipvs import convert, reset_filter, sync
 from relevo.planes.ipvs.handover import Handover
+from relevo.planes.ipvs.handshakes import HandshakeEstimator
 from relevo.planes.ipvs.kernel import PROC, KernelIpvs
 from relevo.planes.ipvs.trace import trace
 from relevo.planes.no_access_lists import NoAccessLists
@@ -82,6 +84,7 @@ def ipvs_capabilities() -> Capabilities:
         connection_sync=True,
         sysctls=frozenset(sysctls.RANGES),
         template_lag_s=TIME_WAIT_S + TEMPLATE_EXTENSION_S,
+        counts_refusals=False,
         shared=True,
     )
 
@@ -100,6 +103,7 @@ class IpvsPlane(NoAccessLists):
         self._task: SyncTask | None = None
         self._sync_problem = ""
         self._handover = Handover(self._queue_event)
+        self._handshakes = HandshakeEstimator()
         self._floating: frozenset[str] = frozenset()
         self._previous_sysctls: dict[str, Sysctl] = {}  # the original values
 
@@ -113,10 +117,14 @@ class IpvsPlane(NoAccessLists):
 
     async def observe(self) -> list[ServiceState]:
         """Return the kernel's services, including those of other programs, except for unsupported protocols."""
-        table = await self._with_kernel(self._observe)
+        table = self._handshakes.update(await self._with_kernel(self._observe))
         if self._task is not None:
             await self._handover.protect(reset_filter.endpoints_of(table, self._floating))
         return table
+
+    async def failing_servers(self) -> list[ServerKey]:
+        """Wait until ``observe`` finds such servers: the kernel sends no notifications."""
+        return await self._handshakes.failing_servers()
 
     def _observe(self, kernel: KernelIpvs) -> list[ServiceState]:
         states = []

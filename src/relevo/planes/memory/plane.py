@@ -10,10 +10,20 @@ Usage::
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 
 from relevo.model import Endpoint, ServiceKey
-from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, RetainedServers, ServiceState, Trace
+from relevo.model.service_table import (
+    Connection,
+    ConnectionFilter,
+    Flow,
+    Operation,
+    RetainedServers,
+    ServerKey,
+    ServiceState,
+    Trace,
+)
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused, RejectReason
 from relevo.planes.user_space import UserSpacePlane, user_space_capabilities
 from relevo.planes.user_space_server import Server, address_number
@@ -38,6 +48,10 @@ class MemoryPlane(UserSpacePlane):
 
     async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         return self.table.apply(operations, retained)
+
+    async def failing_servers(self) -> list[ServerKey]:
+        """Wait forever: no handshake takes place."""
+        return await asyncio.Future[list[ServerKey]]()
 
     async def connections(self) -> list[Connection]:
         return [*map(_to_connection, self._open.values()), *self.table.templates(self._clock())]

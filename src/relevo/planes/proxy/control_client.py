@@ -7,6 +7,7 @@ connection, and replies have no IDs: after any failure the connection is closed,
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from collections.abc import Sequence
 from typing import Final
@@ -20,12 +21,14 @@ from relevo.model.service_table import (
     Operation,
     PlaneSettings,
     RetainedServers,
+    ServerKey,
     ServiceState,
     Trace,
 )
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.proxy.ipc_messages import (
     Apply,
+    AwaitFailures,
     DropConnections,
     ListConnections,
     Observe,
@@ -75,6 +78,15 @@ class ProxyPlane(UserSpacePlane):
     async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         reply = await self._request(Apply(tuple(operations), retained))
         return [Refused(operations[index], reason) for index, reason in reply.refused.items()]
+
+    async def failing_servers(self) -> list[ServerKey]:
+        """Wait on a separate connection, which does not block other requests and has no timeout."""
+        try:
+            reader, writer = await asyncio.open_unix_connection(self._path)
+            with contextlib.closing(writer):
+                return (await _send(AwaitFailures(), reader, writer)).failing
+        except (OSError, EOFError, ValueError) as error:
+            raise PlaneError(f"no response from the proxy data plane: {error}") from error
 
     async def connections(self) -> list[Connection]:
         return (await self._request(ListConnections())).connections
@@ -131,12 +143,15 @@ class ProxyPlane(UserSpacePlane):
             self._streams = await asyncio.open_unix_connection(self._path)
             if self._timeouts != DEFAULT_TIMEOUTS:  # a restarted process has the default timeouts
                 await self._exchange(SetTimeouts(self._timeouts))
-        reader, writer = self._streams
-        writer.write(pack(request))
-        await writer.drain()
-        size = body_size(await reader.readexactly(LENGTH_SIZE))
-        reply: Reply = decode_reply(await reader.readexactly(size))
-        return reply
+        return await _send(request, *self._streams)
+
+
+async def _send(request: Request, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Reply:
+    writer.write(pack(request))
+    await writer.drain()
+    size = body_size(await reader.readexactly(LENGTH_SIZE))
+    reply: Reply = decode_reply(await reader.readexactly(size))
+    return reply
 
 
 def _merge_timeouts(timeouts: PlaneTimeouts, previous: PlaneTimeouts) -> PlaneTimeouts:

@@ -11,9 +11,11 @@ methods::
 
 from __future__ import annotations
 
+import errno
 import math
 import select
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from ctypes import CDLL
 from ipaddress import ip_address
@@ -25,6 +27,7 @@ from relevo.model.service_table import Connection, ConnectionFilter, Flow, Opera
 from relevo.planes.interface import Refused, RejectReason
 from relevo.planes.proxy.detect_keepalive_probes import Keepalives
 from relevo.planes.proxy.event_loop import Loop
+from relevo.planes.proxy.failure_reports import SLOW_CONNECT_S, FailureReports
 from relevo.planes.proxy.lingering import LingeringRelays
 from relevo.planes.proxy.listener import REBIND_S, TcpListener
 from relevo.planes.proxy.native_relay import NativeBackend
@@ -67,6 +70,8 @@ class Engine(Loop):
         # Called for datagrams that get no server.
         self.on_unserved: Callable[[Address, Endpoint], None] = lambda client, virtual: None
         self.exhaustion = ExhaustionLog()
+        self.failures = FailureReports()
+        self._half_open: Counter[Server] = Counter()  # at the last ``observe``
         self._ports = PortQueue()
         self._keepalives = Keepalives()
         self._lingering = LingeringRelays()
@@ -113,8 +118,17 @@ class Engine(Loop):
     def observe(self) -> list[ServiceState]:
         """Return the table with counters that include open connections."""
         self.backend.update_counters()
+        self._count_half_open()
         self.table.expire(self.clock())
         return self.table.observe()
+
+    def _count_half_open(self) -> None:
+        previous, self._half_open = (
+            self._half_open,
+            Counter(relay.assignment.server for relay in self._relays if not relay.connected),
+        )
+        for server in (*previous, *self._half_open):
+            server.half_open = self._half_open[server]
 
     def connections(self) -> list[Connection]:
         return [*self._open_connections(), *self.table.templates(self.clock())]
@@ -183,15 +197,19 @@ class Engine(Loop):
             self._sweep()
 
     def _expire_connect_attempts(self) -> None:
-        """Fail the connection attempts that have timed out. Nearly all succeed immediately, so none has its own timer."""
+        """Report slow connection attempts, and fail overdue ones. Nearly all succeed at once, so none has its own timer."""
         self.backend.update_counters()
         earliest = self.now + CONNECT_TIMEOUT_S  # deadline of attempts that start after this scan
         for relay in [relay for relay in self._relays if not relay.connected]:
+            slow_at = relay.connect_by - CONNECT_TIMEOUT_S + SLOW_CONNECT_S
             if relay.connect_by <= self.now:
                 relay.disconnect()
-                self.connect_failed(relay)
-            else:
+                self.connect_failed(relay, errno.ETIMEDOUT)
+            elif slow_at <= self.now:
+                self.failures.add(relay.assignment)
                 earliest = min(earliest, relay.connect_by)
+            else:
+                earliest = min(earliest, slow_at)
         self._next_overdue = max(earliest, self.now + CONNECT_SCAN_S)
 
     def _sweep(self) -> None:
@@ -283,6 +301,7 @@ class Engine(Loop):
 
     def accepted(self, service: Service, relays: Iterable[Relay]) -> None:
         """Connect new clients to servers, or reset them."""
+        self._next_overdue = min(self._next_overdue, self.now + SLOW_CONNECT_S)
         for relay in relays:
             assignment = self.table.open(service, relay.address, relay.port, self.now)
             if isinstance(assignment, Assignment):
@@ -300,6 +319,7 @@ class Engine(Loop):
         preface = b""
         if entry.proxy_protocol:
             preface = header(entry.proxy_protocol, _client_of(relay), relay.assignment.service.entry.key.endpoint)
+        server.attempts += 1
         server.connections.add(relay)
         self._relays.add(relay)
         relay.connect_by = self.now + CONNECT_TIMEOUT_S
@@ -307,9 +327,16 @@ class Engine(Loop):
 
     def connect_failed(self, relay: Relay, error: int = 0) -> None:
         """Handle a failed connection attempt; none of the client's data has been sent yet."""
-        relay.assignment.server.connections.discard(relay)
+        server, reason = relay.assignment.server, reason_for_errno(error)
+        server.connections.discard(relay)
         self._relays.discard(relay)
-        self._handle_failed_attempt(relay, reason_for_errno(error))
+        if reason is RejectReason.CONNECT_FAILED:
+            server.failed += error == errno.ETIMEDOUT
+            server.refused += error != errno.ETIMEDOUT
+            self.failures.add(relay.assignment)
+        else:
+            server.attempts -= 1  # a local error: no SYN was sent
+        self._handle_failed_attempt(relay, reason)
 
     def _handle_failed_attempt(self, relay: Relay, reason: RejectReason) -> None:
         """Queue a client whose attempt failed until a source port is free, or else try another server."""

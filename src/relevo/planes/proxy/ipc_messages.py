@@ -5,7 +5,16 @@ from __future__ import annotations
 import msgspec
 
 from relevo.model import Endpoint, PlaneTimeouts
-from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, RetainedServers, ServiceState, Trace
+from relevo.model.service_table import (
+    Connection,
+    ConnectionFilter,
+    Flow,
+    Operation,
+    RetainedServers,
+    ServerKey,
+    ServiceState,
+    Trace,
+)
 from relevo.planes.errors import Refusal
 from relevo.planes.interface import PlaneEvent
 from relevo.wire.ipc_framing import decoder, frame
@@ -18,6 +27,10 @@ class Apply(msgspec.Struct, frozen=True, tag=True):
 
 class Observe(msgspec.Struct, frozen=True, tag=True):
     """Return the table, and the resource exhaustion events since the last request."""
+
+
+class AwaitFailures(msgspec.Struct, frozen=True, tag=True):
+    """Return the servers whose connection attempts fail. The reply is delayed until there is one."""
 
 
 class ListConnections(msgspec.Struct, frozen=True, tag=True):
@@ -54,6 +67,7 @@ class Reply(msgspec.Struct, frozen=True):
     """The rejected operations, by index in the request, because two operations may be equal."""
     services: list[ServiceState] = []
     events: list[PlaneEvent] = []
+    failing: list[ServerKey] = []
     connections: list[Connection] = []
     dropped: int = 0
     trace: Trace | None = None
@@ -67,7 +81,7 @@ class Unserved(msgspec.Struct, frozen=True, tag=True):
     virtual: Endpoint
 
 
-Request = Apply | Observe | ListConnections | DropConnections | TraceFlow | SetLocal | SetTimeouts
+Request = Apply | Observe | AwaitFailures | ListConnections | DropConnections | TraceFlow | SetLocal | SetTimeouts
 
 encode = msgspec.msgpack.Encoder().encode
 decode_request = decoder(Request)

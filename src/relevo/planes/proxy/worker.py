@@ -16,13 +16,16 @@ from typing import Final
 
 from relevo.host import libc
 from relevo.model import Endpoint
+from relevo.model.service_table import ServerKey
 from relevo.planes.proxy.engine import Engine
 from relevo.planes.proxy.ipc_messages import (
     Apply,
+    AwaitFailures,
     DropConnections,
     ListConnections,
     Observe,
     Reply,
+    Request,
     SetLocal,
     SetTimeouts,
     TraceFlow,
@@ -56,16 +59,25 @@ class ControlConnection:
                 self._flush()
             while data := self.connection.recv(READ_SIZE):
                 for body in self.received.feed(data):
-                    self.unsent += pack(self._handle(body))
-                    self._flush()
+                    request = decode_request(body)
+                    if isinstance(request, AwaitFailures):
+                        self.engine.failures.request(self._send_failures)
+                    else:
+                        self.unsent += pack(self._handle(request))
+                        self._flush()
             self.close()  # the balancer has closed its end
         except BlockingIOError:
             return
         except (OSError, ValueError):  # ValueError: unknown request type
             self.close()
 
-    def _handle(self, body: bytes) -> Reply:
-        match decode_request(body):
+    def _send_failures(self, servers: list[ServerKey]) -> None:
+        self.unsent += pack(Reply(failing=servers))
+        with contextlib.suppress(OSError):  # the balancer has exited; later failures are reported to the next one
+            self._flush()
+
+    def _handle(self, request: Request) -> Reply:
+        match request:
             case Apply(operations=operations, retained=retained):
                 # By identity, because two operations may be equal.
                 reasons = {id(refused.operation): refused.reason for refused in self.engine.apply(operations, retained)}

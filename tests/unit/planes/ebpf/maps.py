@@ -93,11 +93,13 @@ def instance(*, server_lists: int = 1 << 16, snat_addresses: int = 256) -> Insta
         "limits": (layout.Limit, SERVICES),
         "servers": (layout.ServerValue, SERVERS),
         "traffic": (layout.Counters, SERVERS),
+        "handshakes": (layout.HandshakesValue, SERVERS),
+        "refusals": (layout.RefusalsValue, SERVICES),
         "server_lists": (ctypes.c_uint32, server_lists),
         "snat_addresses": (layout.Address, snat_addresses),
     }
     maps: dict[str, Map] = {name: Array(ctypes.sizeof(kind), entries) for name, (kind, entries) in arrays.items()}
-    maps |= {name: Hash() for name in ("service_index", "translations", "listings")}
+    maps |= {name: Hash() for name in ("service_index", "service_ranges", "translations", "listings")}
     fake = MemoryInstance(Path("/nowhere"), maps, {}, adopted=False)
     fake.settings.hz = 250
     return fake

@@ -285,6 +285,8 @@ INLINE void fill_connection(const struct settings *settings, const struct packet
 		c->state = next_tcp_state(settings, STATE_NONE, p->tcp_flags, view);
 		if (is_active_state(c->state))
 			c->flags |= CONNECTION_ACTIVE;
+		if (is_half_open(c->state))
+			c->flags |= CONNECTION_HANDSHAKE;
 	} else {
 		c->state = STATE_UDP;
 	}
@@ -322,6 +324,8 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 		return DROP_TABLE_FULL;
 	work->slot_id = slot_id;
 	count_connection(server_number);
+	if (work->fresh.flags & CONNECTION_HANDSHAKE)
+		count_syn(settings, &work->fresh.server, p->now);
 	if (unlikely(p->flags & SETTING_LIMITS) && is_answered(&work->fresh))
 		record_close(&work->fresh);
 	if (unlikely(p->flags & SETTING_SYNC))
@@ -400,6 +404,8 @@ GLOBAL int open_connection(__u32 service_number)
 	} else {
 		reason = insert_connection(service_number, number, master);
 		inserted = reason == GO_ON;
+		if (!inserted)
+			count_refusal(service_number, reason);
 	}
 	if (!inserted && master) {
 		struct connection *t = entry_at(master - 1);

@@ -32,6 +32,8 @@ GLOBAL __u32 sweep_entry(__u32 slot_id, __u32 now)
 
 	if (!e || !settings)
 		return 0;
+	if (is_half_open(e->state) && !(e->flags & CONNECTION_TEMPLATE))
+		sweep_handshake(slot_id, now);
 	if (is_expired(e, now) || is_finished(settings, e, now))
 		return delete(slot_id, e->client_port, 1);
 	if (is_timed_out(e, now - MAX_AGE) && is_timed_out(e, now)) /* a template that a connection has held for weeks */
@@ -210,7 +212,8 @@ INLINE void update(__u32 slot_id, const struct scratch *work)
 	e = &b->slot[slot];
 	bpf_spin_lock(&b->lock);
 	was = e->flags;
-	is = (was & ~CONNECTION_ACTIVE) | (fresh->flags & (CONNECTION_ACTIVE | CONNECTION_ASSURED)) | CONNECTION_FOREIGN;
+	is = was & ~(CONNECTION_ACTIVE | HANDSHAKE_FLAGS); /* the peer sees the rest of a handshake */
+	is |= (fresh->flags & (CONNECTION_ACTIVE | CONNECTION_ASSURED)) | CONNECTION_FOREIGN;
 	e->flags = is;
 	e->last_sync = 0;
 	e->packets = fresh->packets;

@@ -33,6 +33,8 @@ enum connection_flag {
 	CONNECTION_FROM_HERE = 1 << 8, /* the client is a local process */
 	CONNECTION_ANSWERED_TWICE = 1 << 9, /* UDP: the server has sent at least two datagrams */
 	CONNECTION_STREAM = 1 << 10,   /* UDP: the server has sent more than two datagrams, so this is not a short flow */
+	CONNECTION_HANDSHAKE = 1 << 11, /* TCP: this node has forwarded the SYN, and has not counted a result yet (handshake.h) */
+	CONNECTION_RETRANSMITTED = 1 << 12, /* TCP: the client has repeated that SYN after one second */
 	CONNECTION_ODD = 1 << 14,      /* UDP: the firewall last accepted a datagram in an odd period (netfilter_admit.h) */
 	CONNECTION_DOUBTED = 1 << 15,  /* UDP: a firewall recheck has started, and no datagram has passed it yet */
 };
@@ -155,6 +157,23 @@ struct server {
 	__u32 is_local;              /* a local address; bpf_fib_lookup cannot distinguish that from a missing route */
 	__u32 is_retained;          /* removed from its service, with its connections retained because it may return soon */
 };
+
+/* -- passive health detection (handshake.h) ------------------------------------------------------------------------- */
+
+struct handshakes {          /* of a server, by server index */
+	__u64 succeeded, failed, refused;
+	__u64 confirmed;         /* the failed and refused ones that neither a port scan nor a forged source explains */
+	__u32 waiting_since;     /* jiffies: the first SYN since the last successful handshake; 0: none */
+	__u32 notified_at;       /* jiffies */
+	__u32 half_open;         /* connections that the sweep has found … */
+	__u32 census;            /* … in the census with this number */
+};
+
+struct refusals {            /* new connections that had a server but were dropped, by service index */
+	__u64 table_full, no_port;
+};
+
+#define KNOWN_CLIENT_BITS 16
 
 /* -- FULLNAT -------------------------------------------------------------------------------------------------------- */
 

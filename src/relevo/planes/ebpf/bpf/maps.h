@@ -71,6 +71,36 @@ struct {
 } traffic SEC(".maps"); /* by server */
 
 struct {
+	NUMBER(type, BPF_MAP_TYPE_ARRAY);
+	NUMBER(map_flags, BPF_F_MMAPABLE);
+	NUMBER(max_entries, 1);
+	TYPE(key, __u32);
+	TYPE(value, struct handshakes);
+} handshakes SEC(".maps"); /* by server */
+
+struct {
+	NUMBER(type, BPF_MAP_TYPE_ARRAY);
+	NUMBER(map_flags, BPF_F_MMAPABLE);
+	NUMBER(max_entries, 1);
+	TYPE(key, __u32);
+	TYPE(value, struct refusals);
+} refusals SEC(".maps"); /* by service */
+
+/* Fingerprints of the clients, and of the VIPs and ports, that have completed a handshake. A collision replaces the older one. */
+struct {
+	NUMBER(type, BPF_MAP_TYPE_ARRAY);
+	NUMBER(max_entries, 1 << KNOWN_CLIENT_BITS);
+	TYPE(key, __u32);
+	TYPE(value, __u32);
+} known_clients SEC(".maps");
+
+/* The indices of servers whose handshakes fail, for the daemon. */
+struct {
+	NUMBER(type, BPF_MAP_TYPE_RINGBUF);
+	NUMBER(max_entries, 1 << 16); /* bytes: 4 096 servers */
+} failure_ring SEC(".maps");
+
+struct {
 	NUMBER(type, BPF_MAP_TYPE_PERCPU_ARRAY);
 	NUMBER(max_entries, REASONS);
 	TYPE(key, __u32);

@@ -5,6 +5,7 @@
  * this node.
  */
 #pragma once
+#include "handshake.h"
 #include "source_state.h"
 #include "sync_export.h"
 
@@ -205,8 +206,11 @@ INLINE void advance(const struct settings *s, const struct packet *p, __u32 slot
 		int is_plain = state == STATE_ESTABLISHED && (p->tcp_flags & (TCP_RST | TCP_SYN | TCP_FIN | TCP_ACK)) == TCP_ACK;
 		enum tcp_view view = direction == TO_CLIENT ? VIEW_OUTPUT : e->flags & CONNECTION_NO_OUTPUT ? VIEW_INPUT_ONLY : VIEW_INPUT;
 
-		if (unlikely(!is_plain) && p->fragment != LATER_FRAGMENT)
+		if (unlikely(!is_plain) && p->fragment != LATER_FRAGMENT) {
 			next = next_tcp_state(s, state, p->tcp_flags, view);
+			if (is_half_open(state) || is_half_open(next))
+				track_handshake(slot_id, direction);
+		}
 	} else if (direction == TO_CLIENT && unlikely(!(e->flags & CONNECTION_STREAM))) {
 		count_udp_reply(slot_id);
 	}

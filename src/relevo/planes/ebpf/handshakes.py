@@ -1,0 +1,81 @@
+"""Reads the counters and notifications of passive health detection, which ``bpf/handshake.h`` writes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+from typing import Final
+
+from relevo.model import Protocol
+from relevo.model.service_table import Handshakes, ServerKey
+from relevo.planes.ebpf.layout import HandshakesValue, RefusalsValue
+from relevo.planes.ebpf.loaded_instance import Instance
+from relevo.planes.ebpf.map_entries import Server, Service
+from relevo.planes.ebpf.mmap_array import MmapArray
+from relevo.planes.ebpf.ring_buffer import RingBuffer
+from relevo.planes.interface import RejectReason
+
+NOTIFICATION_SIZE: Final = 4
+"""A record in ``failure_ring`` is the slot of a server."""
+
+
+class HandshakeCounters:
+    """The handshakes of an instance's servers, and the refused connections of its services."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._handshakes = MmapArray(instance.maps["handshakes"], HandshakesValue)
+        self._refusals = MmapArray(instance.maps["refusals"], RefusalsValue)
+        self._servers: dict[int, ServerKey] = {}  # the latest server in each slot
+
+    def add_service(self, service: Service) -> None:
+        _clear(self._refusals[service.number])
+
+    def add_server(self, service: Service, server: Server) -> None:
+        """Start the counters of a new or returning server at 0."""
+        _clear(self._handshakes[server.number])
+        self.adopt_server(service, server)
+
+    def adopt_server(self, service: Service, server: Server) -> None:
+        self._servers[server.number] = (service.entry.key, server.entry.endpoint)
+
+    def handshakes(self, service: Service, server: Server) -> Handshakes | None:
+        if service.entry.key.protocol is not Protocol.TCP:
+            return None
+        value = self._handshakes[server.number]
+        return Handshakes(value.succeeded, value.failed, value.refused, value.confirmed)
+
+    def half_open(self, server: Server) -> int:
+        """Return the half-open connections that the last sweep found. The sweep writes nothing for a server that has none."""
+        census, count = self._instance.census.done, 0
+        for slot in server.slots():
+            value = self._handshakes[slot.number]
+            count += value.half_open if value.census == census else 0
+        return count
+
+    def refused(self, service: Service) -> dict[str, int]:
+        """Return the counters of refused connections that are not 0, by reason."""
+        value = self._refusals[service.number]
+        counts = {
+            RejectReason.NO_DESTINATION: service.value.refused,
+            RejectReason.TABLE_FULL: value.table_full,
+            RejectReason.NO_PORT: value.no_port,
+        }
+        return {reason.value: count for reason, count in counts.items() if count}
+
+    async def failing_servers(self) -> list[ServerKey]:
+        """Wait for notifications from the programs, and return their servers."""
+        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        with contextlib.closing(RingBuffer(self._instance.maps["failure_ring"], NOTIFICATION_SIZE)) as ring:
+            loop.add_reader(ring.descriptor, readable.set)
+            try:
+                await readable.wait()
+            finally:
+                loop.remove_reader(ring.descriptor)
+            slots = dict.fromkeys(int.from_bytes(record, "little") for record in ring.read(ring.capacity))
+        return [self._servers[slot] for slot in slots if slot in self._servers]
+
+
+def _clear(value: ctypes.Structure) -> None:
+    ctypes.memset(ctypes.byref(value), 0, ctypes.sizeof(value))

@@ -1,0 +1,93 @@
+"""Failed handshakes run the checks of a server early, within limits, and never remove a server themselves."""
+
+from msgspec.structs import replace
+
+from relevo.model import Endpoint, Protocol, RealServer, ServiceKey, TcpCheck
+from relevo.model.checks import FileCheck
+from relevo.node.balancer.inputs import HandshakesFailing
+from relevo.node.balancer.passive_checks import MAX_PER_S, MIN_INTERVAL_S
+from tests.sim.service_host import ServiceHost
+from tests.unit.node.balancer.test_balancer import TIMING, VIP, at, configuration_of, server, service, tcp
+
+KEY = ServiceKey(Protocol.TCP, VIP)
+
+
+class Node:
+    """A balancer whose first checks have passed. ``probes`` are the times of its later probes."""
+
+    def __init__(self, *services):
+        self.dead, self.probes = set(), []
+        self.host = ServiceHost(self._passes)
+        self.host.configure(configuration_of(*services))
+        self.host.run(2.0)
+        self.probes.clear()
+
+    def _passes(self, check):
+        self.probes.append(self.host.now)
+        return check.connect not in self.dead
+
+    def report(self, *servers, seconds=0.1):
+        """Report the servers ten times per second."""
+        for _ in range(round(seconds * 10)):
+            assert self.host.recorder.receive(HandshakesFailing(servers), self.host.now) == []
+            self.host.run(self.host.now + 0.1)
+
+    def installed(self, key=KEY):
+        return {state.server.endpoint for state in self.host.table[key].servers}
+
+
+def slow(number, **timing):
+    return server(number, tcp(number, delay_loop_s=600.0, **timing))
+
+
+def test_failing_server_is_removed_after_the_retries_of_its_check():
+    node = Node(service(slow(1, retry=2), slow(2)))
+    node.dead = {at(1)}
+    node.report((KEY, at(1)), seconds=2.0)
+    assert node.installed() == {at(1), at(2)}
+    node.report((KEY, at(1)), seconds=20.0)
+    assert node.installed() == {at(2)}
+    assert [round(time - 2.0) for time in node.probes] == [0, 1, 2]
+
+
+def test_healthy_server_stays_and_is_probed_at_a_limited_rate():
+    node = Node(service(slow(1), slow(2)))
+    node.report((KEY, at(1)), seconds=9.5 * MIN_INTERVAL_S)
+    assert node.installed() == {at(1), at(2)}
+    assert len(node.probes) == node.host.balancer.passive_checks.triggered == 10
+
+
+def test_early_probes_of_all_servers_are_limited_together():
+    timing = replace(TIMING, delay_loop_s=600.0)
+    endpoints = [Endpoint(f"10.0.{number // 250}.{number % 250}", 80) for number in range(5 * MAX_PER_S)]
+    servers = [RealServer(endpoint=end, checks=(TcpCheck(timing=timing, connect=end, connect_timeout_s=1),)) for end in endpoints]
+    node = Node(service(*servers))
+    node.report(*((KEY, endpoint) for endpoint in endpoints), seconds=2.0)
+    assert 2.5 * MAX_PER_S < len(node.probes) <= 3 * MAX_PER_S
+
+
+def test_passive_check_off_keeps_the_schedule():
+    node = Node(service(slow(1), passive_check=False))
+    node.report((KEY, at(1)), seconds=2.0)
+    assert node.probes == []
+
+
+def test_check_that_services_share_is_probed_once_for_all():
+    other = ServiceKey(Protocol.TCP, Endpoint(VIP.address, 81))
+    node = Node(service(slow(1)), service(slow(1), endpoint=other.endpoint))
+    node.report((other, at(1)))
+    assert len(node.probes) == 1
+    node.report((KEY, at(1)), seconds=1.0)
+    assert len(node.probes) == 1
+
+
+def test_server_without_a_port_is_found_by_the_port_of_its_service():
+    node = Node(service(replace(slow(1), endpoint=Endpoint(at(1).address))))
+    node.report((KEY, at(1)))
+    assert len(node.probes) == 1
+
+
+def test_unknown_servers_and_checks_without_probes_are_ignored():
+    node = Node(service(server(1, FileCheck(track_file="load")), sorry_server=at(9)))
+    node.report((KEY, at(1)), (KEY, at(9)), (ServiceKey.of_mark(7), at(1)))
+    assert node.host.balancer.passive_checks.triggered == 0
