@@ -16,6 +16,7 @@ from relevo.config import Compiled, Diagnostic, PositionIndex, Severity, exit_st
 from relevo.config.tools.lint import (
     keepalived_differences,
     likely_mistakes,
+    port_range_limits,
     sorry_servers_without_proxy_header,
 )
 from relevo.config.tools.lint_connection_sync import lost_connections
@@ -81,6 +82,7 @@ def check(
     status = _exit_status(diagnostics, strict=strict)
     notices += [*lost_connections(compiled.configuration, plane), *keepalived_differences(compiled.configuration)]
     notices += sorry_servers_without_proxy_header(compiled.configuration)
+    notices += port_range_limits(compiled.configuration, plane, Severity.NOTE)
     for model_diagnostic in notices:  # added after the status is computed, so they never fail --strict
         model_diagnostic.add_to(compiled.diagnostics, positions, file)
     diagnostics = compiled.diagnostics.in_order()

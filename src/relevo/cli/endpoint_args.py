@@ -12,7 +12,7 @@ from relevo.api.client import request_daemon
 from relevo.errors import UnknownName
 from relevo.model import Protocol
 from relevo.model.service_table import ConnectionFilter
-from relevo.observe.service_names import is_same, names_of_service, normalise, server_and_service
+from relevo.observe.service_names import is_same, names_of_service, normalise, served_ports, server_and_service
 
 
 class EndpointArg(NamedTuple):
@@ -21,12 +21,14 @@ class EndpointArg(NamedTuple):
     address: str = ""
     port: int = 0
     protocol: Protocol | None = None
+    last_port: int = 0
+    """The last port of a range that starts at ``port``."""
 
 
 class EndpointType(click.ParamType[EndpointArg | str]):
     """``ADDRESS``, ``NETWORK/LENGTH``, ``ADDRESS:PORT``, ``[IPV6]:PORT`` or ``:PORT``.
 
-    With ``or_group``, any other name is returned unchanged, and ``virtual_endpoints`` resolves it through the daemon.
+    With ``or_group``, a name or a port range is returned unchanged, and ``virtual_endpoints`` resolves it through the daemon.
     """
 
     name = "end"
@@ -47,7 +49,7 @@ class EndpointType(click.ParamType[EndpointArg | str]):
             ConnectionFilter(client=address).predicate()
             return EndpointArg(address, port, Protocol(protocol.upper()) if protocol else None)
         except ValueError:
-            if self._or_group and re.fullmatch(r"[^:]*[a-z][^:]*", rest):
+            if self._or_group and re.fullmatch(r"[^:]*[a-z][^:]*|.+:\d+-\d+", rest):
                 return str(value)
             self.fail(f"'{value}' is not ADDRESS, NETWORK/LENGTH, ADDRESS:PORT, [IPV6]:PORT or :PORT", param, ctx)
 
@@ -76,4 +78,8 @@ def virtual_endpoints(virtual: EndpointArg | str, run_dir: str | None) -> list[E
         raise click.UsageError(
             f"{virtual} uses a firewall mark, which connections do not record: give the ADDRESS:PORT that its clients connect to"
         )
-    return [EndpointArg(member.address, member.port, Protocol(member.protocol)) for member in members]
+    return [
+        EndpointArg(member.address, port, Protocol(member.protocol), last_port)
+        for member in members
+        for port, last_port in served_ports(member, services)
+    ]

@@ -299,7 +299,7 @@ def _summed(ports: tuple[ServerSnapshot, ...]) -> ServerSnapshot:
 def _range_key(index: int, service: ServiceSnapshot) -> tuple[object, ...]:
     """Return the key shared by the services of a range. Port minus index is constant while the ports are consecutive."""
     servers = [(server.address, server.in_plane, server.weight) for server in service.servers]
-    return service.name, service.address, service.port - index, service.listening, service.shield, servers
+    return service.name, service.address, service.port - index, service.last_port, service.listening, service.shield, servers
 
 
 def _service_lines(service: ServiceSnapshot, last_port: int, now: float) -> list[str]:

@@ -31,7 +31,7 @@ from relevo.cli.output import echo, json_of
 from relevo.model import Endpoint, Protocol
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, ServiceState, Trace, TraceDecision
 from relevo.observe import explain
-from relevo.observe.service_names import is_same, title
+from relevo.observe.service_names import titled
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 POLL_S: Final = 1.0
@@ -82,7 +82,12 @@ def trace(
     if watch:
         of_client = ConnectionFilter(client=client.address, client_port=client.port, templates=False)
         filters = [
-            replace(of_client, protocol=endpoint.protocol, virtual=endpoint.address, virtual_port=endpoint.port)
+            replace(
+                of_client,
+                protocol=endpoint.protocol,
+                virtual=endpoint.address,
+                virtual_port=endpoint.port,
+            )
             for endpoint in endpoints
         ]
         _watch(run_dir, filters, as_json=as_json)
@@ -119,7 +124,7 @@ def lines(flow: Flow, report: TraceReport, snapshot: Snapshot) -> list[str]:
         name = str(service.key)
         persistent = f", persistent {service.persistence_timeout_s} s" if service.persistence_timeout_s else ""
         rows.append(("virtual server", f"{name}, {service.scheduler}{persistent}"))
-    virtual = next((service for service in snapshot.balancer.services if is_same(name, title(service))), None)
+    virtual = next(iter(titled(name, snapshot.balancer.services)), None)
     rows += [("server", _server(report.trace)), ("reason", _reason(report, virtual))]
     if virtual is not None:
         rows += [("skipped", text) for text in _unused(virtual, snapshot.taken_at)]

@@ -298,7 +298,7 @@ class PoolMachine:
         quorum_lost = [QuorumChanged(name, up=False, weight=0)] if self.state is State.UP else []
         reason = Reason(Why.SERVICE_REMOVED)
         servers = [self._event(server, False, BY_RELOAD, reason, transition=True) for server in self._in_plane()]
-        return [Log(f"Removing VS {name} (removed by a reload)"), *quorum_lost, *servers]
+        return [Log(f"Removing VS {self.service.label} (removed by a reload)"), *quorum_lost, *servers]
 
     # -- slow starts -------------------------------------------------------------------------------------------
 
@@ -358,29 +358,29 @@ class PoolMachine:
         if up and server.slow_start_s:
             detail += f", slow start over {server.slow_start_s:g} s"
         event = self._event(server, up, by, reason, transition=True)
-        return [Log(f"{verb} service {event.server} {preposition} VS {event.service}{detail}"), event]
+        return [Log(f"{verb} service {event.server} {preposition} VS {self.service.label}{detail}"), event]
 
     def _report_kept(self, server: RealServer, check: CheckName, reason: Reason | None) -> list[Effect]:
         event = self._event(server, False, check, reason, transition=False)
         limit = f"max_unavailable {self.service.max_unavailable}%"
-        text = f"Keeping service {event.server} of VS {event.service} despite a failed check ({reason}): {limit} reached"
+        text = f"Keeping service {event.server} of VS {self.service.label} despite a failed check ({reason}): {limit} reached"
         return [ProblemLog(text, kind=Kind.SERVERS_DOWN), event]
 
     def _weight_line(self, health: ServerHealth, before: int) -> Log:
         server = health.server.endpoint.formatted(self.service.protocol)
-        return Log(f"Changing weight from {before} to {health.weight} for active service {server} of VS {self.service.name}")
+        return Log(f"Changing weight from {before} to {health.weight} for active service {server} of VS {self.service.label}")
 
     def _sorry_line(self, endpoint: Endpoint, used: bool) -> Log:
         verb, preposition = ("Adding", "to") if used else ("Removing", "from")
-        return Log(f"{verb} sorry server {endpoint.formatted(self.service.protocol)} {preposition} VS {self.service.name}")
+        return Log(f"{verb} sorry server {endpoint.formatted(self.service.protocol)} {preposition} VS {self.service.label}")
 
     def _quorum_changed(self) -> list[Effect]:
         name, quorum, hysteresis = self.service.name, self.service.quorum, self.service.hysteresis
         weight, up = self._live_weight, self.state is State.UP
         if up:
-            line = Log(f"Gained quorum {quorum}+{hysteresis}={quorum + hysteresis} <= {weight} for VS {name}")
+            line = Log(f"Gained quorum {quorum}+{hysteresis}={quorum + hysteresis} <= {weight} for VS {self.service.label}")
         else:
-            text = f"Lost quorum {quorum}-{hysteresis}={quorum - hysteresis} > {weight} for VS {name}"
+            text = f"Lost quorum {quorum}-{hysteresis}={quorum - hysteresis} > {weight} for VS {self.service.label}"
             line = ProblemLog(text, kind=Kind.SERVICE_DOWN)
         return [line, QuorumChanged(name, up, weight)]
 

@@ -63,7 +63,13 @@ def health_of(snapshot: Snapshot, *, every_subject: bool = False) -> NodeHealth:
         derived.append(_merge_raised(condition, raised.pop((condition.kind, condition.subject), None), snapshot))
     problems = group_by_cause([*derived, *raised.values()], every_subject=every_subject)
     problems.sort(key=lambda problem: (problem.level is not Level.CRITICAL, -(problem.since_at or 0.0)))
-    unchecked = sum(any(check.awaited for check in server.checks) for server in snapshot.balancer.servers)
+    awaited = (
+        (service.name, server.address, *(check.target for check in server.checks))
+        for service in snapshot.balancer.services
+        for server in service.servers
+        if any(check.awaited for check in server.checks)
+    )
+    unchecked = len(set(awaited))  # the members of a group share their servers
     return NodeHealth(level=problems[0].level if problems else Level.OK, problems=tuple(problems), unchecked=unchecked)
 
 

@@ -5,6 +5,7 @@
     [2001:db8::1]:tcp:80    TCP [2001:db8::1]:80               [2001:DB8:0::1]:80
     FWM 5                   mark 5                             fwmark 5, FWM 5 IPv6
     [shop]:0                shop                               [shop]; [shop]:1 is the second service of the group
+    [rtp]:udp:5000-5999     UDP 192.0.2.1:5000-5999            rtp; 192.0.2.1:5004, or any other of its ports (``NamedPort``)
     (VI_1), VRRP_Group(G)   VI_1, group G
     S of VS V               10.0.0.1:80 of TCP 192.0.2.1:80    S · V, as on the dashboard
 
@@ -14,11 +15,14 @@ All name comparisons go through this module, so that a name copied from any outp
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from ipaddress import IPv6Address
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
 
 from relevo.model.endpoint import Endpoint
 
@@ -29,9 +33,10 @@ Matcher = Callable[..., bool]
 """Takes all names of an object, and returns whether the subject matches one of them."""
 
 _LOG_FORMAT: Final = re.compile(r"\[(?P<address>[^]]+)\]:(?P<protocol>tcp|udp|sctp):(?P<port>\d+)")
+_RANGE_LABEL: Final = re.compile(r"\[(?P<group>[^]]+)\]:(?:tcp|udp|sctp):\d+-[-\d,.]+")
 _SHORT: Final = re.compile(r"(?P<protocol>tcp|udp|sctp) +(?P<rest>.+)")
 _MARK: Final = re.compile(r"(?:fwm|fwmark|mark) +(?P<number>\d+)(?: ipv(?P<version>[46]))?")
-_IN_BRACKETS: Final = re.compile(r"\[(?P<inside>[^]]+)\](?P<port>:\d+)?")
+_IN_BRACKETS: Final = re.compile(r"\[(?P<inside>[^]]+)\](?P<port>:\d+(?:-\d+)?)?")
 _WITH_KIND: Final = re.compile(r"(?:vrrp_group)?\((?P<name>.+)\)|(?:vs|rs|group|bfd) +(?P<rest>.+)")
 _SERVER_OF: Final = re.compile(r"(?P<server>[\[\d]\S*[.:]\S+) +(?:of|·) +(?P<service>.+)")
 
@@ -45,6 +50,8 @@ def normalise(name: str) -> tuple[str, str]:
     if logged := _LOG_FORMAT.fullmatch(name):
         address = f"[{logged['address']}]" if ":" in logged["address"] else logged["address"]
         return logged["protocol"], _unbracketed(f"{address}:{logged['port']}")
+    if label := _RANGE_LABEL.fullmatch(name):
+        return "", label["group"]
     if short := _SHORT.fullmatch(name):
         return short["protocol"], _unbracketed(short["rest"])
     if mark := _MARK.fullmatch(name):
@@ -119,12 +126,78 @@ def similar(subject: str, names: Iterable[str]) -> list[str]:
     return [by_spelling[spelling] for spelling in get_close_matches(normalise(subject)[1], by_spelling, cutoff=0.7)]
 
 
+def split_port(name: str) -> tuple[str, int]:
+    """Return the address and the port in a name, in any spelling. The port is 0 if the name has none."""
+    address, _, port = normalise(name)[1].rpartition(":")
+    has_port = re.fullmatch(r"[0-9]{1,5}", port) and (":" not in address or address.endswith("]"))
+    return (address.strip("[]"), int(port)) if has_port else ("", 0)
+
+
+class NamedPort:
+    """The port in a subject, which selects the port range that serves it. It may follow a VIP or a real server's address."""
+
+    def __init__(self, subject: str, services: Iterable[ServiceSnapshot]) -> None:
+        _, self._port = split_port(subject)
+        # A single-port service takes precedence over a range.
+        self._excluded = {
+            (virtual.protocol, virtual.address) for virtual in services if virtual.port == self._port and not virtual.last_port
+        }
+
+    def selects(self, virtual: ServiceSnapshot) -> bool:
+        in_range = 0 < virtual.first_port <= self._port <= virtual.last_port
+        return in_range and (virtual.protocol, virtual.address) not in self._excluded
+
+    def apply(self, virtual: ServiceSnapshot) -> ServiceSnapshot:
+        """Return a selected range with this port as its ``port``, so that its names include it; any other service unchanged."""
+        return replace(virtual, port=self._port) if self.selects(virtual) else virtual
+
+
+def at_named_port(snapshot: Snapshot, subject: str) -> Snapshot:
+    """Return the snapshot in which each range that serves the subject's port, and each of its servers, has that port."""
+    named = NamedPort(subject, snapshot.balancer.services)
+
+    def at_port(virtual: ServiceSnapshot) -> ServiceSnapshot:
+        servers = tuple(replace(real, port=real.port or virtual.port) for real in virtual.servers)
+        return replace(virtual, servers=servers)
+
+    services = tuple(
+        at_port(named.apply(virtual)) if named.selects(virtual) else virtual for virtual in snapshot.balancer.services
+    )
+    return replace(snapshot, balancer=replace(snapshot.balancer, services=services))
+
+
+def titled(subject: str, services: Sequence[ServiceSnapshot]) -> list[ServiceSnapshot]:
+    """Return the services whose ``title`` is the subject, and the ranges that serve the address and port in it."""
+    named = NamedPort(subject, services)
+    return [virtual for virtual in services if is_named(is_same, subject, title(virtual), _port_name(named.apply(virtual)))]
+
+
+def _port_name(virtual: ServiceSnapshot) -> str:
+    """Return the name of a range's ``port``; empty for any other service."""
+    return f"{virtual.protocol} {Endpoint(virtual.address, virtual.port)}" if virtual.last_port else ""
+
+
+def served_ports(virtual: ServiceSnapshot, services: Iterable[ServiceSnapshot]) -> list[tuple[int, int]]:
+    """Return a service's ports as pairs of first and last port (0: a single port), without the services inside a range."""
+    if not virtual.last_port:
+        return [(virtual.port, 0)]
+    inside = sorted(
+        other.port
+        for other in services
+        if (other.protocol, other.address) == (virtual.protocol, virtual.address)
+        and virtual.first_port < other.port <= virtual.last_port
+    )
+    bounds = pairwise([virtual.first_port - 1, *inside, virtual.last_port + 1])
+    return [(before + 1, after - 1) for before, after in bounds if after - before > 1]
+
+
 # -- names of the objects in a snapshot --------------------------------------------------------------------------------
 
 
 def names_of_service(virtual: ServiceSnapshot) -> tuple[str, ...]:
     """Return the names of a virtual server. The address of a firewall mark service (0.0.0.0 or ::) is not a name."""
-    return (title(virtual), virtual.group, "" if virtual.mark else virtual.address)
+    names = (title(virtual), virtual.group, "" if virtual.mark else virtual.address)
+    return (*names, _port_name(virtual)) if virtual.last_port else names
 
 
 def names_of_unmanaged(name: str) -> tuple[str, ...]:
@@ -135,7 +208,8 @@ def names_of_unmanaged(name: str) -> tuple[str, ...]:
 
 def names_of_server(real: ServerSnapshot, virtual: ServiceSnapshot) -> tuple[str, ...]:
     """Return the names of a real server. Logs add its service's protocol, and port 0 if no port is configured."""
-    return (real.address, f"{virtual.protocol} {real.endpoint}", f"{virtual.protocol} {Endpoint(real.address)}")
+    endpoint = Endpoint(real.address, real.port or virtual.port)  # in a range, a server may have no port
+    return (real.address, f"{virtual.protocol} {endpoint}", f"{virtual.protocol} {Endpoint(real.address)}")
 
 
 def names_of_sorry_server(virtual: ServiceSnapshot) -> tuple[str, ...]:

@@ -25,6 +25,7 @@ from relevo.observe.health import derived_problems
 from relevo.observe.service_names import (
     Matcher,
     all_names,
+    at_named_port,
     is_substring,
     matcher,
     names_of_director,
@@ -48,7 +49,7 @@ def select(snapshot: Snapshot, subject: str, *, substrings: bool = True) -> Snap
     if of_service:
         service = select(snapshot, of_service, substrings=substrings)
         return None if service is None else select(service, subject, substrings=substrings)
-    exactly = matcher(subject)
+    snapshot, exactly = at_named_port(snapshot, subject), matcher(subject)
     loosely = matcher(subject, is_substring) if substrings else exactly
     attempts = [(_by_primary_names, exactly), (_by_secondary_names, exactly)]
     if substrings:

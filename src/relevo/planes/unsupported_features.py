@@ -47,7 +47,7 @@ def check_manual_change(operation: Operation, capabilities: Capabilities) -> Ref
 
 
 def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:
-    name, plane = service.name, f"data plane '{capabilities.name}'"
+    name, plane = service.label, f"data plane '{capabilities.name}'"
     if service.protocol not in capabilities.transports:
         message = f"{name}: {plane} does not support {service.protocol.value}: the virtual server is ignored"
         yield UnsupportedFeature("protocol", message, "use data_plane ipvs", rejected=True)
@@ -63,8 +63,9 @@ def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterat
         yield UnsupportedFeature(
             "virtual_server", f"{name}: {plane} does not support firewall marks", "specify addresses and ports", rejected=True
         )
-    if not capabilities.port_ranges and service.has_ranges:
-        yield _check_port_ranges(service, plane)
+    if not capabilities.port_ranges and service.has_ranges and service.port_count > MAX_EXPANDED_PORTS:
+        message = f"{name}: {plane} supports at most {MAX_EXPANDED_PORTS} ports per virtual server, not {service.port_count}"
+        yield UnsupportedFeature("virtual_server_group", message, "use data_plane ebpf", rejected=True)
     if (limit := capabilities.max_servers) is not None and len(service.real_servers) > limit:
         message = f"{name}: {plane} supports at most {limit} servers per service: the others are not used"
         yield UnsupportedFeature("virtual_server", message, "use data_plane ipvs, or fewer servers", rejected=True)
@@ -78,43 +79,31 @@ def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterat
     yield from _check_forwarding(service, capabilities)
 
 
-def _check_port_ranges(service: VirtualServer, plane: str) -> UnsupportedFeature:
-    ports, hint = service.port_count, "use data_plane ebpf, on which a port range of any size is one service"
-    if ports > MAX_EXPANDED_PORTS:
-        message = f"{service.label}: {plane} supports at most {MAX_EXPANDED_PORTS} ports per virtual server, not {ports}"
-        return UnsupportedFeature(
-            "virtual_server", f"{message}: a range that exceeds the limit is not served", hint, rejected=True
-        )
-    message = (
-        f"{service.label}: {plane} needs a separate service for each of the {ports} ports (at most {MAX_EXPANDED_PORTS}): "
-        "scheduling, persistence and connection limits apply per port"
-    )
-    return UnsupportedFeature("virtual_server_group", message, hint)
-
-
 def _check_flood_protection(service: VirtualServer, plane: str) -> Iterator[UnsupportedFeature]:
     if service.shield.syn_proof is not None:
-        message = f"{service.name}: {plane} does not support SYN flood protection: syn_challenge has no effect"
+        message = f"{service.label}: {plane} does not support SYN flood protection: syn_challenge has no effect"
         yield UnsupportedFeature(
             "syn_proof", message, "use data_plane ebpf, or enable net.ipv4.tcp_syncookies where TCP is terminated"
         )
     for keyword, limit in (("src_conn_rate", service.shield.src_conn_rate), ("src_conn_cur", service.shield.src_conn_cur)):
         if limit:
-            message = f"{service.name}: {plane} does not support per-source limits: {keyword} has no effect"
+            message = f"{service.label}: {plane} does not support per-source limits: {keyword} has no effect"
             yield UnsupportedFeature(keyword, message, "use data_plane ebpf, or set the limits in the host's firewall")
 
 
 def _check_one_packet(service: VirtualServer, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:
     if not capabilities.one_packet:
-        message = f"{service.name}: data plane '{capabilities.name}' keeps a session for every client: ops has no effect"
+        message = f"{service.label}: data plane '{capabilities.name}' keeps a session for every client: ops has no effect"
         yield UnsupportedFeature("ops", message, "choose another data_plane")
     elif any(server.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) for server in service.possible_servers):
-        message = f"{service.name}: with ops, replies keep the real server's source address: there is no connection entry for NAT"
+        message = (
+            f"{service.label}: with ops, replies keep the real server's source address: there is no connection entry for NAT"
+        )
         yield UnsupportedFeature("ops", message, "use lb_kind DR or TUN, or remove ops")
 
 
 def _check_forwarding(service: VirtualServer, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:
-    name, plane = service.name, f"data plane '{capabilities.name}'"
+    name, plane = service.label, f"data plane '{capabilities.name}'"
     unsupported = {_tunnel_of(server) for server in service.possible_servers if not _supports_tunnel(capabilities, server)}
     for tunnel in sorted(unsupported):
         kinds = " ".join(sorted(capabilities.tunnels))

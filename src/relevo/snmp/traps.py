@@ -110,10 +110,11 @@ class TrapBuilder:
             service = self._services.get(snapshot.name)
             if service is not None and service.name not in self._live_servers and service.name not in loaded:
                 live = {(server.address, server.port) for server in snapshot.real_servers if server.up}
+                inherited_port = 0 if snapshot.last_port else snapshot.port
                 loaded[service.name] = {
                     server.endpoint.formatted(service.protocol)
                     for server in service.real_servers
-                    if (server.endpoint.address, server.endpoint.port or snapshot.port) in live
+                    if (server.endpoint.address, server.endpoint.port or inherited_port) in live
                 }
         for event in reversed(pending):
             if isinstance(event, ServerChanged) and event.service in loaded:

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from relevo.api import schema
 from relevo.model import ServerMode
 from relevo.observe.explain import Sentence
-from relevo.observe.service_names import is_same, title
+from relevo.observe.service_names import is_same, split_port, title, titled
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 PROMPTS: Final = {
@@ -62,7 +62,7 @@ def impact_of_form(form: Form, snapshot: Snapshot) -> Impact:
     services = snapshot.balancer.services
     # The buttons send the name used in logs, which all members of a group share.
     members = [virtual for virtual in services if virtual.name == name]
-    members = members or [virtual for virtual in services if is_same(name, title(virtual))]
+    members = members or titled(name, services)
     if not members or mode not in ("drain", "maint"):
         return Impact([], "")
     return impact_of_removal(members[0], form["server"], members)
@@ -72,7 +72,7 @@ def impact_of_removal(virtual: ServiceSnapshot, names: Sequence[str], members: S
     """Return a virtual server's capacity without these real servers. Active connections are summed over ``members``."""
 
     def is_selected(real: ServerSnapshot) -> bool:
-        return any(is_same(name, real.endpoint) for name in names)
+        return any(is_same(name, real.endpoint) or (not real.port and split_port(name)[0] == real.address) for name in names)
 
     active = sum(real.active for member in members or [virtual] for real in member.servers if is_selected(real))
     others = [real for real in virtual.real_servers if real.gets_connections and not is_selected(real)]

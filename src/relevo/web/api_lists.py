@@ -20,7 +20,7 @@ from msgspec import UNSET, UnsetType
 from relevo.model.problem_kinds import Level
 from relevo.observe.explain import state_of_server, state_of_service, worst_check
 from relevo.observe.health import health_of
-from relevo.observe.service_names import is_named, is_same, is_substring, names_of_server, names_of_service
+from relevo.observe.service_names import NamedPort, is_named, is_same, is_substring, names_of_server, names_of_service
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
 from relevo.web.api_arguments import PageArguments, ServerListArguments, ServiceListArguments, SummaryArguments
 from relevo.web.snapshot_cache import CachedSnapshot, Server, ServerStatus, Service, ServiceStatus, natural_key
@@ -121,7 +121,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def services(cached: CachedSnapshot, query: ServiceListArguments) -> ServiceList:
-    matching = _filter_by_name(query.name, cached.services, _names_of_service)
+    matching = _services_named(query.name, cached)
     matching = [service for service in matching if query.state in (None, service.state)]
     page, cursor = _page(matching, query)
     return ServiceList(total=len(matching), next=cursor, services=[_service_row(service, query) for service in page])
@@ -130,9 +130,10 @@ def services(cached: CachedSnapshot, query: ServiceListArguments) -> ServiceList
 def servers(cached: CachedSnapshot, query: ServerListArguments) -> ServerList:
     matching = cached.servers
     if query.service:
-        chosen = {service.name for service in _filter_by_name(query.service, cached.services, _names_of_service)}
+        chosen = {service.name for service in _services_named(query.service, cached)}
         matching = [server for server in matching if server.service.name in chosen]
-    matching = _filter_by_name(query.name, matching, lambda server: names_of_server(server.snapshot, server.service.snapshot))
+    port = NamedPort(query.name, cached.snapshot.balancer.services)
+    matching = _filter_by_name(query.name, matching, lambda row: names_of_server(row.snapshot, port.apply(row.service.snapshot)))
     matching = [server for server in matching if query.state in (None, server.state)]
     page, cursor = _page(matching, query)
     return ServerList(total=len(matching), next=cursor, servers=[_server_row(server, query) for server in page])
@@ -157,8 +158,9 @@ def _count(states: Iterable[str], always: Iterable[str]) -> dict[str, int]:
     return dict.fromkeys(always, 0) | Counter(states)
 
 
-def _names_of_service(service: Service) -> Iterable[str]:
-    return names_of_service(service.snapshot)
+def _services_named(subject: str, cached: CachedSnapshot) -> list[Service]:
+    port = NamedPort(subject, cached.snapshot.balancer.services)
+    return _filter_by_name(subject, cached.services, lambda service: names_of_service(port.apply(service.snapshot)))
 
 
 def _filter_by_name(subject: str, rows: list[Row], names: Callable[[Row], Iterable[str]]) -> list[Row]:

@@ -22,7 +22,7 @@ from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.parse_time import period
 from relevo.observe.problem_grouping import truncate_fairly
 from relevo.observe.rate_history import Sample
-from relevo.observe.service_names import is_same, title
+from relevo.observe.service_names import title, titled
 from relevo.observe.snapshot import Snapshot
 from relevo.observe.snapshot_filter import names_in_events, select
 from relevo.web import view_models
@@ -132,11 +132,13 @@ def _server(view: View, state: State) -> Content:
 
 def _service_of(state: State, name: str) -> view_models.ServiceRow:
     """Return a virtual server by its title, or by the name used in logs and emails."""
+    services = state.snapshot.balancer.services
+    matching = [service for service in services if service.name == name] + titled(name, services)
+    if not matching:
+        raise NotFound(name)
     # Exact matches come first, because IPv4 and IPv6 services with the same mark share their other names.
-    for service in sorted(state.snapshot.balancer.services, key=lambda service: name not in (service.name, title(service))):
-        if name == service.name or is_same(name, title(service)):
-            return view_models.service(service, state.rates.get(title(service), []))
-    raise NotFound(name)
+    service = min(matching, key=lambda service: name not in (service.name, title(service)))
+    return view_models.service(service, state.rates.get(title(service), []))
 
 
 def _search(view: View, state: State) -> Content:
@@ -145,7 +147,7 @@ def _search(view: View, state: State) -> Content:
     services = selected.balancer.services if selected else ()
     whole = {title(service): service for service in state.snapshot.balancer.services}
     # If ``select`` has omitted servers of a service, the search has matched the remaining ones, and not the service.
-    narrowed = [service for service in services if service != whole[title(service)]]
+    narrowed = [service for service in services if len(service.servers) < len(whole[title(service)].servers)]
     servers = [
         view_models.server(real, view_models.service(service, ()), now) for service in narrowed for real in service.servers
     ]

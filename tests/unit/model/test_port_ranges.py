@@ -59,7 +59,6 @@ def test_first_declaration_of_a_port_wins(text: str, ports: list[str], reported:
 def test_range_is_expanded_only_for_data_planes_without_ranges(plane: str, ports: str) -> None:
     configuration = compiled(single(12) + group("A", "10-13")).configuration
     assert ports_of(registry.adapt(plane, configuration)) == ["12", ports]
-    assert bool(registry.general_limitations(plane, configuration)) is (plane != "ebpf")
 
 
 @pytest.mark.parametrize("plane", ["ipvs", "proxy"])

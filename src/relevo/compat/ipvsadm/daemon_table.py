@@ -3,6 +3,8 @@
 ``DaemonTable`` implements ``table_backends.Table``, so that ipvsadm commands also work on the ``ebpf`` and ``proxy`` data planes.
 It converts between kernel records and model types, and fails like the kernel: with ``OSError`` and an errno. Failures without an
 errno (the daemon does not respond, or rejects the timeouts) raise ``ControlError``.
+
+IPVS has no port ranges. A range is listed under its first port, and each of its ports identifies it in a command.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.model import Endpoint, PlaneTimeouts, ServiceKey
+from relevo.model.port_ranges import KeyIndex
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -80,6 +83,7 @@ class DaemonTable:
         self._run_dir = run_dir
         self._current: _Snapshot | None = None
         self._previous: _Snapshot | None = None
+        self._keys: KeyIndex | None = None  # read once: only a reload can add a range
 
     # -- requests ----------------------------------------------------------------------------------------------
 
@@ -115,10 +119,13 @@ class DaemonTable:
     def services(self) -> list[Service]:
         return [self.service(identity) for identity in self._read().services]
 
+    def port_ranges(self) -> dict[ServiceId, range]:
+        return {identity: key.ports for identity, state in self._read().services.items() if (key := state.service.key).last_port}
+
     def service(self, identity: ServiceId) -> Service:
         state, previous = self._state(identity), self._previous_state(identity)
         counters = self._counters(state.traffic, previous.traffic if previous else None)
-        return msgspec.structs.replace(convert.service_of(state.service), counters=counters)
+        return msgspec.structs.replace(convert.service_of(state.service), identity=identity, counters=counters)
 
     def destinations(self, identity: ServiceId) -> list[Destination]:
         state, previous = self._state(identity), self._previous_state(identity)
@@ -126,6 +133,7 @@ class DaemonTable:
         return [
             msgspec.structs.replace(
                 convert.destination_of(server.server),
+                port=server.server.endpoint.port or (identity.port if state.service.key.last_port else 0),
                 active=server.active,
                 inactive=server.inactive,
                 persistent=server.persistent,
@@ -135,14 +143,25 @@ class DaemonTable:
         ]
 
     def _state(self, identity: ServiceId) -> ServiceState:
-        state = self._read().services.get(identity)
+        state = self._read().services.get(self._listed(identity))
         if state is None:
             raise OSError(errno.ESRCH, "no such service")
         return state
 
     def _previous_state(self, identity: ServiceId) -> ServiceState | None:
         """Return the service from the first sample of ``measure``."""
-        return self._previous.services.get(identity) if self._previous else None
+        return self._previous.services.get(self._listed(identity)) if self._previous else None
+
+    def _listed(self, identity: ServiceId) -> ServiceId:
+        """Return the identity under which the service for ``identity`` is listed."""
+        key = convert.key_of(identity)
+        return identity if key is None else convert.identity_of(self._serving(key))
+
+    def _serving(self, key: ServiceKey) -> ServiceKey:
+        """Return the range that serves the port of ``key``, or else ``key``."""
+        if self._keys is None:
+            self._keys = KeyIndex(state.service.key for state in self._read().services.values())
+        return next(iter(self._keys.single_ports(key) or self._keys.ranges(key)), key)
 
     def _counters(self, current: Traffic, previous: Traffic | None) -> Counters:
         """Convert ``Traffic`` to the kernel's counters of the same names. After ``measure``, the rates are included."""
@@ -206,7 +225,11 @@ class DaemonTable:
     def _operation(self, change: Change) -> Operation:
         command, service, destination = change
         key = self._key(service.identity)
+        if key.last_port and command == Command.DEL_SERVICE and service.identity.port != key.endpoint.port:
+            raise OSError(errno.EOPNOTSUPP, "a single port cannot be deleted from a range")
         if destination is not None:
+            if key.last_port and destination.port == service.identity.port and not self._has_server(key, destination):
+                destination = msgspec.structs.replace(destination, port=0)  # it receives the client's port
             if command == Command.DEL_DEST:
                 return DeleteServer(key, Endpoint(destination.address, destination.port))
             return (AddServer if command == Command.NEW_DEST else EditServer)(key, convert.server_of(destination))
@@ -216,12 +239,15 @@ class DaemonTable:
             raise OSError(errno.ENOENT, "the daemon's data plane does not support persistence engines")
         return (AddService if command == Command.NEW_SERVICE else EditService)(convert.entry_of(service, key))
 
-    @staticmethod
-    def _key(identity: ServiceId) -> ServiceKey:
+    def _has_server(self, key: ServiceKey, destination: Destination) -> bool:
+        servers = self._state(convert.identity_of(key)).servers
+        return any(state.server.endpoint == Endpoint(destination.address, destination.port) for state in servers)
+
+    def _key(self, identity: ServiceId) -> ServiceKey:
         key = convert.key_of(identity)
         if key is None:
             raise OSError(errno.EPROTONOSUPPORT, "unsupported protocol")
-        return key
+        return self._serving(key)
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
         plane_timeouts = PlaneTimeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s)

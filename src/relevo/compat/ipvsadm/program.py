@@ -143,8 +143,10 @@ class Program:
         match request.command:
             case "list":
                 self._out.writelines(_as_json(table, request) if self._json else _as_text(table, request))
+                if request.identity is None and not any(map(request.has, ("connection", "timeout", "daemon"))):
+                    self._report_ranges(table)
             case "save":
-                self._save(_all_services(table), request)
+                self._save(_with_each_port(_all_services(table), table), request)
             case "restore":
                 return self._restore()
             case "flush":
@@ -184,6 +186,10 @@ class Program:
         self._out.write(save_format.command_lines(services, request, _naming(request)))
         if any(server.method == FULLNAT for _, servers in services for server in servers):
             self._report(FULLNAT_SAVED)
+
+    def _report_ranges(self, table: Table) -> None:
+        for identity, ports in table.port_ranges().items():
+            self._report(f"relevo: {key_of(identity)} represents the port range {ports[0]}-{ports[-1]}")
 
     def _restore(self) -> int:
         """Run every input line. A line that the kernel rejects is reported and skipped; a syntax error stops the run."""
@@ -292,6 +298,16 @@ def _all_services(table: Table) -> listing.Services:
     return [(service, table.destinations(service.identity)) for service in table.services()]
 
 
+def _with_each_port(services: listing.Services, table: Table) -> listing.Services:
+    """Return the services with one for each port of a range, so that IPVS can restore them."""
+    listed = {service.identity for service, _ in services}
+    identities = (msgspec.structs.replace(first, port=port) for first, ports in table.port_ranges().items() for port in ports)
+    return [
+        *services,
+        *((table.service(identity), table.destinations(identity)) for identity in identities if identity not in listed),
+    ]
+
+
 def _naming(request: Request) -> listing.NameFormatter:
     return listing.NameFormatter() if request.has("numeric") else listing.NameFormatter(host_name, port_name)
 
@@ -344,7 +360,8 @@ def revert_warning(changed: Collection[ServiceId], *, flushed: bool) -> str:
     except (HostError, ControlError, msgspec.MsgspecError):  # no daemon is running, or it belongs to another user
         return ""
     names = {_name_of_key(key) for key in map(key_of, changed) if key is not None}
-    reverted = [title(virtual) for virtual in services if flushed or _name(virtual) in names]
+    in_ranges = names - {_name(virtual) for virtual in services}
+    reverted = [title(virtual) for virtual in services if flushed or _name(virtual) in names or _has_port(virtual, in_ranges)]
     if not reverted:
         return ""
     what = f"{reverted[0]} is" if len(reverted) == 1 else f"{reverted[0]} and {len(reverted) - 1} more are"
@@ -356,6 +373,12 @@ def revert_warning(changed: Collection[ServiceId], *, flushed: bool) -> str:
 
 def _name(virtual: ServiceSnapshot) -> tuple[str, str, int]:
     return ("", virtual.address, virtual.mark) if virtual.mark else (virtual.protocol, virtual.address, virtual.port)
+
+
+def _has_port(virtual: ServiceSnapshot, names: Collection[tuple[str, str, int]]) -> bool:
+    """Whether a service is a range that contains one of the named ports."""
+    ports = (port for protocol, address, port in names if (protocol, address) == (virtual.protocol, virtual.address))
+    return bool(virtual.last_port) and any(virtual.first_port <= port <= virtual.last_port for port in ports)
 
 
 def _name_of_key(key: ServiceKey) -> tuple[str, str, int]:

@@ -35,6 +35,9 @@ class Table(Protocol):
     def services(self) -> list[Service]:
         """Return every service."""
 
+    def port_ranges(self) -> dict[ServiceId, range]:
+        """Return the ports of each service that is a port range. Its identity has the first port."""
+
     def service(self, identity: ServiceId) -> Service:
         """Return a service; ``OSError`` ESRCH when there is none."""
 
@@ -82,6 +85,9 @@ class KernelTable:
         self.destinations, self.timeouts, self.daemons = kernel.destinations, kernel.timeouts, kernel.daemons
         self.set_timeouts, self.start_daemon = kernel.set_timeouts, kernel.start_daemon
         self.zero, self.flush = kernel.zero, kernel.flush
+
+    def port_ranges(self) -> dict[ServiceId, range]:
+        return {}
 
     def change(self, changes: Sequence[Change]) -> list[int]:
         return [self._change(*change) for change in changes]

@@ -76,7 +76,7 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
         if plane != "proxy" and not line.value.symmetric:
             # This is only a warning: rejecting the prefix would also cut off the real servers, which work.
             for service in filter(_has_sorry_server_behind_nat, served):
-                message = f"the sorry server of {service.name} uses NAT, but its replies may return through another node"
+                message = f"the sorry server of {service.label} uses NAT, but its replies may return through another node"
                 hint = (
                     "use sorry_server_lvs_method DR, TUN or FULLNAT, or add 'symmetric' after the prefix if routing is symmetric"
                 )
@@ -103,7 +103,7 @@ def _rejection_reason(
         return None
     for service in served:
         if service.name in with_nat:
-            message = f"{service.name} uses NAT, so replies must return through the node that forwarded the request"
+            message = f"{service.label} uses NAT, so replies must return through the node that forwarded the request"
             return message, "use lb_kind DR, TUN or FULLNAT, or add 'symmetric' after the prefix if routing is symmetric"
     return None
 

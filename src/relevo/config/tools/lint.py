@@ -19,6 +19,7 @@ from relevo.config.tools.lint_weights import weights_with_nopreempt
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.model import Configuration, Forwarding, VirtualServer, VrrpInstance
 from relevo.model.checks import BANNING_PORTS
+from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 
 SOURCE_NAT_RISKS: Final = {
     25: "a mail server that trusts its own network becomes an open relay",
@@ -38,13 +39,30 @@ def likely_mistakes(configuration: Configuration, positions: PositionIndex, plan
             yield from _dropped_by_strict_mode(instance, configuration, positions)
     yield from _unsupported_persistence_engines(configuration, plane)
     yield from _hidden_client_addresses(configuration, plane)
+    yield from port_range_limits(configuration, plane, Severity.WARNING)
+
+
+def port_range_limits(configuration: Configuration, plane: str, severity: Severity) -> Iterator[ModelDiagnostic]:
+    """Yield the warnings or the notes for the port ranges on a data plane that needs a service for each port."""
+    for service in configuration.virtual_servers if plane in ("ipvs", "proxy") else ():
+        if not service.has_ranges or (service.port_count > MAX_EXPANDED_PORTS) is not (severity is Severity.WARNING):
+            continue
+        effect = "scheduling, persistence and connection limits apply per port"
+        if severity is Severity.WARNING:
+            effect = "a range that exceeds this limit is not served"
+        message = (
+            f"{service.label}: data plane '{plane}' needs a service for each of the {service.port_count} ports, and supports at "
+            f"most {MAX_EXPANDED_PORTS}: {effect}"
+        )
+        hint = "with data_plane ebpf, a port range of any size is one service"
+        yield ModelDiagnostic(severity, message, hint, ("virtual_server", service.name), "virtual_server")
 
 
 def sorry_servers_without_proxy_header(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     """Yield a note for each sorry server of a service with ``proxy_protocol``: only the real servers get the header."""
     for service in configuration.virtual_servers:
         if service.sorry_server is not None and any(server.proxy_protocol for server in service.possible_servers):
-            message = f"{service.name}: the sorry server gets no PROXY header, unlike the real servers"
+            message = f"{service.label}: the sorry server gets no PROXY header, unlike the real servers"
             hint = "use a port on which the sorry server does not expect the PROXY protocol"
             yield ModelDiagnostic(Severity.NOTE, message, hint, ("virtual_server", service.name, "sorry_server"))
 
@@ -69,15 +87,15 @@ def keepalived_differences(configuration: Configuration) -> Iterator[ModelDiagno
 def _service_differences(service: VirtualServer) -> Iterator[str]:
     if service.discovery is None:  # otherwise its servers are not known yet
         if not service.real_servers:
-            yield f"{service.name} has only a sorry server; keepalived would ignore this virtual server"
+            yield f"{service.label} has only a sorry server; keepalived would ignore this virtual server"
         elif not any(server.weight for server in service.real_servers):
             yield (
-                f"{service.name}: all real servers have weight 0, so the quorum is not reached; keepalived would lower the "
+                f"{service.label}: all real servers have weight 0, so the quorum is not reached; keepalived would lower the "
                 "quorum to 0"
             )
     if service.group and not _methods(service).isdisjoint(KEEPS_PORT):
         yield (
-            f"{service.name}: logs, emails and notify FIFOs show DR and TUN servers with port 0; keepalived shows the "
+            f"{service.label}: logs, emails and notify FIFOs show DR and TUN servers with port 0; keepalived shows the "
             "configured port"
         )
 
@@ -119,7 +137,7 @@ def _unsupported_persistence_engines(configuration: Configuration, plane: str) -
     for service in configuration.virtual_servers if plane not in ("ipvs", "auto") else ():
         if service.persistence_engine:
             message = (
-                f"{service.name}: data plane '{plane}' does not support persistence_engine: all sessions of a client address go "
+                f"{service.label}: data plane '{plane}' does not support persistence_engine: all sessions of a client address go "
                 "to one real server"
             )
             path = ("virtual_server", service.name, "persistence_engine")
@@ -130,7 +148,10 @@ def _hidden_client_addresses(configuration: Configuration, plane: str) -> Iterat
     """Yield a note for each service whose servers trust or ban by address, but see only the address of the node."""
     for service in configuration.virtual_servers:
         # Either port may identify the protocol: 2222 in front of 22, or 25 in front of 10025.
-        ports = [key.endpoint.port for key in service.keys] + [server.endpoint.port for server in service.possible_servers]
+        server_ports = [server.endpoint.port for server in service.possible_servers]
+        ports = [key.endpoint.port for key in service.keys if not key.last_port] + server_ports
+        if 0 in server_ports:  # a port of a range identifies a protocol only if it reaches the server
+            ports += (port for port in SOURCE_NAT_RISKS if any(port in key.ports for key in service.members))
         risk = next((SOURCE_NAT_RISKS[port] for port in ports if port in SOURCE_NAT_RISKS), None)
         if risk is None:
             continue
@@ -141,6 +162,6 @@ def _hidden_client_addresses(configuration: Configuration, plane: str) -> Iterat
             hides = any(server.forwarding is Forwarding.FULLNAT for server in service.possible_servers)
             cause, remedy = "FULLNAT", "lb_kind NAT and DR preserve the client's address"
         if hides:
-            message = f"{service.name}: with {cause}, every client appears to have the load balancer's address: {risk}"
+            message = f"{service.label}: with {cause}, every client appears to have the load balancer's address: {risk}"
             hint = f"configure the real servers to neither trust nor ban the load balancers' addresses; {remedy}"
             yield ModelDiagnostic(Severity.NOTE, message, hint, ("virtual_server", service.name, "lb_kind"))

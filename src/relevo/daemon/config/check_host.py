@@ -227,14 +227,14 @@ class HostChecks:
             self._add(Severity.FATAL, str(error), error.hint, "global_defs", "data_plane")
             return
         self.plane, capabilities = plane.name, registry.capabilities(plane.name)
-        names = {service.name for service in self.model.virtual_servers}
+        names = {service.label: service.name for service in self.model.virtual_servers}
         # For another user, ``auto`` may select a different data plane than for the daemon.
         warns = not self._as_keepalived and (self.model.global_defs.plane != "auto" or os.geteuid() == 0)
         for unsupported in unsupported_features(self.model, capabilities):
-            if unsupported.keyword == "persistence_engine":  # ``likely_mistakes`` reports it as a warning, also offline
-                continue
+            if unsupported.keyword in ("persistence_engine", "virtual_server_group"):
+                continue  # ``likely_mistakes`` reports these as warnings, also offline
             name = unsupported.message.partition(": ")[0]
-            path: list_references.KeywordPath = ("virtual_server", name) if name in names else ("global_defs",)
+            path: list_references.KeywordPath = ("virtual_server", names[name]) if name in names else ("global_defs",)
             path += (unsupported.keyword,)
             if unsupported.rejected and warns:
                 self.mistakes.append(ModelDiagnostic(Severity.WARNING, unsupported.message, unsupported.hint, path))
@@ -266,7 +266,7 @@ class HostChecks:
                 if server.forwarding is not Forwarding.NAT or shared is None:
                     continue
                 message = (
-                    f"{service.name}: {server.endpoint} is on the same subnet as the VIP ({shared}): clients on that subnet "
+                    f"{service.label}: {server.endpoint} is on the same subnet as the VIP ({shared}): clients on that subnet "
                     "receive replies directly from the real server, with the wrong source address"
                 )
                 hint = (

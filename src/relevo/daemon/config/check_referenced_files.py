@@ -60,7 +60,7 @@ def check_server_lists(configuration: Configuration, max_servers: int | None) ->
                 endpoints.update(Endpoint(server.address, server.port) for server in answers[source.at])
         if max_servers is not None and len(service.real_servers) <= max_servers < len(endpoints):
             message = (
-                f"{service.name} has {len(endpoints)} servers with those of its files, but the data plane uses {max_servers}"
+                f"{service.label} has {len(endpoints)} servers with those of its files, but the data plane uses {max_servers}"
             )
             yield ModelDiagnostic(Severity.WARNING, message, "use data_plane ipvs, or fewer servers", path)
 

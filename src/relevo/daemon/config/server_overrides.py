@@ -31,7 +31,7 @@ from relevo.host.files.open_regular_file import nonblocking_opener
 from relevo.model import Configuration, Endpoint, ServerMode, ServerOverride, VirtualServer
 from relevo.model.problem_kinds import Kind
 from relevo.non_utf8 import escape_line
-from relevo.observe.service_names import is_named, is_same, normalise, server_and_service
+from relevo.observe.service_names import is_named, is_same, normalise, server_and_service, split_port
 from relevo.severity import Severity
 
 MAX_LISTED: Final = 20
@@ -176,8 +176,9 @@ def _servers_of(request: schema.Server, configuration: Configuration) -> list[tu
     """Return the servers in a request, each with its service. Raise ``UnknownName`` if a name matches none."""
     services = _services_named(request.service, configuration)
     servers = [(service, server.endpoint) for service in services for server in service.real_servers]
-    names = [_names_of_server(endpoint, service) for service, endpoint in servers]
     requested = {_bare(name) for name in request.server.split(",")}
+    ports = {split_port(name)[1] for name in requested}
+    names = [_names_of_server(endpoint, service, ports) for service, endpoint in servers]
     # All or nothing: otherwise a typo in the list would leave half a rack in service.
     if missing := requested.difference(*names):
         unchanged = "nothing was changed: " if missing != requested else ""
@@ -192,9 +193,22 @@ def _services_named(name: str, configuration: Configuration) -> list[VirtualServ
     declared = configuration.virtual_servers
     services = [service for service in declared if service.name == name]
     services = services or [service for service in declared if _matches(service, name)]
+    services += _ranges_with_port(name, declared, services)
     if not services:
-        raise UnknownName(f"unknown virtual server {name}; available: {_listed(service.endpoint for service in declared)}")
+        available = _listed(service.keys[0].socket_address for service in declared)
+        raise UnknownName(f"unknown virtual server {name}; available: {available}")
     return services
+
+
+def _ranges_with_port(name: str, declared: Iterable[VirtualServer], matched: Iterable[VirtualServer]) -> list[VirtualServer]:
+    """Return the services with a range that contains the named port, unless a ``matched`` service of that protocol has it."""
+    (_, port), protocols = split_port(name), {service.protocol for service in matched}
+    return [
+        service
+        for service in declared
+        if service.protocol not in protocols
+        and any(key.last_port and port in key.ports and is_same(name, str(key.with_ports(port, port))) for key in service.members)
+    ]
 
 
 def _matches(service: VirtualServer, name: str) -> bool:
@@ -209,9 +223,9 @@ def _bare(name: str) -> str:
     return endpoint
 
 
-def _names_of_server(endpoint: Endpoint, service: VirtualServer) -> set[str]:
-    """Return a server's names in the file and in ``status``, and its bare address, which matches all ports."""
-    ports = () if endpoint.port else (key.endpoint.port for key in service.keys)
+def _names_of_server(endpoint: Endpoint, service: VirtualServer, requested_ports: Iterable[int]) -> set[str]:
+    """Return a server's name in the file, its bare address, and its address with each requested port that it inherits."""
+    ports = () if endpoint.port else (port for port in requested_ports if any(port in key.ports for key in service.keys))
     return {str(endpoint), endpoint.address, *(str(Endpoint(endpoint.address, port)) for port in ports)}
 
 

@@ -290,7 +290,7 @@ class ServiceDiscovery(msgspec.Struct):
         log: list[Log] = []
         if new := self.drain_missing(before, now):
             self.changes += 1
-            log.append(Log(f"VS {self.declared.name}: discovered {new} new servers"))
+            log.append(Log(f"VS {self.declared.label}: discovered {new} new servers"))
         remedy = f"within {GUARD_WINDOW_S / 60:g} minutes to accept this" if deferral.accept_at is None else "to accept this now"
         problem = f"{deferral.text}; run relevo reload {remedy}"
         return log + self._warn(source, f"{defect}; {problem}" if defect else problem, now)
@@ -299,7 +299,7 @@ class ServiceDiscovery(msgspec.Struct):
         state = self.sources[source]
         log: list[Log] = []
         if state.problem and not defect:
-            log.append(Log(f"VS {self.declared.name}: {source} has recovered"))
+            log.append(Log(f"VS {self.declared.label}: {source} has recovered"))
         if state.problem != defect:
             state.problem = ""
         state.drop_deferred()
@@ -312,7 +312,7 @@ class ServiceDiscovery(msgspec.Struct):
             new = self.drain_missing(before, now)
             usable = count_usable(self.declared, servers)
             ignored = f"; ignoring {len(servers) - usable} addresses of the other IP version" if usable < len(servers) else ""
-            log.append(Log(f"VS {self.declared.name}: {source} lists {usable} servers, {new} of them new{ignored}"))
+            log.append(Log(f"VS {self.declared.label}: {source} lists {usable} servers, {new} of them new{ignored}"))
         if defect:
             log += self._warn(source, defect, now, accepted=True)
         return log
@@ -325,7 +325,7 @@ class ServiceDiscovery(msgspec.Struct):
         if not isinstance(answer, PartialAnswer) or answer.remark in ("", state.remark):
             return []
         state.remark = answer.remark
-        return [Log(f"VS {self.declared.name}: {source}: {answer.remark}")]
+        return [Log(f"VS {self.declared.label}: {source}: {answer.remark}")]
 
     def _warn(self, source: Source, problem: str, now: float, *, accepted: bool = False) -> list[Log]:
         """Report a problem, unless it was the last one reported. ``accepted``: the rest of the answer is used."""
@@ -340,4 +340,4 @@ class ServiceDiscovery(msgspec.Struct):
             consequence = f"using {in_use} servers"
         else:
             consequence = f"keeping {in_use} servers"
-        return [ProblemLog(f"VS {self.declared.name}: {source}: {problem}; {consequence}", kind=Kind.SOURCE_UNUSABLE)]
+        return [ProblemLog(f"VS {self.declared.label}: {source}: {problem}; {consequence}", kind=Kind.SOURCE_UNUSABLE)]

@@ -24,7 +24,7 @@ Explanation = tuple[str, list[Sentence]]
 def explain(snapshot: Snapshot, subject: str) -> list[Explanation]:
     """Explain everything that ``subject`` names, in any spelling. ``SERVER of SERVICE`` names the server in that service only."""
     subject, of_service = service_names.server_and_service(subject)
-    matches = matcher(subject)
+    snapshot, matches = service_names.at_named_port(snapshot, of_service or subject), matcher(subject)
     explained = [*_instances_and_routes(snapshot, matches)]
     if of_service:
         matches_service = matcher(of_service)

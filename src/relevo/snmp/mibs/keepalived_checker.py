@@ -171,7 +171,7 @@ def _by_endpoint(services: Iterable[ServiceSnapshot]) -> dict[tuple[str, int], l
     for service in services:
         for server in service.servers:
             servers[server.address, server.port].append(server)
-            if service.group and server.port and server.port == service.port:
+            if service.group and server.port and server.port == service.port and not service.last_port:
                 servers[server.address, 0].append(server)
     return servers
 

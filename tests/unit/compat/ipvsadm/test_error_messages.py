@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from relevo.api.schema import TableAnswer
+from relevo.api.schema import TableAnswer, TableView
 from relevo.compat.ipvsadm import daemon_table
 from relevo.compat.ipvsadm.program import Program
+from relevo.model.service_table import PlaneSettings
 from relevo.planes.errors import Kind, Refusal
 
 SERVICE, SERVER = "-t 192.0.2.1:80", "-r 10.0.0.1:80"
@@ -18,8 +19,8 @@ INVALID = "Invalid operation.  Possibly wrong module version, address not unicas
 
 
 def printed(monkeypatch: pytest.MonkeyPatch, line: str, answer: TableAnswer) -> str:
-    def ask(_run_dir: Path, _request: Any) -> TableAnswer:
-        return answer
+    def ask(_run_dir: Path, request: Any) -> TableAnswer:
+        return answer if request.operations else TableAnswer([], table=TableView([], PlaneSettings()))
 
     monkeypatch.setattr(daemon_table, "send_request", ask)
     errors = io.StringIO()

@@ -168,3 +168,22 @@ def test_sorry_server_with_proxy_protocol_gets_only_a_note(tmp_path: Path, versi
 def test_database_behind_source_nat_gets_a_note_on_any_virtual_port(tmp_path: Path) -> None:
     (note,) = run_check(tmp_path, "global_defs {\ndata_plane proxy\n}\n" + SERVICE % (6446, "NAT", 3306, ""), "--offline")
     assert (note["severity"], "max_connect_errors blocks all clients" in note["message"]) == ("note", True)
+
+
+@pytest.mark.parametrize(("server_port", "notes"), [("12345", 0), ("", 1)])
+def test_database_port_in_a_range_gets_a_note_only_if_it_reaches_the_server(tmp_path: Path, server_port: str, notes: int) -> None:
+    text = "virtual_server_group G {\n192.0.2.80 3000-5000\n}\nvirtual_server group G {\nprotocol TCP\nlb_kind FULLNAT\n"
+    diagnostics = run_check(tmp_path, f"{text}real_server 10.0.0.1 {server_port} {{\n}}\n}}\n", "--offline")
+    assert [note["message"].split()[0] for note in diagnostics if "max_connect_errors" in note["message"]] == [
+        "[G]:tcp:3000-5000:"
+    ] * notes
+
+
+@pytest.mark.parametrize("plane", ["ipvs", "proxy", "ebpf"])
+@pytest.mark.parametrize(("last", "severity"), [(16_384, "note"), (16_385, "warning")])
+def test_data_planes_without_ranges_state_their_limit(tmp_path: Path, plane: str, last: int, severity: str) -> None:
+    text = f"global_defs {{\ndata_plane {plane}\n}}\nvirtual_server_group G {{\n192.0.2.80 1-{last}\n}}\n"
+    text += "virtual_server group G {\nprotocol TCP\nreal_server 10.0.0.1 80 {\n}\n}\n"
+    diagnostics = run_check(tmp_path, text, "--offline")
+    stated = [(diagnostic["severity"], "at most 16384" in diagnostic["message"]) for diagnostic in diagnostics]
+    assert stated == ([] if plane == "ebpf" else [(severity, True)])
