@@ -77,10 +77,10 @@ class Rig:
             await_carrier(ip, name)
             ip.route("add", dst="0.0.0.0/0", gateway=gateway)
 
-    def start(self, namespace: str, argv: list[str]) -> subprocess.Popen[bytes]:
-        """Start a program in a namespace. ``close`` terminates it and its children."""
+    def start(self, namespace: str, argv: list[str], output: int = subprocess.DEVNULL) -> subprocess.Popen[bytes]:
+        """Start a program in a namespace, with stdout and stderr sent to ``output``. ``close`` terminates its process group."""
         with self.inside(namespace):
-            process = subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True)
+            process = subprocess.Popen(argv, stdout=output, stderr=subprocess.STDOUT, start_new_session=True)
         self._running.append(process)
         return process
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Sends SYNs from random addresses in 11.0.0.0/8 as fast as one CPU core can: syns INTERFACE FROM_MAC TO_MAC ADDRESS PORT. On
- * SIGTERM, the program prints the number of packets sent and the elapsed seconds.
+ * Sends SYNs from random addresses in 11.0.0.0/8: syns INTERFACE FROM_MAC TO_MAC ADDRESS PORT RATE. RATE is in packets per second,
+ * and 0 means as fast as one CPU core can. On SIGTERM, the program prints the number of packets sent and the elapsed seconds.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -85,18 +85,27 @@ static void forge(struct frame *f)
 	f->tcp.check = checksum(sum(IPPROTO_TCP + sizeof(f->tcp), &f->ip.saddr, 4), &f->tcp, sizeof(f->tcp) / 2);
 }
 
+static double now(void)
+{
+	struct timespec at;
+
+	clock_gettime(CLOCK_MONOTONIC, &at);
+	return at.tv_sec + at.tv_nsec / 1e9;
+}
+
 int main(int count, char **argv)
 {
 	struct sockaddr_ll at = {.sll_family = AF_PACKET, .sll_halen = 6};
-	int sock = socket(AF_PACKET, SOCK_RAW, 0), one = 1, i, done;
+	int sock = socket(AF_PACKET, SOCK_RAW, 0), one = 1, i, done, rate;
 	struct frame frames[BATCH] = {};
 	struct mmsghdr messages[BATCH] = {};
 	struct iovec parts[BATCH];
-	struct timespec started, now;
+	double started, ahead;
 	uint64_t sent = 0;
 
-	if (count != 6 || sock < 0)
+	if (count != 7 || sock < 0)
 		return 2;
+	rate = atoi(argv[6]);
 	at.sll_ifindex = if_nametoindex(argv[1]);
 	setsockopt(sock, SOL_PACKET, PACKET_QDISC_BYPASS, &one, sizeof(one));
 	signal(SIGTERM, stop);
@@ -115,15 +124,16 @@ int main(int count, char **argv)
 		parts[i] = (struct iovec){f, sizeof(*f)};
 		messages[i].msg_hdr = (struct msghdr){.msg_name = &at, .msg_namelen = sizeof(at), .msg_iov = &parts[i], .msg_iovlen = 1};
 	}
-	clock_gettime(CLOCK_MONOTONIC, &started);
+	started = now();
 	while (!stopped) {
 		for (i = 0; i < BATCH; i++)
 			forge(&frames[i]);
 		done = sendmmsg(sock, messages, BATCH, 0);
 		if (done > 0)
 			sent += done;
+		if (rate && (ahead = started + (double)sent / rate - now()) > 0)
+			usleep(ahead * 1e6);
 	}
-	clock_gettime(CLOCK_MONOTONIC, &now);
-	printf("%llu %.3f\n", (unsigned long long)sent, now.tv_sec - started.tv_sec + (now.tv_nsec - started.tv_nsec) / 1e9);
+	printf("%llu %.3f\n", (unsigned long long)sent, now() - started);
 	return 0;
 }

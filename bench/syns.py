@@ -32,9 +32,10 @@ class Flood:
         self.sent, self.seconds = 0, 0.0
 
     @contextmanager
-    def running(self) -> Iterator[None]:
+    def running(self, rate: int = 0) -> Iterator[None]:
+        """Send ``rate`` SYNs per second in the context, or by default as many as possible."""
         with self._inside(self._namespace):
-            process = subprocess.Popen(self._argv, stdout=subprocess.PIPE, text=True)
+            process = subprocess.Popen([*self._argv, str(rate)], stdout=subprocess.PIPE, text=True)
         time.sleep(0.2)
         try:
             yield
