@@ -12,7 +12,13 @@ import pytest
 from tests.conftest import PATH
 
 CASES = sorted(path for path in (Path(__file__).parents[1] / "cases").glob("*.sh") if path.name != "lib.sh")
-MARKS = {"excluded-device-garp": pytest.mark.alone, "dual-stack": pytest.mark.full, "failing-master": pytest.mark.full}
+MARKS = {
+    "excluded-device-garp": pytest.mark.alone,
+    "dual-stack": pytest.mark.full,
+    "failing-master": pytest.mark.full,
+    "passive-checks": pytest.mark.full,
+    "passive-checks-flood": pytest.mark.full,
+}
 LIMIT_S = 180.0
 PRIVATE_NETNS_DIRECTORY = (
     "unshare",

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sys
+from pathlib import Path
+
 import pytest
 
 from tests.uml.rig import CommandResult
@@ -35,3 +38,12 @@ def test_ipvs_tables_match_keepalived_after_every_event_of_many_scenarios(ran: C
     assert ran.status == 0, ran.output[-12_000:]
     assert " passed" in ran.output
     assert "skipped" not in ran.output, ran.output[-6000:]
+
+
+@pytest.mark.full
+@pytest.mark.uml(
+    "env", "PLANE=ipvs", f"PY={sys.executable}", f"RELEVO={Path(sys.executable).with_name('relevo')}",
+    "bash", "tests/cases/passive-checks.sh",
+)  # fmt: skip
+def test_passive_checks_work_with_the_counters_of_ipvs(ran: CommandResult) -> None:
+    assert ran.status == 0, ran.output[-6000:]

@@ -18,6 +18,7 @@ This text is for people and may change. Programs should use ``--json`` and the e
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Final
@@ -36,7 +37,7 @@ from relevo.cli.status_summary import EXIT_STATUS, MAX_PROBLEMS, health_lines, s
 from relevo.errors import ControlError
 from relevo.host.files.run_dir import directory_of_daemon
 from relevo.model.process import process_label
-from relevo.model.service_table import ShieldState
+from relevo.model.service_table import Handshakes, ShieldState
 from relevo.observe.drop_reasons import DESCRIPTIONS
 from relevo.observe.explain import MAX_LISTED, explain, format_duration, remarks, state_of_server
 from relevo.observe.health import health_of
@@ -286,14 +287,18 @@ def _ranges(services: Iterable[ServiceSnapshot]) -> Iterator[tuple[ServiceSnapsh
             yield from ((service, service.port) for service in run)
         else:
             by_server = zip(*(service.servers for service in run), strict=True)
-            yield replace(run[0], servers=tuple(map(_summed, by_server))), run[-1].port
+            refused = sum((Counter(service.refused) for service in run), Counter[str]())
+            yield replace(run[0], servers=tuple(map(_summed, by_server)), refused=dict(refused)), run[-1].port
 
 
 def _summed(ports: tuple[ServerSnapshot, ...]) -> ServerSnapshot:
     """Return one real server with the connections of all ports of a range."""
     first, last = ports[0], ports[-1]
     active, total = sum(server.active for server in ports), sum(server.connections for server in ports)
-    return replace(first, port=first.port if first.port == last.port else 0, active=active, connections=total)
+    half_open = None if first.half_open is None else sum(server.half_open or 0 for server in ports)
+    handshakes = first.handshakes and sum((server.handshakes or Handshakes() for server in ports), Handshakes())
+    port = first.port if first.port == last.port else 0
+    return replace(first, port=port, active=active, connections=total, half_open=half_open, handshakes=handshakes)
 
 
 def _range_key(index: int, service: ServiceSnapshot) -> tuple[object, ...]:
@@ -317,9 +322,11 @@ def _service_lines(service: ServiceSnapshot, last_port: int, now: float) -> list
         lines.append("  not accepting connections yet: waiting for the first health check results")
     if service.listening:
         lines.append(f"  not listening: {service.listening}")
+    if service.refused:
+        lines.append("  connections refused: " + ", ".join(f"{count} {reason}" for reason, count in service.refused.items()))
     if service.shield is not None:
         lines += _flood_protection_lines(service.shield, now)
-    lines.append(f"  {'server':<24} {'state':<6} {'weight':>6} {'active':>7} {'total':>9}  last check")
+    lines.append(f"  {'server':<24} {'state':<6} {'weight':>6} {'active':>7} {'half-open':>9} {'total':>9}  last check")
     return lines + [_server_line(server, now) for server in service.servers]
 
 
@@ -349,8 +356,11 @@ def _server_line(server: ServerSnapshot, now: float) -> str:
         notes.append("slow start")
     if server.kept:
         notes.append("failing, but kept in service because too many servers are failing")
+    if server.handshakes is not None and (server.handshakes.failed or server.handshakes.refused):
+        notes.append(f"handshakes: {server.handshakes.failed} failed, {server.handshakes.refused} refused")
     notes += [_check_text(check, now) for check in server.checks] or ["none"]
-    return f"  {server.endpoint:<24} {padded} {server.weight:>6} {server.active:>7} {server.connections:>9}  {'; '.join(notes)}"
+    counts = f"{server.established:>7} {'-' if server.half_open is None else server.half_open:>9} {server.connections:>9}"
+    return f"  {server.endpoint:<24} {padded} {server.weight:>6} {counts}  {'; '.join(notes)}"
 
 
 def _check_text(check: CheckSnapshot, now: float) -> str:

@@ -151,7 +151,7 @@ def service(virtual: ServiceSnapshot, samples: Sequence[Sample]) -> ServiceRow:
         state=explain.state_of_service(virtual),
         up=sum(real.gets_connections for real in servers),
         total=len(servers),
-        active=sum(real.active for real in virtual.servers),
+        active=sum(real.established for real in virtual.servers),
         rate=sparkline(samples) if samples else None,
     )
 

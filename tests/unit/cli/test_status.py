@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from relevo.cli import status
 from relevo.cli.status import status as command
-from relevo.model.service_table import ShieldState
+from relevo.model.service_table import Handshakes, ShieldState
 from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
@@ -137,6 +137,14 @@ def test_optional_detail_is_shown_only_when_it_applies(monkeypatch: pytest.Monke
     assert (text in usual, len(usual.splitlines())) == (False, 13), usual
 
 
+def test_half_open_connections_and_failures_are_shown_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+    broken = server(1, active=126, half_open=120, handshakes=Handshakes(succeeded=6, failed=110, refused=2))
+    monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(broken, refused={"no_destination": 7})))
+    lines = [" ".join(line.split()) for line in CliRunner().invoke(command, []).stdout.splitlines()]
+    assert "10.0.0.1:80 UP 1 6 120 0 handshakes: 110 failed, 2 refused; none" in lines
+    assert "connections refused: 7 no_destination" in lines
+
+
 def test_port_range_is_merged_except_for_a_differing_port(monkeypatch: pytest.MonkeyPatch) -> None:
     ports = [
         service(server(1, port=port, active=2), name="[g]:0", group="g", port=port, listening="taken" * (port == 8005))
@@ -145,4 +153,4 @@ def test_port_range_is_merged_except_for_a_differing_port(monkeypatch: pytest.Mo
     monkeypatch.setattr(status, "request_daemon", lambda *_: node(*ports))
     lines = [line.split() for line in CliRunner().invoke(command, []).stdout.splitlines()]
     assert [words[1] for words in lines if words[:1] == ["TCP"]] == ["192.0.2.80:8000-8004", "192.0.2.80:8005", "192.0.2.80:8006"]
-    assert ["10.0.0.1:0", "UP", "1", "10", "0", "none"] in lines
+    assert ["10.0.0.1:0", "UP", "1", "10", "-", "0", "none"] in lines

@@ -102,24 +102,38 @@ REAL: Final = Column("n", "real server", 24, lambda row: row.server.endpoint, so
 # UP is sorted last.
 STATE: Final = Column("s", "state", 6, lambda row: row.state, sort_key=lambda row: (row.state == "UP", row.state))
 WEIGHT: Final = _numeric_column("w", "weight", 7, lambda row: row.server.weight)
-ACTIVE: Final = _numeric_column("a", "active", 7, lambda row: row.server.active)
+ACTIVE: Final = _numeric_column("a", "active", 7, lambda row: row.server.established)
+HALF_OPEN: Final = Column(
+    "f",
+    "half-open",
+    10,
+    lambda row: "-" if row.server.half_open is None else str(row.server.half_open),
+    sort_key=lambda row: -(row.server.half_open or 0),
+    right_aligned=True,
+)
 NEW: Final = _numeric_column("c", "new/s", 7, lambda row: row.connections_per_s, "{:.1f}".format)
 BYTES_IN: Final = _numeric_column("i", "in/s", 6, lambda row: row.bytes_in_per_s, _size)
 BYTES_OUT: Final = _numeric_column("o", "out/s", 6, lambda row: row.bytes_out_per_s, _size)
 REASON: Final = Column("", "last check", 0, lambda row: row.reason)
 
-COLUMNS: Final = (VIRTUAL, REAL, STATE, WEIGHT, ACTIVE, NEW, BYTES_IN, BYTES_OUT, REASON)
+COLUMNS: Final = (VIRTUAL, REAL, STATE, WEIGHT, ACTIVE, HALF_OPEN, NEW, BYTES_IN, BYTES_OUT, REASON)
 BY_KEY: Final = {column.key: column for column in COLUMNS if column.key}
-DROPPED_FIRST: Final = (WEIGHT, BYTES_IN, BYTES_OUT, NEW, ACTIVE)
+DROPPED_FIRST: Final = (WEIGHT, BYTES_IN, BYTES_OUT, NEW, HALF_OPEN, ACTIVE)
 """The columns that a narrow terminal drops, in this order."""
 
 
 def fitting_columns(rows: Sequence[Row], width: int) -> list[Column]:
-    """Return the columns that fit in the terminal. The numeric columns take priority over the reason column."""
+    """Return the columns that fit in the terminal. The numeric columns take priority over the reason column.
+
+    Half-open connections are shown only while there are any.
+    """
     columns = [_narrowed(column, rows) if column in (VIRTUAL, REAL) else column for column in COLUMNS if column is not REASON]
     spare = width + 1 - sum(column.width + 1 for column in columns)  # a space follows each column except the last
+    if not any(row.server.half_open for row in rows):
+        columns.remove(HALF_OPEN)
+        spare += HALF_OPEN.width + 1
     for column in DROPPED_FIRST:
-        if spare < 0:
+        if spare < 0 and column in columns:
             columns.remove(column)
             spare += column.width + 1
     return [*columns, REASON] if spare > MIN_REASON_WIDTH else columns

@@ -52,6 +52,7 @@ HELP: Final = (
     "/        filter the rows by text; an empty filter shows all rows",
     "v n s w  sort by virtual server, real server, state, weight",
     "a c i o  sort by active connections, new connections, bytes in, bytes out",
+    "f        sort by half-open connections",
     "r        reverse the sort order",
     "? or h   show this help",
     "q        quit",

@@ -38,10 +38,19 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
             "Its weight in the data plane is {weight} (configured: {declared}). Active connections: {active}.",
             weight=real.weight,
             declared=real.declared_weight,
-            active=real.active,
+            active=real.established,
         )
     elif not real.unused:
         yield Sentence("It is not in the data plane and receives no connections.")
+    if real.half_open:
+        yield Sentence("Half-open connections: {count}.", count=real.half_open)
+    if real.handshakes is not None and (real.handshakes.failed or real.handshakes.refused):
+        yield Sentence(
+            "TCP handshakes: {succeeded} succeeded, {failed} failed, {refused} refused.",
+            succeeded=real.handshakes.succeeded,
+            failed=real.handshakes.failed,
+            refused=real.handshakes.refused,
+        )
     yield from (_check(check, now) for check in real.checks)
     yield from _certificates(real)
 

@@ -18,8 +18,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from relevo.model import Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import Handshakes, ServerKey, ServerState, ServiceState, Traffic
+from relevo.model import Forwarding, Protocol
+from relevo.model.service_table import Handshakes, ServerKey, ServerState, ServiceEntry, ServiceState, Traffic
 
 RESET_BYTES: Final = {False: 40, True: 60}
 """The size of an IP packet with a TCP header without options, by whether it is IPv6."""
@@ -44,15 +44,16 @@ class HandshakeEstimator:
         """Return the table with the handshakes of its NAT servers."""
         previous, self._readings = self._readings, {}
         return [
-            replace(state, servers=tuple(self._update_server(state.service.key, server, previous) for server in state.servers))
+            replace(state, servers=tuple(self._update_server(state.service, server, previous) for server in state.servers))
             if state.service.key.protocol is Protocol.TCP
             else state
             for state in table
         ]
 
-    def _update_server(self, key: ServiceKey, server: ServerState, previous: dict[ServerKey, _Reading]) -> ServerState:
+    def _update_server(self, service: ServiceEntry, server: ServerState, previous: dict[ServerKey, _Reading]) -> ServerState:
         if server.server.forwarding is not Forwarding.NAT:
             return server
+        key = service.key
         name = (key, server.server.endpoint)
         reading = previous.get(name) or _Reading(server.traffic, Handshakes())
         before, now, counted = reading.traffic, server.traffic, reading.handshakes
@@ -64,8 +65,7 @@ class HandshakeEstimator:
             reading = _Reading(now, replace(counted, succeeded=counted.succeeded + new))
         elif new >= MIN_CONNECTIONS:
             refused = min(packets, new)
-            # A port scan explains the failures in a service with several ports.
-            confirmed = counted.confirmed + (new if key.endpoint.port else 0)
+            confirmed = counted.confirmed + _confirmed(service, new - refused, refused)
             counted = Handshakes(counted.succeeded, counted.failed + new - refused, counted.refused + refused, confirmed)
             reading = _Reading(now, counted)
             self._failing[name] = None
@@ -79,3 +79,11 @@ class HandshakeEstimator:
         self._has_failing.clear()
         failing, self._failing = self._failing, {}
         return list(failing)
+
+
+def _confirmed(service: ServiceEntry, failed: int, refused: int) -> int:
+    """Return the failures that neither a port scan nor forged SYNs can concentrate on one server."""
+    if not service.key.endpoint.port:
+        return 0
+    follows_source = service.scheduler in ("sh", "mh", "dh", "lblc", "lblcr") or service.persistence_timeout_s
+    return refused if follows_source else failed + refused

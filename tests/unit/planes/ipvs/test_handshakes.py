@@ -12,12 +12,12 @@ KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
 SERVER = Endpoint("10.0.0.1", 80)
 
 
-def estimate(estimator, *readings, key=KEY, forwarding=Forwarding.NAT):
+def estimate(estimator, *readings, key=KEY, forwarding=Forwarding.NAT, **fields):
     """Return the handshakes after readings of (connections, packets from the server, their bytes)."""
     for connections, packets, size in readings:
         traffic = Traffic(connections=connections, packets_out=packets, bytes_out=size)
         server = ServerState(server=ServerEntry(endpoint=SERVER, forwarding=forwarding), traffic=traffic)
-        (state,) = estimator.update([ServiceState(service=ServiceEntry(key=key), servers=(server,))])
+        (state,) = estimator.update([ServiceState(service=ServiceEntry(key=key, **fields), servers=(server,))])
     return state.servers[0].handshakes
 
 
@@ -43,8 +43,9 @@ def test_failing_server_is_reported():
     assert asyncio.run(estimator.failing_servers()) == [(KEY, SERVER)]
 
 
-def test_failures_in_a_service_with_several_ports_are_not_confirmed():
-    assert estimate(HandshakeEstimator(), (0, 0, 0), (10, 0, 0), key=ServiceKey.of_mark(1)) == Handshakes(failed=10)
+@pytest.mark.parametrize("service", [{"key": ServiceKey.of_mark(1)}, {"scheduler": "sh"}, {"persistence_timeout_s": 50}], ids=str)
+def test_failures_that_a_scan_or_a_flood_can_cause_are_not_confirmed(service):
+    assert estimate(HandshakeEstimator(), (0, 0, 0), (10, 0, 0), **service) == Handshakes(failed=10)
 
 
 def test_handshakes_are_unknown_with_direct_routing():
