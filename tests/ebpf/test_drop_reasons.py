@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from scapy.layers.inet import ICMP, IP, TCP, UDP, IPOption_NOP
+from scapy.layers.inet import ICMP, IP, TCP, UDP, IPOption_LSRR, IPOption_NOP
 from scapy.layers.inet6 import (
     ICMPv6DestUnreach,
     IPv6,
@@ -235,6 +235,12 @@ def too_big_later_fragment_with_options(director: Director) -> tuple[int, dict[R
     return run_tc(director, from_client(IP(**header, frag=152, proto=6, options=[IPOption_NOP()] * 4) / bytes(1300)))
 
 
+def with_a_source_route(director: Director) -> tuple[int, dict[Reason, int]]:
+    director.serve(4, Protocol.UDP, server(SERVER[6], forwarding=Forwarding.FULLNAT))
+    header = ip(CLIENT[4], VIRTUAL[4], options=[IPOption_LSRR(routers=["10.9.9.9"])])
+    return run_tc(director, from_client(header / UDP(sport=CLIENT_PORT, dport=PORT)))
+
+
 def first_after_later(director: Director) -> tuple[int, dict[Reason, int]]:
     director.serve(4, Protocol.UDP)
     first, later, *_ = split_fragments(ip(CLIENT[4], VIRTUAL[4]) / UDP(sport=CLIENT_PORT, dport=PORT) / BIG)
@@ -267,6 +273,7 @@ TRIGGERS: dict[Reason, tuple[int, Trigger]] = {
     Reason.REFUSED_ORPHAN: (REDIRECT, lambda director: orphan(director, 0)),
     Reason.REFUSED_WITH_RESET: (REDIRECT, refused_by_reset),
     Reason.REFUSED_STRANGER: (REDIRECT, from_an_unverified_client),
+    Reason.REFUSED_SOURCE_ROUTE: (REDIRECT, with_a_source_route),
     Reason.DROP_TABLE_FULL: (SHOT, with_a_full_table),
     Reason.DROP_NO_LOCAL_PORT: (SHOT, without_a_local_port),
     Reason.DROP_NO_ROUTE: (SHOT, lambda director: to_address(director, UNREACHABLE[4])),

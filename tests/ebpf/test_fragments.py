@@ -7,7 +7,7 @@ from itertools import permutations
 
 import pytest
 from scapy.layers.inet import ICMP, IP, TCP, UDP, IPOption_NOP
-from scapy.layers.inet6 import ICMPv6EchoRequest, IPv6, IPv6ExtHdrDestOpt, IPv6ExtHdrFragment, fragment6
+from scapy.layers.inet6 import ICMPv6EchoRequest, ICMPv6PacketTooBig, IPv6, IPv6ExtHdrDestOpt, IPv6ExtHdrFragment, fragment6
 from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, Tunnel, TunnelKind
@@ -19,6 +19,7 @@ from tests.ebpf.packets import (
     CLIENT_PORT,
     ETHERNET,
     FAMILIES,
+    GATEWAY,
     LOCAL,
     LOW_MTU,
     LOW_MTU_CLIENT,
@@ -450,6 +451,30 @@ def test_a_segment_that_is_fragmented_opens_its_connection_once(director: Direct
     assert len(frames) == 2
     assert len(director.connections()) == 1
     assert director.traffic(key).connections == 1
+
+
+@pytest.mark.parametrize("length", [1400, 3000], ids=["whole", "fragments"])
+def test_one_packet_datagram_that_is_fragmented_is_scheduled_once(director: Director, length: int) -> None:
+    servers = [server(address, forwarding=FULLNAT) for address in (SERVER[6], SECOND[6])]
+    director.serve(4, Protocol.UDP, *servers, scheduler="rr", one_packet=True)
+    destinations = []
+    for number in range(4):
+        packet = ip(CLIENT[4], VIRTUAL[4], id=number) / UDP(sport=CLIENT_PORT, dport=PORT) / payload_of(length)
+        frames, _ = run_frames(director, [from_client(part) for part in packet.fragment(1480)])
+        (destination,) = {IPv6(frame[ETHERNET:]).dst for frame in frames}
+        destinations.append(destination)
+    assert sorted(destinations) == [SERVER[6]] * 2 + [SECOND[6]] * 2
+
+
+def test_icmpv6_error_about_a_first_fragment_reaches_the_server(director: Director) -> None:
+    director.serve(6, Protocol.UDP)
+    director.run(datagram(6))
+
+    def error(source: str, port: int, ttl: int) -> Packet:
+        quoted = IPv6(src=source, dst=CLIENT[6]) / IPv6ExtHdrFragment(m=1) / UDP(sport=port, dport=CLIENT_PORT, chksum=7)
+        return IPv6(src=GATEWAY[6], dst=source, hlim=ttl) / ICMPv6PacketTooBig(mtu=1280) / bytes(quoted)
+
+    assert director.tc(from_client(error(VIRTUAL[6], PORT, 64))).packet == bytes(error(SERVER[6], SERVER_PORT, 63))
 
 
 def test_a_packet_that_cannot_be_fragmented_gets_an_error(director: Director) -> None:

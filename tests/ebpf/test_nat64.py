@@ -1,4 +1,4 @@
-"""FULLNAT between IPv4 and IPv6: single packets compared with scapy's, then real traffic between the kernel's stacks."""
+"""FULLNAT between IPv4 and IPv6: single packets, then real traffic. ``test_rfc7915.py`` covers the header fields."""
 
 from __future__ import annotations
 
@@ -8,37 +8,36 @@ import struct
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
+from pathlib import Path
 
 import pytest
-from scapy.layers.inet import ICMP, IP, TCP, UDP, IPOption_Router_Alert
+from scapy.layers.inet import ICMP, IP, UDP
 from scapy.layers.inet6 import (
-    ICMPv6DestUnreach,
-    ICMPv6PacketTooBig,
     ICMPv6ParamProblem,
     ICMPv6TimeExceeded,
     IPv6,
-    IPv6ExtHdrDestOpt,
 )
 
-from relevo.lab.namespaces import index_of, netlink
+from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.errors import Kind
 from tests.ebpf import packets as p
-from tests.ebpf.packets import CLIENT, CLIENT_PORT, LOCAL, PORT, SERVER, SERVER_PORT, VIRTUAL, from_client, from_server
+from tests.ebpf.packets import CLIENT, CLIENT_PORT, LOCAL, PORT, SERVER, SERVER_PORT, VIRTUAL, from_client
 from tests.ebpf.rig import Network, Plane, Servers, socket_type
-from tests.ebpf.test_oversized import ADDRESS_FAMILY, PAYLOAD
+from tests.ebpf.test_oversized import ADDRESS_FAMILY, IP_MTU_DISCOVER, PAYLOAD
+from tests.unit.planes.proxy.harness import wait_until
 
 pytestmark = pytest.mark.parametrize(("front", "back"), [(6, 4), (4, 6)], ids=["IPv6-to-IPv4", "IPv4-to-IPv6"])
 
 ports = count(21_000)
 
 
-def ip_header(version, source, destination, ttl=64, traffic_class=0):
+def ip_header(version, source, destination, ttl=64):
     if version == 6:
-        return IPv6(src=source, dst=destination, hlim=ttl, tc=traffic_class)
-    return IP(src=source, dst=destination, ttl=ttl, tos=traffic_class, id=0)
+        return IPv6(src=source, dst=destination, hlim=ttl)
+    return IP(src=source, dst=destination, ttl=ttl, id=0)
 
 
 def assert_sent(outcome, expected):
@@ -58,35 +57,6 @@ def open_flow(director, front, back, address=SERVER):
 # -- single packets ----------------------------------------------------------------------------------------------------
 
 
-def test_a_segment_keeps_its_traffic_class_and_loses_its_options(director, front, back):
-    director.serve(front, Protocol.TCP, p.server(SERVER[back], forwarding=Forwarding.FULLNAT))
-    header = ip_header(front, CLIENT[front], VIRTUAL[front], traffic_class=0xB9)
-    if front == 4:
-        header.options = [IPOption_Router_Alert()]
-    else:
-        header /= IPv6ExtHdrDestOpt()
-    forwarded = director.tc(from_client(header / TCP(sport=CLIENT_PORT, dport=PORT)))
-    port = p.local_port(director.connection())
-    assert_sent(forwarded, ip_header(back, LOCAL[back], SERVER[back], 63, 0xB9) / TCP(sport=port, dport=SERVER_PORT))
-    reply = ip_header(back, SERVER[back], LOCAL[back], 9, 0x21) / TCP(sport=SERVER_PORT, dport=port, flags="SA")
-    assert_sent(
-        director.tc(from_server(reply), director.inside),
-        ip_header(front, VIRTUAL[front], CLIENT[front], 8, 0x21) / TCP(sport=PORT, dport=CLIENT_PORT, flags="SA"),
-    )
-
-
-@pytest.mark.parametrize("size", [1, 504, 1201])
-def test_a_datagram_without_a_checksum_gets_one_for_ipv6(director, front, back, size):
-    port, payload = open_flow(director, front, back), PAYLOAD[7 : 7 + size]
-    if front == 4:
-        incoming = from_client(IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(sport=CLIENT_PORT, dport=PORT, chksum=0) / payload)
-        expected = IPv6(src=LOCAL[6], dst=SERVER[6], hlim=63) / UDP(sport=port, dport=SERVER_PORT) / payload
-    else:
-        incoming = from_server(IP(src=SERVER[4], dst=LOCAL[4]) / UDP(sport=SERVER_PORT, dport=port, chksum=0) / payload)
-        expected = IPv6(src=VIRTUAL[6], dst=CLIENT[6], hlim=63) / UDP(sport=PORT, dport=CLIENT_PORT) / payload
-    assert_sent(director.tc(incoming, director.outside if front == 4 else director.inside), expected)
-
-
 def test_too_big_error_has_the_mtu_for_the_senders_ip_version(director, front, back):
     open_flow(director, front, back, p.LOW_MTU_SERVER)
     mtu = p.LOW_MTU + (20 if front == 6 else -20)
@@ -98,34 +68,10 @@ def test_too_big_error_has_the_mtu_for_the_senders_ip_version(director, front, b
     assert (IPv6(refused.packet).mtu if front == 6 else IP(refused.packet)[ICMP].nexthopmtu) == mtu
 
 
-ERRORS = {
-    "too big": {4: ICMP(type=3, code=4, nexthopmtu=1380), 6: ICMPv6PacketTooBig(mtu=1400)},
-    "no port": {4: ICMP(type=3, code=3), 6: ICMPv6DestUnreach(code=4)},
-    "prohibited": {4: ICMP(type=3, code=10), 6: ICMPv6DestUnreach(code=1)},
-    "no host": {4: ICMP(type=3, code=1), 6: ICMPv6DestUnreach(code=0)},
-    "time exceeded": {4: ICMP(type=11), 6: ICMPv6TimeExceeded()},
-}
-
-
-@pytest.mark.parametrize("name", ERRORS)
-def test_icmp_error_is_translated_to_the_senders_ip_version(director, front, back, name):
-    port = open_flow(director, front, back)
-
-    def error(version, sender, ttl, source, destination, source_port, destination_port, payload=b""):
-        quoted = ip_header(version, source, destination, 5) / UDP(sport=source_port, dport=destination_port, chksum=7) / bytes(90)
-        return ip_header(version, sender, source, ttl) / ERRORS[name][version] / (bytes(quoted)[:-90] + payload)
-
-    incoming = error(front, p.GATEWAY[front], 64, VIRTUAL[front], CLIENT[front], PORT, CLIENT_PORT, bytes(90))
-    assert_sent(director.tc(from_client(incoming)), error(back, LOCAL[back], 63, SERVER[back], LOCAL[back], SERVER_PORT, port))
-    incoming = error(back, p.SECOND[back], 64, LOCAL[back], SERVER[back], port, SERVER_PORT)
-    expected = error(front, VIRTUAL[front], 63, CLIENT[front], VIRTUAL[front], CLIENT_PORT, PORT)
-    assert_sent(director.tc(from_server(incoming), director.inside), expected)
-
-
-def test_parameter_problem_error_is_passed_to_the_stack(director, front, back):
+def test_error_without_an_equivalent_is_passed_to_the_stack(director, front, back):
     open_flow(director, front, back)
     quoted = ip_header(front, VIRTUAL[front], CLIENT[front]) / UDP(sport=PORT, dport=CLIENT_PORT)
-    problem = ICMP(type=12) if front == 4 else ICMPv6ParamProblem()
+    problem = ICMP(type=12, code=1) if front == 4 else ICMPv6ParamProblem(code=2)
     incoming = from_client(ip_header(front, p.GATEWAY[front], VIRTUAL[front]) / problem / bytes(quoted))
     outcome = director.tc(incoming)
     assert (outcome.verdict, outcome.frame) == (p.PASS, bytes(incoming))
@@ -135,6 +81,15 @@ def test_one_packet_datagram_has_the_directors_source_address(director, front, b
     director.serve(front, Protocol.UDP, p.server(SERVER[back], forwarding=Forwarding.FULLNAT), one_packet=True)
     expected = ip_header(back, LOCAL[back], SERVER[back], 63) / UDP(sport=CLIENT_PORT, dport=SERVER_PORT) / b"datagram"
     assert_sent(director.tc(p.datagram(front)), expected)
+
+
+def test_router_error_has_the_quoted_destination_as_its_source(director, front, back):
+    open_flow(director, front, back)
+    quoted = ip_header(front, VIRTUAL[front], CLIENT[front]) / UDP(sport=PORT, dport=CLIENT_PORT)
+    expired = ICMP(type=11) if front == 4 else ICMPv6TimeExceeded()
+    outcome = director.tc(from_client(ip_header(front, p.GATEWAY[front], VIRTUAL[front]) / expired / bytes(quoted)))
+    sent = (IP if back == 4 else IPv6)(outcome.packet)
+    assert (sent.src, sent.dst) == (LOCAL[back], SERVER[back])
 
 
 def test_xdp_leaves_the_packet_to_tc(director, front, back):
@@ -204,6 +159,108 @@ def test_closed_server_port_is_reported_to_the_client(network, plane, front, bac
         sock.send(b"request")
         with pytest.raises(ConnectionRefusedError):
             sock.recv(100)
+
+
+@pytest.mark.parametrize("size", [1100, 3000])
+def test_next_ipv4_hop_below_1280_bytes_gets_fragments(network, plane, front, back, size):
+    target, link = (p.GATEWAY[4], "outside") if front == 4 else (SERVER[4], "inside")
+    with network.inside("director"), netlink() as ip:
+        route = {"dst": f"{target}/32", "oif": index_of(ip, link)}
+        ip.route("add", **route, metrics={"mtu": 1000, "lock": 1 << 2})
+        try:
+            with connected(network, plane, Protocol.UDP, front, back) as sock:
+                sock.settimeout(0.05)
+                wait_until(lambda: is_answered(sock, PAYLOAD[:size]), "the sender has lowered its path MTU to 1280")
+        finally:
+            ip.route("del", **route)
+
+
+def is_answered(sock, payload):
+    with contextlib.suppress(OSError):
+        sock.send(payload)
+        return sock.recv(1 << 16).endswith(payload)
+    return False
+
+
+# -- a low path MTU beyond a router ------------------------------------------------------------------------------------
+
+REMOTE = {4: "10.9.0.2", 6: "fd00:9::2"}
+IP_PMTUDISC_OMIT, SO_RCVBUFFORCE, UDP_SEGMENT = 5, 33, 103
+
+
+@pytest.fixture(scope="module")
+def remote(network: Network) -> Iterator[NetworkNamespaces]:
+    """A namespace ``remote`` behind ``client``, which routes to it with an MTU of 1000 for IPv4 and 1280 for IPv6."""
+    with contextlib.closing(NetworkNamespaces()) as namespaces:
+        namespaces.create("remote")
+        with network.inside("client"), netlink() as ip:
+            ip.link("add", ifname="remote", kind="veth", peer={"ifname": "eth0", "net_ns_fd": namespaces.descriptor("remote")})
+            bring_up(ip, "remote")
+            Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+            Path("/proc/sys/net/ipv6/conf/all/forwarding").write_text("1")
+        with namespaces.inside("remote"), netlink() as ip:
+            bring_up(ip, "eth0")
+            await_carrier(ip, "eth0")
+        for version, prefix, host, mtu in ((4, 24, 32, 1000), (6, 64, 128, 1280)):
+            router, address = REMOTE[version][:-1] + "1", {"prefixlen": prefix, "flags": 2}  # IFA_F_NODAD
+            with network.inside("client"), netlink() as ip:
+                link = index_of(ip, "remote")
+                ip.addr("add", index=link, address=router, **address)
+                ip.route("add", dst=f"{REMOTE[version]}/{host}", oif=link, metrics={"mtu": mtu, "lock": 1 << 2})
+            with namespaces.inside("remote"), netlink() as ip:
+                ip.addr("add", index=index_of(ip, "eth0"), address=REMOTE[version], **address)
+                ip.route("add", dst=f"{VIRTUAL[version]}/{host}", gateway=router)
+            with network.inside("director"), netlink() as ip:
+                ip.route("add", dst=f"{REMOTE[version]}/{host}", gateway=p.GATEWAY[version])
+        yield namespaces
+
+
+@contextlib.contextmanager
+def remote_flow(network, remote, plane, protocol, front, back) -> Iterator[tuple[socket.socket, socket.socket]]:
+    """Yield the connected sockets of a remote client and of its server. An IPv4 server clears DF and ignores ICMP errors."""
+    key = ServiceKey(protocol, Endpoint(VIRTUAL[front], next(ports)))
+    entry = ServerEntry(endpoint=Endpoint(SERVER[back], next(ports)), forwarding=Forwarding.FULLNAT)
+    assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, entry)) == []
+    with contextlib.ExitStack() as stack:
+        with remote.inside("remote"):
+            client = stack.enter_context(socket.socket(ADDRESS_FAMILY[front], socket_type(protocol)))
+        client.settimeout(5)
+        server = stack.enter_context(network.socket("servers", socket_type(protocol), ADDRESS_FAMILY[back]))
+        if back == 4:
+            server.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_OMIT)
+        server.bind((entry.endpoint.address, entry.endpoint.port))
+        if protocol is Protocol.TCP:
+            server.listen()
+        client.connect((key.endpoint.address, key.endpoint.port))
+        if protocol is Protocol.TCP:
+            server = stack.enter_context(server.accept()[0])
+            server.settimeout(5)
+        else:
+            client.send(b"open")
+            server.connect(server.recvfrom(100)[1])
+        yield client, server
+
+
+def test_merged_tcp_segments_pass_a_low_path_mtu(network, remote, plane, front, back):
+    data = PAYLOAD * 300
+    with remote_flow(network, remote, plane, Protocol.TCP, front, back) as (client, server), ThreadPoolExecutor() as sender:
+        sender.submit(server.sendall, data)
+        with client.makefile("rb") as download:
+            assert download.read(len(data)) == data
+        retransmissions = struct.unpack_from("I", server.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104), 100)[0]
+    assert retransmissions < 100, "only the segments before the first ICMP error may be lost"
+
+
+@pytest.mark.parametrize("number", [1, 2, 45], ids=["single", "two-merged", "45-merged"])
+def test_datagrams_with_an_offloaded_checksum_pass_a_low_path_mtu(network, remote, plane, front, back, number):
+    """From IPv4, each datagram needs a second fragment, which is short. From IPv6, it is the largest that gets no DF."""
+    size = 1233 if back == 4 else 1232
+    datagrams = [PAYLOAD[at : at + size] for at in range(number)] + [b"!"] * (number == 2)
+    with remote_flow(network, remote, plane, Protocol.UDP, front, back) as (client, server):
+        client.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 22)
+        server.setsockopt(socket.IPPROTO_UDP, UDP_SEGMENT, size * (number > 1))
+        server.send(b"".join(datagrams))
+        assert sorted(client.recv(1 << 16) for _ in datagrams) == sorted(datagrams)
 
 
 def test_servers_that_cannot_be_translated_are_rejected(plane, front, back):

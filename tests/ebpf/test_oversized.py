@@ -199,15 +199,18 @@ def test_a_datagram_too_big_for_a_tunnel_arrives_if_it_may_be_fragmented(network
         assert flow.server.recv(1 << 16) == payload
 
 
-def test_a_datagram_with_a_partial_checksum_gets_an_error_and_is_then_sent_in_fragments(network: Network, plane: Plane) -> None:
-    """The sender is on the same host. No program can complete its checksum, and the kernel would sum only one fragment."""
-    with decapsulating(network, "10.2.0.14"), UdpFlow(network, plane, 4, TUN, "10.2.0.14") as flow:
-        flow.client.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
-        before = plane.reasons().get("refused_too_big", 0)
-        flow.client.send(PAYLOAD[:1472])
-        wait_until(lambda: plane.reasons().get("refused_too_big", 0) > before, "an error is sent")
-        flow.client.send(PAYLOAD[:1472])
-        assert flow.server.recv(1 << 16) == PAYLOAD[:1472]
+def test_a_datagram_with_a_partial_checksum_is_fragmented(network: Network, plane: Plane) -> None:
+    """The sender is on the same host. The kernel would complete the checksum over only one fragment."""
+    with network.inside("director"), netlink() as ip:
+        route = {"dst": f"{SERVER[4]}/32", "oif": index_of(ip, "inside")}
+        ip.route("add", **route, metrics={"mtu": 1000, "lock": 1 << 2})
+        try:
+            with UdpFlow(network, plane, 4) as flow:
+                flow.client.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
+                flow.client.send(PAYLOAD[:1471])
+                assert flow.server.recv(1 << 16) == PAYLOAD[:1471]
+        finally:
+            ip.route("del", **route)
 
 
 @families

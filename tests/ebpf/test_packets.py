@@ -295,6 +295,8 @@ def test_traffic_is_counted_in_packets_and_bytes(director: Director, family: int
 def test_gso_packet_is_forwarded_whole_if_its_segments_fit(director: Director, family: int) -> None:
     director.serve(family)
     packet = syn(family, flags="A") / bytes(3000)
+    if family == 4:
+        packet[IP].flags = "DF"
     assert director.run(syn(family))[0] == REDIRECT
     verdict, frame = director.run(packet, gso_size=1400)
     assert verdict == REDIRECT

@@ -22,6 +22,7 @@ DESCRIPTIONS: Final = {
     "refused_orphan": "the connection's real server was removed; a reset was sent to the client",
     "refused_with_reset": "no real server available; a reset was sent to the client",
     "refused_stranger": "a SYN challenge was sent to an unverified client",
+    "refused_source_route": "a source route cannot be translated to the other IP version; an ICMP error was sent",
     "drop_table_full": "the connection table was full",
     "drop_no_local_port": "no free FULLNAT source port for the real server",
     "drop_no_route": "no route to the real server or back to the client",

@@ -22,7 +22,7 @@
 #define RARE NOINLINE /* keeps the fast path for existing connections short */
 #else
 #define RARE INLINE /* TC has no stack left for one more call */
-#include "nat64.h"
+#include "nat64_icmp.h"
 #include "fragment.h"
 #include "rewrite_icmp.h"
 #endif
@@ -61,6 +61,7 @@ INLINE enum reason route_local(struct route *route)
 #ifdef RELEVO_XDP
 	return PASS_SLOW;
 #else
+	route->interface = LOOPBACK;
 	route->mtu = 0;
 	route->through_kernel = 1;
 	return GO_ON;
@@ -367,9 +368,12 @@ INLINE int outer_addresses(frame_t *frame, const struct packet *p, struct transl
 /* Forwards an ICMP error to the sender of a packet with the endpoints `quoted`, which are of the other IP version. */
 INLINE enum reason forward_error_nat64(frame_t *frame, struct job *job, const struct translation *quoted, int to_local)
 {
-	enum reason reason = route_nat64(frame, job, &quoted->destination, &quoted->source, to_local);
+	struct packet *p = job->packet;
+	enum reason reason;
 
-	return reason == GO_ON ? nat64_error(frame, job->packet) : reason;
+	p->mtu = find_route(frame, p, &p->destination, &p->source, &job->route) == GO_ON ? job->route.mtu : 0; /* of the quoted packet */
+	reason = route_nat64(frame, job, &quoted->destination, &quoted->source, to_local);
+	return reason == GO_ON ? nat64_error(frame, p, &job->route) : reason;
 }
 
 /* Forwards a client-side ICMP error to the server whose packet it quotes. `p` is oriented like a client's packet. */
@@ -576,7 +580,7 @@ RARE enum reason begin_connection(frame_t *frame, struct job *job)
 	reason = check_admission(frame, job, &service);
 	if (reason != GO_ON)
 		return reason;
-	if (unlikely(job->packet->fragment == LATER_FRAGMENT && job->packet->scheduled)) {
+	if (unlikely(job->packet->fragment && job->packet->scheduled)) {
 		job->server = job->packet->scheduled;
 		job->entry = 0;
 		return GO_ON;
@@ -649,7 +653,7 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 			return balance_error(frame, job);
 		if (!is_ours(job->settings, p))
 			return PASS_NOT_OURS;
-		reason = handle_fragment(frame, job->settings, p);
+		reason = handle_fragment(frame, p);
 		if (reason != GO_ON)
 			return reason;
 #endif

@@ -4,9 +4,6 @@
  * arrives before the first is copied into `held`. When the first fragment arrives, it is reinjected at the interface's ingress,
  * followed by the held ones, so that the programs process them again in order. Reordering therefore loses no fragment, and never
  * lets the kernel forward a server's fragment with the server's own source address.
- *
- * A packet that exceeds the MTU and may be fragmented is fragmented here, as a router would do (RFC 791 §3.2). Its fragments are
- * reinjected in the same way.
  */
 #pragma once
 #include "count.h"
@@ -15,10 +12,6 @@
 
 #define FRAGMENT_TIMEOUT 2      /* seconds; the sender may soon reuse an identification (RFC 4963) */
 #define MAX_HELD_FRAGMENTS 64   /* per datagram: 64 KiB takes 45 frames of 1500 bytes */
-#define MAX_FRAGMENTS 16
-#define MAX_FRAGMENT_BYTES 8192 /* bytes per fragment */
-#define MIN_FRAGMENT_MTU 68     /* the smallest MTU (RFC 791 §3.2) */
-#define MORE_FRAGMENTS 0x2000
 
 INLINE void fill_fragment_key(const struct packet *p, struct fragment_key *key)
 {
@@ -124,21 +117,49 @@ NOINLINE int release_fragments(frame_t *frame)
 	return 1;
 }
 
-/* Stores the ports of a first fragment for the later ones. */
-INLINE enum reason first_fragment(frame_t *frame, const struct settings *s, struct packet *p)
+/* The server that one-packet scheduling has selected for the datagram, or null. */
+INLINE struct server *scheduled_server(const struct fragment_ports *ports)
 {
-	struct fragment_ports ports;
-	struct fragment_key key;
+	__u32 server = ports->server;
+	struct server *s = bpf_map_lookup_elem(&servers, &server);
 
-	if (release_fragments(frame))
-		return AGAIN_RELEASED;
-	__builtin_memset(&ports, 0, sizeof(ports));
+	return s && s->generation == ports->generation ? s : 0;
+}
+
+/*
+ * Stores the packet's ports for the later fragments of its datagram. A datagram that was scheduled before it was fragmented
+ * (oversized.h) keeps its server, unless that has weight 0: a fast sender reuses each identification before its entry expires.
+ */
+GLOBAL int record_ports(void)
+{
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
+	struct fragment_ports ports = {}, *found;
+	struct fragment_key key;
+	struct server *server;
+
+	if (!s || !p)
+		return 0;
+	fill_fragment_key(p, &key);
+	found = find_first(p, &key);
+	server = found && found->source == p->source_port && found->destination == p->destination_port ? scheduled_server(found) : 0;
+	if (server && server->weight) {
+		ports.server = found->server;
+		ports.generation = found->generation;
+	}
+	p->scheduled = ports.server;
 	ports.source = p->source_port;
 	ports.destination = p->destination_port;
 	ports.protocol = p->protocol;
 	ports.expires = p->now + FRAGMENT_TIMEOUT * s->hz;
-	fill_fragment_key(p, &key);
-	bpf_map_update_elem(&fragments, &key, &ports, BPF_ANY);
+	return bpf_map_update_elem(&fragments, &key, &ports, BPF_ANY);
+}
+
+INLINE enum reason first_fragment(frame_t *frame)
+{
+	if (release_fragments(frame))
+		return AGAIN_RELEASED;
+	record_ports();
 	return release_fragments(frame) ? AGAIN_RELEASED : GO_ON; /* another CPU may have held one in between */
 }
 
@@ -148,8 +169,6 @@ INLINE enum reason later_fragment(frame_t *frame, struct packet *p)
 	struct fragment_ports *found;
 	struct fragment_key key;
 	enum reason reason;
-	struct server *s;
-	__u32 server;
 
 	fill_fragment_key(p, &key);
 	found = find_first(p, &key);
@@ -166,15 +185,13 @@ INLINE enum reason later_fragment(frame_t *frame, struct packet *p)
 	p->source_port = found->source;
 	p->destination_port = found->destination;
 	p->protocol = found->protocol;
-	server = found->server;
-	s = bpf_map_lookup_elem(&servers, &server);
-	p->scheduled = s && s->generation == found->generation ? server : 0;
+	p->scheduled = scheduled_server(found) ? found->server : 0;
 	return GO_ON;
 }
 
-NOINLINE enum reason handle_fragment(frame_t *frame, const struct settings *s, struct packet *p)
+NOINLINE enum reason handle_fragment(frame_t *frame, struct packet *p)
 {
-	return p->fragment == FIRST_FRAGMENT ? first_fragment(frame, s, p) : later_fragment(frame, p);
+	return p->fragment == FIRST_FRAGMENT ? first_fragment(frame) : later_fragment(frame, p);
 }
 
 /* Stores the server for the later fragments, because one-packet scheduling creates no connection entry. */
@@ -209,90 +226,4 @@ GLOBAL int record_filtered(void)
 	ports.expires = p->now + FRAGMENT_TIMEOUT * s->hz;
 	fill_fragment_key(p, &key);
 	return bpf_map_update_elem(&fragments, &key, &ports, BPF_ANY);
-}
-
-INLINE __sum16 header_checksum(const struct iphdr *ip)
-{
-	const __u16 *words = (const void *)ip;
-	__u64 sum = 0;
-	int i;
-
-#pragma unroll
-	for (i = 0; i < 10; i++)
-		sum += words[i];
-	return (__sum16)~fold_16(sum);
-}
-
-/* Fills in the draft's next fragment: `size` bytes of payload, or the rest. Returns false when nothing is left. */
-GLOBAL int next_fragment(__u32 size)
-{
-	struct packet *p = get_packet();
-	struct draft *draft = get_draft();
-	__u32 left, offset;
-
-	if (!p || !draft)
-		return 0;
-	draft->at += draft->length;
-	left = p->length - sizeof(struct iphdr) - draft->at;
-	if ((__s32)left <= 0)
-		return 0;
-	draft->length = left > size ? size : left;
-	offset = (be16(draft->whole.frag_off) & 0x3fff) + draft->at / 8; /* the last fragment keeps the packet's own more-fragments bit */
-	if (left > size)
-		offset |= MORE_FRAGMENTS;
-	draft->piece = draft->whole;
-	draft->piece.tot_len = be16((__u16)(sizeof(struct iphdr) + draft->length));
-	draft->piece.frag_off = be16((__u16)offset);
-	draft->piece.check = 0;
-	draft->piece.check = header_checksum(&draft->piece);
-	return 1;
-}
-
-/* Replaces the frame by the draft's fragment. Returns false when the kernel refuses. */
-INLINE int load_fragment(frame_t *frame)
-{
-	struct draft *draft = get_draft();
-	__u32 at;
-
-	if (!draft)
-		return 0;
-	at = draft->at;
-	BOUND(at, 0x3fff);
-	return !bpf_skb_change_tail(frame, ETHERNET + sizeof(struct iphdr) + draft->length, 0) &&
-	       !bpf_skb_store_bytes(frame, ETHERNET, &draft->piece, sizeof(struct iphdr), BPF_F_RECOMPUTE_CSUM) &&
-	       !bpf_skb_store_bytes(frame, ETHERNET + sizeof(struct iphdr), draft->bytes + at,
-				    LENGTH(draft->length, MAX_FRAGMENT_BYTES - 1), BPF_F_RECOMPUTE_CSUM);
-}
-
-/*
- * Splits an IPv4 packet into fragments that fit the MTU and sends them to the interface's ingress. Returns true then, and the
- * caller drops the frame. Returns false, with the frame unchanged, for packets that cannot be fragmented here: with IP
- * options (only some of which are copied to fragments), GSO packets, and packets with a partial transport checksum, which
- * the kernel would complete over the fragment alone.
- */
-NOINLINE int fragment_packet(frame_t *frame)
-{
-	struct packet *p = get_packet();
-	struct draft *draft = get_draft();
-	__u32 length, size, i;
-
-	if (!p || !draft || p->family != 4 || p->l4 != ETHERNET + sizeof(struct iphdr) || frame->gso_size || p->mtu < MIN_FRAGMENT_MTU)
-		return 0;
-	length = p->length - sizeof(struct iphdr);
-	size = (p->mtu - sizeof(struct iphdr)) & ~7U;
-	if (size > MAX_FRAGMENT_BYTES)
-		size = MAX_FRAGMENT_BYTES;
-	if (!length || length > DRAFT_BYTES || length > size * MAX_FRAGMENTS)
-		return 0;
-	if (p->fragment == WHOLE && has_partial_checksum(frame, p))
-		return 0;
-	if (bpf_skb_load_bytes(frame, ETHERNET, &draft->whole, sizeof(struct iphdr)) ||
-	    bpf_skb_load_bytes(frame, ETHERNET + sizeof(struct iphdr), draft->bytes, LENGTH(length, 0x3fff)))
-		return 0;
-	draft->at = draft->length = 0;
-	for (i = 0; i < MAX_FRAGMENTS && next_fragment(size); i++) {
-		if (!load_fragment(frame) || bpf_clone_redirect(frame, frame->ifindex, BPF_F_INGRESS))
-			count(DROP_FRAGMENT);
-	}
-	return 1;
 }

@@ -48,7 +48,7 @@ struct packet {
 	__u8 challenge_status;  /* the SYN challenge status of its source, once that has been looked up */
 	__u32 mac_suffix;       /* the last four bytes of the frame's destination MAC */
 	__u32 identification;   /* of a fragment */
-	__u32 scheduled;        /* of a later fragment under one-packet scheduling: the server of the first one, or 0 */
+	__u32 scheduled;        /* of a fragment under one-packet scheduling: the server of its datagram, or 0 */
 	__u32 now;              /* jiffies */
 	__u32 flags;            /* of the settings */
 	__u32 mark;             /* firewall mark, if there are services with one */

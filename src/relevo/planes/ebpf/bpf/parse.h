@@ -202,6 +202,8 @@ NOINLINE enum reason parse_quoted(frame_t *frame, struct packet *p)
 
 	BOUND(at, 0x3ff);
 	wanted = at + ICMP_ERROR_HEADER + (p->family == 4 ? sizeof(struct iphdr) : sizeof(struct ipv6hdr)) + 8;
+	if (p->family == 6 && wanted + sizeof(struct extension) - ETHERNET <= p->length)
+		wanted += sizeof(struct extension); /* the quoted packet may have a Fragment header */
 	if (wanted - ETHERNET > p->length || !ensure_readable(frame, wanted))
 		return PASS_MALFORMED;
 	icmp = frame_begin(frame) + at;
@@ -232,6 +234,15 @@ NOINLINE enum reason parse_quoted(frame_t *frame, struct packet *p)
 		p->protocol = ip->nexthdr;
 		ports = (void *)(ip + 1);
 		p->l4 = p->quoted + sizeof(*ip);
+		if (p->protocol == IPPROTO_FRAGMENT) {
+			struct extension *e = (void *)(ip + 1);
+
+			p->l4 += sizeof(*e);
+			if ((void *)(e + 1) > frame_end(frame) || be16(e->offset) & 0xfff8 || p->l4 + 8U - ETHERNET > p->length)
+				return PASS_MALFORMED; /* only the first fragment has ports */
+			p->protocol = e->next;
+			ports = (void *)(e + 1);
+		}
 	}
 #ifndef RELEVO_XDP
 	if (p->protocol == IPPROTO_IPIP || p->protocol == IPPROTO_IPV6 || p->protocol == IPPROTO_UDP)

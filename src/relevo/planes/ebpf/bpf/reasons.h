@@ -28,6 +28,7 @@ enum reason {
 	REFUSED_ORPHAN,          /* the connection's server was removed: reset */
 	REFUSED_WITH_RESET,      /* no destination, in a service with refuse_with reset */
 	REFUSED_STRANGER,        /* a SYN from an unverified client: a SYN challenge is sent */
+	REFUSED_SOURCE_ROUTE,    /* NAT64 cannot translate a source route: ICMP source route failed / parameter problem */
 
 	/* Dropped. */
 	DROP_TABLE_FULL,

@@ -207,6 +207,10 @@ NOINLINE int reply(frame_t *frame)
 		p->icmp_type = v4 ? 3 : 2;
 		p->icmp_code = v4 ? 4 : 0;
 		return reply_icmp(frame);
+	case REFUSED_SOURCE_ROUTE: /* for IPv6, `p->mtu` holds the pointer of the parameter problem */
+		p->icmp_type = v4 ? 3 : 4;
+		p->icmp_code = v4 ? 5 : 0;
+		return reply_icmp(frame);
 	case REFUSED_ORPHAN:
 	case REFUSED_WITH_RESET:
 		return reply_segment(frame);

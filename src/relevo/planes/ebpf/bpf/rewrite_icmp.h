@@ -83,7 +83,9 @@ INLINE enum reason rewrite_icmp_v6(frame_t *frame, const struct packet *p, const
 	if ((void *)(ip + 1) > frame_end(frame))
 		return DROP_REWRITE;
 	quoted = (void *)(icmp + 1);
-	ports = (void *)(quoted + 1);
+	if ((void *)(quoted + 1) > frame_end(frame))
+		return DROP_REWRITE;
+	ports = (void *)(quoted + 1) + (quoted->nexthdr == IPPROTO_FRAGMENT ? sizeof(struct extension) : 0);
 	if ((void *)(ports + 1) > frame_end(frame))
 		return DROP_REWRITE;
 	set_v6(&source, &ip->saddr);

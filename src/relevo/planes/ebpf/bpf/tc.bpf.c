@@ -97,7 +97,7 @@ NOINLINE int refuse(frame_t *frame)
 
 	if (!p)
 		return TC_ACT_SHOT;
-	if (p->reason == AGAIN_CUT && !fragment_packet(frame))
+	if (p->reason == AGAIN_CUT && !split_packet(frame))
 		p->reason = p->fragment == LATER_FRAGMENT ? DROP_TOO_BIG : REFUSED_TOO_BIG;
 	count(p->reason);
 	return p->reason < DROP_TABLE_FULL ? reply(frame) : TC_ACT_SHOT;
@@ -134,6 +134,8 @@ INLINE int finish(frame_t *frame, struct job *job, enum reason reason)
 			bpf_skb_change_type(frame, PACKET_OTHERHOST);
 		return TC_ACT_UNSPEC;
 	}
+	if (reason == AGAIN_CUT && !job->entry)
+		keep_scheduled_server(frame, job->packet, job->server);
 	/* In the map, not as arguments: the verifier then checks the rest once, not once for every path that leads here. */
 	job->packet->reason = reason;
 	job->packet->mtu = job->route.mtu;
