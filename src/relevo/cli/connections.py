@@ -61,6 +61,7 @@ def connections(
             client_port=client.port,
             virtual=endpoint.address,
             virtual_port=endpoint.port,
+            virtual_last_port=endpoint.last_port,
             server=server.address,
             server_port=server.port,
             state=state.upper(),

@@ -19,6 +19,7 @@ from relevo.model import ServerMode, ServerOverride
 from relevo.model.service_table import ConnectionFilter
 from relevo.observe.plan_text import pluralise
 from relevo.observe.remaining_capacity import overridden_servers, remaining
+from relevo.observe.service_names import served_ports
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
 
 POLL_S: Final = 0.5
@@ -129,14 +130,20 @@ def _connection_count(run_dir: str | None, overrides: list[ServerOverride]) -> i
     if active := sum(server.active for _, server in servers):
         return active
     # Checked last, because counting the relevant inactive connections scans the whole table.
-    return sum(_live_inactive_count(run_dir, service, server) for service, server in servers if server.inactive)
+    return sum(
+        _live_inactive_count(run_dir, service, ports, server)
+        for service, server in servers
+        if server.inactive
+        for ports in served_ports(service, snapshot.balancer.services)
+    )
 
 
-def _live_inactive_count(run_dir: str | None, service: ServiceSnapshot, server: ServerSnapshot) -> int:
-    """Return the number of connections from a service to a server that are in a ``LIVE_INACTIVE_STATES`` state."""
+def _live_inactive_count(run_dir: str | None, service: ServiceSnapshot, ports: tuple[int, int], server: ServerSnapshot) -> int:
+    """Return the number of connections from a service's ports to a server that are in a ``LIVE_INACTIVE_STATES`` state."""
     matching = ConnectionFilter(
         virtual="" if service.mark else service.address,
-        virtual_port=service.port,
+        virtual_port=ports[0],
+        virtual_last_port=ports[1],
         server=server.address,
         server_port=server.port,
         templates=False,

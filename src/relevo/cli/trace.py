@@ -87,6 +87,7 @@ def trace(
                 protocol=endpoint.protocol,
                 virtual=endpoint.address,
                 virtual_port=endpoint.port,
+                virtual_last_port=endpoint.last_port,
             )
             for endpoint in endpoints
         ]

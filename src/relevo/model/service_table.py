@@ -428,7 +428,7 @@ class ConnectionFilter(msgspec.Struct, frozen=True, kw_only=True):
     """Selects the connections that match every given field.
 
     Addresses are literals or networks (``10.0.0.0/8``), port 0 is any port. ``templates`` False excludes persistence templates,
-    True selects only them.
+    True selects only them. With ``virtual_last_port``, the virtual port is a range.
     """
 
     protocol: Protocol | None = None
@@ -436,6 +436,7 @@ class ConnectionFilter(msgspec.Struct, frozen=True, kw_only=True):
     client_port: int = 0
     virtual: str = ""
     virtual_port: int = 0
+    virtual_last_port: int = 0
     server: str = ""
     server_port: int = 0
     state: str = ""
@@ -453,14 +454,17 @@ class ConnectionFilter(msgspec.Struct, frozen=True, kw_only=True):
             conditions.append(lambda connection: connection.state == self.state)
         if self.templates is not None:
             conditions.append(lambda connection: connection.template is self.templates)
-        for end in ("client", "virtual", "server"):
-            conditions += _conditions(end, getattr(self, end), getattr(self, f"{end}_port"))
+        conditions += _conditions("client", self.client, self.client_port)
+        conditions += _conditions("virtual", self.virtual, self.virtual_port, self.virtual_last_port)
+        conditions += _conditions("server", self.server, self.server_port)
         return lambda connection: all(condition(connection) for condition in conditions)
 
 
-def _conditions(end: str, address: str, port: int) -> Iterator[Callable[[Connection], bool]]:
+def _conditions(end: str, address: str, port: int, last_port: int = 0) -> Iterator[Callable[[Connection], bool]]:
     """Yield the conditions for one end of a connection."""
-    if port:
+    if last_port:
+        yield lambda connection: port <= getattr(connection, end).port <= last_port
+    elif port:
         yield lambda connection: getattr(connection, end).port == port
     if not address:
         return

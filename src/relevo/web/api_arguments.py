@@ -194,6 +194,8 @@ class ConnectionSelection(Arguments, frozen=True):
     """Virtual IP (VIP) or prefix."""
     virtual_port: Port = 0
     """Port of the virtual server; 0 matches any port."""
+    virtual_last_port: Port = 0
+    """If not 0, the ports from ``virtual_port`` to this port match."""
     server: Address = ""
     """Real server address or prefix."""
     server_port: Port = 0

@@ -42,6 +42,8 @@ TEMPLATE = Connection(
         ({"client_port": 4712}, False, False),
         ({"virtual": "192.0.2.1", "virtual_port": 80}, True, False),
         ({"virtual": "192.0.2.1", "virtual_port": 81}, False, False),
+        ({"virtual_port": 70, "virtual_last_port": 80}, True, False),
+        ({"virtual_port": 70, "virtual_last_port": 79}, False, False),
         ({"server": "10.2.0.0/24"}, True, False),
         ({"server_port": 80}, False, True),
         ({"state": "NONE"}, False, True),

@@ -134,7 +134,7 @@ class Services:
         for runner, statuses in self.checks.finish(finished.key, finished.result, now):
             effects += self._apply_result(runner, statuses, now)
             if self.initial_checks.pending and self.initial_checks.finish(runner.key):
-                effects += [_ready_line(runner.key.service), ReconcileTable()]
+                effects += [_ready_line(self._label(runner.key.service)), ReconcileTable()]
         return effects
 
     def _apply_result(self, runner: CheckRunner, statuses: list[checking.Effect], now: float) -> list[Effect]:
@@ -194,8 +194,10 @@ class Services:
         remote_vips = self.configuration.virtual_addresses() - self.local_vips if self.local_vips is not None else frozenset()
         names = {service.name for service in services if all(key.endpoint.address in remote_vips for key in service.keys)}
         began, ended = self.checks.suspend(names, now)
-        lines: list[Effect] = [Log(f"Suspending healthcheckers for VS {name}: its address is on another node") for name in began]
-        return lines + [Log(f"Activating healthcheckers for VS {name}") for name in ended]
+        labels = {service.name: service.label for service in self.configuration.virtual_servers}
+        lines = [f"Suspending healthcheckers for VS {labels[name]}: its address is on another node" for name in began]
+        lines += [f"Activating healthcheckers for VS {labels.get(name, name)}" for name in ended]
+        return [Log(line) for line in lines]
 
     # -- time --------------------------------------------------------------------------------------------------
 
@@ -242,8 +244,11 @@ class Services:
         self.retention.configure(self.pools)
 
         waiting, ready = self.initial_checks.configure(services, self.checks.runners, old_pools)
-        effects += [Log(f"VS {name} accepts no connections until each of its health checks has a result") for name in waiting]
-        effects += [_ready_line(name) for name in ready if name in self.pools]
+        effects += [
+            Log(f"VS {label} accepts no connections until each of its health checks has a result")
+            for label in map(self._label, waiting)
+        ]
+        effects += [_ready_line(self._label(name)) for name in ready if name in self.pools]
         effects += self._apply_overrides(now)
         if starting and configuration.global_defs.rs_init_notifies and self._restored is None:
             effects += self._initial_servers()
@@ -281,7 +286,7 @@ class Services:
             checked = [server for server, name, _ in reasons if runners[CheckKey(service.name, server, name)].has_result]
             kept = [key.server for key in restored.may_be_kept if key.service == service.name]
             pool.restore(checked, kept, now, had_quorum=service.name in restored.with_quorum)
-        lines = [] if starting else [Log(f"Adding VS {service.name} on reload")]
+        lines = [] if starting else [Log(f"Adding VS {service.label} on reload")]
         return [*lines, *self._forward_effects(pool, pool.report_initial_state())]
 
     def _check_results(self) -> tuple[Failing, Weights]:
@@ -316,6 +321,9 @@ class Services:
 
     # -- log lines, in keepalived's wording --------------------------------------------------------------------
 
+    def _label(self, service: str) -> str:
+        return self.pools[service].service.label
+
     def _server_name(self, runner: CheckRunner) -> str:
         return runner.server.endpoint.formatted(self.pools[runner.key.service].service.protocol)
 
@@ -326,7 +334,7 @@ class Services:
         lines: list[Effect] = [ProblemLog(f"{attempt} to {server} failed ({reason}).", kind=Kind.SERVERS_DOWN)]
         if retry := runner.machine.timing.retry:
             tries = f"{retry} {'retry' if retry == 1 else 'retries'}"
-            text = f"Check on service {server} for VS {runner.key.service} failed after {tries}."
+            text = f"Check on service {server} for VS {self._label(runner.key.service)} failed after {tries}."
             lines.append(ProblemLog(text, kind=Kind.SERVERS_DOWN))
         return lines
 
