@@ -1,6 +1,7 @@
 #!/bin/bash
 # With delay_loop 600, only the traffic of clients reveals a server that refuses, one that is silent, one with a wrong return
-# route, and a service whose servers are all at their uthreshold. PLANE selects the data plane.
+# route, and a service whose servers are all at their uthreshold. An outage of the node's own link removes no server.
+# PLANE selects the data plane.
 . "$(dirname "$0")/lib.sh"
 PLANE=${PLANE:-ebpf}; lb "1 2 3 4"; for i in 1 2 3 4; do serve $i; done
 conf() { { printf 'global_defs {\n  data_plane %s\n}\n' "$PLANE"; vi
@@ -12,6 +13,13 @@ removed() { grep -qF "Removing service [10.71.0.1$1]" "$D/A.log"; }
 logged() { grep -qF "$1" "$D/A.log"; }
 conf ""; start A; within 20 "the first checks pass" 'sleep 1; [ "$(status | grep -c "TCP_CHECK ok")" = 4 ]'
 ip netns exec "${P}C" "$PY" "$HERE/clients.py" & PIDS="$PIDS $!"; disown $!
+
+if [ "$PLANE" != ipvs ]; then
+  n sw ip link set "${P}Aeth0s" nomaster
+  within 20 "the link to all servers fails" 'sleep 1; [ "$(status | grep -cE "handshakes: ([0-9]{3,}|[6-9][0-9]) failed")" = 4 ]'
+  n sw ip link set "${P}Aeth0s" master br0
+  ok "no server is removed for that" '! logged "Removing service"'
+fi
 
 unserve 1; within 20 "the server that refuses is removed" 'removed 1'
 ok "its refused handshakes stay visible" 'status | grep -E "10.71.0.11:80 .*DOWN.* [1-9][0-9]* refused"'

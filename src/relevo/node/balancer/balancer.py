@@ -26,6 +26,7 @@ from relevo.node.balancer.inputs import (
     Input,
     PeerDigests,
     PlaneFailed,
+    ProbeFinished,
     RoutesInstalled,
     TableReconciled,
     UseConfiguration,
@@ -84,6 +85,8 @@ class Balancer:
     # -- state machine interface -------------------------------------------------------------------------------
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
+        if isinstance(observed, ProbeFinished):
+            return self.passive_checks.finish(observed, now)
         if isinstance(observed, UseConfiguration):
             return self._configure(observed.configuration, now)
         return [

@@ -3,6 +3,11 @@
 Only the result of a check changes the status of a server, with the check's own retries. Clients can cause these reports, for
 example with forged SYNs, so the early probes are limited per check and per node. The data plane repeats a report for as long as
 the handshakes fail, so a report that exceeds a limit is simply ignored.
+
+Early probes also detect short outages that the schedule would have missed. Two rules keep those from lasting a ``delay_loop``:
+
+- A server that an early probe has removed is probed again after 1, 2, 4 … seconds.
+- If this node's own link may be the cause, the failure of an early probe is discarded, and the check keeps its schedule.
 """
 
 from __future__ import annotations
@@ -12,15 +17,22 @@ from typing import ClassVar, Final
 
 from relevo.fsm import check as checking
 from relevo.model.checks import TrackerCheck
+from relevo.node.balancer.connection_retention import LINK_FAILURES
 from relevo.node.balancer.effects import Effect
-from relevo.node.balancer.inputs import HandshakesFailing, Input
-from relevo.node.balancer.schedule_checks import CheckRunner
+from relevo.node.balancer.inputs import HandshakesFailing, Input, ProbeFinished
+from relevo.node.balancer.schedule_checks import CheckRunner, Trigger
 from relevo.node.balancer.service_pools import Services
 
 MIN_INTERVAL_S: Final = 5.0
-"""Minimum time between two early probes of one check, which limits the load on a server."""
+"""Minimum time between two early probes of a check that stays up, which limits the load on a server."""
 MAX_PER_S: Final = 100
 """Early probes per second of all checks, and the size of a burst. This limits the load on this node."""
+FIRST_RECHECK_S: Final = 1.0
+"""The first delay after which a removed server is probed again. It restarts only after a scheduled probe has passed, so that an
+unstable server does not change its status every second.
+"""
+COMMON_CAUSE_S: Final = 15.0
+"""Servers whose handshakes fail within this time of each other may have a common cause."""
 
 
 class PassiveChecks:
@@ -38,30 +50,75 @@ class PassiveChecks:
         assert isinstance(observed, HandshakesFailing)
         self._tokens = min(MAX_PER_S, self._tokens + max(0.0, now - self._refilled_at) * MAX_PER_S)
         self._refilled_at = now
-        for server in observed.servers:
+        for key, endpoint in observed.servers:
             if self._tokens < 1:
                 break
-            pool = self._services.pool_of(server[0])
+            pool = self._services.pool_of(key)
             if pool is not None and pool.service.passive_check:
-                for runner in self._services.checks_of(server):
-                    self._trigger(runner, now)
+                for runner in self._services.checks_of((key, endpoint)):
+                    self._trigger(runner.leader or runner, now)
         return []
-
-    def _trigger(self, runner: CheckRunner, now: float) -> None:
-        # A check that is retrying keeps its ``delay_before_retry``, and one that is down has nothing more to detect.
-        if runner.machine.state not in (checking.UP, checking.UNPROVEN_UP) or isinstance(runner.check, TrackerCheck):
-            return
-        leader = runner.leader or runner
-        if leader.machine.state is checking.RETRYING or leader.running or leader.suspended:
-            return
-        if now - leader.triggered_at >= MIN_INTERVAL_S and self._tokens >= 1:
-            leader.triggered_at = now
-            self._tokens -= 1
-            self.triggered += 1
-            self._services.checks.probe_early(leader, now)
 
     def deadline(self) -> float | None:
         return None
 
     def expire(self, now: float) -> list[Effect]:
         return []
+
+    def _trigger(self, runner: CheckRunner, now: float) -> None:
+        # A check that is retrying keeps its ``delay_before_retry``, and one that is down has nothing more to detect.
+        if runner.machine.state not in (checking.UP, checking.UNPROVEN_UP) or isinstance(runner.check, TrackerCheck):
+            return
+        due, previous = runner.machine.deadline(), runner.trigger
+        if due is None or runner.suspended or self._tokens < 1 or (previous is not None and now < previous.next_at):
+            return
+        runner.trigger = Trigger(now, now + MIN_INTERVAL_S, due, FIRST_RECHECK_S if previous is None else previous.recheck_s)
+        self._tokens -= 1
+        self.triggered += 1
+        self._services.checks.probe_early(runner, now)
+
+    # -- results -----------------------------------------------------------------------------------------------
+
+    def finish(self, finished: ProbeFinished, now: float) -> list[Effect]:
+        """Pass the result of any probe to the services, with the rules for a check that has run early."""
+        checks = self._services.checks
+        runner = checks.runners.get(finished.key)
+        if runner is None or not runner.running or (trigger := runner.trigger) is None:
+            return self._services.finish_probe(finished, now)
+        if self.discards(finished, now):
+            runner.running = False
+            checks.probe_early(runner, trigger.scheduled_at)
+            return []
+        effects = self._services.finish_probe(finished, now)
+        if runner.machine.state is checking.UP:
+            if not trigger.is_suspect and now >= trigger.next_at:
+                runner.trigger = None
+            trigger.is_suspect = False
+        elif runner.machine.state is checking.DOWN and trigger.is_suspect:
+            trigger.next_at = now  # the report was correct, so the next one need not wait
+            checks.probe_early(runner, now + trigger.recheck_s)
+            trigger.recheck_s = min(2 * trigger.recheck_s, runner.check.timing.delay_loop_s)
+        return effects
+
+    def discards(self, finished: ProbeFinished, now: float) -> bool:
+        """Whether a result is that of an early probe, and may be due to this node's link instead of the server."""
+        if finished.result.failure not in LINK_FAILURES:
+            return False
+        runner = self._services.checks.runners.get(finished.key)
+        if runner is None or runner.trigger is None or runner.machine.state not in (checking.UP, checking.UNPROVEN_UP):
+            return False
+        is_early = runner.trigger.is_suspect and now < runner.trigger.scheduled_at
+        return is_early and (finished.result.local or self._all_others_fail(runner, now))
+
+    def _all_others_fail(self, runner: CheckRunner, now: float) -> bool:
+        """Whether the handshakes of another server have recently begun to fail too, and those of all others in service."""
+        pool, found = self._services.pools[runner.key.service], False
+        for endpoint, health in pool.servers.items():
+            if endpoint == runner.key.server:
+                continue
+            triggers = ((other.leader or other).trigger for other in self._services.checks_of((pool.service.keys[0], endpoint)))
+            if any(trigger is not None and trigger.is_suspect and now - trigger.at < COMMON_CAUSE_S for trigger in triggers):
+                found = True
+            elif health.live_weight:
+                return False
+        return found

@@ -57,6 +57,20 @@ class CheckKey(NamedTuple):
     check: CheckName
 
 
+class Trigger(msgspec.Struct):
+    """The latest early probe of a check that failed handshakes have caused (``passive_checks``)."""
+
+    at: float
+    next_at: float
+    """The earliest time for another one."""
+    scheduled_at: float
+    """When the probe would have been due."""
+    recheck_s: float
+    """The delay before the next probe if the check goes down."""
+    is_suspect: bool = True
+    """Whether no probe has passed since."""
+
+
 class CheckRunner(msgspec.Struct, eq=False):
     """One check of one real server in one service, with its state machine."""
 
@@ -70,8 +84,7 @@ class CheckRunner(msgspec.Struct, eq=False):
     """Whether it has a result with its current settings, which an identical check may therefore copy."""
     weight: Weight | None = None
     """The weight that it has reported for the server."""
-    triggered_at: float = -math.inf
-    """When failed handshakes last caused an early probe."""
+    trigger: Trigger | None = None
     suspended: bool = False
     leader: CheckRunner | None = None
     """The identical check whose probe results apply to this one."""

@@ -46,7 +46,7 @@ Weights = dict[str, dict[Endpoint, dict[CheckName, Weight]]]
 class Services:
     """All virtual servers of a configuration. ``draw`` returns a number in [0, 1), for spreading checks in time."""
 
-    INPUTS: ClassVar[tuple[type, ...]] = (ProbeFinished, Observation, UseOverrides, LocalAddresses, RestoredState)
+    INPUTS: ClassVar[tuple[type, ...]] = (Observation, UseOverrides, LocalAddresses, RestoredState)
 
     def __init__(self, draw: Callable[[], float]) -> None:
         self.configuration = Configuration()
@@ -110,8 +110,6 @@ class Services:
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
         match observed:
-            case ProbeFinished():
-                return self._finish_probe(observed, now)
             case Observation(name=name, value=number):
                 effects: list[Effect] = []
                 for runner, result in self.checks.observe((observed.kind, name), number):
@@ -128,7 +126,7 @@ class Services:
                 return []
         raise AssertionError(observed)
 
-    def _finish_probe(self, finished: ProbeFinished, now: float) -> list[Effect]:
+    def finish_probe(self, finished: ProbeFinished, now: float) -> list[Effect]:
         """Apply a probe's result to its check, and to the equal checks of other services."""
         effects: list[Effect] = []
         for runner, statuses in self.checks.finish(finished.key, finished.result, now):

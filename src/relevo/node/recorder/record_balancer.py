@@ -144,6 +144,8 @@ class BalancerRecorder(Recorder):
         runner = self.balancer.services.checks.runners.get(finished.key)
         if runner is None or not runner.running:
             return True  # the probe was cancelled
+        if runner.trigger is not None and self.balancer.passive_checks.discards(finished, self._now):
+            return True
         return all(_repeats(affected.machine, finished.result) for affected in (runner, *(runner.followers or ())))
 
     def _reduced_reconciliation(self, reconciled: TableReconciled) -> TableReconciled:

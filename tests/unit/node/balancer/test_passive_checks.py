@@ -1,15 +1,18 @@
 """Failed handshakes run the checks of a server early, within limits, and never remove a server themselves."""
 
+import pytest
 from msgspec.structs import replace
 
+from relevo.fsm.check import Failure, Result, State
 from relevo.model import Endpoint, Protocol, RealServer, ServiceKey, TcpCheck
 from relevo.model.checks import FileCheck
-from relevo.node.balancer.inputs import HandshakesFailing
+from relevo.node.balancer.inputs import HandshakesFailing, ProbeFinished
 from relevo.node.balancer.passive_checks import MAX_PER_S, MIN_INTERVAL_S
 from tests.sim.service_host import ServiceHost
 from tests.unit.node.balancer.test_balancer import TIMING, VIP, at, configuration_of, server, service, tcp
 
 KEY = ServiceKey(Protocol.TCP, VIP)
+TIMEOUT = Result(Failure.TIMEOUT)
 
 
 class Node:
@@ -47,7 +50,54 @@ def test_failing_server_is_removed_after_the_retries_of_its_check():
     assert node.installed() == {at(1), at(2)}
     node.report((KEY, at(1)), seconds=20.0)
     assert node.installed() == {at(2)}
-    assert [round(time - 2.0) for time in node.probes] == [0, 1, 2]
+    assert [round(time - 2.0) for time in node.probes] == [0, 1, 2, 3, 5, 9, 17]
+
+
+def test_restarted_server_returns_soon_and_its_next_failure_is_detected_at_once():
+    node = Node(service(slow(1), slow(2)))
+    for out_s in (1.0, 2.0, 4.0):
+        node.dead = {at(1)}
+        node.report((KEY, at(1)), seconds=1.1)
+        node.dead = set()
+        node.report(seconds=out_s - 0.2)
+        assert node.installed() == {at(2)}
+        node.report(seconds=0.3)
+        assert node.installed() == {at(1), at(2)}
+
+
+def time_out(node, *numbers, result=TIMEOUT):
+    """Report servers, and let their early probes end with ``result``; return the states of their checks."""
+    balancer, now = node.host.balancer, node.host.now
+    balancer.receive(HandshakesFailing(tuple((KEY, at(number)) for number in numbers)), now)
+    probes = balancer.expire(now + 0.1)
+    for probe in probes:
+        node.host.recorder.receive(ProbeFinished(probe.key, result), now + 3.0)
+    return [balancer.services.checks.runners[probe.key].machine.state for probe in probes]
+
+
+@pytest.mark.parametrize(
+    ("servers", "failing", "result", "state"),
+    [
+        (1, (1,), TIMEOUT, State.RETRYING),
+        (3, (1, 2), TIMEOUT, State.RETRYING),
+        (3, (1, 2, 3), Result(Failure.REFUSED), State.RETRYING),
+        (3, (1, 2, 3), TIMEOUT, State.UP),
+        (3, (1,), Result(Failure.UNREACHABLE, local=True), State.UP),
+    ],
+    ids=["only server", "some are silent", "all refuse", "all are silent", "no route"],
+)
+def test_early_failure_is_discarded_if_the_link_of_this_node_may_be_down(servers, failing, result, state):
+    node = Node(service(*map(slow, range(1, servers + 1))))
+    assert time_out(node, *failing, result=result) == [state] * len(failing)
+
+
+def test_check_keeps_its_schedule_after_a_discarded_failure():
+    node = Node(service(slow(1), slow(2)))
+    scheduled_at = node.host.balancer.deadline()
+    time_out(node, 1, 2)
+    assert node.host.balancer.deadline() == scheduled_at
+    node.host.now = scheduled_at - 1.0
+    assert time_out(node, 1, 2) == [State.RETRYING] * 2
 
 
 def test_healthy_server_stays_and_is_probed_at_a_limited_rate():
