@@ -18,6 +18,7 @@ from relevo.discovery import json_stream
 from relevo.host.files import configuration_file
 from relevo.host.files import read_includes
 from relevo.host.files import prefix_lists
+from relevo.model import port_ranges
 from relevo.host.processes import run_command
 from relevo.fsm import mail_queue
 from relevo.node import problem_registry
@@ -42,7 +43,8 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("lines in all files", preprocess.MAX_LINES, "", REFUSED),
         ("statements in all files", parse_tree.MAX_STATEMENTS, "", REFUSED),
         ("nesting depth of blocks", parse_tree.MAX_BLOCK_DEPTH, "", "an error is reported"),
-        ("members of a `virtual_server_group` or `local_address_group`", groups.MAX_MEMBERS, "", "the group is skipped, with a diagnostic"),
+        ("members of a `virtual_server_group` or `local_address_group`; a port range counts once", groups.MAX_MEMBERS, "", "the group is skipped, with a diagnostic"),
+        ("ports of a virtual server on the `ipvs` and `proxy` data planes", port_ranges.MAX_EXPANDED_PORTS, "", "a range that exceeds the limit is not served, and is reported"),
         ("listed diagnostics per severity", diagnostics.MAX_DIAGNOSTICS, "", "the others are only counted"),
         ("memory of the compiler process", compiler_process.MAX_MEMORY, "bytes", "the daemon keeps its current configuration"),
         ("time to load a configuration", load_protocol.LOAD_TIMEOUT_S, "s", "the daemon keeps its current configuration"),

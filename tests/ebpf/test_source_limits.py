@@ -13,7 +13,8 @@ from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import EditService, Offender, ServiceEntry, ShieldState
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import SettingFlag, packed
-from tests.ebpf.packets import CLIENT, FAMILIES, REDIRECT, SHOT, XDP_DROP, XDP_PASS, Director, datagram, syn
+from tests.ebpf.packets import CLIENT, FAMILIES, REDIRECT, SERVER, SHOT, XDP_DROP, XDP_PASS, Director, datagram, syn
+from tests.ebpf.test_port_ranges import configure, ports, send, service
 
 families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
 ANOTHER = {4: "10.7.9.9", 6: "fd00:7:0:1::2"}
@@ -164,3 +165,8 @@ def test_limit_can_change_1000_times_and_applies_immediately(director: Director)
     director.apply(EditService(ServiceEntry(key=key)))
     assert open_connections(director, range(3000, 3010)) == 10
     assert not director.settings.flags & SettingFlag.LIMITS
+
+
+def test_limit_applies_to_all_ports_of_a_range_together(director: Director) -> None:
+    configure(director, service(ports(5000, 5999), SERVER[4], shield=Shield(src_conn_rate=1, src_conn_burst=3)))
+    assert [send(director, port) is not None for port in range(5000, 5005)] == [True] * 3 + [False] * 2

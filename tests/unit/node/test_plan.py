@@ -11,6 +11,7 @@ from relevo.model import (
     Protocol,
     RealServer,
     Script,
+    ServiceKey,
     TcpCheck,
     Trackers,
     TrackFile,
@@ -263,3 +264,19 @@ def test_a_server_that_maglev_drains_keeps_its_slots():
 def test_non_hashing_schedulers_remap_no_clients(scheduler):
     host = balancing(services(server(1), server(2), scheduler=scheduler))
     assert not [step for step in host.plan(services(server(1), scheduler=scheduler)) if "another server" in step.breaks]
+
+
+def test_resized_port_range_breaks_only_the_connections_of_removed_servers():
+    def port_range(last, *servers):
+        key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80), last_port=last)
+        return services(*servers, group="G", members=(key,), scheduler="rr")
+
+    host = balancing(port_range(90, server(1), server(2)))
+    key, state = next(iter(host.table.items()))
+    busy = tuple(msgspec.structs.replace(each, active=3) for each in state.servers)
+    host.table[key] = msgspec.structs.replace(state, servers=busy)
+    assert texts(host.plan(port_range(99, server(1))))[:3] == [
+        "add service TCP 192.0.2.1:80-99: rr",
+        "add server 10.0.0.1:80 to TCP 192.0.2.1:80-99: weight 1",
+        "delete service TCP 192.0.2.1:80-90: replaced by TCP 192.0.2.1:80-99 (3 connections)",
+    ]

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 
+from msgspec.structs import replace
+
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model.reason import Reason, Why
 from relevo.node.vrrp.effects import InstanceChanged
-from relevo.observe.snapshot import DroppedSnapshot
+from relevo.observe.snapshot import BalancerSnapshot, DroppedSnapshot
 from relevo.snmp.mibs.keepalived_checker import SERVICES
 from relevo.snmp.mibs.rfc_vrrp import RFC2787, RFC6527
 from relevo.snmp.traps import AdvertsSampled, Event, TrapBuilder
@@ -77,3 +79,16 @@ def test_dropped_adverts_cause_one_trap_for_each_sample_and_kind() -> None:
         builder.load_vrrp_snapshot()
         sampled.append(values(builder, AdvertsSampled()))
     assert sampled == [[[(*RFC2787, 0, 2), bytes([192, 0, 2, 66]), 3]], [], [[(*RFC6527, 0, 2), 1]]]
+
+
+def test_servers_of_a_port_range_are_counted() -> None:
+    text = FILE.replace("virtual_server 192.0.2.80 80", "virtual_server_group G {\n192.0.2.80 80-90\n}\nvirtual_server group G")
+    node, (service,) = SampleNode(text.replace(" 80 {", " {")), balancer_snapshot().services
+    servers = tuple(replace(server, port=0) for server in service.servers)
+    node.next_balancer = BalancerSnapshot(
+        services=(replace(service, name="[G]:0", group="G", first_port=80, last_port=90, servers=servers),)
+    )
+    event, builder = ServerChanged("[G]:0", "[10.0.0.1]:tcp:0", False, True, "TCP_CHECK", None), TrapBuilder(node)
+    asyncio.run(node.balancer.refresh())
+    builder.load_server_states([event])
+    assert [trap[SERVERS_UP] for trap in traps(builder, event)] == [1]

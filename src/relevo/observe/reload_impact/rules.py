@@ -91,7 +91,8 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         "delay_loop_s": services.inherited,
         **_all(script, "quorum_up quorum_down"),
         "shield": access,
-        **_all(no_impact, "smtp_alert passive_check port_ranges"),
+        **_all(no_impact, "smtp_alert passive_check"),
+        "port_ranges": services.derived,
     },
     RealServer: {
         "weight": services.weight,

@@ -76,6 +76,11 @@ def inherited(_: Change, __: ReloadContext) -> list[Consequence]:
     return []
 
 
+def derived(_: Change, __: ReloadContext) -> list[Consequence]:
+    """Yield nothing for a field that only summarises another one."""
+    return []
+
+
 def server_added_or_removed(change: Change, context: ReloadContext) -> list[Consequence]:
     if change.after is None:
         return change.impact(Certainty.HAPPENS, Why.SERVER_LEAVES)
