@@ -94,8 +94,10 @@ class Scenario:
 
 def generate(seed: int) -> Scenario:
     rng = random.Random(seed)
-    paces = (1.0, 1.0, 0.3, 0.02)  # the probability of a step in each turn
-    count = rng.randint(1, 3)
+    # A short connection has one small message, and is often over before the engine has seen its handshake complete.
+    short = rng.random() < 0.3
+    paces = (1.0,) if short else (1.0, 1.0, 0.3, 0.02)  # the probability of a step in each turn
+    count = 1 if short else rng.randint(1, 3)
     client, server = (
         Behaviour(
             rounds=[],
@@ -113,15 +115,20 @@ def generate(seed: int) -> Scenario:
         (server if client_closes else client).half_close_in = None  # it sends the unread input
     for side, peer in ((client, server), (server, client)):
         for number in range(count):
-            silent = rng.random() < 0.3 or (side.half_close_in is not None and number > side.half_close_in)
-            writes = [] if silent else [_size(rng) for _ in range(rng.randint(0, 3))]
+            if short:
+                silent = (side is client) != client_closes
+                writes = [] if silent else [rng.randint(1, 2000)]
+            else:
+                silent = rng.random() < 0.3 or (side.half_close_in is not None and number > side.half_close_in)
+                writes = [] if silent else [_size(rng) for _ in range(rng.randint(0, 3))]
             # The proxy reads a server's urgent bytes inline only after the first one.
             several = peer.inline and (side is client or any(URGENT in earlier for earlier in side.rounds))
             for _ in range(0 if silent else rng.choice((0, 0, 1, 3 if several else 1))):
                 writes.insert(rng.randint(0, len(writes)), URGENT)
             side.rounds.append(writes)
     deferred_ack = bool(client.rounds[0]) and rng.random() < 0.5  # without a request, the connection would wait for 200 ms
-    return Scenario(seed, client, server, client_closes, close, rng.choice((0, 0, 1, 2)), deferred_ack, rng.choice(paces))
+    engine_pace = 0.02 if short else rng.choice(paces)
+    return Scenario(seed, client, server, client_closes, close, rng.choice((0, 0, 1, 2)), deferred_ack, engine_pace)
 
 
 def _size(rng: random.Random) -> int:
