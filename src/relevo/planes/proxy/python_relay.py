@@ -318,9 +318,9 @@ class Relay:
             if mask & (EPOLLERR | EPOLLHUP):
                 try:
                     self.server.recv(1, socket.MSG_PEEK)  # a server that has sent something before its reset has accepted
-                except OSError as error:
+                except OSError:
                     self.disconnect()
-                    self.owner.connect_failed(self, error.errno or 0)
+                    self.owner.connect_failed(self)
                     return
             if not mask & EPOLLOUT:
                 return

@@ -500,9 +500,8 @@ static int on_event(struct loop *loop, struct pair *pair, int descriptor, uint32
 			return 0;
 		/* A server that has sent something before its reset has accepted the connection. */
 		if (mask & (EPOLLERR | EPOLLHUP) && recv(descriptor, loop->buffer, 1, MSG_PEEK) < 0) {
-			int error = errno;
 			leave_server(loop, pair);
-			report(loop, pair, FAILED)->detail = error;
+			report(loop, pair, FAILED);
 			return 1;
 		}
 		if (!(mask & EPOLLOUT))

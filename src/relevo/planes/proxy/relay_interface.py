@@ -53,7 +53,7 @@ class Owner(Protocol):
         """Return the current time; ``now`` is that of the current batch."""
 
     def connect_failed(self, relay: Relay, error: int = 0) -> None:
-        """The connection attempt failed, and its socket is closed. ``error`` is the errno, or 0 after a timeout."""
+        """The attempt failed, and its socket is closed. ``error`` is 0 after a reset or an ICMP error, else the errno."""
 
     def half_closed(self, relay: Relay) -> None:
         """One direction has ended."""
