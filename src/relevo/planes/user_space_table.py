@@ -338,11 +338,17 @@ def find_connection(flow: Flow, connections: Iterable[Connection]) -> Connection
 
 
 def _pick_another(service: Service, client: int, port: int, tried: tuple[Server, ...]) -> Candidate | None:
-    """Pick a server that was not tried, by temporarily marking the tried ones as overloaded, which all schedulers skip."""
-    overloaded = [server.overloaded for server in tried]
+    """Pick a server that was not tried, by temporarily marking the tried ones as overloaded, which all schedulers skip.
+
+    The hash schedulers pick a substitute only with their fallback flag, which is therefore set for this pick.
+    """
+    scheduler = service.scheduler
+    overloaded, flags = [server.overloaded for server in tried], scheduler.flags
     for server in tried:
         server.overloaded = True
-    picked = service.scheduler.pick(service.servers, client, port)
+    scheduler.flags |= {"sh-fallback", "mh-fallback"}
+    picked = scheduler.pick(service.servers, client, port)
+    scheduler.flags = flags
     for server, before in zip(tried, overloaded, strict=True):
         server.overloaded = before
     return picked

@@ -396,13 +396,24 @@ class Engine(Loop):
         self.table.close(relay.assignment)
 
     def _reset_server(self, server: Server) -> None:
-        """Reset every connection to a removed server."""
+        """Reset every connection to a removed server. A client that is still connecting is sent to another server."""
         self.sessions.close_spare()
+        relays: list[Relay] = []
         for connection in list(server.connections):
             if isinstance(connection, Session):
                 self.sessions.close(connection)
             else:
-                connection.abort()  # type: ignore[attr-defined]
+                relays.append(connection)  # type: ignore[arg-type]
+        if not all(relay.connected for relay in relays):
+            self.backend.update_counters()  # the native relay does not report each established connection
+        for relay in relays:
+            if relay.connected or not self._serves(relay.assignment.service):
+                relay.abort()
+            else:
+                relay.disconnect()
+                server.connections.discard(relay)
+                self._relays.discard(relay)
+                self._handle_failed_attempt(relay, RejectReason.CONNECT_FAILED)
 
 
 def _client_of(relay: Relay) -> Endpoint:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry, ServiceState
+from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, ServerEntry, ServiceEntry, ServiceState
 from relevo.planes.proxy.detect_keepalive_probes import IDLE_BEFORE_COUNT_S
 from relevo.planes.proxy.engine import CONNECT_TIMEOUT_S, MOVED_VIP_IDLE_S, Engine
 from relevo.planes.proxy.lingering import LINGER_S
@@ -338,6 +338,32 @@ def test_deleting_service_during_connect_resets_the_client(bench: Bench, silent:
     bench.run()
     assert bench.engine.connections() == []
     assert bench.engine.observe() == []
+
+
+def test_removing_a_server_redispatches_only_clients_that_are_still_connecting(bench: Bench, backend: Make) -> None:
+    with socket.create_server((SERVERS + "6", 0), backlog=0) as listener:  # its queue is full after one connection
+        removed = ServerEntry(endpoint=Endpoint(*listener.getsockname()))
+        key = bench.serve(backend(echo("A")).entry, removed, scheduler="fo")
+        with contextlib.ExitStack() as stack:
+            established, connecting = (
+                stack.enter_context(socket.create_connection((VIRTUAL, key.endpoint.port), 5.0)) for _ in range(2)
+            )
+            bench.run()
+            assert bench.engine.apply([DeleteServer(key, removed.endpoint)]) == []
+            assert bench.read(connecting, 9) == b"A\n"
+            with pytest.raises(ConnectionResetError):
+                established.recv(1)
+            assert counts(bench.service()) == [(1, 0)]
+
+
+@pytest.mark.usefixtures("lone_host")
+def test_icmp_network_unreachable_is_a_failure_of_the_server(bench: Bench) -> None:
+    rule = "tcp dport 7 reject with icmp type net-unreachable"
+    shell(f"{program('nft')} table ip t {{ chain c {{ type filter hook input priority 0; {rule}; }}; }}")
+    key = bench.serve(ServerEntry(endpoint=Endpoint(SERVERS + "1", 7)))
+    with socket.create_connection((VIRTUAL, key.endpoint.port), 5.0) as client, pytest.raises(ConnectionResetError):
+        bench.read(client, 1)
+    assert bench.service().refused == {"connect_failed": 1}
 
 
 def test_client_reset_during_connect_is_cleaned_up_at_timeout(bench: Bench, silent: Callable[[], ServerEntry]) -> None:

@@ -8,8 +8,11 @@ import threading
 from collections.abc import Callable
 
 import pytest
+from msgspec.structs import replace
 
+from relevo.model import ServiceKey
 from relevo.model.service_table import AddService, EditServer, EditService, ServiceEntry
+from relevo.schedulers import SCHEDULERS
 from tests.unit.planes.proxy.harness import (
     SERVERS,
     Backend,
@@ -40,20 +43,24 @@ def test_refused_connection_is_redispatched_without_data_loss(plane: ProxyProces
     assert state.refused == {}
 
 
-def test_every_client_is_served_while_one_of_two_servers_refuses(plane: ProxyProcess, backend: Make) -> None:
-    key = plane.serve(backend(echo("A")).entry, closed_port_server())
-    for _ in range(20):
-        with dial(key) as client:
-            assert read_line(client) == b"A\n"
-    assert [(s.active, s.inactive) for s in plane.wait_idle(key).servers] == [(0, 0), (0, 0)]
+@pytest.mark.parametrize("persistence_s", [0, 60])
+def test_no_client_fails_with_any_scheduler_when_a_server_starts_to_refuse(
+    plane: ProxyProcess, backend: Make, persistence_s: int
+) -> None:
+    def server_of(key: ServiceKey, client: str) -> bytes:
+        with dial(key, client) as sock:
+            return read_line(sock)
 
-
-@pytest.mark.parametrize("scheduler", ["rr", "wrr", "lc", "wlc"])
-def test_redispatch_works_with_each_non_hashing_scheduler(plane: ProxyProcess, backend: Make, scheduler: str) -> None:
-    key = plane.serve(backend(echo("A")).entry, closed_port_server(), scheduler=scheduler)
-    for _ in range(4):
-        with dial(key) as client:
-            assert read_line(client) == b"A\n"
+    clients = [f"127.7.1.{number}" for number in range(1, 7)]
+    healthy = backend(echo("A"))
+    for scheduler in SCHEDULERS:
+        failing = backend(echo("B"), SERVERS + "2")
+        key = plane.serve(*(replace(server.entry, weight=10) for server in (healthy, failing)))
+        assert plane.apply(EditService(ServiceEntry(key=key, scheduler=scheduler, persistence_timeout_s=persistence_s))) == []
+        assert b"B\n" in [server_of(key, client) for client in clients], scheduler
+        failing.close()
+        assert {server_of(key, client) for client in clients} == {b"A\n"}, scheduler
+        assert plane.wait_idle(key).refused == {}
 
 
 def test_template_points_to_the_server_that_accepted(plane: ProxyProcess, backend: Make) -> None:
