@@ -11,7 +11,8 @@ on any data plane, provided that the table size is the same.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import gcd
+from itertools import cycle, islice
+from math import gcd, isqrt
 from typing import Final
 
 KEY_1: Final = 2654435761
@@ -90,15 +91,20 @@ def fill(hash_keys: Sequence[tuple[int, int]], weights: Sequence[int], size: int
         number = address + port
         # The skip is never 0 and the size is prime, so each permutation contains every slot.
         permutations.append([kernel_hash(KEY_1, number) % size, kernel_hash(KEY_2, number) % (size - 1) + 1])
-    free = size
-    while True:
-        for server, permutation in enumerate(permutations):
-            slot, skip = permutation
-            for _ in range(claims[server]):
-                while table[slot] >= 0:
-                    slot = (slot + skip) % size
-                table[slot] = server
-                free -= 1
-                if not free:
-                    return table
-            permutation[0] = slot
+    turns = cycle([server for server, count in enumerate(claims) for _ in range(count)])
+    few = isqrt(size) // 2
+    for server in islice(turns, size - few):
+        permutation = permutations[server]
+        slot, skip = permutation
+        while table[slot] >= 0:
+            slot = (slot + skip) % size
+        table[slot], permutation[0] = server, slot
+    # The search for the last few slots would take as long as for all others. Instead, compute how far each is in the permutation.
+    free = [slot for slot, owner in enumerate(table) if owner < 0]
+    for server in islice(turns, few):
+        start, skip = permutations[server]
+        inverse = pow(skip, -1, size)
+        _, slot = min(((slot - start) * inverse % size, slot) for slot in free)
+        table[slot] = server
+        free.remove(slot)
+    return table
