@@ -39,12 +39,13 @@ class Server:
         asyncio.get_running_loop().add_reader(self._listener, self._accept)
 
     def _accept(self) -> None:
-        with contextlib.suppress(BlockingIOError, ConnectionError):  # a health check may reset its connection
-            peer, (address, _) = self._listener.accept()
-            if address == self._checker:
-                self.checked_at.append(time.monotonic())
-            with peer:
-                peer.send(GREETING)
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                peer, (address, _) = self._listener.accept()
+                if address == self._checker:
+                    self.checked_at.append(time.monotonic())
+                with peer, contextlib.suppress(ConnectionError):  # a health check may reset its connection
+                    peer.send(GREETING)
 
     def silence(self) -> None:
         """Drop every SYN, as a host without power does."""
@@ -53,6 +54,7 @@ class Server:
 
     def close(self) -> None:
         """Stop listening. The kernel then responds to every SYN with a reset."""
+        self._accept()  # closing would reset the queued connections, which no load balancer can prevent
         asyncio.get_running_loop().remove_reader(self._listener)
         self._listener.close()
 
