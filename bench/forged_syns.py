@@ -38,7 +38,10 @@ from relevo.observe.health import health_of
 SECONDS = 600
 SYN_RATE = 2000
 """Forged SYNs per second. Their entries expire after a minute, so they do not fill the connection table."""
-CLIENT_RATE = 20
+CASES = (("NAT", 20.0), ("DR", 20.0), ("DR", 0.1))
+"""The forwarding method, and the real connections per second. The last case triggers the most checks: with DR, only the
+handshake of a real client shows that a server responds.
+"""
 SERVERS = ("10.2.0.11", "10.2.0.12")
 DIRECTOR = "10.2.0.1"
 SERVICE = Endpoint(VIRTUAL, PORT)
@@ -98,7 +101,7 @@ def watch_health(run_dir: Path, seconds: int) -> set[str]:
     return kinds
 
 
-async def measure(network: Network, flood: Flood, method: str, seconds: int, rate: int) -> list[str]:
+async def measure(network: Network, flood: Flood, method: str, client_rate: float, seconds: int, rate: int) -> list[str]:
     listen = partial(Server, partial(network.inside, "servers"), checker=DIRECTOR)
     servers = [listen(Endpoint(address, PORT)) for address in SERVERS]
     if method == "DR":
@@ -107,13 +110,13 @@ async def measure(network: Network, flood: Flood, method: str, seconds: int, rat
         await asyncio.to_thread(wait_for_servers, run_dir)
         started_at = time.time()
         with flood.running(rate):
-            async with connecting(partial(network.inside, "client"), SERVICE, CLIENT_RATE) as outcomes:
+            async with connecting(partial(network.inside, "client"), SERVICE, client_rate) as outcomes:
                 problems = await asyncio.to_thread(watch_health, run_dir, seconds)
         events = send_request(run_dir, schema.Events(since_at=started_at)).events
     problems.update(f"{event.name} {event.state}" for event in events if event.kind is EventKind.PROBLEM)  # shorter than a poll
     intervals = [later - earlier for server in servers for earlier, later in itertools.pairwise(server.checked_at)]
     return [
-        method,
+        f"{method}, {client_rate:g} clients/s",
         f"{flood.sent:,}",
         str(sum(event.kind is EventKind.SERVER and event.state == "DOWN" for event in events)),
         ", ".join(sorted(problems)) or "none",
@@ -124,17 +127,18 @@ async def measure(network: Network, flood: Flood, method: str, seconds: int, rat
 
 
 def main(seconds: int = SECONDS, rate: int = SYN_RATE) -> None:
-    def run(method: str) -> list[str]:
+    def run(case: tuple[str, float]) -> list[str]:
+        method, client_rate = case
         with contextlib.closing(Network()) as network:
             add_routes(network, method)
             flood = Flood(network.inside, ("client", "eth0"), ("director", "outside"), SERVICE)
-            return asyncio.run(measure(network, flood, method, seconds, rate))
+            return asyncio.run(measure(network, flood, method, client_rate, seconds, rate))
 
     mount_private_bpffs()
     compile_native("syns")  # once, before the threads need it
     with ThreadPoolExecutor() as pool:
-        rows = [*pool.map(run, ("NAT", "DR"))]
-    header = ["method", "forged SYNs", "servers removed", "problems", "failed clients", "checks per server", "shortest interval"]
+        rows = [*pool.map(run, CASES)]
+    header = ["case", "forged SYNs", "servers removed", "problems", "failed clients", "checks per server", "shortest interval"]
     print_table(f"Forged SYNs for {seconds} s", rows, header)
     save("forged-syns", [], rows=rows)
 
@@ -142,5 +146,5 @@ def main(seconds: int = SECONDS, rate: int = SYN_RATE) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=int, default=SECONDS)
-    parser.add_argument("--rate", type=int, default=SYN_RATE, help="forged SYNs per second, for each forwarding method")
+    parser.add_argument("--rate", type=int, default=SYN_RATE, help="forged SYNs per second, in each case")
     main(**vars(parser.parse_args()))

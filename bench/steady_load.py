@@ -73,7 +73,7 @@ class Outcomes:
 
 
 @contextlib.asynccontextmanager
-async def connecting(namespace: Namespace, to: Endpoint, rate: int) -> AsyncIterator[Outcomes]:
+async def connecting(namespace: Namespace, to: Endpoint, rate: float) -> AsyncIterator[Outcomes]:
     """Open ``rate`` connections per second, regardless of how earlier ones end. Leaving the context waits for all of them."""
     loop, outcomes = asyncio.get_running_loop(), Outcomes()
 
