@@ -15,6 +15,7 @@ import pytest
 from scapy.layers.inet import IP, TCP, UDP
 from scapy.packet import Packet, Raw
 
+from relevo.host.network.source_address import local_address_towards
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Tunnel, TunnelChecksum, TunnelKind
 from relevo.model.service_table import (
     AddServer,
@@ -29,7 +30,6 @@ from relevo.model.service_table import (
 )
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.host_integration import local_address_towards
 from relevo.planes.ebpf.layout import (
     Connection,
     ConnectionFlag,

@@ -10,10 +10,10 @@ from scapy.layers.inet import IP, TCP
 from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
+from relevo.host.network.source_address import local_address_towards
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import Desired, Flow, RetainedServers, ServerEntry, ServiceEntry, TraceDecision
 from relevo.node.balancer.reconcile_table import reconcile
-from relevo.planes.ebpf.host_integration import local_address_towards
 from relevo.planes.ebpf.layout import port_from_network
 from relevo.planes.ebpf.service_index import port_blocks
 from relevo.planes.ebpf.sync_import import SyncImport

@@ -19,6 +19,7 @@ from relevo.config.services.build_model import is_empty, services
 from relevo.config.services.checkers.bfd import SESSIONS
 from relevo.config.services.checkers.file import FILE_WEIGHTS
 from relevo.config.services.checkers.http import HAS_CA
+from relevo.config.services.group_persistence import with_group_persistence
 from relevo.config.services.groups import LOCAL_GROUPS, SERVICE_GROUPS, named_groups
 from relevo.config.services.keywords import SERVICES
 from relevo.config.services.tls import SSL, tls_client
@@ -59,6 +60,7 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
     pools = named_groups(root, LOCAL_GROUPS)
     service_groups = named_groups(root, SERVICE_GROUPS)
     virtual_servers, service_blocks = services(root.given(SERVICES, []), defaults, service_groups, pools, positions)
+    virtual_servers = with_group_persistence(virtual_servers, service_blocks, defaults)
 
     sync_daemon = defaults.given(SYNC_DAEMON) or instances.sync_daemon
     routes = None

@@ -83,6 +83,7 @@ def _desired_for_key(service: VirtualServer, key: ServiceKey, servers: Sequence[
         persistence_timeout_s=service.persistence_timeout_s,
         persistence_granularity=_granularity(service, key),
         persistence_engine=service.persistence_engine,
+        persistence_group=service.persistence_group,
     )
     return Desired(entry, tuple(_at_port(server, key) for server in servers))
 

@@ -15,7 +15,7 @@ from relevo.model.process import NotifyFifos, Processes, ReloadSettings
 from relevo.model.routes import Route, Rule
 from relevo.model.script import Script
 from relevo.model.secret import WithSecrets
-from relevo.model.services import RealServer, VirtualServer
+from relevo.model.services import MarkChain, RealServer, VirtualServer
 from relevo.model.snmp import Snmp
 from relevo.model.sysctls import Sysctl
 from relevo.model.tls import TlsClient
@@ -171,6 +171,8 @@ class GlobalDefs(msgspec.Struct, frozen=True, kw_only=True):
     vrrp_startup_delay_s: float = 0.0
     vrrp_delay_after_boot_s: float = 0.0
     firewall: Firewall = Firewall()
+    mark_chain: MarkChain | None = None
+    """The settings of ``nftables_ipvs``; ``None`` without that keyword."""
     directors: Directors = Directors()
 
 

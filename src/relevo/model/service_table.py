@@ -23,7 +23,7 @@ from msgspec.structs import astuple
 
 from relevo.model.configuration import PlaneTimeouts
 from relevo.model.endpoint import Endpoint, Protocol
-from relevo.model.services import Forwarding, ServiceKey, Shield, Tunnel
+from relevo.model.services import Forwarding, PersistenceGroup, ServiceKey, Shield, Tunnel
 
 
 def flag_names(scheduler: str) -> tuple[str, ...]:
@@ -52,6 +52,8 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Prefix length by which clients are grouped for persistence."""
     persistence_engine: str = ""
     """IPVS module that identifies a persistent session, such as ``sip``; empty for the client's address."""
+    persistence_group: PersistenceGroup | None = None
+    """The group with which the service shares its persistence templates; ``None`` if it has its own."""
     shield: Shield = Shield()
     """SYN flood protection and per-source limits."""
 

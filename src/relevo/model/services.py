@@ -195,6 +195,26 @@ class Shield(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Prefix length by which IPv6 clients are grouped into one source."""
 
 
+class MarkChain(msgspec.Struct, frozen=True, gc=False):
+    """The nftables chain in which the ``ipvs`` data plane marks the packets of groups (``nftables_ipvs``)."""
+
+    table: str = "keepalived_ipvs"
+    """Name of the nftables table."""
+    priority: int = -1
+    """Priority of the chain at the input hook."""
+
+
+class PersistenceGroup(msgspec.Struct, frozen=True, gc=False):
+    """The services of a ``virtual_server_group`` that share their persistence templates (``nftables_ipvs``)."""
+
+    number: int
+    """Identifies the group across reloads."""
+    mark: int
+    """Firewall mark that identifies the group in IPVS; it depends on the order of the virtual servers."""
+    chain: MarkChain | None = None
+    """The chain that sets the mark; ``None`` except on the ``ipvs`` data plane."""
+
+
 class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A virtual service and its pool of real servers."""
 
@@ -225,6 +245,8 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The prefix length of the clients that share a server; 32 or 128 for a single client."""
     persistence_engine: str = ""
     """The IPVS module that identifies a persistent session, such as ``sip``; empty for the client's address."""
+    persistence_group: PersistenceGroup | None = None
+    """Set if persistence applies across all ``members``."""
     delay_loop_s: float = 60.0
     alpha: bool = False
     """Whether servers are out of service until their checks succeed."""
@@ -293,6 +315,15 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         if self.discovered is not None and self.discovered.forwarding is not Forwarding.TUN:
             servers.append(self.endpoint)  # discovered servers have the IP version of the first address
         return bool(servers) and len({":" in end.address for end in (*servers, *(key.endpoint for key in self.keys))}) > 1
+
+    @property
+    def translates_ports(self) -> bool:
+        """Whether NAT may send a connection of a group to another port than the client's."""
+        ports = {server.endpoint.port for server in self.real_servers}
+        ports |= {self.sorry_server.port} if self.sorry_server is not None else set()
+        if self.discovered is not None and self.discovered.forwarding is Forwarding.NAT:
+            return True  # a source may list any port
+        return any(key.last_port or key.endpoint.port != port for port in ports - {0} for key in self.keys)
 
     @property
     def possible_servers(self) -> tuple[RealServer, ...]:

@@ -339,6 +339,13 @@ SERVICE_SETTINGS: Final[tuple[SharedSetting[VirtualServer], ...]] = (
         applies=lambda one, other: bool(one.persistence_timeout_s and other.persistence_timeout_s),
     ),
     SharedSetting(
+        "nftables_ipvs",
+        lambda service: f"with mark {service.persistence_group.mark}" if service.persistence_group else "off",
+        _OTHER_SERVER,
+        "warning",
+        applies=lambda one, other: bool(one.persistence_timeout_s and other.persistence_timeout_s),
+    ),
+    SharedSetting(
         "weight or lvs_method of a real server",
         lambda service: {(server.endpoint, server.weight, server.forwarding) for server in service.possible_servers},
         _DIGESTS_DIFFER,

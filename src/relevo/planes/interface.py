@@ -105,6 +105,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """Whether it opens its own connections to the servers, whatever their forwarding method."""
     counts_refusals: bool = True
     """Whether it counts the connections that get no server."""
+    groups_by_mark: bool = False
+    """Whether persistence across a group (``nftables_ipvs``) needs a firewall-mark service, which cannot translate ports."""
     shared: bool = False
     """Whether the table may hold services of other programs; those are left alone."""
 

@@ -145,6 +145,10 @@ def capabilities(name: str) -> Capabilities:
 
 def adapt(name: str, configuration: Configuration) -> Configuration:
     """Return the configuration as the balancer applies it: with a service for each port, if the data plane has no ranges."""
+    if is_kernel_table(name) and configuration.global_defs.mark_chain is not None:
+        from relevo.planes.ipvs.groups import with_mark_chain
+
+        configuration = with_mark_chain(configuration)
     has_ranges = any(service.has_ranges for service in configuration.virtual_servers)
     return expand_ranges(configuration) if has_ranges and not capabilities(name).port_ranges else configuration
 

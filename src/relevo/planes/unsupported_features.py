@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from ipaddress import ip_address
+from typing import Final
 
 import msgspec
 
@@ -17,6 +18,9 @@ from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.service_table import AddService, EditService, Operation
 from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Capabilities
+
+IPVS_PRIORITY: Final = 99
+"""The priority of IPVS at netfilter's input hook (NF_IP_PRI_NAT_SRC - 1)."""
 
 
 class UnsupportedFeature(msgspec.Struct, frozen=True):
@@ -74,6 +78,14 @@ def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterat
     if service.persistence_engine and not capabilities.persistence_engines:
         message = f"{name}: {plane} does not support persistence_engine: persistence is based on the client's address"
         yield UnsupportedFeature("persistence_engine", message, "use data_plane ipvs")
+    if (
+        capabilities.groups_by_mark
+        and service.persistence_group is not None
+        and len(service.keys) + service.has_ranges > 1
+        and service.translates_ports
+    ):
+        message = f"{name}: {plane} cannot translate ports with nftables_ipvs: each address and port has its own persistence"
+        yield UnsupportedFeature("nftables_ipvs", message, "omit the ports of the servers, or use data_plane ebpf")
     if not capabilities.flood_protection:
         yield from _check_flood_protection(service, plane)
     yield from _check_forwarding(service, capabilities)
@@ -134,6 +146,9 @@ def _check_settings(settings: GlobalDefs, capabilities: Capabilities) -> Iterato
         if sysctl.name not in capabilities.sysctls:
             hint = f"supported settings: {' '.join(sorted(capabilities.sysctls))}" if capabilities.sysctls else "remove it"
             yield UnsupportedFeature("lvs_sysctls", f"{plane} does not support the setting '{sysctl.name}'", hint)
+    if capabilities.groups_by_mark and settings.mark_chain is not None and settings.mark_chain.priority >= IPVS_PRIORITY:
+        message = f"{plane} receives packets before nftables_ipvs has marked them: each address and port has its own persistence"
+        yield UnsupportedFeature("nftables_ipvs_priority", message, f"use a priority below {IPVS_PRIORITY}")
     for keyword, file in (("deny_file", settings.deny_file), ("allow_file", settings.allow_file)):
         if file and not capabilities.flood_protection:
             message = f"{plane} does not support deny and allow lists: {keyword} has no effect"

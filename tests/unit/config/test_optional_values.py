@@ -35,14 +35,6 @@ def test_off_is_reported_where_keepalived_reads_it_as_on():
     assert result.diagnostics.strict_failure() is None
 
 
-@pytest.mark.parametrize("line", ["nftables_ipvs", "nftables_ipvs_priority 1", "nftables_ipvs_start_fwmark 1000"])
-def test_missing_function_is_a_warning_that_allows_a_strict_start(line):
-    result = with_globals(line)
-    (message,) = messages(result)
-    assert message.startswith(f"warning: '{line.split()[0]}' is not implemented yet: ")
-    assert result.diagnostics.strict_failure() is None
-
-
 def test_net_namespace_ipvs_prevents_a_strict_start():
     assert compile_text(f"net_namespace_ipvs other\n{INSTANCE}", "f").diagnostics.strict_failure() is not None
 

@@ -87,5 +87,5 @@ def test_feature_table_has_unique_keys_and_covers_every_support_level():
     ],
 )
 def test_snat_port_range_avoids_the_ephemeral_range(low, high, expected):
-    found = choose(low, high)
+    found = choose(range(low, high + 1))
     assert (len(found), list(found[:1])) == (len(expected), list(expected[:1]))

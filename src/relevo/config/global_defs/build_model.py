@@ -21,6 +21,7 @@ from relevo.config.global_defs.process import fifos, processes
 from relevo.config.language.block_values import Fields
 from relevo.config.services.checkers.misc import MISC_CHECK
 from relevo.config.services.checks import CHECKS
+from relevo.config.services.group_persistence import mark_chain
 from relevo.config.services.keywords import REAL_SERVERS, SERVICES
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.parse_tree import Statement
@@ -50,6 +51,7 @@ def global_defs(root: Fields, defaults: Fields, daemon: SyncDaemon | None, insta
         dumps=defaults.into(DumpFiles),
         directors=_directors(defaults),
         firewall=defaults.into(Firewall),
+        mark_chain=mark_chain(defaults),
         **({} if identity is None else {"script_user": identity[0], "script_group": identity[1]}),
     )
 

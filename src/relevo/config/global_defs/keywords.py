@@ -39,6 +39,7 @@ from relevo.config.language.evaluate import in_braces
 from relevo.config.language.no_effect_keywords import GLOBALS as NO_EFFECT_KEYWORDS
 from relevo.config.language.registry import ASSEMBLED, RELEVO_ONLY, Block, Keyword, Repeat
 from relevo.config.routes.table_names import KEYWORDS as TABLE_NAME_KEYWORDS
+from relevo.config.services.group_persistence import GROUP_KEYWORDS
 from relevo.config.snmp.keywords import GLOBAL_KEYWORDS as SNMP_KEYWORDS
 from relevo.config.vrrp.advanced_keywords import GLOBAL_KEYWORDS as ADVANCED_KEYWORDS
 from relevo.config.vrrp.advert_keywords import GLOBAL_KEYWORDS as ADVERT_KEYWORDS
@@ -154,6 +155,7 @@ GLOBAL_DEFS: Final = Block(
         *ADVANCED_KEYWORDS,
         *LINK_KEYWORDS,
         *PLANE_KEYWORDS,
+        *GROUP_KEYWORDS,
         *PROCESS_KEYWORDS,
         *TABLE_NAME_KEYWORDS,
         *SNMP_KEYWORDS,

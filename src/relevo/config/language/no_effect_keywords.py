@@ -54,7 +54,6 @@ _BUFFERS: Final = "if kernel events are lost, the kernel's state is read again"
 _FIREWALL: Final = "no_accept is implemented with Relevo's own nftables rules"
 _BFD_LIMIT: Final = "BFD runs in the VRRP process, which has no CPU time limit unless vrrp_rlimit_rttime sets one"
 _RX_BUFFERS: Final = "each VRRP socket has room for the simultaneous adverts of a thousand routers"
-_NO_MARKS: Final = "each address and port of a virtual_server_group is a separate service with its own persistence"
 
 BUFFERS: Final = tuple(
     no_effect(f"{name}{force}", boolean() if force else BUFFER, f"{effect} {socket}", _BUFFERS)
@@ -75,9 +74,6 @@ FIREWALL: Final = (
     IPTABLES,
     no_effect("vrrp_ipsets", WORDS, "names of the ipsets that hold the VIPs blocked by no_accept", _FIREWALL),
     no_effect("nftables_ifindex", flag(), "matches interfaces by index instead of by name in nftables rules", _FIREWALL),
-    not_implemented("nftables_ipvs", WORDS, "uses nftables to set a firewall mark for each virtual server group", _NO_MARKS),
-    not_implemented("nftables_ipvs_priority", integer(-(2**31), 2**31 - 1, "a priority"), "priority of the nftables chains that mark virtual server groups", _NO_MARKS),
-    not_implemented("nftables_ipvs_start_fwmark", integer(1, 2**32 - 1, "a mark"), "first firewall mark that is assigned to virtual server groups", _NO_MARKS),
 )  # fmt: skip
 GLOBALS: Final[tuple[Keyword[Any], ...]] = (
     *BUFFERS,

@@ -47,7 +47,7 @@ def port_range_limits(configuration: Configuration, plane: str, severity: Severi
     for service in configuration.virtual_servers if plane in ("ipvs", "proxy") else ():
         if not service.has_ranges or (service.port_count > MAX_EXPANDED_PORTS) is not (severity is Severity.WARNING):
             continue
-        effect = "scheduling, persistence and connection limits apply per port"
+        effect = f"scheduling{'' if service.persistence_group else ', persistence'} and connection limits apply per port"
         if severity is Severity.WARNING:
             effect = "a range that exceeds this limit is not served"
         message = (

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address
 from typing import Final
 
-from relevo.model import Endpoint, Protocol
+from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import Connection, ConnectionFilter
 from relevo.planes.ebpf.layout import Connection as Entry
 from relevo.planes.ebpf.layout import ConnectionFlag, TcpState, address_text, port_from_network, signed
 from relevo.planes.ebpf.loaded_instance import Instance
-from relevo.planes.ebpf.map_entries import PROTOCOL_OF
+from relevo.planes.ebpf.map_entries import PROTOCOL_OF, template_key
 from relevo.planes.ebpf.table import Table
 
 STATES: Final[dict[int, str]] = {state: state.name for state in TcpState}
@@ -41,19 +41,23 @@ def _in_use(instance: Instance, table: Table) -> Iterator[tuple[int, int, Connec
     """Yield slot, client port (network order) and connection of every entry in use, except those of removed servers."""
     servers = table.server_numbers()
     now, hz = instance.jiffies(), instance.settings.hz
+    groups = {template_key(service): service for service in table.services.values() if service.entry.persistence_group}
     for slot, entry in instance.entries():
-        if entry.server not in servers:
-            continue
-        _, server, generation = servers[entry.server]
+        key, server, generation = servers.get(entry.server, (None, None, None))
+        if generation != entry.generation:
+            member = groups.get((bytes(entry.virtual.bytes), 0, entry.protocol)) if entry.flags & ConnectionFlag.GROUP else None
+            key, server = (member.entry.key, table.equivalent_server(member, entry)) if member else (None, None)
         remaining = signed(entry.expires - now)
         # A template does not expire while it controls a connection.
-        if generation == entry.generation and (remaining > 0 or (entry.flags & ConnectionFlag.TEMPLATE and entry.master)):
-            yield slot, entry.client_port, _to_connection(entry, server.endpoint, max(0, remaining) / hz)
+        if key and server and (remaining > 0 or (entry.flags & ConnectionFlag.TEMPLATE and entry.master)):
+            yield slot, entry.client_port, _to_connection(entry, key, server.endpoint, max(0, remaining) / hz)
 
 
-def _to_connection(entry: Entry, server: Endpoint, remaining_s: float) -> Connection:
+def _to_connection(entry: Entry, key: ServiceKey, server: Endpoint, remaining_s: float) -> Connection:
     template = bool(entry.flags & ConnectionFlag.TEMPLATE)
     virtual = Endpoint(address_text(bytes(entry.virtual.bytes)), port_from_network(entry.virtual_port))
+    if entry.flags & ConnectionFlag.GROUP:  # listed under the member that created it
+        virtual = key.endpoint
     if template:
         state = "ASSURED" if entry.flags & ConnectionFlag.ASSURED else "NONE"
     else:

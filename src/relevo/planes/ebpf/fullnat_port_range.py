@@ -1,58 +1,75 @@
-"""Chooses FULLNAT's source ports so that they do not overlap the kernel's ephemeral ports.
+"""Chooses FULLNAT's source ports so that they overlap neither the kernel's ephemeral ports nor the served ports.
 
-Both use the same source address. If a health check and a FULLNAT connection used the same port towards one server, the programs
-would forward the replies to the health check to the client.
+All three may use the same address. If a health check and a FULLNAT connection used the same port towards one server, the programs
+would forward the replies to the health check to the client. On a served port, a late reply would open a connection.
 """
 
 from __future__ import annotations
 
-from pathlib import Path
+from collections.abc import Iterable
+from itertools import chain
 from typing import Final
 
-from relevo.host.network.sysctl import Sysctl
+from relevo.model import Protocol, ServiceKey
+from relevo.planes import port_set
+from relevo.planes.ebpf.layout import PortList
+from relevo.planes.ebpf.loaded_instance import Instance
+from relevo.planes.ephemeral_ports import EphemeralPorts, ephemeral_range
 from relevo.planes.interface import PlaneEvent
 
-RANGE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
-RESERVED: Final = Path("/proc/sys/net/ipv4/ip_local_reserved_ports")
-FIRST, LAST = 1024, 65_535
-DEFAULT_RANGE: Final = (32_768, 60_999)
+UNPRIVILEGED: Final = range(1024, 65_536)
 MIN_PORTS: Final = 8192
 """Minimum number of ports, which is the number of clients that can be connected to one server at a time."""
-DYNAMIC_PORTS: Final = range(49_152, LAST + 1)
+DYNAMIC_PORTS: Final = range(49_152, 65_536)
 """The dynamic ports (RFC 6335 §6). They are reserved if the kernel's range leaves fewer than ``MIN_PORTS`` ports."""
 
 
-def choose(low: int, high: int) -> range:
+def choose(ephemeral: range) -> range:
     """Return the larger range of unprivileged ports outside the kernel's ephemeral range."""
-    return max(range(FIRST, low), range(high + 1, LAST + 1), key=len)
+    return max(range(UNPRIVILEGED.start, ephemeral.start), range(ephemeral.stop, UNPRIVILEGED.stop), key=len)
 
 
-class LocalPorts:
-    def __init__(self) -> None:
-        self._reserved = Sysctl(RESERVED)
+def claim(kernel_ports: EphemeralPorts) -> tuple[range, PlaneEvent | None]:
+    """Return the port range. If the kernel's range leaves too few ports, reserve a part of it and also return an event."""
+    ephemeral = ephemeral_range()
+    free = choose(ephemeral)
+    if len(free) >= MIN_PORTS:
+        return free, None
+    shortage = (
+        f"net.ipv4.ip_local_port_range is {ephemeral[0]} {ephemeral[-1]}, which leaves too few source ports for lb_kind FULLNAT"
+    )
+    reservation = port_set.of_range(DYNAMIC_PORTS)
+    try:
+        kernel_ports.reserve("FULLNAT", reservation)
+    except OSError as error:
+        text = (
+            f"{shortage}; cannot reserve any ({error.strerror}), so this node's own connections may fail: end the range "
+            f"below {DYNAMIC_PORTS.start}"
+        )
+        return DYNAMIC_PORTS, PlaneEvent(text, subject="FULLNAT")
+    text = f"ebpf: {shortage}; reserved {port_set.to_text(reservation)} in net.ipv4.ip_local_reserved_ports"
+    return DYNAMIC_PORTS, PlaneEvent(text)
 
-    def claim(self) -> tuple[range, PlaneEvent | None]:
-        """Return the ports. If the kernel's range leaves too few, reserve a part of it and also return an event."""
-        try:
-            low, high = map(int, RANGE.read_text(encoding="ascii").split())
-        except OSError:
-            return choose(*DEFAULT_RANGE), None
-        free = choose(low, high)
-        if len(free) >= MIN_PORTS:
-            return free, None
-        shortage = f"net.ipv4.ip_local_port_range is {low} {high}, which leaves too few source ports for lb_kind FULLNAT"
-        reservation = f"{DYNAMIC_PORTS.start}-{DYNAMIC_PORTS[-1]}"
-        try:
-            reserved = self._reserved.read()  # a list such as "8080,9148-9150", which may have other entries
-            if reservation not in reserved.split(","):
-                self._reserved.change(",".join(filter(None, (reserved, reservation))))
-        except OSError as error:
-            text = (
-                f"{shortage}; cannot reserve any ({error.strerror}), so this node's own connections may fail: end the range "
-                f"below {DYNAMIC_PORTS.start}"
-            )
-            return DYNAMIC_PORTS, PlaneEvent(text, subject="FULLNAT")
-        return DYNAMIC_PORTS, PlaneEvent(f"ebpf: {shortage}; reserved {reservation} in net.ipv4.ip_local_reserved_ports")
 
-    def restore(self) -> None:
-        self._reserved.restore()
+class SourcePorts:
+    """Writes the port range to the settings, and the ports that remain beside the services to the map ``unserved_ports``."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._written: dict[Protocol, int] = {}
+
+    def update(self, ports: range, keys: Iterable[ServiceKey]) -> None:
+        """Use ``ports``, except those of ``keys``, which are the services on FULLNAT's source addresses."""
+        settings = self._instance.settings
+        settings.local_port_first, settings.local_port_count = ports.start, len(ports)
+        usual = port_set.of_range(ports)
+        usable = usual | port_set.of_range(UNPRIVILEGED) & ~port_set.of_range(ephemeral_range())
+        keys = list(keys)
+        for index, protocol in enumerate((Protocol.TCP, Protocol.UDP)):
+            served = port_set.of_keys(key for key in keys if key.protocol is protocol)
+            unserved = usable & ~served if served & usual else 0  # with an empty list, the programs use the port range
+            if self._written.get(protocol) != unserved:
+                value = PortList(count=unserved.bit_count())
+                value.port[: value.count] = list(chain.from_iterable(port_set.to_ranges(unserved)))
+                self._instance.maps["unserved_ports"].update(index.to_bytes(4, "little"), bytes(value))
+                self._written[protocol] = unserved

@@ -4,7 +4,8 @@
     netfilter          lets the firewall filter new connections
     IpsecPolicies      sends packets to IPsec-protected networks through the kernel's stack
     loopback_sysctls   sets the sysctls of ``lo`` that the programs need
-    local_ports        gives FULLNAT source ports that the kernel does not use
+    SourcePorts        gives FULLNAT source ports that neither the kernel nor a service uses
+    EphemeralPorts     keeps the kernel from using served ports for its own connections
 
 The kernel announces most changes by netlink. ``refresh`` runs every few seconds to detect the others, such as iptables rules.
 """
@@ -13,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 import time
 from collections.abc import Callable, Iterable
 from ipaddress import IPv4Network, IPv6Network
@@ -21,14 +21,16 @@ from typing import Final
 
 from relevo.host.network.netlink import ROUTE, XFRM, request_once
 from relevo.host.network.netlink_monitor import NetlinkMonitor
-from relevo.planes.ebpf import loopback_sysctls
+from relevo.model import Protocol
+from relevo.planes.ebpf import fullnat_port_range, loopback_sysctls
 from relevo.planes.ebpf.attach import Attacher
-from relevo.planes.ebpf.fullnat_port_range import LocalPorts
+from relevo.planes.ebpf.fullnat_port_range import SourcePorts
 from relevo.planes.ebpf.layout import mapped
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.netfilter import NetfilterProgram
 from relevo.planes.ebpf.syscall import Map
 from relevo.planes.ebpf.table import Table
+from relevo.planes.ephemeral_ports import EphemeralPorts
 from relevo.planes.interface import PlaneEvent
 from relevo.planes.run_in_thread import in_thread
 from relevo.wire import xfrm
@@ -52,7 +54,8 @@ class HostIntegration:
         self._netfilter = NetfilterProgram(instance)
         self._policies = IpsecPolicies(instance.maps["policies"], instance.maps["neighbours"])
         self._source_validation = loopback_sysctls.SourceValidation()
-        self._local_ports = LocalPorts()
+        self._source_ports = SourcePorts(instance)
+        self._kernel_ports = EphemeralPorts()
         self._addresses = NetlinkMonitor(ROUTE, ADDRESS_CHANGES, self._on_address_change)
         self._addresses_changed = False
         self._links = NetlinkMonitor(ROUTE, LINK_CHANGES, self._on_link_change)
@@ -76,14 +79,22 @@ class HostIntegration:
         families = self._table.families()
         events = loopback_sysctls.enable_route_lookups(families)
         events += await self._netfilter.update(marks=self._table.has_marks, ipv6=6 in families)
-        if self._table.uses_fullnat:
-            ports, event = self._local_ports.claim()
-            self._table.use_local_ports(ports)
-            if event is not None:
-                events.append(event)
+        events += self._separate_ports()
         # A problem (``subject``) is reported for as long as it lasts; a plain log line is reported once.
         self._report([event for event in events if event.subject or event not in self._last_events])
         self._last_events = events
+
+    def _separate_ports(self) -> list[PlaneEvent]:
+        """Keep the served ports, FULLNAT's source ports and the kernel's ephemeral ports apart."""
+        events, services = [], self._table.services
+        if sources := self._table.fullnat_addresses():
+            ports, event = fullnat_port_range.claim(self._kernel_ports)
+            self._source_ports.update(ports, (key for key in services if key.endpoint.address in sources and not key.mark))
+            events += [event] if event is not None else []
+        # In a service for many ports, the programs recognise the replies to a connected socket, and so to all TCP sockets.
+        keys = (key for key in services if key.protocol is Protocol.UDP or (key.endpoint.port and not key.last_port))
+        servers = (server.entry.endpoint.address for service in services.values() for server in service.servers)
+        return events + self._kernel_ports.exclude_services(keys, servers)
 
     def _on_address_change(self) -> None:
         self._addresses_changed = True
@@ -127,27 +138,9 @@ class HostIntegration:
         self._netfilter.detach()
         await self.close()
         self._source_validation.restore()
-        self._local_ports.restore()
+        self._kernel_ports.restore()
         loopback_sysctls.restore()
         await in_thread(self.attacher.detach)
-
-
-def local_address_towards(address: str) -> str:
-    """Return the source address of this node's packets to ``address``, or the unspecified address if there is no route.
-
-    A local address is returned unchanged, even if the kernel would choose the primary address of its interface.
-    """
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        if family == socket.AF_INET:
-            with contextlib.suppress(OSError):  # this succeeds only for a local address, whereas bind(2) may accept any
-                probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
-                return address
-        try:
-            probe.connect((address, 9))  # sends nothing: this only triggers a route lookup, so the port is arbitrary
-        except OSError:
-            return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - not a listening address
-        return str(probe.getsockname()[0])
 
 
 # IPsec policies: the programs send packets to a protected network through the kernel's stack.

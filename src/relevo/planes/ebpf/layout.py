@@ -55,6 +55,7 @@ class ConnectionFlag(enum.IntFlag):
     STREAM = 1024
     HANDSHAKE = 1 << 11
     RETRANSMITTED = 1 << 12
+    GROUP = 8192
     ODD = 1 << 14
     DOUBTED = 1 << 15
 
@@ -143,6 +144,7 @@ class ServiceFlag(enum.IntFlag):
     SYN_PROOF = 128
     LIMITED = 256
     RANGE = 512
+    GROUPED = 1024
 
 
 class Counters(_Value):
@@ -176,6 +178,12 @@ class ServiceValue(_Value):
         ("refused", c_uint64),
         ("former", Counters),
     ]
+
+
+class ServiceGroup(_Value):
+    """A value of the map ``service_groups``."""
+
+    _fields_ = [("number", c_uint64), ("mark", c_uint32), ("reserved", c_uint32)]
 
 
 class TunnelNumber(enum.IntEnum):
@@ -231,6 +239,12 @@ class RefusalsValue(_Value):
     """The new connections of a service that had a server but were dropped."""
 
     _fields_ = [("table_full", c_uint64), ("no_port", c_uint64)]
+
+
+class PortList(_Value):
+    """A value of the map ``unserved_ports``. These ports are in host order."""
+
+    _fields_ = [("count", c_uint32), ("port", c_uint16 * (1 << 16))]
 
 
 # -- routes ------------------------------------------------------------------------------------------------------------

@@ -30,7 +30,7 @@ UNALIGNED_ACCESS_ARCHITECTURES: Final = frozenset(("x86_64", "aarch64"))
 """Architectures that support unaligned access. User-mode Linux is configured without it even on these."""
 SHOWN_LINES: Final = 20
 """Number of verifier log lines to show. The last lines contain the reason."""
-STATISTICS: Final = ("processed ", "verification time ", "stack depth ")
+STATISTICS: Final = ("processed ", "verification time ", "stack depth ", "subprog ")
 """Prefixes of verifier log lines that do not explain a rejection."""
 
 _PRINT = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_int, ctypes.c_char_p, ctypes.c_void_p)
@@ -145,7 +145,7 @@ class Object:
         lines = []
         for name, log in self._logs.items():
             text = log.value.decode(errors="replace").strip().splitlines()
-            lines += [f"  {name}: {line}" for line in text[-SHOWN_LINES:] if not line.startswith(STATISTICS)]
+            lines += [f"  {name}: {line}" for line in text if not line.startswith(STATISTICS)]
         message = f"cannot load {self._path.name}: the kernel ({os.uname().release}) rejected it: {os.strerror(number)}"
         hint = "the ebpf data plane requires CAP_BPF, CAP_PERFMON, CAP_NET_ADMIN and Linux 6.1 or later"
         return PlaneError("\n".join([message, *lines[-SHOWN_LINES:]]), hint=hint)

@@ -31,6 +31,7 @@ from relevo.planes.ebpf.map_sizes import Sizes
 from relevo.planes.ebpf.object_paths import PROGRAMS, REQUIRED, object_file
 from relevo.planes.ebpf.pins import ROOT, ensure_bpf_fs, remove_pins
 from relevo.planes.ebpf.syscall import Map
+from relevo.planes.ephemeral_ports import DEFAULT_RANGE
 
 HZ_VALUES: Final = (100, 250, 300, 1000)
 """The possible values of CONFIG_HZ."""
@@ -192,9 +193,7 @@ def _initialise(instance: Instance) -> None:
     settings.key[0], settings.key[1] = secrets.randbits(64), secrets.randbits(64)
     settings.bucket_mask = instance.maps["buckets"].max_entries - 1
     settings.replies_per_second = REPLIES_PER_SECOND
-    ports = fullnat_port_range.choose(
-        *fullnat_port_range.DEFAULT_RANGE
-    )  # a default; the host's range is read once FULLNAT needs ports
+    ports = fullnat_port_range.choose(DEFAULT_RANGE)  # the host's range is read once FULLNAT needs ports
     settings.local_port_first, settings.local_port_count = ports.start, len(ports)
 
 

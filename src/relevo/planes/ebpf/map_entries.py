@@ -138,6 +138,14 @@ def key_bytes(key: ServiceKey) -> bytes:
     return bytes(value)
 
 
+def template_key(service: Service) -> tuple[bytes, int, int]:
+    """Return the virtual address, port and protocol of a service's persistence templates (``bpf/persistence.h``)."""
+    value, group = service.value, service.entry.persistence_group
+    if group is None:
+        return bytes(value.address.bytes), value.port, value.protocol
+    return struct.pack("<2Q", group.number, 6 if service.entry.key.is_ipv6 else 4), 0, value.protocol
+
+
 def mask_bytes(prefix: int, ipv6: bool) -> bytes:
     """Return a netmask of 16 bytes. An IPv4 address is mapped into IPv6, so its bits are the last 32."""
     bits = prefix if ipv6 else 96 + prefix

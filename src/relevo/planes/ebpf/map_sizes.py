@@ -47,6 +47,7 @@ class Sizes(msgspec.Struct, frozen=True):
             "buckets": self.buckets(),
             "service_index": self.services,
             "services": self.services,
+            "service_groups": self.services,
             "servers": self.servers,
             "traffic": self.servers,
             "handshakes": self.servers,

@@ -36,6 +36,8 @@ def copy_templates(instance: Instance, heirs: Heirs, added: Container[Service]) 
     for place, template in instance.entries():
         if not template.flags & ConnectionFlag.TEMPLATE or (template.server, template.generation) not in by_slot:
             continue
+        if template.flags & ConnectionFlag.GROUP:  # it already applies to the successor
+            continue
         service, server = by_slot[template.server, template.generation]
         timeout = jiffies_of(service.entry.persistence_timeout_s, hz) if service in added else 0
         remaining = timeout if template.master else min(timeout, signed(template.expires - now))

@@ -32,7 +32,7 @@ from relevo.planes.ebpf.layout import (
     port_to_network,
 )
 from relevo.planes.ebpf.loaded_instance import Instance
-from relevo.planes.ebpf.map_entries import PROTOCOL_OF, Server, Service
+from relevo.planes.ebpf.map_entries import PROTOCOL_OF, Server, Service, template_key
 from relevo.planes.ebpf.table import Table
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_sync import Entry
@@ -212,11 +212,14 @@ class SyncImport(msgspec.Struct):
         virtual = entry.virtual
         if entry.is_template and not entry.protocol:  # a firewall-mark template has the mark in place of the address
             virtual = entry.mark.to_bytes(4, "big")
-        # A range has one template per client. A peer with a service for each port sends templates for any of them.
-        in_range = entry.is_template and service.entry.key.last_port
+        protocol, port = entry.protocol, port_to_network(entry.virtual_port)
+        # A range or a group has one template per client. A peer may send it for any of their ports.
+        if entry.is_template and (service.entry.key.last_port or service.entry.persistence_group is not None):
+            virtual, port, protocol = template_key(service)
+            flags |= ConnectionFlag.GROUP if service.entry.persistence_group is not None else 0
         connection = Connection(
-            virtual_port=service.value.port if in_range else port_to_network(entry.virtual_port),
-            protocol=entry.protocol,
+            virtual_port=port,
+            protocol=protocol,
             state=state,
             flags=flags,
             server=server.number,
@@ -255,4 +258,6 @@ def _service_keys(entry: Entry, table: Table) -> list[ServiceKey]:
         key = ServiceKey(protocol, Endpoint(virtual, entry.virtual_port))
         keys += [key] if key in table.services else table.ranges.ranges(key)
         keys.append(ServiceKey(protocol, Endpoint(virtual)))
+    elif entry.is_template and (member := table.group_member(entry.mark, ipv6=len(entry.client) == 16)):
+        keys.append(member)
     return keys

@@ -34,15 +34,18 @@ from relevo.model.service_table import (
     ServiceState,
     Traffic,
 )
+from relevo.model.services import PersistenceGroup
 from relevo.planes.ebpf.array_slot_allocator import SlotAllocator
 from relevo.planes.ebpf.flood_protection import FloodProtection
 from relevo.planes.ebpf.handshakes import HandshakeCounters
 from relevo.planes.ebpf.layout import (
+    Connection,
     ConnectionFlag,
     Counters,
     SchedulerNumber,
     ServerValue,
     ServiceFlag,
+    ServiceGroup,
     ServiceValue,
     SettingFlag,
     address_text,
@@ -66,6 +69,7 @@ from relevo.planes.ebpf.map_entries import (
     mask_bytes,
     server_entry,
     service_entry,
+    template_key,
     traffic_of,
 )
 from relevo.planes.ebpf.mmap_array import MmapArray
@@ -299,6 +303,11 @@ class Table:
             flags |= ServiceFlag.ANY_PORT
         if key.last_port:
             flags |= ServiceFlag.RANGE
+        if (group := entry.persistence_group) is not None:
+            self._instance.maps["service_groups"].update(
+                service.number.to_bytes(4, "little"), bytes(ServiceGroup(group.number, group.mark))
+            )
+            flags |= ServiceFlag.GROUPED
         if entry.one_packet:
             flags |= ServiceFlag.ONE_PACKET
         if entry.refuses_by_reset:
@@ -316,8 +325,7 @@ class Table:
         value.flags = flags
 
     def _delete_templates(self, service: Service) -> None:
-        value = service.value
-        virtual = (bytes(value.address.bytes), value.port, value.protocol)
+        virtual = template_key(service)
         for slot, entry in self._instance.entries():
             if not entry.flags & ConnectionFlag.TEMPLATE:
                 continue
@@ -509,17 +517,26 @@ class Table:
         for service in self.services.values():
             self._write_service(service)
 
-    def use_local_ports(self, ports: range) -> None:
-        settings = self._instance.settings
-        settings.local_port_first, settings.local_port_count = ports.start, len(ports)
-
     @property
     def has_marks(self) -> bool:
         return any(key.mark for key in self.services)
 
-    @property
-    def uses_fullnat(self) -> bool:
-        return any(server.entry.forwarding is Forwarding.FULLNAT for server in self._servers())
+    def fullnat_addresses(self) -> set[str]:
+        """Return the source addresses that FULLNAT uses."""
+        values = (server.value for server in self._servers() if server.entry.forwarding is Forwarding.FULLNAT)
+        ranges = {(value.snat_first, value.snat_count) for value in values}
+        return {address for first, count in ranges for address in self._snat_addresses.read_range(first, count)}
+
+    def equivalent_server(self, member: Service, template: Connection) -> ServerEntry | None:
+        """Return the server that a group's template selects in ``member``, after the template's own slot has been freed."""
+        freed = self._slots[template.server]
+        address = address_text(bytes(freed.address.bytes)) if freed.generation == template.generation + 1 else ""
+        return next((server.entry for server in member.servers if server.entry.endpoint.address == address), None)
+
+    def group_member(self, mark: int, *, ipv6: bool) -> ServiceKey | None:
+        """Return a member of the group that has this firewall mark in IPVS."""
+        groups = ((key, service.entry.persistence_group) for key, service in list(self.services.items()))
+        return next((key for key, group in groups if group is not None and group.mark == mark and key.is_ipv6 == ipv6), None)
 
     def families(self) -> set[int]:
         """Return the address families (4, 6) of the servers and of their clients."""
@@ -605,6 +622,11 @@ class Table:
     def _adopt_service(self, number: int, value: ServiceValue, last_port: int) -> None:
         shield = self._flood_protection.read(number, value.flags, ipv6=is_ipv6(value))
         service = Service(service_entry(value, self._instance.settings.hz, shield, last_port), number, value)
+        if value.flags & ServiceFlag.GROUPED:
+            group = ServiceGroup.from_buffer_copy(
+                self._instance.maps["service_groups"].lookup(number.to_bytes(4, "little")) or b""
+            )
+            service.entry = replace(service.entry, persistence_group=PersistenceGroup(group.number, group.mark))
         self._lists.adopt(service)
         service.servers = [self._adopted_server(slot, self._slots[slot]) for slot in service.written]
         for server in service.servers:

@@ -42,10 +42,13 @@ from relevo.model.service_table import (
     SyncState,
     SyncTask,
     Trace,
+    TraceDecision,
 )
+from relevo.planes.ephemeral_ports import EphemeralPorts
 from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.ipvs import convert, reset_filter, sync
+from relevo.planes.ipvs.groups import Groups
 from relevo.planes.ipvs.handover import Handover
 from relevo.planes.ipvs.handshakes import HandshakeEstimator
 from relevo.planes.ipvs.kernel import PROC, KernelIpvs
@@ -53,7 +56,7 @@ from relevo.planes.ipvs.trace import trace
 from relevo.planes.no_access_lists import NoAccessLists
 from relevo.planes.run_in_thread import in_thread
 from relevo.wire import ipvs_netlink as wire
-from relevo.wire.ipvs_netlink import Command, Destination, Timeouts
+from relevo.wire.ipvs_netlink import Command, Destination, Service, Timeouts
 from relevo.wire.ipvs_proc import read_connections
 from relevo.wire.netlink import Malformed
 
@@ -86,6 +89,7 @@ def ipvs_capabilities() -> Capabilities:
         template_lag_s=TIME_WAIT_S + TEMPLATE_EXTENSION_S,
         counts_refusals=False,
         shared=True,
+        groups_by_mark=True,
     )
 
 
@@ -104,6 +108,8 @@ class IpvsPlane(NoAccessLists):
         self._sync_problem = ""
         self._handover = Handover(self._queue_event)
         self._handshakes = HandshakeEstimator()
+        self._groups = Groups(self._read_service, self._write, self._queue_event)
+        self._kernel_ports = EphemeralPorts()
         self._floating: frozenset[str] = frozenset()
         self._previous_sysctls: dict[str, Sysctl] = {}  # the original values
 
@@ -127,28 +133,41 @@ class IpvsPlane(NoAccessLists):
         return await self._handshakes.failing_servers()
 
     def _observe(self, kernel: KernelIpvs) -> list[ServiceState]:
-        states = []
-        for service in kernel.services():
-            key = convert.key_of(service.identity)
-            if key is None:
-                continue
-            entry = convert.entry_of(service, key)
-            declared = self._declared.get(key)
-            if declared is not None and _matches(declared, entry, may_lack_engine=key in self._without_engine):
-                if entry.scheduler == FALLBACK != declared.scheduler:
-                    text = f"scheduler '{declared.scheduler}' is not available in this kernel: {key} uses {FALLBACK} instead"
-                    self._events.append(PlaneEvent(text, subject=f"lb_algo {declared.scheduler}"))
-                if entry.persistence_engine != declared.persistence_engine:
-                    subject = f"persistence_engine {declared.persistence_engine}"
-                    text = f"{subject} is not available in this kernel: {key} uses the client's address instead"
-                    self._events.append(PlaneEvent(text, subject=subject))
-                entry = declared
-            servers = tuple(
-                convert.server_state(destination, self._server_entry(key, destination))
-                for destination in reversed(kernel.destinations(service.identity))  # the kernel lists the newest first
-            )
-            states.append(convert.service_state(service, entry, servers))
-        return states
+        table = self._groups.observe(self._read_table(kernel))
+        servers = (server.server.endpoint.address for state in table for server in state.servers)
+        self._events += self._kernel_ports.exclude_services((state.service.key for state in table), servers)
+        return table
+
+    def _read_table(self, kernel: KernelIpvs) -> list[ServiceState]:
+        keyed = ((convert.key_of(service.identity), service) for service in kernel.services())
+        return [self._state(kernel, key, service) for key, service in keyed if key is not None]
+
+    def _read_service(self, key: ServiceKey) -> ServiceState | None:
+        assert self._kernel is not None
+        try:
+            return self._state(self._kernel, key, self._kernel.service(convert.identity_of(key)))
+        except OSError as error:
+            if error.errno != errno.ESRCH:
+                raise
+        return None
+
+    def _state(self, kernel: KernelIpvs, key: ServiceKey, service: Service) -> ServiceState:
+        entry = convert.entry_of(service, key)
+        declared = self._declared.get(key)
+        if declared is not None and _matches(declared, entry, may_lack_engine=key in self._without_engine):
+            if entry.scheduler == FALLBACK != declared.scheduler:
+                text = f"scheduler '{declared.scheduler}' is not available in this kernel: {key} uses {FALLBACK} instead"
+                self._events.append(PlaneEvent(text, subject=f"lb_algo {declared.scheduler}"))
+            if entry.persistence_engine != declared.persistence_engine:
+                subject = f"persistence_engine {declared.persistence_engine}"
+                text = f"{subject} is not available in this kernel: {key} uses the client's address instead"
+                self._events.append(PlaneEvent(text, subject=subject))
+            entry = declared
+        servers = tuple(
+            convert.server_state(destination, self._server_entry(key, destination))
+            for destination in reversed(kernel.destinations(service.identity))  # the kernel lists the newest first
+        )
+        return convert.service_state(service, entry, servers)
 
     def _server_entry(self, key: ServiceKey, destination: Destination) -> ServerEntry:
         """Return the applied entry of a server if the kernel has its equivalent, else the kernel's entry."""
@@ -160,9 +179,18 @@ class IpvsPlane(NoAccessLists):
 
     async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         """Change the table, in batches of netlink messages. The kernel keeps the connections of every removed server."""
-        return await self._with_kernel(lambda kernel: self._apply(kernel, operations))
+        return await self._with_kernel(lambda kernel: self._apply(operations))
 
-    def _apply(self, kernel: KernelIpvs, operations: Sequence[Operation]) -> list[Refused]:
+    def _apply(self, operations: Sequence[Operation]) -> list[Refused]:
+        self._groups.release_marks(operations)
+        refused = self._write(operations)
+        rejected = {id(each.operation) for each in refused}
+        self._groups.applied(operation for operation in operations if id(operation) not in rejected)
+        return refused
+
+    def _write(self, operations: Sequence[Operation]) -> list[Refused]:
+        kernel = self._kernel
+        assert kernel is not None
         refused = {}  # the index of an operation → why it failed
         commands = {}
         for index, operation in enumerate(operations):
@@ -224,7 +252,15 @@ class IpvsPlane(NoAccessLists):
 
     def _trace(self, kernel: KernelIpvs, flow: Flow) -> Trace:
         keeps_quiesced = (SYSCTLS / "expire_quiescent_template").read_text(encoding="ascii").strip() == "0"
-        return trace(flow, self._observe(kernel), list(_read_connections()), keeps_quiesced=keeps_quiesced)
+        table, connections = self._read_table(kernel), list(_read_connections())
+        result = trace(flow, table, connections, keeps_quiesced=keeps_quiesced)
+        mark = self._groups.mark_of(result.service) if result.service is not None else 0
+        if not mark or result.by is TraceDecision.CONNECTION:
+            return result
+        marked = trace(msgspec.structs.replace(flow, mark=mark), table, connections, keeps_quiesced=keeps_quiesced)
+        server = marked.server and Endpoint(marked.server.address, flow.virtual.port)
+        candidates = tuple(Endpoint(candidate.address, flow.virtual.port) for candidate in marked.candidates)
+        return msgspec.structs.replace(marked, service=result.service, server=server, candidates=candidates)
 
     async def drop(self, selection: ConnectionFilter) -> int:
         raise PlaneError(
@@ -311,6 +347,9 @@ class IpvsPlane(NoAccessLists):
         declared = [DeleteService(key) for key in self._declared]
         if declared:
             await self.apply(declared)
+        if self._kernel is not None:
+            await self._with_kernel(lambda kernel: self._groups.remove())
+        self._kernel_ports.restore()
         await self.close()
 
     async def _with_kernel(self, work: Callable[[KernelIpvs], Result]) -> Result:

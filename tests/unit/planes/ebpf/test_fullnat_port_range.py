@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from relevo.planes import ephemeral_ports
 from relevo.planes.ebpf import fullnat_port_range
 
 
@@ -28,14 +29,14 @@ def test_fullnat_ports_do_not_overlap_ephemeral_ports(
     reserved_while_running: str,
 ) -> None:
     for name, text in (("RANGE", ephemeral_range), ("RESERVED", reserved)):
-        monkeypatch.setattr(fullnat_port_range, name, tmp_path / name)
+        monkeypatch.setattr(ephemeral_ports, name, tmp_path / name)
         (tmp_path / name).write_text(f"{text}\n")
-    fullnat_ports = fullnat_port_range.LocalPorts()
-    claimed, event = fullnat_ports.claim()
-    assert ((claimed[0], claimed[-1]), fullnat_port_range.RESERVED.read_text(), bool(event)) == (
+    kernel_ports = ephemeral_ports.EphemeralPorts()
+    claimed, event = fullnat_port_range.claim(kernel_ports)
+    assert ((claimed[0], claimed[-1]), ephemeral_ports.RESERVED.read_text().strip(), bool(event)) == (
         ports,
-        f"{reserved_while_running}\n",
+        reserved_while_running,
         bool(reserved_while_running),
     )
-    fullnat_ports.restore()
-    assert fullnat_port_range.RESERVED.read_text() == f"{reserved}\n"
+    kernel_ports.restore()
+    assert ephemeral_ports.RESERVED.read_text() == f"{reserved}\n"

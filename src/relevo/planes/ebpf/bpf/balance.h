@@ -9,6 +9,7 @@
 #pragma once
 #include "netfilter_admit.h"
 #include "encapsulate.h"
+#include "host_socket.h"
 #include "source_limit.h"
 #include "connection_create.h"
 #include "route.h"
@@ -217,6 +218,19 @@ INLINE int load_entry(struct job *job, __u32 slot_id)
 	return !!job->entry;
 }
 
+/* Returns the slot for a server's packet, or NOWHERE. */
+GLOBAL __u32 find_server_slot(void)
+{
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
+	__u32 slot_id;
+
+	if (!s || !p)
+		return NOWHERE;
+	slot_id = find_reverse(s, p, 0);
+	return slot_id == NOWHERE ? find_translation(p) : slot_id;
+}
+
 #ifdef RELEVO_XDP
 
 /* These load the connection of a client's or a server's packet into the job. They return false if there is none. */
@@ -235,8 +249,8 @@ INLINE int load_server_entry(struct job *job)
 #else
 
 /*
- * These return the slot for a client's or a server's packet, or NOWHERE. The verifier treats the result of a global function as
- * unknown, so it checks the following code once, instead of once per slot and path. That code is too large for repeated checks.
+ * Returns the slot for a client's packet, or NOWHERE. The verifier treats the result of a global function as unknown,
+ * so it checks the following code once, instead of once per slot and path. That code is too large for repeated checks.
  */
 GLOBAL __u32 find_client_slot(void)
 {
@@ -244,18 +258,6 @@ GLOBAL __u32 find_client_slot(void)
 	struct packet *p = get_packet();
 
 	return s && p ? find_forward(s, p, 0) : NOWHERE;
-}
-
-GLOBAL __u32 find_server_slot(void)
-{
-	struct settings *s = get_settings();
-	struct packet *p = get_packet();
-	__u32 slot_id;
-
-	if (!s || !p)
-		return NOWHERE;
-	slot_id = find_reverse(s, p, 0);
-	return slot_id == NOWHERE ? find_translation(p) : slot_id;
 }
 
 INLINE int load_client_entry(struct job *job)
@@ -572,11 +574,13 @@ RARE enum reason begin_connection(frame_t *frame, struct job *job)
 	job->packet->mark = 0;
 #else
 	job->packet->mark = job->packet->flags & SETTING_MARKS ? frame->mark : 0;
-	/* A port-based mark rule also marks replies, and br_netfilter applies it before TC. Replies must not open connections. */
-	if (unlikely(job->packet->mark) && find_server_slot() != NOWHERE)
-		return PASS_NOT_OURS;
 #endif
+	/* A reply can match a service: by a mark rule for its ports, or because FULLNAT's source address is also a VIP. */
+	if (unlikely(maybe_server(job->settings, &job->packet->source)) && find_server_slot() != NOWHERE)
+		return PASS_NOT_OURS;
 	service = find_service();
+	if (accept_host_reply(frame, job->packet, service))
+		return PASS_NOT_OURS;
 	reason = check_admission(frame, job, &service);
 	if (reason != GO_ON)
 		return reason;

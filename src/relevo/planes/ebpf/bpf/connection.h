@@ -178,14 +178,24 @@ INLINE struct connection *entry_at(__u32 number)
 	return &b->slot[slot];
 }
 
+/* Whether the servers in two slots have the same address. */
+GLOBAL int is_same_host(__u32 one, __u32 other)
+{
+	struct server *a = bpf_map_lookup_elem(&servers, &one), *b = bpf_map_lookup_elem(&servers, &other);
+
+	return a && b && same_address(&a->address, &b->address);
+}
+
 /* The template of `c` in slot `master` - 1, or null. Another entry may have reused that slot. */
 INLINE struct connection *template_of(const struct connection *c, __u32 master)
 {
 	struct connection *t = master ? entry_at(master - 1) : 0;
 
-	if (!t || !(t->flags & CONNECTION_TEMPLATE) || !t->master || t->server != c->server || t->generation != c->generation)
+	if (!t || !(t->flags & CONNECTION_TEMPLATE) || !t->master)
 		return 0;
-	return t;
+	if (likely(t->server == c->server && t->generation == c->generation))
+		return t;
+	return t->flags & CONNECTION_GROUP && is_same_host(t->server, c->server) ? t : 0;
 }
 
 INLINE void translation_of(const struct connection *c, const struct server *s, struct translation_key *key)

@@ -2,6 +2,7 @@
 /* Opens connections: checks the packet, picks a server (by template, else by the scheduler), and inserts the entry. */
 #pragma once
 #include "parse.h"
+#include "persistence.h"
 #include "schedule.h"
 #include "service.h"
 #include "tcp_state.h"
@@ -28,77 +29,6 @@ INLINE enum reason may_open(const struct packet *p, const struct service *servic
 	return GO_ON;
 }
 
-/* Fills in the key of the template of `p`'s client. */
-INLINE void fill_template(const struct packet *p, const struct service *service, struct connection *t)
-{
-	__builtin_memset(t, 0, sizeof(*t));
-	t->client.half[0] = p->source.half[0] & service->mask.half[0];
-	t->client.half[1] = p->source.half[1] & service->mask.half[1];
-	t->virtual = service->address;
-	t->virtual_port = service->port;
-	t->protocol = service->protocol;
-	t->flags = CONNECTION_TEMPLATE;
-}
-
-/* Whether a template's server can still be used. */
-INLINE int usable(const struct packet *p, const struct connection *t, const struct server *s)
-{
-	if (s->generation != t->generation || s->is_retained)
-		return 0;
-	return s->weight || !(p->flags & SETTING_EXPIRE_QUIESCENT);
-}
-
-/*
- * Template lookup: returns the server of the client's template, or 0 when there is no template or its server was removed. The
- * template's slot + 1 is left in the scratch's `fresh.master`. A template whose server was removed is deleted.
- */
-GLOBAL __u32 lookup_template(__u32 service_number)
-{
-	struct service *service = service_at(service_number);
-	struct settings *settings = get_settings();
-	struct scratch *work = get_scratch(0);
-	struct packet *p = get_packet();
-	struct connection *t;
-	__u32 number, slot_id;
-	struct server *s;
-
-	if (!service || !settings || !work || !p)
-		return 0;
-	fill_template(p, service, &work->template);
-	slot_id = find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE, 0);
-	t = entry_at(slot_id);
-	if (!t)
-		return 0;
-	number = t->server;
-	s = bpf_map_lookup_elem(&servers, &number);
-	if (!s || !usable(p, t, s)) {
-		delete(slot_id, 0, 0);
-		return 0;
-	}
-	t->expires = p->now + service->persistence;
-	ADD(t->master, 1);
-	work->fresh.master = slot_id + 1;
-	return number;
-}
-
-/* Inserts a template for the client and its server. Returns its slot, or NOWHERE. */
-GLOBAL __u32 insert_template(__u32 service_number, __u32 server_number)
-{
-	struct service *service = service_at(service_number);
-	struct server *s = bpf_map_lookup_elem(&servers, &server_number);
-	struct scratch *work = get_scratch(0);
-	struct packet *p = get_packet();
-
-	if (!service || !s || !work || !p)
-		return NOWHERE;
-	fill_template(p, service, &work->fresh);
-	work->fresh.server = server_number;
-	work->fresh.generation = s->generation;
-	work->fresh.expires = p->now + service->persistence;
-	work->fresh.master = 1;
-	return insert(p->now, 0);
-}
-
 /*
  * Whether the packet retries the SYN of the just-deleted entry `previous`, for which the client sent only that SYN and a reset.
  * This happens when the server still has an earlier connection from the local port in TIME_WAIT, and acknowledges that one (RFC
@@ -113,19 +43,36 @@ INLINE int is_syn_retry(const struct packet *p, const struct connection *previou
 /* Sets the local address (upper half of `choice`) and port (lower half) in the scratch's `fresh` and `translation`. */
 GLOBAL int assign_port(__u32 choice)
 {
-	struct settings *settings = get_settings();
 	struct scratch *work = get_scratch(0);
 	struct server *s = work ? bpf_map_lookup_elem(&servers, &work->fresh.server) : 0;
 
-	if (!s || !settings || !settings->local_port_count)
+	if (!s || !(__u16)choice)
 		return 0;
 	if (s->snat_count)
 		work->fresh.snat_address = (__u16)(s->snat_first + (choice >> 16) % s->snat_count);
 	else if (!(work->fresh.flags & CONNECTION_OWN_ADDRESS))
 		return 0;
-	work->fresh.local_port = be16((__u16)(settings->local_port_first + (choice & 0xffff) % settings->local_port_count));
+	work->fresh.local_port = be16((__u16)choice);
 	translation_of(&work->fresh, s, &work->translation);
 	return 1;
+}
+
+/* Whether the server is itself a client of this node, with the addresses and ports of the scratch's `translation`. */
+GLOBAL int is_client_tuple(__u32 now)
+{
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(0);
+	struct packet reply = {};
+
+	if (!settings || !work || likely(!in_filter(settings->virtual_filter, &work->translation.local)))
+		return 0;
+	reply.source = work->translation.remote;
+	reply.source_port = work->translation.remote_port;
+	reply.destination = work->translation.local;
+	reply.destination_port = work->translation.local_port;
+	reply.protocol = work->translation.protocol;
+	reply.now = now;
+	return find_forward(settings, &reply, 0) != NOWHERE;
 }
 
 /*
@@ -143,7 +90,7 @@ GLOBAL __u32 port_eviction_rank(__u32 choice)
 		return 0;
 	slot_id = bpf_map_lookup_elem(&translations, &work->translation);
 	if (!slot_id)
-		return VACANT << IDLE_BITS;
+		return is_client_tuple(p->now) ? 0 : VACANT << IDLE_BITS;
 	work->slot_id = *slot_id;
 	rank = eviction_rank(work->slot_id, p->now);
 	return (p->protocol == IPPROTO_TCP ? rank >> IDLE_BITS == CLOSED : rank >> IDLE_BITS != IN_HANDSHAKE) ? rank : 0;
@@ -189,19 +136,46 @@ GLOBAL int free_translation(__u32 now)
 	return 0;
 }
 
+/* Returns the source ports for the packet's protocol if a service uses a part of the port range; otherwise null. */
+INLINE struct port_list *unserved_ports_of(const struct packet *p)
+{
+	__u32 is_udp = p->protocol == IPPROTO_UDP;
+	struct port_list *unserved = bpf_map_lookup_elem(&unserved_ports, &is_udp);
+
+	return unserved && unserved->count ? unserved : 0;
+}
+
+/* Returns a random choice for `assign_port`. With `may_be_served`, it is from the whole port range. */
+GLOBAL __u32 random_port(__u32 may_be_served)
+{
+	struct settings *settings = get_settings();
+	struct packet *p = get_packet();
+	__u32 random = bpf_get_prandom_u32(), index = random & 0xffff;
+	struct port_list *unserved;
+
+	if (!settings || !p || !settings->local_port_count)
+		return 0;
+	unserved = may_be_served ? 0 : unserved_ports_of(p);
+	if (likely(!unserved))
+		return (random & 0xffff0000) | (settings->local_port_first + index % settings->local_port_count);
+	index %= unserved->count;
+	BOUND(index, 0xffff);
+	return (random & 0xffff0000) | unserved->port[index];
+}
+
 #define PORT_TRIES 24 /* random ports per attempt: at 90 % usage, one attempt in thirteen finds no unused port */
 
 /*
  * Chooses an unused port if it finds one, otherwise the port that has been idle longest. The server keeps a closed connection in
  * TIME_WAIT for a minute, and may treat a SYN from the same port as an old segment.
  */
-GLOBAL __u32 choose_port(void)
+GLOBAL __u32 choose_port(__u32 may_be_served)
 {
 	__u64 best = 0;
 	int i;
 
 	for (i = 0; i < PORT_TRIES && best >> 32 != VACANT << IDLE_BITS; i++) {
-		__u32 choice = bpf_get_prandom_u32();
+		__u32 choice = random_port(may_be_served);
 		__u64 candidate = (__u64)port_eviction_rank(choice) << 32 | choice;
 
 		if (candidate > best)
@@ -212,20 +186,22 @@ GLOBAL __u32 choose_port(void)
 
 /*
  * Reserves a source port towards the server for the scratch's `fresh`, on one of the server's SNAT addresses or, with
- * CONNECTION_OWN_ADDRESS, on the client's address. Returns 0 if no port is free.
+ * CONNECTION_OWN_ADDRESS, on the client's address. A served port is used only if no other is free; `begin_connection` still
+ * recognises the replies. Returns 0 if no port is free.
  */
-INLINE int reserve_port(const struct settings *settings, const struct packet *p, const struct server *s, const struct connection *previous)
+INLINE int reserve_port(const struct packet *p, const struct server *s, const struct connection *previous)
 {
 	int reservation;
 
 	if (is_syn_retry(p, previous))
-		reservation = try_reserve_port((previous->snat_address - s->snat_first) << 16 |
-					       (__u16)(be16(previous->local_port) - settings->local_port_first));
+		reservation = try_reserve_port((previous->snat_address - s->snat_first) << 16 | be16(previous->local_port));
 	else
-		reservation = try_reserve_port(choose_port());
+		reservation = try_reserve_port(choose_port(0));
 	if (reservation == MAP_FULL)
 		free_translation(p->now);
-	return reservation == RESERVED || try_reserve_port(choose_port()) == RESERVED; /* another CPU may have chosen the same port */
+	if (reservation == RESERVED || try_reserve_port(choose_port(0)) == RESERVED) /* another CPU may have chosen the same port */
+		return 1;
+	return unserved_ports_of(p) && try_reserve_port(choose_port(1)) == RESERVED;
 }
 
 /*
@@ -310,7 +286,7 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 	if (!(work->fresh.flags & (CONNECTION_NO_OUTPUT | CONNECTION_FULLNAT)) && has_collision(server_number))
 		work->fresh.flags |= CONNECTION_FULLNAT | CONNECTION_OWN_ADDRESS;
 	fullnat = work->fresh.flags & CONNECTION_FULLNAT;
-	if (fullnat && !reserve_port(settings, p, s, &work->previous))
+	if (fullnat && !reserve_port(p, s, &work->previous))
 		return DROP_NO_LOCAL_PORT;
 	slot_id = insert(p->now, 0);
 	if (fullnat) {
@@ -361,7 +337,7 @@ INLINE __u32 choose(const struct packet *p, struct service *service, __u32 servi
 	}
 	if (number)
 		return number;
-	number = pick(service, service_number, p);
+	number = ungrouped_server(service, service_number) ?: pick(service, service_number, p);
 	*master = 0;
 	if (!number) {
 #ifndef RELEVO_XDP /* count once: TC also handles the packet, to send the refusal */

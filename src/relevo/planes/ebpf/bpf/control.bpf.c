@@ -424,15 +424,13 @@ struct trace_request {
 	__u32 left;             /* jiffies until the connection or the template expires */
 };
 
-/* Whether the server of an entry still exists. */
-INLINE int has_server(const struct packet *p, const struct connection *e)
+/* Whether the server of a connection still exists. */
+INLINE int has_server(const struct connection *e)
 {
 	__u32 number = e->server;
 	struct server *s = bpf_map_lookup_elem(&servers, &number);
 
-	if (!s || s->generation != e->generation)
-		return 0;
-	return !(e->flags & CONNECTION_TEMPLATE) || usable(p, e, s);
+	return s && s->generation == e->generation;
 }
 
 /* Returns the scheduler's next pick. The scheduler state is restored, so that the next connection gets this server. */
@@ -467,7 +465,7 @@ GLOBAL int trace(__u32 service_number)
 	__builtin_memset(&work->fresh, 0, sizeof(work->fresh));
 	e = entry_at(find_forward(settings, p, 0));
 	if (e) {
-		if (!has_server(p, e)) {
+		if (!has_server(e)) {
 			if (p->flags & SETTING_KEEP_ORPHANS)
 				return TRACED_NO_SERVER;
 		} else if (e->state != STATE_TIME_WAIT && e->state != STATE_CLOSE) {
@@ -483,10 +481,13 @@ GLOBAL int trace(__u32 service_number)
 	if (reason != GO_ON)
 		return reason == PASS_CLOSED ? TRACED_ELSEWHERE : TRACED_NO_SERVICE;
 	if (service->persistence) {
-		fill_template(p, service, &work->template);
-		e = entry_at(find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE, 0));
-		if (e && has_server(p, e)) {
-			work->fresh.server = e->server;
+		__u32 slot_id = find_template(service_number, 0, 1);
+
+		if (slot_id == NOWHERE)
+			slot_id = find_template(service_number, 1, 1);
+		e = entry_at(slot_id);
+		work->fresh.server = template_server(service_number, slot_id);
+		if (e && work->fresh.server) {
 			work->fresh.expires = is_timed_out(e, p->now) ? 0 : e->expires - p->now;
 			return TRACED_TEMPLATE;
 		}

@@ -7,6 +7,7 @@
 #define RELEVO_BARE
 #include "netfilter_admit.h"
 #include "connection_create.h"
+#include "host_socket.h"
 #include "route.h"
 
 #define HEADER 14
@@ -58,8 +59,11 @@ INLINE enum step next_step_existing(frame_t *frame, const struct settings *s, co
 
 INLINE enum step next_step_new(frame_t *frame, const struct packet *p)
 {
-	struct service *service = service_at(find_service());
+	__u32 number = find_service();
+	struct service *service = service_at(number);
 
+	if (accept_host_reply(frame, p, number))
+		return TO_STACK;
 	if (service)
 		return p->flags & SETTING_FILTERS && may_open(p, service) == GO_ON && is_local_destination(frame, p) ? TO_FIREWALL : TO_LO;
 	if (p->flags & SETTING_LATE_MARKS && (p->protocol == IPPROTO_UDP || p->tcp_flags & TCP_SYN) && is_local_destination(frame, p))

@@ -35,6 +35,7 @@ enum connection_flag {
 	CONNECTION_STREAM = 1 << 10,   /* UDP: the server has sent more than two datagrams, so this is not a short flow */
 	CONNECTION_HANDSHAKE = 1 << 11, /* TCP: this node has forwarded the SYN, and has not counted a result yet (handshake.h) */
 	CONNECTION_RETRANSMITTED = 1 << 12, /* TCP: the client has repeated that SYN after one second */
+	CONNECTION_GROUP = 1 << 13,    /* template of a group: `virtual` holds the group's number and the IP version */
 	CONNECTION_ODD = 1 << 14,      /* UDP: the firewall last accepted a datagram in an odd period (netfilter_admit.h) */
 	CONNECTION_DOUBTED = 1 << 15,  /* UDP: a firewall recheck has started, and no datagram has passed it yet */
 };
@@ -98,6 +99,7 @@ enum service_flag {
 	SERVICE_SYN_PROOF = 1 << 7,   /* TCP: the SYN challenge is configured (syn_challenge) */
 	SERVICE_LIMITED = 1 << 8,     /* per-source limits are configured */
 	SERVICE_RANGE = 1 << 9,       /* a port range: `port` is its first port, and identifies its persistence templates */
+	SERVICE_GROUPED = 1 << 10,    /* it shares its persistence templates, and has an entry in `service_groups` */
 };
 
 struct counters {
@@ -124,6 +126,12 @@ struct service {
 	__u32 ceiling;           /* wrr */
 	__u64 refused;           /* connections that found no server */
 	struct counters former;  /* traffic of removed servers */
+};
+
+struct service_group {       /* the group of a service (nftables_ipvs), by service index */
+	__u64 number;
+	__u32 mark;              /* identifies the group to peers that use IPVS */
+	__u32 reserved;
 };
 
 enum forwarding {
@@ -182,6 +190,11 @@ struct translation_key {     /* the addresses and ports of a server's reply */
 	__be16 remote_port, local_port;
 	__u8 protocol;
 	__u8 reserved[3];
+};
+
+struct port_list {           /* the source ports that no service uses; empty if the port range in the settings applies */
+	__u32 count;
+	__u16 port[1 << 16];     /* in host order */
 };
 
 /* -- neighbours, fragments ------------------------------------------------------------------------------------------ */

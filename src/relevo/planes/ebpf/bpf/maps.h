@@ -48,6 +48,13 @@ struct {
 
 struct {
 	NUMBER(type, BPF_MAP_TYPE_ARRAY);
+	NUMBER(max_entries, 1);
+	TYPE(key, __u32);
+	TYPE(value, struct service_group);
+} service_groups SEC(".maps");
+
+struct {
+	NUMBER(type, BPF_MAP_TYPE_ARRAY);
 	NUMBER(map_flags, BPF_F_MMAPABLE);
 	NUMBER(max_entries, 1);
 	TYPE(key, __u32);
@@ -123,6 +130,13 @@ struct {
 	TYPE(key, struct translation_key);
 	TYPE(value, __u32);
 } translations SEC(".maps");
+
+struct {
+	NUMBER(type, BPF_MAP_TYPE_ARRAY);
+	NUMBER(max_entries, 2);
+	TYPE(key, __u32);
+	TYPE(value, struct port_list);
+} unserved_ports SEC(".maps"); /* FULLNAT: for TCP, and for UDP */
 
 struct {
 	NUMBER(type, BPF_MAP_TYPE_PERCPU_ARRAY);

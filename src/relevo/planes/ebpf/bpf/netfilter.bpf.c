@@ -232,6 +232,10 @@ int relevo_filters(struct bpf_nf_ctx *context)
 	p.mark = s->flags & SETTING_MARKS ? skb->mark : 0;
 	if (maybe_virtual(s, &p.destination))
 		admission = bpf_map_lookup_elem(&admissions, &ticket);
+	if (admission && admission->origin == HOST_REPLY) {
+		bpf_map_delete_elem(&admissions, &ticket);
+		return NF_ACCEPT;
+	}
 	if (!admission && skb->skb_iif == LOOPBACK)
 		return NF_ACCEPT; /* TC has already processed it */
 	if (!is_input && skb->skb_iif != context->state->in->ifindex)

@@ -13,6 +13,7 @@
 #pragma once
 #include "connection.h"
 
+#define HOST_REPLY EXTERNAL /* the origin in the admission of a packet that has no copy and stays in the stack (host_socket.h) */
 #define PASS_TIMEOUT 4 /* seconds: RADIUS and SIP retransmit a request within three */
 
 /* Builds the key of a firewall pass: for the packet's client or, without `per_client`, for all clients of its destination. */

@@ -14,6 +14,12 @@ INLINE struct service *service_at(__u32 number)
 	return bpf_map_lookup_elem(&services, &number);
 }
 
+/* The group with which a service shares its persistence templates, or null. */
+INLINE struct service_group *group_of(const struct service *service, __u32 number)
+{
+	return unlikely(service->flags & SERVICE_GROUPED) ? bpf_map_lookup_elem(&service_groups, &number) : 0;
+}
+
 /* Whether a service may have this address. A false positive costs a lookup. */
 INLINE int maybe_virtual(const struct settings *s, const struct address *a)
 {

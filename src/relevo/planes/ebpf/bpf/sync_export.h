@@ -11,6 +11,7 @@
  */
 #pragma once
 #include "connection.h"
+#include "service.h"
 
 #define SYNC_IMPORTED 0x0020
 #define SYNC_NO_OUTPUT 0x0080
@@ -119,6 +120,35 @@ INLINE __u32 reported_idle(const struct settings *s, const struct connection *e,
 	return e->flags & (CONNECTION_TEMPLATE | CONNECTION_ACTIVE) || e->state == STATE_UDP || !is_idle(s, e, now) ? 0 : idle(s, e, now);
 }
 
+INLINE long output_entry(struct sync_entry *entry)
+{
+	return entry->type ? bpf_ringbuf_output(&sync_ring, entry, SYNC_V6, 0) : bpf_ringbuf_output(&sync_ring, entry, SYNC_V4, 0);
+}
+
+/*
+ * Writes a group's template twice: with the firewall mark for IPVS, and then with the address and port of a member. The second
+ * form also suits peers that have another mark for the group, or no group.
+ */
+INLINE long output_group_template(struct sync_entry *entry, const struct service *service, const struct server *s)
+{
+	__be32 *addresses = (__be32 *)entry->addresses;
+
+	entry->protocol = 0;
+	if (!entry->type)
+		addresses[1] = entry->mark;
+	if (output_entry(entry))
+		return 1;
+	entry->protocol = service->protocol;
+	entry->mark = 0;
+	entry->virtual_port = service->port;
+	entry->server_port = s->port ? s->port : service->port;
+	if (entry->type)
+		put_v6(addresses + 4, &service->address);
+	else
+		addresses[1] = get_v4(&service->address);
+	return output_entry(entry);
+}
+
 enum export_result { NOTHING_TO_EXPORT, EXPORTED, RING_FULL };
 
 /* Writes the entry in slot `number` into the ring, using scratch buffer `scratch`. Returns an enum export_result. */
@@ -127,6 +157,7 @@ GLOBAL int export_connection(__u32 number, __u32 scratch)
 	struct settings *settings = get_settings();
 	struct scratch *work = get_scratch(scratch);
 	struct connection *e = entry_at(number);
+	struct service_group *group;
 	struct sync_entry *entry;
 	struct service *service;
 	struct server *s;
@@ -144,7 +175,12 @@ GLOBAL int export_connection(__u32 number, __u32 scratch)
 	service = bpf_map_lookup_elem(&services, &key);
 	if (!service)
 		return NOTHING_TO_EXPORT;
-	if (!service->protocol)
+	group = group_of(service, key);
+	if (e->flags & CONNECTION_GROUP && !group)
+		return NOTHING_TO_EXPORT; /* the service has left the group */
+	if (group && (e->flags & CONNECTION_GROUP || !(e->flags & CONNECTION_TEMPLATE)))
+		mark = be32(group->mark);
+	else if (!service->protocol)
 		mark = get_v4(&service->address);
 	entry = &work->entry;
 	entry->protocol = e->protocol;
@@ -164,7 +200,7 @@ GLOBAL int export_connection(__u32 number, __u32 scratch)
 		entry->seconds = be32(settings->timeout[e->state & (TIMEOUTS - 1)] / settings->hz - idle_jiffies / settings->hz);
 	}
 	write_sync_addresses(entry, e, s, mark);
-	failed = entry->type ? bpf_ringbuf_output(&sync_ring, entry, SYNC_V6, 0) : bpf_ringbuf_output(&sync_ring, entry, SYNC_V4, 0);
+	failed = unlikely(e->flags & CONNECTION_GROUP) ? output_group_template(entry, service, s) : output_entry(entry);
 	if (failed)
 		return RING_FULL;
 	if (!is_half_open(e->state)) /* otherwise it must be synced again once it is established */

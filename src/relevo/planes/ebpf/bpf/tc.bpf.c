@@ -3,25 +3,6 @@
 #include "balance.h"
 #include "reply.h"
 
-#define TCP_LISTEN 10 /* the kernel's value for this state */
-
-/* Fills in `tuple` for a socket lookup. Returns its length. */
-INLINE __u32 fill_socket_tuple(struct bpf_sock_tuple *tuple, const struct packet *p, const struct address *to, __be16 port)
-{
-	if (is_v4(to)) {
-		tuple->ipv4.saddr = get_v4(&p->source);
-		tuple->ipv4.daddr = get_v4(to);
-		tuple->ipv4.sport = p->source_port;
-		tuple->ipv4.dport = port;
-		return sizeof(tuple->ipv4);
-	}
-	put_v6(tuple->ipv6.saddr, &p->source);
-	put_v6(tuple->ipv6.daddr, to);
-	tuple->ipv6.sport = p->source_port;
-	tuple->ipv6.dport = port;
-	return sizeof(tuple->ipv6);
-}
-
 /* Whether a local socket matches the untranslated TCP segment: a connected socket or, for a SYN, a listening one. */
 NOINLINE int is_expected(frame_t *frame, const struct packet *p)
 {
@@ -33,7 +14,7 @@ NOINLINE int is_expected(frame_t *frame, const struct packet *p)
 	socket = bpf_skc_lookup_tcp(frame, &tuple, length, BPF_F_CURRENT_NETNS, 0);
 	if (!socket)
 		return 0;
-	found = socket->state != TCP_LISTEN || p->tcp_flags & TCP_SYN;
+	found = socket->state != SOCKET_LISTENING || p->tcp_flags & TCP_SYN;
 	bpf_sk_release(socket);
 	return found;
 }
