@@ -23,6 +23,7 @@ from tests.interop.packet_differential.known_differences import Difference, diff
 from tests.interop.packet_differential.player import Batch, Transcript, run_batch
 from tests.uml.rig import Kernels
 
+KERNEL_MAGLEV_SIZE = 4093
 BATCHES_PER_BOOT = 25
 """The guest is rebooted after this many batches, because its run time is limited."""
 
@@ -55,7 +56,8 @@ class Ipvs:
         (directory / "request").rename(directory / f"play-{self._batches}")
         result_file = directory / f"transcripts-{self._batches}"
         self._batches += 1
-        ours = asyncio.run(run_batch(EbpfPlane(ROOT / "relevo" / f"judged-{os.getpid()}", SMALL), batch))
+        plane = EbpfPlane(ROOT / "relevo" / f"judged-{os.getpid()}", SMALL, maglev_size=KERNEL_MAGLEV_SIZE)
+        ours = asyncio.run(run_batch(plane, batch))
         while not result_file.exists():
             assert not self._guest.has_ended("ipvs"), self._guest.wait("ipvs").output
             time.sleep(0.02)
@@ -135,9 +137,10 @@ def _shrink(ipvs: Ipvs, mismatch: Difference) -> Difference | None:
 
 
 def _simpler(scenario: Scenario) -> list[Scenario]:
-    """Return variants of a scenario without one client, some consecutive steps, or persistence, shortest first."""
+    """Return variants of a scenario without one client, some consecutive steps, or one feature, shortest first."""
     steps = scenario.steps
     fewer = {tuple(step for step in steps if step.client != client) for client in range(3)}
     fewer |= {steps[:at] + steps[at + size :] for size in (1, 4) for at in range(len(steps))}
     shorter = [replace(scenario, steps=rest) for rest in sorted(fewer - {steps, ()}, key=lambda rest: (len(rest), str(rest)))]
-    return shorter + [replace(scenario, persistent=False)] * scenario.persistent
+    plainer = (replace(scenario, persistent=False), replace(scenario, last_port=0), replace(scenario, own_address=False))
+    return shorter + [variant for variant in plainer if variant != scenario]

@@ -71,6 +71,9 @@ class Action(enum.StrEnum):
     DRAIN = "its server gets weight 0"
     REMOVE = "its server is removed"
     RESTORE = "all servers are restored"
+    ADD_SERVICE = "a reload adds a service on the source port that its server sees"
+    CHANGE_SCHEDULER = "a reload changes the scheduler"
+    RESIZE = "a reload changes the last port of the range"
 
 
 class Form(enum.StrEnum):
@@ -107,9 +110,14 @@ class Scenario(msgspec.Struct, frozen=True):
     persistent: bool
     by_mark: bool
     steps: tuple[Step, ...]
+    last_port: int = 0
+    """The last port of a port range, in which each client uses another port. IPVS has no ranges, so it uses a firewall mark."""
+    own_address: bool = False
+    """Whether the VIP is the director's address towards the servers, which is also the source address of FULLNAT."""
 
     def __str__(self) -> str:
         more = " persistent" * self.persistent + " by mark" * self.by_mark
+        more += f" up to port {self.last_port}" * bool(self.last_port) + " on the director's own address" * self.own_address
         return f"IPv{self.version} {self.protocol} {self.forwarding} {self.scheduler}{more}"
 
 
@@ -121,6 +129,9 @@ _CLOSE_SEQUENCES: Final = (
     (),
 )
 _EVENTS: Final = (Action.TOO_BIG, Action.CLOSED, Action.DRAIN, Action.REMOVE, Action.RESTORE)
+HASH_SCHEDULERS: Final = ("sh", "dh", "mh")
+_LAST_PORTS: Final = (4500, 30_000, 65_535)
+"""These ranges cover a small part, most and all of FULLNAT's source ports."""
 _IDLE_FRACTION: Final = 0.02
 """Fraction of scenarios with an idle period, which takes seconds."""
 
@@ -129,7 +140,24 @@ def generate(seed: int, count: int) -> tuple[Host, list[Scenario]]:
     """Return a host setup and ``count`` scenarios. A larger count starts with the same scenarios."""
     rng = random.Random(seed)
     host = tuple(rng.sample([*DEVICES, *TRAITS], rng.choice((0, 1, 2, 3, 4, 6))))
-    return host, [_scenario(rng, by_mark="marks" in host and rng.random() < 0.5) for _ in range(count)]
+    scenarios = (_scenario(rng, by_mark="marks" in host and rng.random() < 0.5) for _ in range(count))
+    return host, [_vary_service(random.Random(f"{seed} {number}"), scenario) for number, scenario in enumerate(scenarios)]
+
+
+def _vary_service(rng: random.Random, scenario: Scenario) -> Scenario:
+    """Give some scenarios a hash scheduler, a port range, the director's own address, and reloads."""
+    scheduler = rng.choice(HASH_SCHEDULERS) if rng.random() < 0.3 else scenario.scheduler
+    last_port = rng.choice(_LAST_PORTS) if not scenario.by_mark and rng.random() < 0.25 else 0
+    own_address = rng.random() < (0.5 if scenario.forwarding is Forwarding.FULLNAT else 0.1)
+    # A resized range is a new service. Only a scheduler without state continues as that of the firewall mark does.
+    resizes = bool(last_port) and scheduler in HASH_SCHEDULERS
+    steps = list(scenario.steps)
+    reloads = (Action.ADD_SERVICE, Action.RESIZE if resizes else Action.CHANGE_SCHEDULER)
+    for reload in rng.choices(reloads, k=rng.choice((0, 0, 1, 2)) if steps else 0):
+        steps.insert(at := rng.randint(1, len(steps)), Step(steps[at - 1].client, reload))
+    return msgspec.structs.replace(
+        scenario, scheduler=scheduler, last_port=last_port, own_address=own_address, steps=tuple(steps)
+    )
 
 
 def _scenario(rng: random.Random, *, by_mark: bool) -> Scenario:

@@ -35,11 +35,14 @@ from relevo.model.service_table import (
     AddService,
     DeleteServer,
     DeleteService,
+    Desired,
     EditServer,
+    EditService,
     Operation,
     ServerEntry,
     ServiceEntry,
 )
+from relevo.node.balancer.reconcile_table import reconcile
 from relevo.planes.interface import Plane
 from relevo.planes.ipvs.plane import IpvsPlane
 from tests.interop.packet_differential import packets
@@ -67,6 +70,8 @@ route add fd00:7::/64 via fd00:1::2
 END
 """
 PAUSE_S: Final = 0.03
+RANGE_OFFSETS: Final = (0, 1500, 3000)
+"""The port of each client in a port range, relative to the first port."""
 IDLE_S: Final = 2.5
 """Long enough for a timeout of one second to expire, given the kernel's coarse timers."""
 _ETH_P_ALL, _SIOCETHTOOL, _ETHTOOL_STXCSUM, _PACKET_IGNORE_OUTGOING, _SOL_PACKET = 3, 0x8946, 0x17, 23, 263
@@ -141,18 +146,36 @@ class ScenarioRunner:
         version, forwarding = scenario.version, scenario.forwarding
         if forwarding not in plane.capabilities().forwarding:
             forwarding = Forwarding.NAT
-        self._virtual = Endpoint(address(version, 1, 240), (MARKED_PORTS if scenario.by_mark else 1000) + number)
-        self._key = ServiceKey(scenario.protocol, self._virtual)
+        vip = address(version, 2, 1) if scenario.own_address else address(version, 1, 240)
+        first = Endpoint(vip, (MARKED_PORTS if scenario.by_mark else 1000) + number)
+        self._virtuals = [Endpoint(vip, first.port + offset * bool(scenario.last_port)) for offset in RANGE_OFFSETS]
+        self._key = ServiceKey(scenario.protocol, first, last_port=scenario.last_port)
+        self._mark_rule = ""
+        if scenario.last_port and not plane.capabilities().port_ranges:
+            self._key = ServiceKey.of_mark(1000 + number, ipv6=version == 6)
+            match = f"-d {vip} -p {scenario.protocol.lower()} --dport {first.port}:{scenario.last_port}"
+            self._mark_rule = (
+                f"ip{'6' * (version == 6)}tables-legacy -w -t mangle {{}} INPUT {match} -j MARK --set-mark {self._key.mark}"
+            )
         if scenario.by_mark:
             self._key = ServiceKey(scenario.protocol, Endpoint("0.0.0.0" if version == 4 else "::", 0), MARK)
         self._clients = [Endpoint(address(version, 7, host), 20_000 + 3 * number + at) for at, host in enumerate((2, 2, 66))]
         self._translates = forwarding in (Forwarding.NAT, Forwarding.FULLNAT)
         # Use a unique port: IPVS restores a removed server with its connections if it recognises the address and port.
-        port = 10_000 + number if self._translates else self._virtual.port
+        port = 10_000 + number if self._translates else first.port
+        if scenario.last_port and (scenario.persistent or not self._translates or number % 2):
+            port = 0  # a persistent firewall-mark service cannot translate ports
         self._servers = {
             host: ServerEntry(endpoint=Endpoint(address(version, 2, host), port), weight=host - 10, forwarding=forwarding)
             for host in (11, 12)
         }
+        self._service = ServiceEntry(
+            key=self._key,
+            scheduler=scenario.scheduler,
+            persistence_timeout_s=300 * scenario.persistent,
+            persistence_granularity=32 if version == 4 else 128,
+        )
+        self._added: set[ServiceKey] = set()
         self._removed: set[int] = set()
         self._served: dict[int, tuple[int, Packet]] = {}  # by client: its last packet and the server that received it
         self._replies: dict[int, Packet] = {}
@@ -160,18 +183,15 @@ class ScenarioRunner:
         self._numbers = itertools.count(100 * number + 1)
 
     async def run(self) -> Transcript:
-        scenario = self._scenario
-        service = ServiceEntry(
-            key=self._key,
-            scheduler=scenario.scheduler,
-            persistence_timeout_s=300 * scenario.persistent,
-            persistence_granularity=32 if scenario.version == 4 else 128,
-        )
-        await self._apply(AddService(service), *(AddServer(self._key, server) for server in self._servers.values()))
-        steps = [sorted(await self._run_step(step)) for step in scenario.steps]
+        if self._mark_rule:
+            _run(self._mark_rule.format("-A"))
+        await self._apply(AddService(self._service), *(AddServer(self._key, server) for server in self._servers.values()))
+        steps = [sorted(await self._run_step(step)) for step in self._scenario.steps]
         listed = await self._plane.connections()
         ours = [entry for entry in listed if entry.client in self._clients and not entry.template]
-        await self._apply(DeleteService(self._key))
+        await self._apply(*map(DeleteService, (self._key, *self._added)))
+        if self._mark_rule:
+            _run(self._mark_rule.format("-D"))
         return [*steps, sorted(ReceivedPacket("the table", entry.state, str(entry.client), str(entry.server)) for entry in ours)]
 
     async def _apply(self, *operations: Operation) -> None:
@@ -179,19 +199,19 @@ class ScenarioRunner:
         assert not refused, refused
 
     async def _run_step(self, step: Step) -> list[ReceivedPacket]:
-        client, protocol = self._clients[step.client], self._scenario.protocol
+        client, virtual, protocol = self._clients[step.client], self._virtuals[step.client], self._scenario.protocol
         server, last = self._served.get(step.client, (0, None))
         number = next(self._numbers)
         match step.act:
             case Action.SYN | Action.SEND | Action.FIN | Action.RESET:
-                return await self._send(step, 2, packets.packets(client, self._virtual, protocol, step.act, step.form, number))
+                return await self._send(step, 2, packets.packets(client, virtual, protocol, step.act, step.form, number))
             case Action.ACCEPT | Action.ANSWER | Action.SERVER_FIN | Action.SERVER_RESET if last and self._translates:
                 peer, own = packets.ends(last)  # with DR and TUN, replies bypass the director
                 return await self._send(step, server, packets.packets(own, peer, protocol, step.act, step.form, number))
             case Action.CLOSED if last and self._translates:
                 return await self._send(step, server, [packets.error(last.dst, last, too_big=False)])
             case Action.TOO_BIG if last:
-                (direct,) = packets.packets(self._virtual, client, protocol, Action.ANSWER, Form.PLAIN, number)
+                (direct,) = packets.packets(virtual, client, protocol, Action.ANSWER, Form.PLAIN, number)
                 reply = self._replies.get(step.client, direct)
                 return await self._send(step, 2, [packets.error(address(self._scenario.version, 7, 9), reply, too_big=True)])
             case Action.SILENCE:
@@ -202,6 +222,13 @@ class ScenarioRunner:
                 await self._plane.observe()  # the balancer process polls continuously
                 self._served.pop(step.client, None)  # a reply without a connection is routed, not load-balanced
                 return seen
+            case _:
+                await self._change_table(step.act, server, last)
+        return []
+
+    async def _change_table(self, act: Action, server: int, last: Packet | None) -> None:
+        """Apply a step that sends no packet. ``server`` has received ``last``, the last packet of the step's client."""
+        match act:
             case Action.DRAIN if server and server not in self._removed:
                 await self._apply(EditServer(self._key, msgspec.structs.replace(self._servers[server], weight=0)))
             case Action.REMOVE if server and server not in self._removed:
@@ -211,7 +238,28 @@ class ScenarioRunner:
                 for host, entry in self._servers.items():
                     await self._apply((AddServer if host in self._removed else EditServer)(self._key, entry))
                 self._removed.clear()
-        return []
+            case Action.ADD_SERVICE if last:
+                await self._add_service(packets.ends(last)[0].port)
+            case Action.CHANGE_SCHEDULER:
+                self._service = msgspec.structs.replace(
+                    self._service, scheduler="sh" if self._service.scheduler == "rr" else "rr"
+                )
+                await self._apply(EditService(self._service))
+            case Action.RESIZE if self._key.last_port:
+                await self._resize()
+
+    async def _add_service(self, port: int) -> None:
+        """Add a service without servers on the director's own address, unless a client uses that port."""
+        key = ServiceKey(self._scenario.protocol, Endpoint(address(self._scenario.version, 2, 1), port))
+        if key not in self._added and key.endpoint not in self._virtuals:
+            self._added.add(key)
+            await self._apply(AddService(ServiceEntry(key=key, persistence_granularity=self._service.persistence_granularity)))
+
+    async def _resize(self) -> None:
+        (state,) = (state for state in await self._plane.observe() if state.service.key == self._key)
+        self._key = msgspec.structs.replace(self._key, last_port=self._key.last_port - 1)
+        self._service = msgspec.structs.replace(self._service, key=self._key)
+        await self._apply(*reconcile([Desired(self._service, tuple(server.server for server in state.servers))], [state]))
 
     async def _send(self, step: Step, sender: int, sent: list[Packet]) -> list[ReceivedPacket]:
         seen = []
