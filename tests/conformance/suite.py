@@ -9,10 +9,11 @@ import enum
 import random
 import time
 from collections.abc import Callable
-from itertools import islice
+from itertools import count, islice
 from typing import Protocol
 
 import pytest
+from msgspec.structs import replace
 
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
@@ -35,6 +36,7 @@ from relevo.model.service_table import (
     Trace,
     TraceDecision,
 )
+from relevo.model.services import PersistenceGroup
 from relevo.model.sysctls import EXPIRE_QUIESCENT
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.planes.interface import Refused
@@ -44,6 +46,8 @@ REFUSED = "refused"
 """The port is closed: ECONNREFUSED."""
 RESET = "reset"
 """Reset before the first byte."""
+_GROUP_NUMBERS = count(1)
+"""Each test has its own groups, because templates outlive their services."""
 
 
 class Link(Protocol):
@@ -72,6 +76,7 @@ class OptionalFeature(enum.Enum):
     SHORT_TEMPLATES = "ending a connection without changing the lifetime of its template"
     TEMPLATE_REMOVAL = "removing templates when persistence is turned off"
     RETAINED_CONNECTIONS = "keeping the connections of selected removed servers"
+    GROUPS = "persistence across the members of a group"
 
 
 class Adapter(Protocol):
@@ -166,6 +171,7 @@ class PlaneSuite:
         granularity: int = 32,
         upper: int = 0,
         lower: int = 0,
+        group: PersistenceGroup | None = None,
     ) -> ServiceKey:
         key = plane.key(protocol)
         entry = ServiceEntry(
@@ -174,6 +180,7 @@ class PlaneSuite:
             scheduler_flags=flags,
             persistence_timeout_s=persistence,
             persistence_granularity=granularity,
+            persistence_group=group,
         )
         weighted = [(name, 1) for name in servers] if isinstance(servers, str) else servers
         added = [
@@ -397,6 +404,53 @@ class PlaneSuite:
         assert self.names(self.open(plane, key, 3, first)) == "CCC"
         assert self.names(self.open(plane, key, 3, second)) == "BBB"
         assert plane.connect(key, first).server == "C"
+
+    def add_group(self, plane: Adapter, members: int, mark: int = 1000) -> list[ServiceKey]:
+        self.require(plane, OptionalFeature.GROUPS)
+        group = PersistenceGroup(next(_GROUP_NUMBERS), mark)
+        return [self.add_service(plane, persistence=60, group=group) for _ in range(members)]
+
+    def servers_of(self, plane: Adapter, client: str, *keys: ServiceKey) -> str:
+        return self.names([plane.connect(key, client) for key in keys])
+
+    def test_persistence_holds_across_a_group_but_not_between_groups(self, plane: Adapter) -> None:
+        (http, https), (other,) = self.add_group(plane, 2), self.add_group(plane, 1, mark=1001)
+        first, second = plane.client(0, 1), plane.client(0, 2)
+        assert self.servers_of(plane, first, http) == "C"
+        assert self.servers_of(plane, second, http, https, http, other) == "BBBC"
+        found = plane.trace(Flow(Endpoint(first), https.endpoint))
+        assert (found.by, found.service, found.server) == (TraceDecision.TEMPLATE, https, plane.endpoint("C"))
+        assert sum(connection.template for connection in plane.connections()) == 3
+
+    def test_group_moves_a_client_off_a_removed_server_on_all_members(self, plane: Adapter) -> None:
+        http, https = self.add_group(plane, 2)
+        client = plane.client(0, 1)
+        assert self.servers_of(plane, client, http) == "C"
+        assert plane.apply(*(DeleteServer(key, plane.endpoint("C")) for key in (http, https))) == []
+        assert self.servers_of(plane, client, https, http, https) in ("AAA", "BBB")
+
+    def test_group_keeps_its_clients_when_members_and_marks_change(self, plane: Adapter) -> None:
+        old, kept = self.add_group(plane, 2)
+        client = plane.client(0, 2)
+        assert self.servers_of(plane, plane.client(0, 1), old) + self.servers_of(plane, client, old) == "CB"
+        link = plane.connect(kept, client)
+        entry = self.service(plane, kept).service
+        renumbered = replace(entry.persistence_group, mark=1001)
+        edit = EditService(replace(entry, persistence_group=renumbered))
+        assert plane.apply(DeleteService(old), edit) == []
+        new = self.add_service(plane, persistence=60, group=renumbered)
+        assert self.servers_of(plane, client, new, kept) == "BB"
+        assert link.alive()
+
+    def test_connections_survive_joining_and_leaving_a_group(self, plane: Adapter) -> None:
+        self.require(plane, OptionalFeature.GROUPS)
+        key = self.add_service(plane, persistence=60)
+        entry, links = self.service(plane, key).service, []
+        for group in (PersistenceGroup(next(_GROUP_NUMBERS), 1000), None):
+            links.append(plane.connect(key, plane.client(0, 1)))
+            assert plane.apply(EditService(replace(entry, persistence_group=group))) == []
+            assert [state.service.persistence_group for state in plane.observe()] == [group]
+        assert [link.alive() for link in links] == [True, True]
 
     def test_persistence_granularity_groups_clients_by_network(self, plane: Adapter) -> None:
         key = self.add_service(plane, persistence=60, granularity=24)

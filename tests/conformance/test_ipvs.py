@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, ClassVar, TypeVar
+from typing import Any, TypeVar
 
 import pytest
 
@@ -21,6 +21,7 @@ from relevo.model.service_table import (
     AddService,
     Connection,
     ConnectionFilter,
+    DeleteServer,
     DeleteService,
     Flow,
     Operation,
@@ -29,16 +30,19 @@ from relevo.model.service_table import (
     ServiceState,
     Trace,
 )
+from relevo.model.services import PersistenceGroup
 from relevo.planes.interface import Refused
-from relevo.planes.ipvs import unavailable_reason
+from relevo.planes.ipvs import mark_rules, unavailable_reason
 from relevo.planes.ipvs.convert import METHODS, PROTOCOLS
 from relevo.planes.ipvs.plane import IpvsPlane
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
+from relevo.wire.nftables_marks import Chain
 from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import SelftestSuite, Topology
 from tests.conformance.suite import OptionalFeature, PlaneSuite
+from tests.conftest import shell
 from tests.ebpf.rig import PORT, Network, Servers
 
 if unavailable_reason():
@@ -51,7 +55,7 @@ STATES = {"ESTABLISHED": 1, "FIN_WAIT": 4, "TIME_WAIT": 5, "CLOSE": 6, "CLOSE_WA
 class IpvsAdapter(PacketAdapter):
     """Adapter for IPVS in the director's namespace."""
 
-    unsupported: ClassVar[dict[OptionalFeature, str]] = {
+    unsupported: dict[OptionalFeature, str] = {
         OptionalFeature.REFUSAL_COUNTS: "the kernel does not count them",
         OptionalFeature.OVERLOAD_FLAG: "the kernel checks thresholds as connections open and close, and reports no overload",
         OptionalFeature.SHORT_TEMPLATES: "a template with open connections is extended by one minute",
@@ -62,6 +66,16 @@ class IpvsAdapter(PacketAdapter):
     def __init__(self, network: Network, plane: IpvsPlane, servers: Servers) -> None:
         super().__init__(network, servers)
         self.plane = plane
+        if not self._has_nftables():
+            self.unsupported = self.unsupported | {OptionalFeature.GROUPS: "this kernel has no nftables for IPv4"}
+
+    def _has_nftables(self) -> bool:
+        with self.network.inside("director"):
+            try:
+                mark_rules.replace({Chain(ipv6=False, table="probe", priority=0): []}, {})
+            except OSError:
+                return False
+        return True
 
     def _run(self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         with self.network.inside("director"):
@@ -193,6 +207,44 @@ class TestIpvsPlane(PlaneSuite):
         assert len(set(first)) == first_servers
         assert [server_of(call) for call in ("two", "two", "one")] == [first[1], first[1], first[0]]
         assert [state.service for state in plane.observe()] == [entry]
+
+    def test_group_without_nftables_is_reported_and_still_served(self, plane: IpvsAdapter) -> None:
+        if OptionalFeature.GROUPS not in plane.unsupported:
+            pytest.skip("this kernel has nftables for IPv4")
+        http, https = (self.add_service(plane, persistence=60, group=PersistenceGroup(1, 1000)) for _ in range(2))
+        assert self.servers_of(plane, plane.client(0, 1), http, https) == "CC"
+        plane.plane.events()
+        assert {state.service.key for state in plane.observe()} == {http, https}
+        assert [event.subject for event in plane.plane.events()] == ["nftables_ipvs"]
+        # With the mark from another source, the group's own service takes over. It follows the servers of the members.
+        assert plane.apply(*(DeleteServer(key, plane.endpoint("C")) for key in (http, https))) == []
+        iptables = "iptables-legacy -w -t mangle"
+        with plane.network.inside("director"):
+            shell(f"{iptables} -A INPUT -p tcp -j MARK --set-mark 1000")
+        try:
+            assert self.servers_of(plane, plane.client(0, 2), http) == "B"
+            assert self.servers_of(plane, plane.client(0, 3), http, https) == "AA"
+        finally:
+            with plane.network.inside("director"):
+                shell(f"{iptables} -F INPUT")
+        assert self.server(plane, http, "A").active == 2
+
+    def test_next_daemon_adopts_a_group_and_restores_flushed_rules(self, plane: IpvsAdapter) -> None:
+        http, https = self.add_group(plane, 2)
+        client = plane.client(0, 2)
+        assert self.servers_of(plane, plane.client(0, 1), http) + self.servers_of(plane, client, http) == "CB"
+        previous, plane.plane = plane.plane, IpvsPlane()
+        try:
+            groups = {state.service.key: state.service.persistence_group for state in plane.observe()}
+            assert {key: group and group.mark for key, group in groups.items()} == {http: 1000, https: 1000}
+            with plane.network.inside("director"):
+                shell("nft flush ruleset")
+            assert self.servers_of(plane, plane.client(0, 3), https) == "C"
+            plane.observe()
+            assert self.servers_of(plane, client, https) == "B"
+        finally:
+            plane._run(plane.plane.close)
+            plane.plane = previous
 
     def test_sysctls_are_written_if_the_kernel_has_them(self, plane: IpvsAdapter) -> None:
         file = Path("/proc/sys/net/ipv4/vs/sync_threshold")

@@ -4,6 +4,8 @@ As in IPVS, a *template* remembers that server. With ``persistence_granularity 2
 is listed as a connection from their network and port 0::
 
     198.51.100.0:0 -> 192.0.2.10:80 -> 10.0.0.1:8080
+
+With ``nftables_ipvs``, the services of a group share one ``Templates``. A template then refers to the server of any of them.
 """
 
 from __future__ import annotations
@@ -36,15 +38,6 @@ class Template(msgspec.Struct):
 class Templates(dict[int, Template]):
     """The templates of one service, by ``network_of``. Change it only by these methods, which update ``Server.templates``."""
 
-    def usable(self, network: int, now: float, tried: tuple[Server, ...]) -> Template | None:
-        """Return the template of a network. It is removed if it has expired, or if its server is among the failed ``tried``."""
-        template = self.get(network)
-        # Weight 0 drains a server of its persistent clients too. An overloaded one keeps them (ip_vs_check_template).
-        if template is not None and (not template.is_live(now) or template.server in tried or not template.server.weight):
-            self.remove(network)
-            return None
-        return template
-
     def add(self, network: int, server: Server) -> Template | None:
         """Add a template and return it; ``None`` at the limit."""
         if len(self) >= MAX_TEMPLATES:
@@ -56,6 +49,15 @@ class Templates(dict[int, Template]):
     def remove(self, network: int) -> None:
         """Remove the template of a network. Its open connections are not affected."""
         self.pop(network).server.templates -= 1
+
+    def merge(self, other: Templates) -> None:
+        """Take over the templates of a service that joins this group. For each client, the most recent one is kept."""
+        for network in list(other):
+            if network not in self or self[network].expires_at < other[network].expires_at:
+                if network in self:
+                    self.remove(network)
+                self[network] = other.pop(network)
+        other.clear()
 
     def clear(self) -> None:
         for template in self.values():

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -79,6 +80,19 @@ class Service(msgspec.Struct):
     def find(self, endpoint: Endpoint) -> Server | None:
         return self.by_endpoint.get(endpoint)
 
+    def server_of(self, template: Template) -> Server | None:
+        """Return the server that a template selects. In a group, that is this service's server with the same address."""
+        if self.entry.persistence_group is None:
+            return template.server
+        endpoint = template.server.entry.endpoint
+        return self.find(endpoint) or self.find(Endpoint(endpoint.address, self.entry.key.endpoint.port))
+
+    def persistent_server(self, template: Template | None, now: float) -> Server | None:
+        """Return the server of a template, unless the template has expired or the server accepts no clients."""
+        server = self.server_of(template) if template is not None and template.is_live(now) else None
+        # Weight 0 drains a server of its persistent clients too. An overloaded one keeps them (ip_vs_check_template).
+        return server if server is not None and server.weight else None
+
 
 Removed = Callable[[Server], None]
 
@@ -88,6 +102,7 @@ class ServiceTable:
 
     def __init__(self, removed: Removed = lambda server: None) -> None:
         self.services: dict[ServiceKey, Service] = {}
+        self._groups: WeakValueDictionary[tuple[int, bool], Templates] = WeakValueDictionary()  # by number and IP version
         self._on_removed = removed
         self._retained: RetainedServers = frozenset()
 
@@ -134,8 +149,12 @@ class ServiceTable:
             return Refusal(Kind.NO_ANY_PORT)
         if entry.key.last_port:
             return Refusal(Kind.NO_PORT_RANGES, limit=MAX_EXPANDED_PORTS)
-        self.services[entry.key] = Service(entry, _scheduler(entry))
+        self.services[entry.key] = Service(entry, _scheduler(entry), templates=self._templates_for(entry))
         return None
+
+    def _templates_for(self, entry: ServiceEntry) -> Templates:
+        group = entry.persistence_group
+        return Templates() if group is None else self._groups.setdefault((group.number, entry.key.is_ipv6), Templates())
 
     def _edit_service(self, entry: ServiceEntry) -> Refusal | None:
         service = self.services.get(entry.key)
@@ -149,6 +168,10 @@ class ServiceTable:
         # Networks of different sizes can have the same key, so an old template would match unrelated clients.
         if entry.persistence_granularity != previous.persistence_granularity or not entry.persistence_timeout_s:
             service.templates.clear()
+        if _group_number(entry) != _group_number(previous):
+            own, service.templates = service.templates, self._templates_for(entry)
+            if previous.persistence_group is None:
+                service.templates.merge(own)
         return None
 
     def _delete_service(self, key: ServiceKey) -> Refusal | None:
@@ -192,7 +215,8 @@ class ServiceTable:
         service.scheduler.changed(service.servers, removed=server)  # before the removal: round robin continues from its position
         service.servers.remove(server)
         del service.by_endpoint[endpoint]
-        service.templates.remove_server(server)
+        if service.entry.persistence_group is None:  # a group may have thousands of members: ``open`` removes its templates
+            service.templates.remove_server(server)
         if (key, endpoint) in self._retained:
             service.retained[endpoint] = server
         else:
@@ -215,15 +239,18 @@ class ServiceTable:
         connection: they are skipped, persistence or not.
         """
         template, network = None, 0
+        server: Candidate | None = None
         persistent = service.entry.persistence_timeout_s
         if persistent:
             network = network_of(client, service.entry)
-            template = service.templates.usable(network, now, tried)
-        if template is not None:
-            server: Candidate | None = template.server
-        elif tried:
+            template = service.templates.get(network)
+            server = service.persistent_server(template, now)
+            if template is not None and (server is None or server in tried):
+                service.templates.remove(network)
+                template = server = None
+        if server is None and tried:
             server = _pick_another(service, fold(client), port, tried)
-        else:
+        elif server is None:
             server = service.scheduler.pick(service.servers, fold(client), port)
         if not isinstance(server, Server):
             if not tried:  # otherwise the caller counts the real reason: the servers exist but refuse connections
@@ -257,9 +284,9 @@ class ServiceTable:
             return Trace(by=TraceDecision.NO_SERVICE)
         client = address_number(flow.client.address)
         template = service.templates.get(network_of(client, service.entry))
-        if template is not None and template.server.weight and template.is_live(now):
+        if template is not None and (server := service.persistent_server(template, now)):
             expires_s = max(0.0, template.expires_at - now)
-            return Trace(by=TraceDecision.TEMPLATE, service=key, server=template.server.entry.endpoint, expires_s=expires_s)
+            return Trace(by=TraceDecision.TEMPLATE, service=key, server=server.entry.endpoint, expires_s=expires_s)
         # A pick rebinds the scheduler's attributes and never mutates them, so a shallow copy protects the original.
         picked = copy(service.scheduler).pick(service.servers, fold(client), flow.client.port)
         if picked is None:
@@ -300,8 +327,12 @@ class ServiceTable:
             server.update_overload()
 
     def expire(self, now: float) -> None:
-        for service in self.services.values():
+        for service in self._template_owners():
             service.templates.expire(now)
+
+    def _template_owners(self) -> Iterable[Service]:
+        """Return one service for each set of templates: for a group, its oldest member."""
+        return reversed({id(service.templates): service for service in reversed(self.services.values())}.values())
 
     # -- observation -------------------------------------------------------------------------------------------
 
@@ -313,19 +344,24 @@ class ServiceTable:
         """Return the persistence templates as connections from port 0."""
         return [
             to_connection(service.entry, network, template, now)
-            for service in self.services.values()
+            for service in self._template_owners()
             for network, template in service.templates.items()
+            if service.server_of(template) is not None
         ]
 
     def drop_templates(self, matches: Callable[[Connection], bool], now: float) -> int:
         """Remove the templates that match, unless they control an open connection; return how many."""
         dropped = 0
-        for service in self.services.values():
+        for service in self._template_owners():
             for network, template in list(service.templates.items()):
                 if not template.controlled and matches(to_connection(service.entry, network, template, now)):
                     service.templates.remove(network)
                     dropped += 1
         return dropped
+
+
+def _group_number(entry: ServiceEntry) -> int | None:
+    return None if entry.persistence_group is None else entry.persistence_group.number
 
 
 def find_connection(flow: Flow, connections: Iterable[Connection]) -> Connection | None:

@@ -179,9 +179,9 @@ class IpvsPlane(NoAccessLists):
 
     async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         """Change the table, in batches of netlink messages. The kernel keeps the connections of every removed server."""
-        return await self._with_kernel(lambda kernel: self._apply(operations))
+        return await self._with_kernel(lambda kernel: self._apply_with_groups(operations))
 
-    def _apply(self, operations: Sequence[Operation]) -> list[Refused]:
+    def _apply_with_groups(self, operations: Sequence[Operation]) -> list[Refused]:
         self._groups.release_marks(operations)
         refused = self._write(operations)
         rejected = {id(each.operation) for each in refused}
@@ -189,8 +189,10 @@ class IpvsPlane(NoAccessLists):
         return refused
 
     def _write(self, operations: Sequence[Operation]) -> list[Refused]:
-        kernel = self._kernel
-        assert kernel is not None
+        assert self._kernel is not None
+        return self._apply(self._kernel, operations)
+
+    def _apply(self, kernel: KernelIpvs, operations: Sequence[Operation]) -> list[Refused]:
         refused = {}  # the index of an operation → why it failed
         commands = {}
         for index, operation in enumerate(operations):
