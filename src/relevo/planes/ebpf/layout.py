@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import enum
 from ctypes import c_uint8, c_uint16, c_uint32, c_uint64
+from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from typing import Final
 
@@ -447,6 +448,7 @@ def mapped(data: bytes) -> bytes:
     return data if len(data) == 16 else MAPPED + data
 
 
+@lru_cache(maxsize=1024)  # parsing is slow, and thousands of services may share their addresses
 def packed(text: str) -> bytes:
     """Return an address as 16 bytes, IPv4 mapped."""
     return mapped(ip_address(text).packed)
