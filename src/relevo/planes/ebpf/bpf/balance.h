@@ -203,8 +203,10 @@ INLINE enum reason to_client(frame_t *frame, struct job *job)
 		reason = forward_nat64(frame, job, &t, e->flags & CONNECTION_FROM_HERE);
 	else
 		reason = forward_to_client(frame, job, &t, e->flags & CONNECTION_FROM_HERE);
-	if (reason != GO_ON)
+	if (unlikely(reason != GO_ON)) {
+		end_handshake(job->slot_id, result_of_reply(p), p->now); /* the server has responded, even if the client is unreachable */
 		return reason;
+	}
 	count_traffic(e->server, TO_CLIENT, p->length);
 	advance(job->settings, p, job->slot_id, e, TO_CLIENT);
 	return GO_ON;
@@ -415,6 +417,7 @@ INLINE enum reason error_to_client(frame_t *frame, struct job *job)
 
 	if (!e || !r)
 		return PASS_NO_CONNECTION;
+	end_handshake(job->slot_id, HANDSHAKE_REFUSED, p->now);
 	r->inner.source = e->client;
 	r->inner.source_port = e->client_port;
 	r->inner.destination = e->virtual;
