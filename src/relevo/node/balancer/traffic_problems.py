@@ -141,7 +141,7 @@ class TrafficMonitor:
 
     def _evaluate_handshakes(self, record: _ServiceRecord, state: ServiceState, terminates: bool, now: float) -> None:
         key, latest = state.service.key, self._latest[state.service.key]
-        if latest == record.handshakes and not record.failing:
+        if not record.failing and _confirmed(latest) == _confirmed(record.handshakes):  # the usual case
             return
         failing: dict[Endpoint, _FailingServer] = {}
         failures: dict[Endpoint, int] = {}
@@ -237,6 +237,10 @@ def _problems(records: Mapping[ServiceKey, _ServiceRecord]) -> dict[tuple[Kind, 
 
 def _name(server: Endpoint) -> str:
     return str(server) if server.port else server.address
+
+
+def _confirmed(servers: Mapping[Endpoint, Handshakes]) -> list[int]:
+    return [handshakes.confirmed for handshakes in servers.values()]
 
 
 def _mostly_fail(new: Handshakes) -> bool:

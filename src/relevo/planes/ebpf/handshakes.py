@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
+from struct import Struct
 from typing import Final
 
 from relevo.model import Protocol
@@ -18,6 +19,8 @@ from relevo.planes.interface import RejectReason
 
 NOTIFICATION_SIZE: Final = 4
 """A record in ``failure_ring`` is the slot of a server."""
+_VALUE: Final = Struct("<4Q8x2I")
+"""``HandshakesValue`` without its times. For ten thousand servers, this is much faster than reading each field."""
 
 
 class HandshakeCounters:
@@ -40,19 +43,16 @@ class HandshakeCounters:
     def adopt_server(self, service: Service, server: Server) -> None:
         self._servers[server.number] = (service.entry.key, server.entry.endpoint)
 
-    def handshakes(self, service: Service, server: Server) -> Handshakes | None:
+    def read(self, service: Service, server: Server) -> tuple[Handshakes | None, int]:
+        """Return a server's handshakes, and the half-open connections that the last sweep found."""
         if service.entry.key.protocol is not Protocol.TCP:
-            return None
-        value = self._handshakes[server.number]
-        return Handshakes(value.succeeded, value.failed, value.refused, value.confirmed)
-
-    def half_open(self, server: Server) -> int:
-        """Return the half-open connections that the last sweep found. The sweep writes nothing for a server that has none."""
-        census, count = self._instance.census.done, 0
-        for slot in server.slots():
-            value = self._handshakes[slot.number]
-            count += value.half_open if value.census == census else 0
-        return count
+            return None, 0
+        *results, half_open, census = _VALUE.unpack(self._handshakes[server.number])
+        if census != self._instance.census.done:  # the sweep writes nothing for a server that has none
+            half_open = 0
+        for slot in server.inherited:
+            half_open += self.read(service, slot)[1]
+        return Handshakes(*results), half_open
 
     def refused(self, service: Service) -> dict[str, int]:
         """Return the counters of refused connections that are not 0, by reason."""

@@ -566,6 +566,7 @@ class Table:
 
     def _service_state(self, service: Service) -> ServiceState:
         traffic = [self._traffic(server.number) for server in service.servers]
+        passive = [self.handshakes.read(service, server) for server in service.servers]
         servers = [
             ServerState(
                 server=server.entry,
@@ -574,10 +575,10 @@ class Table:
                 persistent=counter_value(server.value.templates),
                 overloaded=bool(server.value.overloaded),
                 traffic=counted,
-                half_open=self.handshakes.half_open(server),
-                handshakes=self.handshakes.handshakes(service, server),
+                half_open=half_open,
+                handshakes=handshakes,
             )
-            for server, counted in zip(service.servers, traffic, strict=True)
+            for server, counted, (handshakes, half_open) in zip(service.servers, traffic, passive, strict=True)
         ]
         unlisted = [*service.retained.values(), *(slot for server in service.all_servers() for slot in server.inherited)]
         parts = [
