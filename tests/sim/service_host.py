@@ -59,7 +59,7 @@ class ServiceHost:
 
     def plan(self, configuration: Configuration) -> list[Step]:
         """Return the steps that a reload would take."""
-        return dry_run_balancer(self.balancer, configuration, list(self.table.values()), self.now, shared=True)
+        return list(dry_run_balancer(self.balancer, configuration, list(self.table.values()), self.now, shared=True))
 
     def configure(self, configuration: Configuration) -> list[Step]:
         """Start with a configuration, or reload one; return the steps taken."""
@@ -67,7 +67,7 @@ class ServiceHost:
         effects = self.recorder.receive(UseConfiguration(configuration), self.now)
         self._operations.clear()
         self._execute(effects)
-        return balancer_steps(before, effects, self._operations, observed, self.balancer)
+        return list(balancer_steps(before, effects, self._operations, observed, self.balancer))
 
     def run(self, until: float) -> None:
         """Process all events up to ``until``."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 
 import click
@@ -25,7 +26,9 @@ def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
     """Reload the configuration file, or roll back the last reload.
 
     Print a summary, the file's errors and warnings, the changed settings and the operations that were applied. If the file has a
-    fatal error, the daemon rejects it and changes nothing, and the command exits 1. Use relevo plan for a dry run.
+    fatal error, the daemon rejects it and changes nothing, and the command exits 1. It also exits 1 if a part of the file could
+    not be applied, such as a service that does not fit into the data plane; the other changes are then in effect. Use relevo plan
+    for a dry run.
 
     --rollback does not change the file. Fix the file before the next reload or restart, which reads it again.
     """
@@ -39,6 +42,7 @@ def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
         echo(json_of(reloaded))
     else:
         _show(reloaded)
+    sys.exit(1 if reloaded.problems else 0)
 
 
 def _show(reloaded: schema.Reloaded) -> None:

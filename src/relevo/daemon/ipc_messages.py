@@ -30,6 +30,8 @@ class ReloadSteps(Response, frozen=True, tag=True):
 
     steps: tuple[Step, ...] = ()
     error: str = ""
+    rejections: tuple[str, ...] = ()
+    """The services that the data plane cannot apply, with the causes."""
 
 
 # -- to a worker ------------------------------------------------------------------------------------------------------

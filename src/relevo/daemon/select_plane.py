@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -61,8 +62,13 @@ class PlaneSelector:
 
 async def try_load(plane: Plane, owner: tuple[int, int]) -> str:
     """Prepare a data plane in a child process, for ``owner`` to adopt. Return why the system rejects it, or an empty string."""
+    return await load_in_child(partial(plane.prepare, owner))
+
+
+async def load_in_child(load: Callable[[], None]) -> str:
+    """Run a function that loads a data plane in a child process. Return its ``PlaneError``, or an empty string."""
     try:
-        pid, sock = fork_connected(partial(_prepare, plane, owner), "relevo-trial")
+        pid, sock = fork_connected(partial(_load, load), "relevo-trial")
     except OSError as error:
         return f"cannot start the process that loads it: {error.strerror}"
     sock.setblocking(False)
@@ -79,9 +85,9 @@ async def try_load(plane: Plane, owner: tuple[int, int]) -> str:
     return text.removesuffix(_DONE) if text.endswith(_DONE) else "the process that was loading it died"
 
 
-def _prepare(plane: Plane, owner: tuple[int, int], parent: socket.socket) -> None:
+def _load(load: Callable[[], None], parent: socket.socket) -> None:
     try:
-        plane.prepare(owner)
+        load()
         reason = ""
     except PlaneError as error:
         lines = [line.strip() for line in str(error).splitlines()]

@@ -6,10 +6,10 @@ take the space of a failed server, which could then not return.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import NamedTuple
 
-from relevo.model import ServiceKey, VirtualServer
+from relevo.model import Configuration, ServiceKey, VirtualServer
 
 
 class Resource(NamedTuple):
@@ -21,13 +21,31 @@ class Resource(NamedTuple):
     """The reason for rejecting a virtual server that exceeds this resource."""
 
 
+class FixedCapacity:
+    """Mixin for data planes that cannot be resized. By default they allocate memory on demand, and so have no limit."""
+
+    def resources(self, resized_for: Configuration | None = None) -> list[Resource]:
+        return []
+
+    def required_sizes(self, configuration: Configuration) -> dict[str, int]:
+        return {}
+
+    def prepare_resize(self, sizes: Mapping[str, int], owner: tuple[int, int]) -> None:
+        """Do nothing."""
+
+    async def resize(self) -> None:
+        """Do nothing."""
+
+
 def find_oversized(
-    services: Iterable[VirtualServer], present: Container[ServiceKey], resources: Sequence[Resource]
+    services: Sequence[VirtualServer], present: Container[ServiceKey], resources: Sequence[Resource]
 ) -> dict[ServiceKey, str]:
     """Return the keys of the virtual servers that do not fit, with the reasons.
 
     Virtual servers that are ``present`` in the data plane take precedence, smallest first. New ones follow in their given order.
     """
+    if all(sum(map(resource.demand, services)) <= resource.size for resource in resources):
+        return {}
 
     def precedence(service: VirtualServer) -> tuple[bool, float]:
         if not any(key in present for key in service.keys):

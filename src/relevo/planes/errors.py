@@ -1,6 +1,6 @@
 """The errors with which a data plane rejects a table change: a kind for programs, and a message for operators.
 
-``str(Refusal(Kind.TOO_MANY_SERVERS, limit=65536))`` is "the table is limited to 65536 servers: restart to resize it".
+``str(Refusal(Kind.TOO_MANY_SERVERS, limit=65536))`` is "the table is limited to 65536 servers".
 """
 
 from __future__ import annotations
@@ -52,8 +52,8 @@ class Kind(enum.StrEnum):
     INVALID_WEIGHT = "wrong_weight", "weight {detail} is not between 0 and {limit}"
     INVALID_THRESHOLDS = "wrong_thresholds", "the lower threshold is greater than the upper threshold"
 
-    TOO_MANY_SERVICES = "many_services", "the table is limited to {limit} services: restart to resize it"
-    TOO_MANY_SERVERS = "many_servers", "the table is limited to {limit} servers: restart to resize it"
+    TOO_MANY_SERVICES = "many_services", "the table is limited to {limit} services"
+    TOO_MANY_SERVERS = "many_servers", "the table is limited to {limit} servers"
     TOO_MANY_SERVERS_PER_SERVICE = "many_servers_of_service", "the ebpf data plane supports at most {limit} servers per service"
     TOO_MANY_LOCAL_ADDRESSES = "many_local_addresses", "the table is limited to {limit} local addresses"
 

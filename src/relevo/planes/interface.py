@@ -2,12 +2,13 @@
 
 The layers above are the same for every data plane: the balancer observes the table, computes the operations that lead to the
 desired table with ``reconcile``, and applies them. A data plane rejects an unsupported operation with a reason, and changes
-nothing. A rejected operation is logged once and retried in the next round.
+nothing. A rejected operation is reported as a problem of its service, and retried in the next round.
 
 The balancer calls a data plane in this order::
 
     prepare                                             once, before the process drops its privileges
     set_local, synchronise, observe, apply, events      each round
+    required_sizes, prepare_resize, resize              between rounds, if the configuration has outgrown the data plane
     failing_servers                                     repeatedly, beside the rounds
     close                                               at exit, if the table is kept for the next balancer
     synchronise(None), remove                           at exit otherwise
@@ -16,12 +17,12 @@ The balancer calls a data plane in this order::
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 import msgspec
 
-from relevo.model import Forwarding, PlaneTimeouts, Sysctl, TunnelChecksum, TunnelKind
+from relevo.model import Configuration, Forwarding, PlaneTimeouts, Sysctl, TunnelChecksum, TunnelKind
 from relevo.model import Protocol as Transport
 from relevo.model.access_lists import AccessChange, AccessListSummary, AccessPart, ListRead
 from relevo.model.configuration import KERNEL_TIMEOUTS
@@ -38,6 +39,7 @@ from relevo.model.service_table import (
     SyncTask,
     Trace,
 )
+from relevo.planes.capacity import Resource
 from relevo.planes.errors import Refusal
 
 
@@ -176,6 +178,18 @@ class Plane(ConnectionSync, Protocol):
 
         A server is returned again for as long as new handshakes fail. Raises ``PlaneError`` if the data plane is unavailable.
         """
+
+    def resources(self, resized_for: Configuration | None = None) -> list[Resource]:
+        """Return the limited resources that all services share: as of the last ``observe``, or after a ``resize``."""
+
+    def required_sizes(self, configuration: Configuration) -> dict[str, int]:
+        """Return the sizes, by name, to which the data plane should grow for a configuration; empty if it need not or cannot."""
+
+    def prepare_resize(self, sizes: Mapping[str, int], owner: tuple[int, int]) -> None:
+        """Do the slow part of ``resize``, in another process that has no sandbox. ``PlaneError`` on failure."""
+
+    async def resize(self) -> None:
+        """Enlarge the data plane as prepared, and keep its connections. ``PlaneError`` or ``OSError`` on failure."""
 
     async def connections(self) -> list[Connection]:
         """Return connections and persistence templates."""

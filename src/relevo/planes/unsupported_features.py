@@ -39,6 +39,11 @@ def unsupported_features(configuration: Configuration, capabilities: Capabilitie
     return list(dict.fromkeys((*service_features, *_check_settings(configuration.global_defs, capabilities))))
 
 
+def predict_rejections(service: VirtualServer, capabilities: Capabilities) -> list[str]:
+    """Return why a data plane would reject a virtual server or some of its servers."""
+    return [feature.message for feature in _check_service(service, capabilities) if feature.rejected]
+
+
 def check_manual_change(operation: Operation, capabilities: Capabilities) -> Refusal | None:
     """Return why a manual table change must be rejected; ``None`` if it is acceptable.
 

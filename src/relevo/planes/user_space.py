@@ -7,6 +7,7 @@ from typing import Final
 
 from relevo.model import Forwarding, PlaneTimeouts, Protocol, Sysctl
 from relevo.model.service_table import PlaneSettings, SyncState, SyncTask
+from relevo.planes.capacity import FixedCapacity
 from relevo.planes.interface import Capabilities
 from relevo.planes.no_access_lists import NoAccessLists
 from relevo.schedulers import SCHEDULERS
@@ -33,7 +34,7 @@ def user_space_capabilities(name: str) -> Capabilities:
     )
 
 
-class UserSpacePlane(NoAccessLists):
+class UserSpacePlane(NoAccessLists, FixedCapacity):
     """Base class of the user-space data planes. ``relevo check`` reports the settings that they ignore."""
 
     def prepare(self, owner: tuple[int, int]) -> None:

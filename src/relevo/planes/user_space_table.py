@@ -105,6 +105,7 @@ class ServiceTable:
         self._groups: WeakValueDictionary[tuple[int, bool], Templates] = WeakValueDictionary()  # by number and IP version
         self._on_removed = removed
         self._retained: RetainedServers = frozenset()
+        self._batched: dict[ServiceKey, set[Endpoint]] = {}  # the changed servers of which a scheduler has not been notified
 
     # -- operations --------------------------------------------------------------------------------------------
 
@@ -117,6 +118,8 @@ class ServiceTable:
         for operation in operations:
             if reason := self._apply(operation):
                 refused.append(Refused(operation, reason))
+        for key in list(self._batched):
+            self._flush_changes(key)
         for key, endpoint in retained_before - self._retained:  # last, so that a returning server has already been added again
             service = self.services.get(key)
             if service is not None and endpoint in service.retained:
@@ -194,7 +197,7 @@ class ServiceTable:
         server.attempts = server.failed = server.refused = 0
         server.update_overload()
         service.servers.insert(0, server)  # at the head, as in __ip_vs_update_dest(): schedulers break ties by order
-        service.scheduler.changed(service.servers)
+        self._notify_scheduler(service, server)
         return None
 
     def _edit_server(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
@@ -202,9 +205,11 @@ class ServiceTable:
         server = service.find(entry.endpoint) if service else None
         if service is None or server is None:
             return Refusal(Kind.NO_DESTINATION)
+        if entry.endpoint in self._batched.get(key, ()):  # mh needs the previous weight if the new one is 0
+            self._flush_changes(key)
         server.entry, server.weight = entry, entry.weight
         server.update_overload()
-        service.scheduler.changed(service.servers)
+        self._notify_scheduler(service, server)
         return None
 
     def _delete_server(self, key: ServiceKey, endpoint: Endpoint) -> Refusal | None:
@@ -212,7 +217,7 @@ class ServiceTable:
         server = service.find(endpoint) if service else None
         if service is None or server is None:
             return Refusal(Kind.NO_DESTINATION)
-        service.scheduler.changed(service.servers, removed=server)  # before the removal: round robin continues from its position
+        self._notify_scheduler(service, server, removed=True)  # before the removal: round robin continues from its position
         service.servers.remove(server)
         del service.by_endpoint[endpoint]
         if service.entry.persistence_group is None:  # a group may have thousands of members: ``open`` removes its templates
@@ -222,6 +227,18 @@ class ServiceTable:
         else:
             self._end_connections(service, server)
         return None
+
+    def _notify_scheduler(self, service: Service, server: Server, *, removed: bool = False) -> None:
+        """Report a changed server now, or at the end of ``apply`` if that is slow: each ``mh`` table takes 0.1 s."""
+        if len(service.servers) > service.scheduler.batches_above:
+            self._batched.setdefault(service.entry.key, set()).add(server.entry.endpoint)
+        else:
+            service.scheduler.changed(service.servers, removed=server if removed else None)
+
+    def _flush_changes(self, key: ServiceKey) -> None:
+        del self._batched[key]
+        if service := self.services.get(key):
+            service.scheduler.changed(service.servers)
 
     def _end_connections(self, service: Service, server: Server) -> None:
         self._on_removed(server)  # first, so that its connections add their last bytes

@@ -9,6 +9,7 @@ A data plane notifies its scheduler of each change, and calls it for each new co
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import ClassVar, Protocol
@@ -42,6 +43,8 @@ class Scheduler(ABC):
 
     counts_connections: ClassVar[bool] = True
     """Whether a pick may depend on ``active`` and ``inactive``. If not, the data plane need not keep them exact at all times."""
+    batches_above: ClassVar[float] = math.inf
+    """With more servers than this, ``changed`` is slow, and a data plane may call it once after a series of changes."""
 
     def __init__(self, flags: Sequence[str] = ()) -> None:
         self.flags = frozenset(flags)

@@ -13,6 +13,7 @@ class MaglevHash(Scheduler):
 
     size = maglev.DEFAULT_SIZE
     counts_connections = False
+    batches_above = 0
 
     def __init__(self, flags: Sequence[str] = ()) -> None:
         super().__init__(flags)

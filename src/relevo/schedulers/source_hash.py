@@ -38,6 +38,7 @@ class SourceHash(Scheduler):
     """
 
     counts_connections = False
+    batches_above = 0
 
     def __init__(self, flags: Sequence[str] = ()) -> None:
         super().__init__(flags)

@@ -20,6 +20,7 @@ class WeightedRoundRobin(Scheduler):
     """
 
     counts_connections = False
+    batches_above = 128  # not 0, because the cycle may then restart at another threshold than in IPVS
 
     def __init__(self, flags: Sequence[str] = ()) -> None:
         super().__init__(flags)

@@ -8,7 +8,7 @@ from relevo.planes import persistence
 from relevo.planes.interface import RejectReason
 from relevo.planes.user_space_server import address_number
 from relevo.planes.user_space_table import ServiceTable
-from relevo.schedulers import SCHEDULERS
+from relevo.schedulers import SCHEDULERS, maglev
 from relevo.schedulers.base import fold
 from tests.unit.planes.tables import KEY, OTHER, Table, at, entry, name_of, server
 
@@ -27,6 +27,16 @@ def test_servers_are_held_newest_first_and_observed_in_the_order_added():
     table = Table(server("A"), server("B"), server("C"))
     assert [name_of(s.entry.endpoint) for s in table.service.servers] == ["C", "B", "A"]
     assert list(counters(table)) == ["A", "B", "C"]
+
+
+def test_hash_table_is_built_once_for_many_changed_servers(monkeypatch):
+    """Each table takes 0.1 s, during which the proxy forwards nothing."""
+    built = []
+    monkeypatch.setattr(maglev, "fill", lambda keys, weights, size: built.append(weights) or [0])
+    table = ServiceTable()
+    table.apply([AddService(entry(scheduler="mh")), *(AddServer(KEY, server(name)) for name in "ABC")])
+    table.apply([DeleteServer(KEY, at("A")), DeleteServer(KEY, at("B"))])
+    assert built == [[1, 1, 1], [1]]
 
 
 def test_re_added_server_is_first_and_starts_with_zero_counters():

@@ -1,8 +1,8 @@
 """The supervisor's side of the balancer process. It has three tasks:
 
 - It keeps the state that must survive a worker restart, and starts each new worker from it (``entry_point``).
-- It does the work that the sandbox forbids: it runs MISC_CHECK commands (``misc_check_runner``), and reads keys, certificates and
-  prefix lists.
+- It does the work that the sandbox forbids: it runs MISC_CHECK commands (``misc_check_runner``), reads keys, certificates and
+  prefix lists, and loads the programs for a resize of the data plane.
 - It sends requests for other components: data plane calls, and moving traffic away before a planned failover or a stop.
 """
 
@@ -27,6 +27,7 @@ from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.config.server_overrides import ServerOverrides
 from relevo.daemon.ipc_messages import DryRun, Reload
+from relevo.daemon.select_plane import load_in_child
 from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.worker_component import ProcessStarted, WorkerComponent
@@ -92,6 +93,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._commands = MiscCommands(self.send, self.report)
         self._echo_range = PingGroupRange()
         self._access_files = asyncio.Lock()
+        self._resize: asyncio.Task[None] | None = None
         self._unsupported: _UnsupportedFeatures | None = None
 
         # Initial state of the next worker.
@@ -123,6 +125,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             restored=RestoredState(tuple(self._results.items()), frozenset(self._with_quorum)) if self._had_worker else None,
         )
         self._first, self._had_worker = False, True
+        self._cancel_resize()  # the new worker must not receive the response
         # Create the data plane before the fork: importing it in the worker during an upgrade would mix two releases.
         data_plane = registry.make(plane.name, self.daemon.options.runtime, configuration)
         return partial(
@@ -210,6 +213,9 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         match message:
             case ipc_messages.RunCheck() | ipc_messages.CancelCheck():
                 self._commands.handle(message)
+            case ipc_messages.PrepareResize(sizes=sizes):
+                self._cancel_resize()
+                self._resize = self.daemon.start_task(self._prepare_resize(sizes), "resize")
             case ipc_messages.ResultsChanged(changed=changed, removed=removed):
                 self._results.update(changed)
                 for key in removed:
@@ -228,6 +234,16 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 self.daemon.history_store.add(EventKind.SHIELD, service, state, reason)
             case _:
                 self.daemon.broadcast(message)
+
+    async def _prepare_resize(self, sizes: Mapping[str, int]) -> None:
+        name = self.daemon.plane.name
+        plane = registry.make(name, self.daemon.options.runtime, self.daemon.configuration)
+        error = await load_in_child(partial(plane.prepare_resize, sizes, sandbox.identity(ROLES[name])))
+        self.send(ipc_messages.ResizePrepared(error))
+
+    def _cancel_resize(self) -> None:
+        if self._resize is not None:
+            self._resize.cancel()
 
     def _record_quorum(self, change: QuorumChanged) -> None:
         if change.up:
@@ -337,6 +353,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._drained.set()
 
     async def shutdown(self) -> None:
+        self._cancel_resize()
         # The callbacks run in reverse order, and continue after one raises.
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(self.overrides.save)  # last attempt, in case earlier writes failed

@@ -93,6 +93,12 @@ class CancelCheck(msgspec.Struct, frozen=True, tag=True):
     number: int
 
 
+class PrepareResize(msgspec.Struct, frozen=True, tag=True):
+    """Run the data plane's ``prepare_resize`` outside the sandbox. The response is ``ResizePrepared``."""
+
+    sizes: dict[str, int]
+
+
 FromWorker = (
     Ready
     | Reportable
@@ -114,6 +120,7 @@ FromWorker = (
     | DryRunResults
     | RunCheck
     | CancelCheck
+    | PrepareResize
 )
 
 # -- to the balancer --------------------------------------------------------------------------------------------------
@@ -121,6 +128,10 @@ FromWorker = (
 
 class PlaneRestarted(msgspec.Struct, frozen=True, tag=True):
     """The data plane's process was restarted, and its table is empty."""
+
+
+class ResizePrepared(msgspec.Struct, frozen=True, tag=True):
+    error: str = ""
 
 
 class CompleteSync(msgspec.Struct, frozen=True, tag_field="command", tag="completesync"):
@@ -177,4 +188,5 @@ ToWorker = (
     | MasterInstances
     | PeerDigests
     | PlaneRestarted
+    | ResizePrepared
 )

@@ -131,19 +131,22 @@ class RouteAnnouncer:
         self._consistency = consistency
         self._unresponsive_since: float | None = None  # since when the data plane has not responded
         self._refused: dict[str, str] = {}  # services missing from the data plane, with the reason
+        self._being_added: set[str] = set()  # services that a large change has yet to add
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
         if isinstance(observed, TableReconciled):
-            self._consistency.observe_table(observed.observed)
+            unapplied = observed.pending | self._table.rejected.keys()
+            intended = [item for item in self._table.desired() if item.service.key in unapplied] if unapplied else []
+            self._consistency.observe_table(observed.observed, intended)
         match observed:
             case PeerDigests():
                 self._consistency.observe_peers(observed, now)
                 return []
             case TableReconciled(current=False):
                 return []  # otherwise a route would be withdrawn for services that are about to be added
-            case TableReconciled(observed=states):
+            case TableReconciled():
                 self._unresponsive_since = None
-                return self._evaluate(states, now)
+                return self._evaluate(observed, now)
             case PlaneFailed():
                 self._unresponsive_since = now if self._unresponsive_since is None else self._unresponsive_since
                 return self._evaluate(None, now)
@@ -157,18 +160,19 @@ class RouteAnnouncer:
                 return []
         raise AssertionError(observed)
 
-    def _evaluate(self, observed: tuple[ServiceState, ...] | None, now: float) -> list[Effect]:
-        """Decide which routes to announce. ``observed`` is ``None`` if the data plane did not respond: its last state applies."""
+    def _evaluate(self, table: TableReconciled | None, now: float) -> list[Effect]:
+        """Decide which routes to announce. ``table`` is ``None`` if the data plane did not respond: its last state applies."""
         services = self._services
         if services.configuration.bgp is None:
             return []
         effects: list[Effect] = []
-        if observed is not None:
-            present = {state.service.key: state for state in observed}
-            pools = services.pools.items()
-            self._refused = {name: reason for name, pool in pools if (reason := _unreachable_reason(pool.service, present))}
+        if table is not None:
+            present = {state.service.key: state for state in table.observed}
+            pools, missing = services.pools.items(), table.pending - present.keys()
+            self._refused = {name: reason for name, pool in pools if (reason := self._unreachable_reason(pool.service, present))}
+            self._being_added = {name for name, pool in pools if not missing.isdisjoint(pool.service.keys)}
             # Only a change of this sum matters. The proxy data plane counts bytes but not packets.
-            traffic = sum(state.traffic.packets_in + state.traffic.bytes_in for state in observed)
+            traffic = sum(state.traffic.packets_in + state.traffic.bytes_in for state in table.observed)
             effects += self._routes.observe_traffic(traffic, now)
         unresponsive = self._unresponsive_since is not None and now - self._unresponsive_since >= PLANE_TIMEOUT_S
         undiscovered = {
@@ -179,7 +183,7 @@ class RouteAnnouncer:
             ready=self._table.ready,
             plane_error=self._table.error if unresponsive else "",
             remote_vips=AddressIndex((address, address) for address in remote_vips),
-            pending=services.initial_checks.pending,
+            pending=services.initial_checks.pending.keys() | self._being_added,
             undiscovered=undiscovered,
             pools=services.pools,
             refused=self._refused,
@@ -187,16 +191,18 @@ class RouteAnnouncer:
         )
         return [*self._routes.evaluate(serving, now), *effects]
 
+    def _unreachable_reason(self, service: VirtualServer, present: Mapping[ServiceKey, ServiceState]) -> str:
+        """Return why a service is unreachable regardless of the state of its servers; empty if it is reachable."""
+        for key in service.keys:
+            if error := self._table.error_of(key, present.get(key)):
+                return error
+            if key not in present:
+                return "the service is missing from the data plane"
+        return ""
+
     def deadline(self) -> float | None:
         return self._routes.deadline()
 
     def expire(self, now: float) -> list[Effect]:
         """Request a reconciliation when the timer is due, so that the routes are evaluated against the current table."""
         return [ReconcileTable()] if self._routes.expire(now) else []
-
-
-def _unreachable_reason(service: VirtualServer, present: Mapping[ServiceKey, ServiceState]) -> str:
-    """Return why a service is unreachable regardless of the state of its servers; empty if it is reachable."""
-    if any(key not in present for key in service.keys):
-        return "the service is missing from the data plane"
-    return next((present[key].listening for key in service.keys if present[key].cannot_listen), "")

@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from relevo.model import Configuration
-from relevo.model.service_table import ServiceState
+from relevo.model.service_table import Desired, ServerEntry, ServiceEntry, ServiceState
 from relevo.node.balancer.inputs import PeerDigests
 from relevo.node.vrrp.peer_table import LOST_S
 
@@ -54,12 +54,17 @@ class ConsistencyCheck:
     def observe_peers(self, digests: PeerDigests, now: float) -> None:
         self._peers, self._peers_at = digests, now
 
-    def observe_table(self, observed: Iterable[ServiceState]) -> None:
-        """Update the digest. Services that were added manually are excluded: they would differ from the peers' tables."""
+    def observe_table(self, observed: Iterable[ServiceState], unapplied: Sequence[Desired] = ()) -> None:
+        """Update the digest. Services that were added manually are excluded: they would differ from the peers' tables.
+
+        ``unapplied`` has the desired entries of services that the data plane has rejected or has yet to change. A difference in
+        only these services must not withdraw the routes of all others.
+        """
         if self._configuration.directors.addresses:
             ours = {key for service in self._configuration.virtual_servers for key in service.keys}
             table = [state for state in observed if state.service.key in ours]
             self.table.digest, self._connections = table_digest(table), sum(state.traffic.connections for state in table)
+            self.table.intended_digest = _intended_digest(table, unapplied) if unapplied else ""
 
     def status(self, announced: Iterable[str]) -> ServiceStatus:
         return ServiceStatus(self.services.digest, self.table.digest, tuple(announced), self._connections)
@@ -81,12 +86,14 @@ class DigestVote(msgspec.Struct):
     grace_s: float
     digest: str = ""
     outvoted_since: float | None = None
+    intended_digest: str = ""
+    """Another digest of the majority that does not count as a difference."""
 
     def evaluate(self, peer_digests: Sequence[str], now: float) -> str:
         """Return a message if a majority has had a different digest for ``grace_s``; otherwise an empty string."""
         most_common, count = Counter(peer_digests).most_common(1)[0] if peer_digests else (self.digest, 0)
         node_count = len(peer_digests) + 1
-        outvoted = bool(self.digest) and most_common != self.digest and 2 * count > node_count
+        outvoted = bool(self.digest) and most_common not in (self.digest, self.intended_digest) and 2 * count > node_count
         if not outvoted:
             self.outvoted_since = None
             return ""
@@ -100,12 +107,19 @@ def table_digest(table: Iterable[ServiceState]) -> str:
 
     The order of the servers and their exact weights are excluded: they change less than 1 % of a hash table.
     """
-    rows = []
-    for state in table:
-        service, entries = state.service, (server.server for server in state.servers)
-        servers = sorted(f"{entry.endpoint} {entry.forwarding}" for entry in entries if entry.weight)
-        rows.append((str(service.key), service.scheduler, *sorted(service.scheduler_flags), *servers))
-    return _hash(rows)
+    return _intended_digest(table, ())
+
+
+def _intended_digest(table: Iterable[ServiceState], unapplied: Sequence[Desired]) -> str:
+    """Return the digest that a table would have with the entries ``unapplied``."""
+    rows = {state.service.key: _row(state.service, (server.server for server in state.servers)) for state in table}
+    rows |= {item.service.key: _row(item.service, item.servers) for item in unapplied}
+    return _hash(rows.values())
+
+
+def _row(service: ServiceEntry, entries: Iterable[ServerEntry]) -> tuple[str, ...]:
+    servers = sorted(f"{entry.endpoint} {entry.forwarding}" for entry in entries if entry.weight)
+    return (str(service.key), service.scheduler, *sorted(service.scheduler_flags), *servers)
 
 
 def declared_digest(configuration: Configuration) -> str:

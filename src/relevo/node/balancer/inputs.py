@@ -10,7 +10,7 @@ from collections.abc import Iterable
 import msgspec
 
 from relevo.fsm.check import Result
-from relevo.model import Configuration, ServerOverride
+from relevo.model import Configuration, ServerOverride, ServiceKey
 from relevo.model.bgp import BgpRoute
 from relevo.model.service_table import Operation, ServerKey, ServiceState
 from relevo.node.balancer.schedule_checks import CheckKey
@@ -59,7 +59,7 @@ class TableReconciled(msgspec.Struct, frozen=True, tag="TableMatched"):
     """The data plane has applied ``operations``, except the ``refused`` ones (with reasons); ``observed`` is its table now.
 
     ``problem`` is the reason why connection sync fails. The table is not ``current`` if a reload happened in the meantime: the
-    additions of that reload are missing.
+    additions of that reload are missing. While a large change is in progress, ``pending`` has the services that are changing.
     """
 
     observed: tuple[ServiceState, ...]
@@ -67,6 +67,7 @@ class TableReconciled(msgspec.Struct, frozen=True, tag="TableMatched"):
     refused: tuple[tuple[Operation, str], ...] = ()
     problem: str = ""
     current: bool = True
+    pending: frozenset[ServiceKey] = frozenset()
 
 
 class CountersRead(msgspec.Struct, frozen=True, tag="CountersRead"):

@@ -12,7 +12,7 @@ the kernel's IPVS table is shared with other programs.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from typing import ClassVar, Final
 
@@ -31,10 +31,11 @@ from relevo.node.balancer.inputs import Input, MasterInstances, PlaneFailed, Tab
 from relevo.node.balancer.ipvsadm_changes import ManualChanges
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.node.balancer.service_pools import Services
+from relevo.node.balancer.table_drift import key_of
 from relevo.node.vrrp.inputs import PlaneReady
 
 MAX_NAMED: Final = 3
-"""Maximum number of rejected operations that a problem lists."""
+"""Maximum number of services that a problem lists for each cause."""
 EXPIRE_NODEST_CONN: Final = Sysctl("expire_nodest_conn", (1,))
 """With this sysctl the connections of a removed server are reset immediately, whatever the reason for its removal."""
 
@@ -52,6 +53,8 @@ class PlaneTable:
         """Why the data plane does not respond; empty if it does."""
         self.ready = False
         """Whether the desired table has been applied to the data plane at least once."""
+        self.rejected: dict[ServiceKey, str] = {}
+        """The services of which the data plane has rejected an operation, each with the cause."""
         self._services = services
         self._owned: set[ServiceKey] | None = None  # for a shared table: all services ever declared; initially ``None``
         self._problems: set[str] = set()  # already logged
@@ -99,12 +102,14 @@ class PlaneTable:
             self.manual.forget(operation)
         effects: list[Effect] = [Log("The data plane is responding again")] if self.error else []
         self.error = ""
-        refused = [f"{type(operation).__name__} was rejected: {reason}" for operation, reason in reconciled.refused]
-        refusals = "; ".join(sorted(set(refused))[:MAX_NAMED])
+        if reconciled.pending:
+            return effects
+        self.rejected = causes_by_service(reconciled.refused)
+        refusals = "; ".join(describe_rejections(self.rejected)[:MAX_NAMED])
         if refusals != self._refused:
             self._refused = refusals
             effects.append(raise_or_clear(Kind.PLANE_LIMITED, "data plane", refusals, ask="relevo status --listing"))
-        problems = {state.listening: Kind.SERVICE_DOWN for state in reconciled.observed if state.cannot_listen}
+        problems = dict.fromkeys(describe_listen_errors(reconciled.observed), Kind.SERVICE_DOWN)
         if reconciled.problem:
             problems[f"connection sync failed: {reconciled.problem}"] = Kind.SYNC_FAILS
         effects += [ProblemLog(text, kind=kind) for text, kind in sorted(problems.items()) if text not in self._problems]
@@ -118,6 +123,12 @@ class PlaneTable:
 
     def desired(self) -> list[Desired]:
         return [item for pool in self._services.pools.values() for item in pool.desired()]
+
+    def error_of(self, key: ServiceKey, state: ServiceState | None) -> str:
+        """Return why a service, whose ``state`` in the data plane is given, cannot serve any client; empty if it can."""
+        if state is not None and state.servers:
+            return state.listening
+        return self.rejected.get(key, "")
 
     def operations(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
         """Return the operations that turn the observed table into the desired one. ``shared``: other programs use it too."""
@@ -229,6 +240,31 @@ class PlaneTable:
             masters=self.masters,
             vrrp_interfaces=frozenset(name for instance in configuration.vrrp_instances for name in _interfaces_of(instance)),
         )
+
+
+def causes_by_service(refused: Sequence[tuple[Operation, str]]) -> dict[ServiceKey, str]:
+    """Return the reason for each service's first rejected operation. Later ones may be only its consequences."""
+    causes: dict[ServiceKey, str] = {}
+    for operation, reason in refused:
+        causes.setdefault(key_of(operation), reason)
+    return causes
+
+
+def describe_rejections(causes: Mapping[ServiceKey, str]) -> list[str]:
+    """Return a line for each cause: ``TCP 192.0.2.1:80, TCP 192.0.2.1:81, TCP 192.0.2.1:82 and 7 more: cause``."""
+    by_cause: dict[str, list[ServiceKey]] = {}
+    for key, cause in causes.items():
+        by_cause.setdefault(cause, []).append(key)
+    lines = []
+    for cause, keys in by_cause.items():
+        more = f" and {len(keys) - MAX_NAMED} more" if len(keys) > MAX_NAMED else ""
+        lines.append(f"{', '.join(map(str, keys[:MAX_NAMED]))}{more}: {cause}")
+    return lines
+
+
+def describe_listen_errors(observed: Iterable[ServiceState]) -> list[str]:
+    """Return a line for each cause for which services in the data plane cannot accept connections."""
+    return describe_rejections({state.service.key: state.listening for state in observed if state.cannot_listen})
 
 
 def _interfaces_of(instance: VrrpInstance) -> set[str]:

@@ -95,7 +95,7 @@ class ServingState(msgspec.Struct, frozen=True):
     remote_vips: AddressIndex[str]
     """The VIPs that VRRP has placed on another node."""
     pending: Collection[str]
-    """The services whose first checks have not finished."""
+    """The services whose first checks have not finished, or that a large change has yet to add to the data plane."""
     undiscovered: Collection[str]
     """The services whose discovery sources have not listed any server yet."""
     pools: Mapping[str, PoolMachine]

@@ -5,7 +5,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 
 from relevo.fsm.events import QuorumChanged
 from relevo.model import Check, Configuration
@@ -29,7 +30,7 @@ class BalancerBefore:
 
 def dry_run_balancer(
     balancer: Balancer, configuration: Configuration, observed: Sequence[ServiceState], now: float, *, shared: bool
-) -> list[Step]:
+) -> Iterator[Step]:
     """Return the steps that ``balancer`` would take to apply a configuration, given the ``observed`` table.
 
     The balancer itself is not changed. ``shared``: other programs may have services in the table.
@@ -48,9 +49,12 @@ def balancer_steps(
     operations: Sequence[Operation],
     observed: Sequence[ServiceState],
     balancer: Balancer,
-) -> list[Step]:
-    """Describe a reload: its ``effects``, and ``operations`` on the ``observed`` table; ``balancer`` is in its new state."""
-    steps = table_steps(operations, observed)
+) -> Iterator[Step]:
+    """Describe a reload: its ``effects``, and ``operations`` on the ``observed`` table; ``balancer`` is in its new state.
+
+    The result no longer depends on the balancer, so it may be consumed later.
+    """
+    steps: list[Step] = []
     for name in sorted(balancer.services.initial_checks.pending.keys() - before.pending):
         steps += [Step(StepAction.ADD_SERVICE, str(key), "after the first checks") for key in balancer.pools[name].service.keys]
     steps += _check_steps(before.checks, BalancerBefore(balancer).checks)
@@ -58,7 +62,7 @@ def balancer_steps(
         if isinstance(effect, QuorumChanged):
             change, breaks = ("gained", "") if effect.up else ("lost", "its servers no longer receive clients")
             steps.append(Step(StepAction.CHANGE_QUORUM, effect.service, f"{change} with weight {effect.weight}", breaks))
-    return steps
+    return chain(table_steps(operations, observed), steps)
 
 
 def _check_steps(before: Mapping[CheckKey, Check], after: Mapping[CheckKey, Check]) -> list[Step]:

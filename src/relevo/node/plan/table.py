@@ -31,36 +31,36 @@ MIN_MOVED_SHARE: Final = 0.0005
 """The plan omits a smaller share of remapped clients, because it would be shown as 0.0 %."""
 
 
-def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) -> list[Step]:
+def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) -> Iterator[Step]:
+    """Yield the steps. They are computed on demand, because comparing the hash tables of many services takes seconds."""
     observed = {state.service.key: state for state in table}
     touched = {operation.key for operation in operations if isinstance(operation, EditServer | DeleteServer)}
     servers = {key: {server.server.endpoint: server for server in observed[key].servers} for key in touched}
     after = _servers_of_successors(operations, observed)
-    steps: list[Step] = []
     for operation in operations:
         match operation:
             case AddService(service=service):
-                steps.append(Step(StepAction.ADD_SERVICE, str(service.key), service.scheduler))
+                yield Step(StepAction.ADD_SERVICE, str(service.key), service.scheduler)
             case EditService(service=service):
                 settings = changed_settings(observed[service.key].service, service)
-                steps.append(Step(StepAction.EDIT_SERVICE, str(service.key), settings))
+                yield Step(StepAction.EDIT_SERVICE, str(service.key), settings)
             case DeleteService(key=key, successors=successors) if successors:
                 broken = sum(
                     _connections(state) for state in observed[key].servers if not _is_inherited(state.server, operation, after)
                 )
-                steps.append(Step(StepAction.DELETE_SERVICE, str(key), f"replaced by {successors[0]}", _breaks(broken)))
+                yield Step(StepAction.DELETE_SERVICE, str(key), f"replaced by {successors[0]}", _breaks(broken))
             case DeleteService(key=key):
                 broken = sum(map(_connections, observed[key].servers))
-                steps.append(Step(StepAction.DELETE_SERVICE, str(key), "", _breaks(broken)))
+                yield Step(StepAction.DELETE_SERVICE, str(key), "", _breaks(broken))
             case AddServer(key=key, server=server):
-                steps.append(Step(StepAction.ADD_SERVER, f"{server.endpoint} to {key}", f"weight {server.weight}"))
+                yield Step(StepAction.ADD_SERVER, f"{server.endpoint} to {key}", f"weight {server.weight}")
             case EditServer(key=key, server=server):
                 previous = servers[key][server.endpoint].server
-                steps.append(Step(StepAction.EDIT_SERVER, f"{server.endpoint} of {key}", changed_settings(previous, server)))
+                yield Step(StepAction.EDIT_SERVER, f"{server.endpoint} of {key}", changed_settings(previous, server))
             case DeleteServer(key=key, endpoint=endpoint):
                 broken = _connections(servers[key][endpoint])
-                steps.append(Step(StepAction.DELETE_SERVER, f"{endpoint} of {key}", "", _breaks(broken)))
-    return [*steps, *_rehash_steps(operations, observed)]
+                yield Step(StepAction.DELETE_SERVER, f"{endpoint} of {key}", "", _breaks(broken))
+    yield from _rehash_steps(operations, observed)
 
 
 def _servers_of_successors(

@@ -27,6 +27,9 @@ class Allocator:
                 return free.start
         return None
 
+    def has_room(self, count: int) -> bool:
+        return any(len(free) >= count for free in self._free)
+
     def reserve(self, first: int, count: int) -> None:
         """Mark a range as in use. ``ValueError`` if it is not free."""
         for index, free in enumerate(self._free):

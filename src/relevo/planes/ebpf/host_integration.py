@@ -116,9 +116,18 @@ class HostIntegration:
 
     async def _attach(self) -> None:
         self._links_changed = False
+        self._report(await in_thread(self._audit))
+
+    def reattach(self) -> None:
+        """Attach the instance's new programs at the hooks whose links cannot be updated. This blocks: run it in a thread."""
+        self._netfilter.follow_program()
+        self.attacher.follow_programs()
+        self._report(self._audit())
+
+    def _audit(self) -> list[PlaneEvent]:
         # Without the netfilter program, only ``tc`` filters can set firewall marks, so they must run before Relevo's filter.
         after_tc_filters = self._table.has_marks and bool(self._netfilter.attach_error)
-        self._report(await in_thread(self.attacher.audit, after_tc_filters=after_tc_filters))
+        return self.attacher.audit(after_tc_filters=after_tc_filters)
 
     async def _stop_attaching(self) -> None:
         self._links.close()

@@ -86,7 +86,7 @@ def read_object(path: Path) -> bytes:
 
 
 class Object:
-    """The object file at ``path``. A process that can no longer read the file passes its ``content``."""
+    """The object file at ``path``, whose ``content`` the caller may have read already."""
 
     def __init__(self, path: Path, content: bytes = b"") -> None:
         self._library = library()

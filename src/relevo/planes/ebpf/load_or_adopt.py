@@ -5,6 +5,7 @@ An instance's directory in the BPF file system contains:
     maps/               services, connections and all other state; they persist, so that connections survive a restart
     programs-4f1c…/     the programs, named by the fingerprint of their build
     links/              the links that attach them to interfaces (``attach.py``) and to netfilter (``netfilter.py``)
+    staging/            larger maps and their programs, until they are in use (``resize_maps.py``)
 
 After an upgrade, the daemon finds the maps and programs of another release there. It converts the maps if possible, loads its own
 programs, and swaps them into the existing links, so that no interface is ever without a program.
@@ -33,6 +34,7 @@ from relevo.planes.ebpf.pins import ROOT, ensure_bpf_fs, remove_pins
 from relevo.planes.ebpf.syscall import Map
 from relevo.planes.ephemeral_ports import DEFAULT_RANGE
 
+STAGING: Final = "staging"
 HZ_VALUES: Final = (100, 250, 300, 1000)
 """The possible values of CONFIG_HZ."""
 CLOCK_PAUSE_S: Final = 0.12
@@ -47,6 +49,7 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
     build = build_directory(objects)
     ensure_bpf_fs(path.parent.parent)
     path.mkdir(parents=True, exist_ok=True, mode=0o700)  # access to a map allows redirecting connections
+    remove_pins(path / STAGING)  # a previous daemon may have stopped during a resize
     maps = _pinned_maps(path / "maps")
     adopted = bool(maps)
     # Loading takes over a second, so pinned programs of the same build are reused, unless a conversion has removed maps.

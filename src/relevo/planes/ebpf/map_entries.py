@@ -79,13 +79,15 @@ class Service(msgspec.Struct, eq=False):
     """Whether that list must be written again."""
     retained: dict[Endpoint, Server] = {}
     """Removed servers that keep their slots, so that their connections are retained."""
+    by_endpoint: dict[Endpoint, Server] = {}
+    """The entries of ``servers``: an operation must not search a list of thousands."""
 
     def all_servers(self) -> list[Server]:
         """Return all servers that may have connections."""
         return [*self.servers, *self.retained.values()]
 
     def find(self, endpoint: Endpoint) -> Server | None:
-        return next((server for server in self.servers if server.entry.endpoint == endpoint), None)
+        return self.by_endpoint.get(endpoint)
 
 
 class AddressFilter:

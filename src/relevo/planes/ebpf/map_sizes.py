@@ -104,14 +104,19 @@ def sizes_for(configuration: Configuration) -> Sizes:
     )
 
 
-def grown_sizes(current: Sizes, configuration: Configuration, maglev_size: int, snat_used: int) -> Sizes:
-    """Return the sizes to which maps must grow for a configuration. ``snat_used`` addresses are stored, and are never freed."""
+def grown_sizes(current: Sizes, configuration: Configuration, maglev_size: int, snat_used: int, lists_full: bool) -> Sizes:
+    """Return the sizes to which maps must grow for a configuration.
+
+    ``snat_used`` addresses are stored, and are never freed. ``lists_full``: a list did not fit, for example between other lists.
+    """
     services = configuration.virtual_servers
 
     def grown(size: int, needed: int) -> int:
         return 2 * needed if needed > RESIZE_AT * size else size
 
     list_entries = grown(current.server_lists, sum(_list_entries(service, maglev_size) for service in services))
+    if lists_full:
+        list_entries = max(list_entries, 2 * current.server_lists)
     snat_needed = snat_used + sum(map(len, {service.local_addresses for service in services}))
     return replace(
         current,

@@ -49,6 +49,11 @@ class ServerLists:
                 self._allocator.reserve(*_range(word))
         service.written = self._read(service.value.server_list)
 
+    def remap(self) -> None:
+        """Continue with an array that has been resized."""
+        self._memory = self._array.mapped(INITIAL_ENTRIES)
+        self._allocator.extend(self._array.max_entries)
+
     def reclaim(self) -> None:
         self._allocator.reclaim()
 
@@ -74,6 +79,8 @@ class ServerLists:
         service.dirty = False
 
     def _publish_table(self, service: Service, scheduler: SchedulerNumber) -> None:
+        if not service.value.table and service.servers:  # a table is retried until it fits, so fail before computing it
+            self._require(self._maglev_size if scheduler is SchedulerNumber.MH else source_hash.BUCKETS, "hash tables")
         previous, numbers = service.value.table, self._hash_table(service.servers, scheduler)
         if previous and numbers == self._read(previous):
             return  # typical after a weight changes to 0, because mh keeps that server's slots
@@ -114,17 +121,21 @@ class ServerLists:
         """Write server indices to a free range; return the word that describes it. ``MemoryError`` if they do not fit."""
         if not numbers:
             return 0
+        self._require(len(numbers), description)
         first = self._allocator.allocate(len(numbers))
-        if first is None:  # the ranges of tables that this update has replaced are not reclaimed yet
-            time.sleep(GRACE_PERIOD_S)
-            self._allocator.reclaim()
-            first = self._allocator.allocate(len(numbers))
-        if first is None:
-            raise MemoryError(f"the eBPF maps have no space left for {description}")
+        assert first is not None
         end = first + len(numbers)
         entries = b"".join(number.to_bytes(ENTRY_BYTES, "little") for number in numbers)
         self._mapped_to(end)[first * ENTRY_BYTES : end * ENTRY_BYTES] = entries
         return first << 32 | len(numbers)
+
+    def _require(self, count: int, description: str) -> None:
+        """Raise ``MemoryError`` unless a range of ``count`` entries can be allocated."""
+        if not self._allocator.has_room(count):  # the ranges of tables that this update has replaced are not reclaimed yet
+            time.sleep(GRACE_PERIOD_S)
+            self._allocator.reclaim()
+        if not self._allocator.has_room(count):
+            raise MemoryError(f"the eBPF maps have no space left for {description}")
 
     def _read(self, word: int) -> list[int]:
         first, count = _range(word)

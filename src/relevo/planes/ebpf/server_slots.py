@@ -51,6 +51,10 @@ class ServerSlots:
     def is_full(self) -> bool:
         return not self._free
 
+    def extend(self) -> None:
+        """Add the slots of an array that has been resized."""
+        self._free.extend(self.capacity)
+
     def unlisted(self, listed: set[int]) -> list[int]:
         """Return the slots of a previous daemon that have connections, but are neither ``listed`` by a service nor removed."""
         return [

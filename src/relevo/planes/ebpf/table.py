@@ -14,6 +14,7 @@ import ctypes
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from ipaddress import IPv4Address, ip_address
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -42,7 +43,6 @@ from relevo.planes.ebpf.layout import (
     Connection,
     ConnectionFlag,
     Counters,
-    SchedulerNumber,
     ServerValue,
     ServiceFlag,
     ServiceGroup,
@@ -65,7 +65,6 @@ from relevo.planes.ebpf.map_entries import (
     counter_value,
     family_of,
     is_ipv6,
-    known_scheduler,
     mask_bytes,
     server_entry,
     service_entry,
@@ -82,6 +81,9 @@ from relevo.planes.ebpf.snat_addresses import SnatAddresses
 from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Refused
 from relevo.schedulers import maglev
+from relevo.schedulers.weighted_round_robin import WeightedRoundRobin
+
+NO_SPACE: Final = "the eBPF maps have no space left for its server list or hash table"
 
 SourceTowards = Callable[[str], str]
 """Returns the source address of this node's packets to an address. A local address is returned unchanged."""
@@ -107,10 +109,11 @@ class Table:
         self._closed: frozenset[str] | None = None  # VIPs that another node holds; ``None`` until that is known
         self._removed: deque[tuple[Service, Server]] = deque()  # deleted by ``apply``, until ``_release_removed``
         self._retained: RetainedServers = frozenset()
-        self._out_of_memory: MemoryError | None = None
         self._index = ServiceIndex(instance)
         self._added: list[Service] = []  # by ``apply``, until ``_activate_added``
         self._replaced: list[tuple[Service, tuple[ServiceKey, ...]]] = []  # deleted with successors, likewise
+        self.has_unpublished = False
+        """Whether the server list or hash table of a service did not fit. Each ``apply`` retries it."""
         self.services: dict[ServiceKey, Service] = {}
         self.ranges = KeyIndex()
         """The keys of ``services`` that are port ranges."""
@@ -122,9 +125,8 @@ class Table:
     def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         """Apply operations in order; return those that were refused, with reasons. A refused operation changes nothing.
 
-        If a service's server list does not fit, that service refuses new clients, and ``MemoryError`` is raised at the end.
+        If a service's server list does not fit, that service refuses new clients, and its state has the reason.
         """
-        self._out_of_memory = None
         retained_before = self._retained
         if retained is not None:
             self._retained = retained
@@ -140,8 +142,6 @@ class Table:
         self._publish_changed()
         self._activate_added()
         self._set_flags()
-        if self._out_of_memory is not None:
-            raise self._out_of_memory
         return refused
 
     def _apply(self, operation: Operation) -> Refusal | None:
@@ -172,13 +172,35 @@ class Table:
         for service in sorted(self.services.values(), key=lambda service: not service.written):
             if service.dirty:
                 self._publish(service)
+        self.has_unpublished = any(service.dirty for service in self.services.values())
 
     def _publish(self, service: Service) -> None:
-        try:
-            self._lists.publish(service)
-        except MemoryError as error:
-            self._lists.drop(service)  # the previous list refers to slots that another service may soon reuse
-            self._out_of_memory = error
+        if len(service.servers) > WeightedRoundRobin.batches_above and service.entry.scheduler == "wrr":
+            restart_wrr(service)
+        for _ in range(2 if service.written else 1):  # the second attempt can use the space of the service's previous list
+            try:
+                self._lists.publish(service)
+            except MemoryError:
+                self._lists.drop(service)  # the previous list refers to slots that another service may soon reuse
+            else:
+                return
+
+    def remap(self) -> None:
+        """Continue with maps that have been resized, and publish the services whose lists did not fit."""
+        self._free_services.extend(self._instance.maps["services"].max_entries)
+        self._slots.extend()
+        self._lists.remap()
+        self._snat_addresses.remap()
+        for service in self.services.values():
+            service.value = self._service_values[service.number]
+        for slot in (slot for server in self._servers() for slot in server.slots()):
+            slot.value = self._slots[slot.number]
+        self._lists.reclaim()
+        self._publish_changed()
+
+    @property
+    def snat_address_count(self) -> int:
+        return self._snat_addresses.used
 
     # -- services ----------------------------------------------------------------------------------------------
 
@@ -336,7 +358,7 @@ class Table:
     def _mark_changed(service: Service) -> None:
         """Mark a service's scheduler or servers as changed. The list is written once, after the last operation."""
         service.dirty = True
-        if known_scheduler(service.entry.scheduler) is SchedulerNumber.WRR:
+        if len(service.servers) <= WeightedRoundRobin.batches_above and service.entry.scheduler == "wrr":
             restart_wrr(service)  # immediately, because the new wrr state depends on the state after the previous operation
 
     # -- servers -----------------------------------------------------------------------------------------------
@@ -362,6 +384,7 @@ class Table:
         self.handshakes.add_server(service, server)
         self._write_server(server)
         service.servers.insert(0, server)
+        service.by_endpoint[entry.endpoint] = server
         self._mark_changed(service)
         return None
 
@@ -399,6 +422,7 @@ class Table:
         if service is None or server is None:
             return Refusal(Kind.NO_DESTINATION)
         service.servers.remove(server)
+        del service.by_endpoint[endpoint]
         self._mark_changed(service)
         self._removed.append((service, server))
         return None
@@ -560,10 +584,6 @@ class Table:
             self._flood_protection.find_offenders()
         return [self._service_state(service) for service in self.services.values()]
 
-    def unpublished_services(self) -> list[ServiceKey]:
-        """Return the services whose server list did not fit in the map. Each ``apply`` retries them."""
-        return [key for key, service in self.services.items() if service.dirty]
-
     def _service_state(self, service: Service) -> ServiceState:
         traffic = [self._traffic(server.number) for server in service.servers]
         passive = [self.handshakes.read(service, server) for server in service.servers]
@@ -591,6 +611,7 @@ class Table:
             servers=tuple(reversed(servers)),
             traffic=Traffic(**{name: sum(getattr(part, name) for part in parts) for name in COUNTER_NAMES}),
             refused=self.handshakes.refused(service),
+            listening=NO_SPACE if service.dirty else "",
             shield=self._flood_protection.state(service.number, service.value.flags),
         )
 
@@ -630,6 +651,7 @@ class Table:
             service.entry = replace(service.entry, persistence_group=PersistenceGroup(group.number, group.mark))
         self._lists.adopt(service)
         service.servers = [self._adopted_server(slot, self._slots[slot]) for slot in service.written]
+        service.by_endpoint = {server.entry.endpoint: server for server in service.servers}
         for server in service.servers:
             self.handshakes.adopt_server(service, server)
         self.services[service.entry.key] = service

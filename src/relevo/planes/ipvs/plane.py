@@ -44,6 +44,7 @@ from relevo.model.service_table import (
     Trace,
     TraceDecision,
 )
+from relevo.planes.capacity import FixedCapacity
 from relevo.planes.ephemeral_ports import EphemeralPorts
 from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
@@ -93,7 +94,7 @@ def ipvs_capabilities() -> Capabilities:
     )
 
 
-class IpvsPlane(NoAccessLists):
+class IpvsPlane(NoAccessLists, FixedCapacity):
     """IPVS of this network namespace. The netlink socket is opened at the first use."""
 
     def __init__(self, timeouts: PlaneTimeouts | None = None) -> None:

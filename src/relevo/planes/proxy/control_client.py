@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from relevo.errors import PlaneError
-from relevo.model import PlaneTimeouts
+from relevo.model import Configuration, PlaneTimeouts
 from relevo.model.service_table import (
     Connection,
     ConnectionFilter,
@@ -25,6 +25,7 @@ from relevo.model.service_table import (
     ServiceState,
     Trace,
 )
+from relevo.planes.capacity import Resource
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.proxy.ipc_messages import (
     Apply,
@@ -45,6 +46,8 @@ from relevo.wire.ipc_framing import LENGTH_SIZE, body_size
 
 TIMEOUT_S: Final = 5.0
 """Request timeout. After a timeout, the next call reconnects."""
+LISTENER_SHARE: Final = 7 / 8
+"""The share of the proxy's descriptors that listening sockets may take. Without the rest, no service could accept a client."""
 
 
 class ProxyPlane(UserSpacePlane):
@@ -56,6 +59,7 @@ class ProxyPlane(UserSpacePlane):
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._lock = asyncio.Lock()
         self._events: list[PlaneEvent] = []  # the process never pushes events: they arrive in the replies to ``observe``
+        self._descriptors = 0  # likewise
 
     def prepare(self, owner: tuple[int, int]) -> None:
         """Keep the socket reachable after access to its parent directories is lost. Raises ``PlaneError`` on failure."""
@@ -73,7 +77,13 @@ class ProxyPlane(UserSpacePlane):
     async def observe(self) -> list[ServiceState]:
         reply = await self._request(Observe())
         self._events += reply.events
+        self._descriptors = reply.descriptors
         return reply.services
+
+    def resources(self, resized_for: Configuration | None = None) -> list[Resource]:
+        limit = int(self._descriptors * LISTENER_SHARE)
+        error = f"the limit of open files allows the proxy data plane {limit} listening sockets"
+        return [Resource(limit, lambda service: len(service.keys), error)] if limit else []
 
     async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         reply = await self._request(Apply(tuple(operations), retained))

@@ -70,6 +70,8 @@ class Reply(msgspec.Struct, frozen=True):
     failing: list[ServerKey] = []
     connections: list[Connection] = []
     dropped: int = 0
+    descriptors: int = 0
+    """The number of descriptors that listeners and connections share."""
     trace: Trace | None = None
     error: str = ""
 

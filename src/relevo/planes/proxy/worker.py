@@ -84,7 +84,8 @@ class ControlConnection:
                 identities = enumerate(map(id, operations))
                 return Reply(refused={index: reasons[identity] for index, identity in identities if identity in reasons})
             case Observe():
-                return Reply(services=self.engine.observe(), events=self.engine.exhaustion.take())
+                engine = self.engine
+                return Reply(services=engine.observe(), events=engine.exhaustion.take(), descriptors=2 * engine.max_connections)
             case ListConnections():
                 return Reply(connections=self.engine.connections())
             case DropConnections(wanted=wanted):

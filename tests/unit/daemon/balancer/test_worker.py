@@ -234,6 +234,7 @@ def test_reload_that_arrives_during_another_stays_pending(monkeypatch: pytest.Mo
 
         monkeypatch.setattr(plane, "apply", reload_meanwhile)
         await worker._reconcile()
+        await asyncio.gather(*worker._tasks)
         assert [each.number for each in channel.answers()] == [7]
         assert worker._reload is second
 

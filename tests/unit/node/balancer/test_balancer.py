@@ -421,8 +421,8 @@ def test_data_plane_ready_and_each_problem_are_reported_once():
     refused = ((operation, "no room"),)
     first = balancer.receive(TableReconciled(others, (operation,), refused, "no such interface"), 0.0)
     assert first == [
-        RaiseProblem(Kind.PLANE_LIMITED, "data plane", "AddService was rejected: no room", ask="relevo status --listing"),
-        ProblemLog("cannot listen on 192.0.2.1:80: in use", kind=Kind.SERVICE_DOWN),
+        RaiseProblem(Kind.PLANE_LIMITED, "data plane", "TCP 192.0.2.9:80: no room", ask="relevo status --listing"),
+        ProblemLog("TCP 192.0.2.1:80: cannot listen on 192.0.2.1:80: in use", kind=Kind.SERVICE_DOWN),
         ProblemLog("connection sync failed: no such interface", kind=Kind.SYNC_FAILS),
         PlaneReady(),
     ]

@@ -6,7 +6,7 @@ import pytest
 from relevo.model import Configuration, Endpoint
 from relevo.model.bgp import Bgp
 from relevo.model.checks import CheckTiming, TcpCheck
-from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
+from relevo.model.service_table import Desired, ServerEntry, ServerState, ServiceEntry, ServiceState
 from relevo.node.balancer.config_consistency import CONFIG_GRACE_S, TABLE_GRACE_S, ConsistencyCheck
 from relevo.node.balancer.inputs import PeerDigests
 from relevo.node.vrrp.peer_table import LOST_S
@@ -30,6 +30,7 @@ class Group:
         self.directors = [ConsistencyCheck() for _ in files]
         self.tables = [table(1, 2) for _ in files]
         self.without_routes = set()
+        self.unapplied = {}
         for number, numbers in enumerate(files):
             self.load(number, numbers)
 
@@ -42,7 +43,7 @@ class Group:
         while self.now < end:
             hellos = {}
             for number, director in enumerate(self.directors):
-                director.observe_table(self.tables[number])
+                director.observe_table(self.tables[number], self.unapplied.get(number, ()))
                 status = director.status([] if number in self.without_routes else ["192.0.2.1/32"])
                 hellos[number] = Hello("", 0.0, 0, status.services, status.table, len(status.announced))
             for number, director in enumerate(self.directors):
@@ -56,6 +57,15 @@ def test_nodes_with_the_same_configuration_do_not_differ():
     group = Group((1, 2), (1, 2), (2, 1))
     group.exchange_hellos(60)
     assert group.differing == ["", "", ""]
+
+
+@pytest.mark.parametrize(("servers", "differs"), [((1, 2), False), ((1,), True)])
+def test_service_that_cannot_be_applied_is_compared_as_intended(servers, differs):
+    group = Group((1, 2), (1, 2), (1, 2))
+    (state,) = table(*servers)
+    group.tables[2], group.unapplied[2] = [], [Desired(state.service, tuple(each.server for each in state.servers))]
+    group.exchange_hellos(TABLE_GRACE_S + 3)
+    assert list(map(bool, group.differing)) == [False, False, differs]
 
 
 def test_discovered_servers_are_excluded_from_the_configuration_digest():

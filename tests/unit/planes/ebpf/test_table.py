@@ -22,7 +22,7 @@ from relevo.model.service_table import (
 from relevo.planes.ebpf.layout import SchedulerNumber
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import HASH_SCHEDULERS
-from relevo.planes.ebpf.table import Table
+from relevo.planes.ebpf.table import NO_SPACE, Table
 from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Refused
 from relevo.schedulers import maglev
@@ -109,14 +109,14 @@ def test_hash_table_that_does_not_fit_does_not_affect_other_services() -> None:
     keys = [ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", port)) for port in range(1, 5)]
     hashed, last = keys[:3], keys[3]  # only two of the three hash tables fit
     services = [AddService(ServiceEntry(key=key, scheduler="rr" if key is last else "mh")) for key in keys]
-    with pytest.raises(MemoryError, match="no space left for hash tables"):
-        table.apply([*services, *(AddServer(key, SERVER) for key in keys)])
+    assert table.apply([*services, *(AddServer(key, SERVER) for key in keys)]) == []
+    assert [state.listening for state in table.observe()] == ["", "", NO_SPACE, ""]
     assert [published_server_count(table, key) for key in keys] == [1, 1, 0, 1]
-    with pytest.raises(MemoryError):
-        table.apply([DeleteServer(hashed[2], SERVER.endpoint), DeleteServer(last, SERVER.endpoint)])
+    table.apply([DeleteServer(hashed[2], SERVER.endpoint), DeleteServer(last, SERVER.endpoint)])
     assert published_server_count(table, last) == 0
     assert table.apply([DeleteService(hashed[0]), AddServer(hashed[2], SERVER)]) == []
     assert published_server_count(table, hashed[2]) == 1
+    assert not any(state.listening for state in table.observe())
     memory.close()
 
 
@@ -211,9 +211,8 @@ def test_service_that_does_not_fit_is_reported_until_space_is_freed() -> None:
     table, later = table_of(memory), ServiceKey.of_mark(7)
     table.apply([AddService(ServiceEntry(key=KEY, scheduler="rr")), AddServer(KEY, SERVER)])
     table.apply([AddService(ServiceEntry(key=later, scheduler="mh")), AddServer(later, SERVER)])
-    with pytest.raises(MemoryError):
-        table.apply([EditService(ServiceEntry(key=KEY, scheduler="mh"))])
-    assert table.unpublished_services() == [KEY]
+    table.apply([EditService(ServiceEntry(key=KEY, scheduler="mh"))])
+    assert (table.has_unpublished, [state.listening for state in table.observe()]) == (True, [NO_SPACE, ""])
     table.apply([EditService(ServiceEntry(key=later, scheduler="rr"))])
-    assert (table.unpublished_services(), published_server_count(table, KEY)) == ([], 1)
+    assert (table.has_unpublished, published_server_count(table, KEY)) == (False, 1)
     memory.close()
