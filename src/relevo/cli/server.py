@@ -7,7 +7,6 @@ import time
 from typing import Final
 
 import click
-import msgspec
 
 from relevo.api import schema
 from relevo.api.client import request_daemon
@@ -16,19 +15,14 @@ from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
 from relevo.model import ServerMode, ServerOverride
-from relevo.model.service_table import ConnectionFilter
+from relevo.model.server_activity import ServerActivity
 from relevo.observe.plan_text import pluralise
-from relevo.observe.remaining_capacity import overridden_servers, remaining
-from relevo.observe.service_names import served_ports
-from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
+from relevo.observe.remaining_capacity import remaining
+from relevo.observe.server_activity import ActivityReader
 
 POLL_S: Final = 0.5
-HALF_CLOSED: Final = ("FIN_WAIT", "CLOSE_WAIT")
-LIVE_INACTIVE_STATES: Final = {"TCP": HALF_CLOSED, "UDP": ("UDP",)}
-"""Inactive states in which data can still arrive, by protocol: half-closed TCP connections, and UDP flows.
-
-In other inactive states, such as TIME_WAIT, a connection only waits for its timer, so ``--wait`` ignores it.
-"""
+IDLE_S: Final = 5.0
+"""Seconds without traffic after which unconfirmed entries count as ended. IPVS updates its counters every two seconds."""
 
 
 @click.command()
@@ -38,8 +32,8 @@ In other inactive states, such as TIME_WAIT, a connection only waits for its tim
 @click.argument("weight", type=click.IntRange(0, 65_535), required=False)
 @click.option("-m", "--reason", "--message", default="", help="Reason to show next to the server (at most 200 characters).")
 @click.option("--keep", is_flag=True, help="Keep the override across daemon restarts, not only across reloads.")
-@click.option("--wait", is_flag=True, help="After drain, maint or weight 0, wait until no connections remain.")
-@click.option("--timeout", default=3600.0, show_default=True, help="Maximum seconds for --wait; exit 1 if connections remain.")
+@click.option("--wait", is_flag=True, help="Wait until the server is idle (drain, maint, weight 0) or in service (ready).")
+@click.option("--timeout", default=3600.0, show_default=True, help="Maximum seconds for --wait; exit 1 if they pass.")
 @run_dir_option
 def server(
     service: str,
@@ -78,10 +72,10 @@ def server(
         echo(f"relevo: cannot save the change: {reply.not_kept}", err=True)
         echo("  the change is in effect, but a restart would undo it; the daemon keeps trying to save it", err=True)
     _print_remaining_capacity(run_dir, overrides, reduces_capacity=mode != ServerMode.READY)
-    if wait and (mode in (ServerMode.DRAIN, ServerMode.MAINT) or weight == 0):
-        _wait_for_drain(run_dir, overrides, timeout)
-    elif wait:
+    if wait and weight:
         echo("relevo: --wait has no effect, because the server still receives new connections", err=True)
+    elif wait and not _wait(run_dir, overrides, ServerMode(mode), timeout):
+        sys.exit(1)
     if reply.not_kept:
         sys.exit(1)
 
@@ -103,52 +97,54 @@ def _print_remaining_capacity(run_dir: str | None, overrides: list[ServerOverrid
         echo("relevo: applied on this node only; run the same command on its peers", err=True)
 
 
-def _wait_for_drain(run_dir: str | None, overrides: list[ServerOverride], timeout: float) -> None:
-    """Wait until these servers are known to have no connections, and print the remaining number whenever it changes."""
-    deadline, shown = time.monotonic() + timeout, ""
+# -- --wait -------------------------------------------------------------------------------------------------------------
+
+
+class IdleDetector:
+    """Decides from successive readings of one node whether the servers are idle."""
+
+    def __init__(self) -> None:
+        self._traffic: int | None = None
+        self._traffic_at = 0.0  # when the counters last changed
+
+    def pending(self, activity: ServerActivity, now: float) -> str:
+        """Return what is still awaited; an empty string if the servers are idle."""
+        traffic = None if activity.unknown else activity.traffic
+        if traffic != self._traffic:
+            self._traffic, self._traffic_at = traffic, now
+        if activity.unknown:
+            return "the number of remaining connections is unknown"
+        if activity.accepting:
+            return f"{activity.accepting} still receives new connections"
+        if activity.open:
+            return f"{pluralise(activity.open, 'connection')} left"
+        if activity.unconfirmed and now - self._traffic_at < IDLE_S:
+            entries = pluralise(activity.unconfirmed, "connection")
+            return f"waiting for {IDLE_S:g} s without traffic: {entries} may still be in use"
+        return ""
+
+
+def _wait(run_dir: str | None, overrides: list[ServerOverride], mode: ServerMode, timeout: float) -> bool:
+    """Wait until the servers are idle or in service, and print what is awaited whenever it changes. Return False on timeout."""
+    deadline, shown, detector = time.monotonic() + timeout, "", IdleDetector()
     while True:
-        count = _connection_count(run_dir, overrides)
-        left = "the number of remaining connections is unknown" if count is None else f"{pluralise(count, 'connection')} left"
-        if count == 0 or time.monotonic() >= deadline:
-            break
-        if left != shown:
-            echo(left, err=True)
-            shown = left
+        activity = _local_activity(run_dir, overrides, mode)
+        pending = _pending_service(activity) if mode is ServerMode.READY else detector.pending(activity, time.monotonic())
+        if not pending or time.monotonic() >= deadline:
+            echo(pending or ("in service" if mode is ServerMode.READY else "0 connections left"))
+            return not pending
+        if pending != shown:
+            echo(shown := pending, err=True)
         time.sleep(POLL_S)
-    echo(left)
-    if count != 0:
-        sys.exit(1)
 
 
-def _connection_count(run_dir: str | None, overrides: list[ServerOverride]) -> int | None:
-    """Return the number of connections that can still reach these servers, or ``None`` if it is unknown."""
-    snapshot = request_daemon(run_dir, schema.Status())
-    # If the balancer process does not respond or cannot read the data plane, the snapshot has no servers or only zeros.
-    if snapshot.balancer.plane_error or any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers):
-        return None
-    servers = list(overridden_servers(snapshot, overrides))
-    if active := sum(server.active for _, server in servers):
-        return active
-    # Checked last, because counting the relevant inactive connections scans the whole table.
-    return sum(
-        _live_inactive_count(run_dir, service, ports, server)
-        for service, server in servers
-        if server.inactive
-        for ports in served_ports(service, snapshot.balancer.services)
-    )
+def _pending_service(activity: ServerActivity) -> str:
+    if activity.unknown:
+        return f"the state of the server is unknown: {activity.unknown}"
+    return activity.not_serving and f"not in service: {activity.not_serving}"
 
 
-def _live_inactive_count(run_dir: str | None, service: ServiceSnapshot, ports: tuple[int, int], server: ServerSnapshot) -> int:
-    """Return the number of connections from a service's ports to a server that are in a ``LIVE_INACTIVE_STATES`` state."""
-    matching = ConnectionFilter(
-        virtual="" if service.mark else service.address,
-        virtual_port=ports[0],
-        virtual_last_port=ports[1],
-        server=server.address,
-        server_port=server.port,
-        templates=False,
-    )
-    # DNS has a TCP and a UDP service on the same address and port; count them separately. A firewall mark covers both.
-    states = (*HALF_CLOSED, "UDP") if service.mark else LIVE_INACTIVE_STATES.get(service.protocol, ())
-    requests = (schema.Connections(msgspec.structs.replace(matching, state=state), limit=1) for state in states)
-    return sum(request_daemon(run_dir, request).total for request in requests)
+def _local_activity(run_dir: str | None, overrides: list[ServerOverride], mode: ServerMode) -> ServerActivity:
+    reader = ActivityReader(request_daemon(run_dir, schema.Status()), overrides)
+    filters = () if mode is ServerMode.READY else reader.filters()
+    return reader.activity({each: request_daemon(run_dir, schema.Connections(each, limit=1)).total for each in filters})

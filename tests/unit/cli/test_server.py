@@ -16,11 +16,12 @@ from relevo.cli import server
 from relevo.errors import ControlError
 from relevo.host.processes import calling_user
 from relevo.model import ServerMode, ServerOverride
+from relevo.model.server_activity import ServerActivity
 from relevo.observe.remaining_capacity import RemainingCapacity
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot, VrrpSnapshot, WorkerSnapshot
+from tests.unit.observe.test_health import DOWN, REFUSED, service
 from tests.unit.observe.test_health import node as in_a_pair
 from tests.unit.observe.test_health import server as real
-from tests.unit.observe.test_health import service
 
 SERVICE, SERVER = "192.0.2.80:80", "10.0.0.1:80"
 NAME = "[192.0.2.80]:tcp:80"
@@ -35,6 +36,7 @@ class Daemon:
     """A fake daemon that records requests and returns one snapshot; without a snapshot, status requests fail."""
 
     not_kept = ""
+    state = "UDP"  # of the three entries in its connection table
 
     def __init__(self, shown: Snapshot | None) -> None:
         self.shown = shown
@@ -47,7 +49,7 @@ class Daemon:
                 [ServerOverride(NAME, name, request.mode) for name in request.server.split(",")], self.not_kept
             )
         if isinstance(request, schema.Connections):
-            return SimpleNamespace(total=3 if request.filter.state == "UDP" else 0)
+            return SimpleNamespace(total=3 if request.filter.state == self.state else 0)
         if self.shown is None:
             raise ControlError("no answer")
         return self.shown
@@ -133,11 +135,63 @@ def test_wait_for_a_server_in_service_warns_that_it_has_no_effect(monkeypatch):
     assert (done.exit_code, "--wait has no effect" in done.stderr) == (0, True)
 
 
-@pytest.mark.parametrize(("changes", "left"), [({}, 0), ({"protocol": "UDP"}, 3), ({"mark": 7}, 3)])
+UNCONFIRMED = "waiting for 5 s without traffic: 3 connections may still be in use"
+
+
+@pytest.mark.parametrize(
+    ("changes", "left"), [({}, "0 connections left"), ({"protocol": "UDP"}, UNCONFIRMED), ({"mark": 7}, UNCONFIRMED)]
+)
 def test_udp_flows_do_not_delay_the_wait_for_a_tcp_service_on_the_same_port(changes, left, monkeypatch):
     shown = node(service(replace(DRAINED, active=0, inactive=9), real(2), **changes))
     _, done = run(monkeypatch, shown, SERVICE, SERVER, "drain", "--wait", "--timeout", "0")
-    assert done.stdout.splitlines()[-1] == f"{left} connections left"
+    assert done.stdout.splitlines()[-1] == left
+
+
+def test_unconfirmed_connections_are_waited_for_until_the_counters_stop_changing():
+    detector = server.IdleDetector()
+    readings = [(0, 100), (4, 150), (8.9, 150), (9, 150)]
+    pending = [detector.pending(ServerActivity(unconfirmed=3, traffic=traffic), now) for now, traffic in readings]
+    assert pending == [UNCONFIRMED, UNCONFIRMED, UNCONFIRMED, ""]
+
+
+def test_time_without_readings_does_not_count_as_idle():
+    detector, quiet = server.IdleDetector(), ServerActivity(unconfirmed=3)
+    assert all(detector.pending(*reading) for reading in [(quiet, 0), (ServerActivity("no response"), 3), (quiet, 6)])
+
+
+@pytest.mark.parametrize(
+    ("state", "changes", "left"),
+    [
+        ("CLOSE_WAIT", {"active": 0, "inactive": 3}, "3 connections left"),
+        ("FIN_WAIT", {"active": 0, "inactive": 3}, UNCONFIRMED),
+        ("TIME_WAIT", {"active": 0, "inactive": 3}, "0 connections left"),
+        ("", {"active": 3, "half_open": 3}, UNCONFIRMED),
+        ("", {"active": 0, "weight": 1}, f"{SERVER} of {NAME} still receives new connections"),
+    ],
+)
+def test_wait_depends_on_the_connection_state(state, changes, left, monkeypatch):
+    monkeypatch.setattr(Daemon, "state", state)
+    _, done = run(monkeypatch, node(service(replace(DRAINED, **changes))), SERVICE, SERVER, "drain", "--wait", "--timeout", "0")
+    assert done.stdout.splitlines()[-1] == left
+
+
+FAILED_CHECK = f"not in service: {SERVER} of {NAME}: {REFUSED.kind}: {REFUSED.last_result}"
+
+
+@pytest.mark.parametrize(
+    ("shown", "status", "line"),
+    [
+        (real(1), 0, "in service"),
+        (real(1, weight=0, declared_weight=0), 0, "in service"),
+        (real(1, **DOWN), 1, FAILED_CHECK),
+        (real(1, checks=(replace(REFUSED, up=True, failures=1),)), 1, FAILED_CHECK),
+        (DRAINED, 1, f"not in service: {SERVER} of {NAME}: drain"),
+        (real(2), 1, "not in service: the server is no longer configured"),
+    ],
+)
+def test_ready_waits_until_the_server_is_in_service(shown, status, line, monkeypatch):
+    _, done = run(monkeypatch, node(service(shown)), SERVICE, SERVER, "ready", "--wait", "--timeout", "0")
+    assert (done.exit_code, done.stdout.splitlines()[-1]) == (status, line)
 
 
 UNSET = str(calling_user.UNSET_LOGIN_UID)

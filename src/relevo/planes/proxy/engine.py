@@ -14,6 +14,7 @@ from __future__ import annotations
 import errno
 import math
 import select
+import socket
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -52,6 +53,8 @@ SWEEP_S: Final = 5.0
 """Seconds between two scans for idle connections and expired persistence templates."""
 SPARE_DESCRIPTORS: Final = 256
 """Descriptors kept free for the control socket, pipes and reconnects."""
+_AWAITING_FIN: Final = (4, 5)
+"""TCP_FIN_WAIT1 and TCP_FIN_WAIT2 in ``tcpi_state``: the socket has been shut down, and its peer has not closed."""
 
 
 def connection_limit() -> int:
@@ -158,7 +161,7 @@ class Engine(Loop):
     def _to_connection(self, relay: Relay) -> Connection:
         state = "SYN_SENT"
         if relay.connected:
-            state = "FIN_WAIT" if relay.assignment.inactive else "ESTABLISHED"
+            state = _half_closed_state(relay) if relay.assignment.inactive else "ESTABLISHED"
         return Connection(
             protocol=Protocol.TCP,
             client=_client_of(relay),
@@ -414,6 +417,16 @@ class Engine(Loop):
                 server.connections.discard(relay)
                 self._relays.discard(relay)
                 self._handle_failed_attempt(relay, RejectReason.CONNECT_FAILED)
+
+
+def _half_closed_state(relay: Relay) -> str:
+    """Return the state that IPVS would show with NAT: CLOSE_WAIT if only the client has closed its side, otherwise FIN_WAIT."""
+    sock = socket.SocketType(fileno=relay.descriptors()[1])
+    try:
+        (state,) = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)
+    finally:
+        sock.detach()
+    return "CLOSE_WAIT" if state in _AWAITING_FIN else "FIN_WAIT"
 
 
 def _client_of(relay: Relay) -> Endpoint:

@@ -251,7 +251,7 @@ def test_timeouts_apply_to_open_connections(bench: Bench, backend: Make) -> None
     key = bench.serve(backend(hold_open).entry)
     with bench.dial(key) as client, bench.dial(key) as half_closed:
         half_closed.shutdown(socket.SHUT_WR)
-        bench.run(lambda: "FIN_WAIT" in bench.states())
+        bench.run(lambda: "CLOSE_WAIT" in bench.states())
         bench.run()  # the server's kernel acknowledges the FIN, which is also an event
         bench.engine.set_timeouts(PlaneTimeouts(60, 20, 30))
         assert sorted(connection.expires_s for connection in bench.engine.connections()) == [20.0, 60.0]

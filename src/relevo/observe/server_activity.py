@@ -1,0 +1,107 @@
+"""Determines whether real servers are idle or in service, for ``relevo server --wait``.
+
+The connection table alone cannot show that a server is idle. With DR and TUN the node sees only the client's FIN, so a finished
+connection and a half-closed download are both in FIN_WAIT for two minutes. A UDP flow has no end at all. Such entries are
+``unconfirmed``: the caller watches the traffic counters of the servers, which the ACKs of a download keep increasing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+from relevo.model import ServerOverride
+from relevo.model.server_activity import ServerActivity
+from relevo.model.service_table import ConnectionFilter
+from relevo.observe.explain.servers import why_idle
+from relevo.observe.remaining_capacity import overridden_servers
+from relevo.observe.service_names import served_ports
+from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
+
+AWAITS_SERVER_FIN: Final = "CLOSE_WAIT"
+"""The client has closed its side, and the server has not. The state occurs only if the replies pass through the node."""
+LIVE_INACTIVE_STATES: Final = {"TCP": (AWAITS_SERVER_FIN, "FIN_WAIT"), "UDP": ("UDP",)}
+"""Inactive states in which data can still arrive, by protocol. In the others, such as TIME_WAIT, an entry only expires."""
+
+
+class ActivityReader:
+    """Reads the activity of the overridden servers in two steps: the caller counts the entries that match each of the
+    ``filters``, and passes the counts to ``activity``.
+
+    With ``whole_cluster``, the connections of a backup are unconfirmed: they are copies, and the master counts the originals.
+    """
+
+    def __init__(self, snapshot: Snapshot, overrides: Iterable[ServerOverride], *, whole_cluster: bool = False) -> None:
+        self._snapshot = snapshot
+        self._active: list[tuple[ServiceSnapshot, ServerSnapshot]] = []
+        self._standby: list[tuple[ServiceSnapshot, ServerSnapshot]] = []
+        for service, server in overridden_servers(snapshot, overrides):
+            (self._standby if whole_cluster and _is_standby(service, snapshot) else self._active).append((service, server))
+
+    def filters(self) -> Iterator[ConnectionFilter]:
+        """Yield the filters for the inactive entries. Each scans the whole table, so none is used while the result is clear."""
+        if any(server.established or server.gets_connections for _, server in self._active):
+            return
+        for service, server in self._active:
+            # DNS has a TCP and a UDP service on the same address and port; count them separately. A firewall mark covers both.
+            protocols = LIVE_INACTIVE_STATES if service.mark else (service.protocol,)
+            states = [state for protocol in protocols for state in LIVE_INACTIVE_STATES.get(protocol, ())]
+            for port, last_port in served_ports(service, self._snapshot.balancer.services) if server.inactive else ():
+                for state in states:
+                    yield ConnectionFilter(
+                        virtual="" if service.mark else service.address,
+                        virtual_port=port,
+                        virtual_last_port=last_port,
+                        server=server.address,
+                        server_port=server.port,
+                        state=state,
+                        templates=False,
+                    )
+
+    def activity(self, counts: Mapping[ConnectionFilter, int]) -> ServerActivity:
+        if unknown := _why_unknown(self._snapshot):
+            return ServerActivity(unknown)
+        servers = [*self._active, *self._standby]
+        awaiting_fin = sum(count for matching, count in counts.items() if matching.state == AWAITS_SERVER_FIN)
+        half_open = sum(server.active - server.established for _, server in self._active)
+        copies = sum(server.active + server.inactive for _, server in self._standby)
+        not_serving = (
+            f"{server.endpoint} of {service.name}: {why}"
+            for service, server in servers
+            if (why := _why_not_serving(server, self._snapshot.taken_at))
+        )
+        return ServerActivity(
+            open=sum(server.established for _, server in self._active) + awaiting_fin,
+            unconfirmed=sum(counts.values()) - awaiting_fin + half_open + copies,
+            traffic=sum(real.packets_in + real.packets_out + real.bytes_in + real.bytes_out for _, real in servers),
+            accepting=next((f"{real.endpoint} of {service.name}" for service, real in servers if real.gets_connections), ""),
+            not_serving=next(not_serving, "") if servers else "the server is no longer configured",
+        )
+
+
+def _why_unknown(snapshot: Snapshot) -> str:
+    """Return why a snapshot has no servers, or only zeros for them."""
+    if any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers):
+        return "the balancer process does not respond"
+    return snapshot.balancer.plane_error
+
+
+def _is_standby(service: ServiceSnapshot, snapshot: Snapshot) -> bool:
+    """Whether VRRP has placed the VIP of a service on another node. A firewall mark service may use any VIP."""
+    instances = [
+        instance
+        for instance in snapshot.director.instances
+        if service.mark or any(address.partition("/")[0] == service.address for address in instance.addresses)
+    ]
+    return bool(instances) and all(instance.state in ("BACKUP", "FAULT") for instance in instances)
+
+
+def _why_not_serving(server: ServerSnapshot, now: float) -> str:
+    """Return why a server is not in service. A failed check counts even while retries keep the server in the table."""
+    for check in server.checks:
+        if check.awaited:
+            return f"{check.kind} has no result yet"
+        if check.failures or not check.up:
+            return f"{check.kind}: {check.last_result}"
+    is_spare = server.up and not server.declared_weight and not server.order  # configured with weight 0
+    return "" if server.gets_connections or is_spare else str(why_idle(server, now))
