@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import relevo
@@ -105,10 +105,10 @@ class Rig:
                 server.stop()
         self.namespaces.close()
 
-    def start(self, name: str, plane: str = "ebpf", source: Path = SOURCE) -> None:
+    def start(self, name: str, plane: str = "ebpf", source: Path = SOURCE, edit: Callable[[str], str] = str) -> None:
         """Start a director from the source of a release, and wait until it has its VRRP state. lb1 becomes master."""
         file = self.directory / f"{name}.conf"
-        file.write_text(self._configuration(name, plane))
+        file.write_text(edit(self._configuration(name, plane)))
         options = ["-l", "-f", file, "--run-dir", self.directory / name, "--state-dir", self.directory / f"{name}.state"]
         with self.namespaces.inside(name), (self.directory / f"{name}.log").open("a") as log:
             command = [sys.executable, "-m", "relevo", "run", *options]
@@ -148,6 +148,15 @@ class Rig:
         daemon = self._daemons.pop(name)
         daemon.terminate()
         daemon.wait(TIMEOUT_S)
+
+    def kill(self, name: str) -> None:
+        """Disconnect a director, and then stop it, so that its peer receives no notice."""
+        with self.namespaces.inside(name), netlink() as ip:
+            ip.link("set", index=index_of(ip, "eth0"), state="down")
+        self.stop(name)
+
+    def log(self, name: str) -> str:
+        return (self.directory / f"{name}.log").read_text()
 
     def snapshot(self, name: str) -> Snapshot:
         return send_request(self.directory / name, schema.Status())

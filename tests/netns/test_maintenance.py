@@ -1,19 +1,32 @@
-"""Maintenance of real servers with ``relevo server --wait``, under traffic."""
+"""Maintenance of real servers with ``relevo server --wait`` and ``--all-nodes``, under traffic."""
 
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from relevo.api import schema
+from relevo.api.client import send_request
 from relevo.cli.server import IDLE_S
-from tests.netns.maintenance_rig import DOWNLOAD, REQUEST, TIMEOUT_S, Rig
+from relevo.errors import ControlError
+from relevo.model import ServerMode
+from relevo.observe.event_history import EventKind
+from relevo.wire import hello
+from relevo.wire.cluster_command import is_command_message
+from tests.netns.conftest import wait_until
+from tests.netns.maintenance_rig import DIRECTORS, DOWNLOAD, REQUEST, TIMEOUT_S, Rig
+from tests.netns.test_port_ranges import release_9807ef2  # noqa: F401 - a fixture
 
-pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
+pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+
+UDP_PAYLOAD_OFFSET = 20 + 8
 
 
 @pytest.fixture
@@ -27,6 +40,8 @@ def finish(command: subprocess.Popen[str]) -> tuple[int, list[str]]:
     return command.returncode, output.splitlines()
 
 
+@pytest.mark.full
+@pytest.mark.usefixtures("ebpf")
 @pytest.mark.parametrize("plane", ["ebpf", "proxy"])
 def test_drain_waits_for_a_half_closed_download_but_not_for_finished_connections(rig: Rig, plane: str) -> None:
     rig.start("lb1", plane)
@@ -43,6 +58,8 @@ def test_drain_waits_for_a_half_closed_download_but_not_for_finished_connections
     assert (status, lines[-1]) == (0, "0 connections left")
 
 
+@pytest.mark.full
+@pytest.mark.usefixtures("ebpf")
 @pytest.mark.parametrize("plane", ["ebpf", "proxy"])
 def test_drain_does_not_wait_for_a_connection_that_the_server_has_closed(rig: Rig, plane: str) -> None:
     rig.start("lb1", plane)
@@ -52,3 +69,143 @@ def test_drain_does_not_wait_for_a_connection_that_the_server_has_closed(rig: Ri
             sock.shutdown(socket.SHUT_WR)
         status, lines = finish(rig.server_command("lb1", "all", address, "drain", "--wait", "--timeout", "30"))
     assert (status, lines[-1]) == (0, "0 connections left")
+
+
+def start_pair(rig: Rig, plane: str = "ebpf") -> None:
+    for name in DIRECTORS:
+        rig.start(name, plane)
+    wait_until(lambda: all(len(rig.snapshot(name).balancer.directors) == 2 for name in DIRECTORS), TIMEOUT_S, "hellos arrive")
+
+
+def orders(rig: Rig, name: str) -> list[str]:
+    return [server.order for server in rig.snapshot(name).balancer.servers if server.order]
+
+
+@pytest.mark.full
+@pytest.mark.usefixtures("ebpf")
+def test_rolling_maintenance_of_seven_hosts_takes_two_commands_each_and_fails_no_request(rig: Rig, record_property) -> None:
+    def maintain(number: int, node: str) -> None:
+        server = rig.servers[number]
+        served = results[server.address]
+        wait_until(lambda: results[server.address] > served, TIMEOUT_S, "the server has traffic")
+        started = time.monotonic()
+        status, lines = finish(rig.server_command(node, "all", server.address, "drain", "--all-nodes", "--wait"))
+        record_property(f"seconds to drain {server.address}", round(time.monotonic() - started, 1))
+        assert (status, [orders(rig, name) for name in DIRECTORS]) == (0, [["drain"], ["drain"]]), lines
+
+        server.stop()
+        if number == 3:  # the peer must not use the stopped server either
+            send_request(rig.directory / "lb1", schema.Failover("V"))
+        wait_until(lambda: not any(rig.snapshot(name).balancer.servers[number].up for name in DIRECTORS), TIMEOUT_S, "it is down")
+        ready = rig.server_command(node, "all", server.address, "ready", "--all-nodes", "--wait")
+        assert any("not in service" in line for line in ready.stdout)
+        server.start()
+        assert finish(ready)[0] == 0
+        assert all(real.gets_connections for name in DIRECTORS for real in rig.snapshot(name).balancer.servers)
+
+    start_pair(rig)
+    with rig.traffic() as results:
+        for number in range(len(rig.servers)):
+            maintain(number, "lb2" if number % 2 else "lb1")  # the backup accepts the commands too
+    record_property("requests", results.total())
+    assert set(results) == {server.address for server in rig.servers}, results
+
+
+def test_command_for_all_nodes_reaches_the_peer_with_its_user_and_node(tmp_path: Path) -> None:
+    with contextlib.closing(Rig(tmp_path, 2)) as rig:
+        for name in DIRECTORS:
+            rig.start(name, "proxy", edit=lambda text: text.replace("priority 150", "priority 255"))
+        request = schema.ClusterServer("all", "10.73.0.11", ServerMode.WEIGHT, 0, reason="disk swap", by="anna")
+        assert send_request(tmp_path / "lb1", request).nodes == [
+            schema.NodeResult("lb1", servers=1),
+            schema.NodeResult("lb2", DIRECTORS["lb2"], servers=1),
+        ]
+        assert orders(rig, "lb2") == ["weight 0"]
+        events = send_request(tmp_path / "lb2", schema.Events()).events
+        assert [event.reason for event in events if event.kind is EventKind.REQUEST] == ["anna on lb1: disk swap"]
+
+        status, lines = finish(rig.server_command("lb2", "all", "10.73.0.11", "ready", "--all-nodes", "--wait"))
+        assert (status, lines[-2:]) == (0, ["lb2: in service", "lb1 (10.73.0.1): in service"]), lines
+        send_request(tmp_path / "lb1", schema.Server("all", "10.73.0.11", ServerMode.DRAIN))
+        assert [orders(rig, name) for name in DIRECTORS] == [["drain"], []]
+        with pytest.raises(ControlError, match="too long"):
+            send_request(tmp_path / "lb1", schema.ClusterServer("all", ",".join(200 * ["10.73.0.12"]), ServerMode.DRAIN))
+        assert orders(rig, "lb1") == ["drain"]
+
+
+@pytest.mark.full
+def test_drain_on_the_backup_waits_for_a_connection_through_the_master(rig: Rig) -> None:
+    start_pair(rig, "proxy")
+    download, address = rig.connect(DOWNLOAD)
+    with download:
+        status, lines = finish(rig.server_command("lb2", "all", address, "drain", "--all-nodes", "--wait", "--timeout", "1"))
+    assert (status, lines[-2:]) == (1, ["lb2: 0 connections left", "lb1 (10.73.0.1): 1 connection left"])
+
+
+@pytest.mark.full
+def test_wait_fails_when_a_peer_stops(rig: Rig) -> None:
+    start_pair(rig, "proxy")
+    download, address = rig.connect(DOWNLOAD)
+    with download:
+        waiting = rig.server_command("lb2", "all", address, "drain", "--all-nodes", "--wait")
+        wait_until(lambda: bool(orders(rig, "lb1")), TIMEOUT_S, "lb1 has the override")
+        rig.kill("lb1")
+        status, lines = finish(waiting)
+    assert (status, lines[-1].endswith("is unknown: the node is down or unreachable")) == (1, True), lines
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("peer", "error"),
+    [
+        ("stopped", "the node is down or unreachable"),
+        ("without a key", "it needs the same directors_key"),
+        ("without the server", "all has no real server 10.73.0.11"),
+        ("9807ef2e", "the node runs an older release"),
+    ],
+)
+def test_peer_that_cannot_apply_a_command_is_reported(rig: Rig, peer: str, error: str, request: pytest.FixtureRequest) -> None:
+    rig.start("lb1", "proxy")
+    if peer == "9807ef2e":
+        rig.start("lb2", "proxy", source=request.getfixturevalue("release_9807ef2"))
+    elif peer == "without a key":
+        rig.start("lb2", "proxy", edit=lambda text: re.sub("directors_key .*", "", text))
+    elif peer == "without the server":
+        rig.start("lb2", "proxy", edit=lambda text: text.replace("10.73.0.11", "10.73.0.99"))
+    if peer == "without a key":
+        wait_until(lambda: "another key" in rig.log("lb1"), TIMEOUT_S, "a hello is rejected")
+    elif peer != "stopped":
+        wait_until(lambda: len(rig.snapshot("lb1").balancer.directors) == 2, TIMEOUT_S, "hellos arrive")
+    status, lines = finish(rig.server_command("lb1", "all", "10.73.0.11", "drain", "--all-nodes", "--wait"))
+    assert (status, lines[1], "FAILED" in lines[2] and error in lines[2]) == (1, "lb1: applied to 1 server", True), lines
+    assert orders(rig, "lb1") == ["drain"]
+    if peer != "stopped":
+        assert orders(rig, "lb2") == []
+    if peer == "9807ef2e":
+        assert len(rig.snapshot("lb2").balancer.directors) == 2, "the older release accepts the new hellos"
+
+
+@pytest.mark.full
+def test_captured_command_is_rejected_and_counted_also_after_restarts(rig: Rig) -> None:
+    def send(payload: bytes, sender: str, receiver: str, reason: str) -> None:
+        before = rig.snapshot(receiver).director.refused_commands.get(reason, 0)
+        with rig.namespaces.inside(sender), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.sendto(payload, (DIRECTORS[receiver], hello.PORT))
+        wait_until(lambda: rig.snapshot(receiver).director.refused_commands.get(reason, 0) > before, TIMEOUT_S, reason)
+        assert orders(rig, receiver) == []
+
+    start_pair(rig, "proxy")
+    with rig.namespaces.inside("lb2"), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP) as capture:
+        assert finish(rig.server_command("lb1", "all", "10.73.0.11", "drain", "--all-nodes"))[0] == 0
+        capture.settimeout(TIMEOUT_S)
+        while not is_command_message(command := capture.recv(2000)[UDP_PAYLOAD_OFFSET:]):
+            pass
+    assert finish(rig.server_command("lb1", "all", "10.73.0.11", "ready", "--all-nodes"))[0] == 0
+    send(command, "lb1", "lb2", "replayed")
+    send(command, "lb2", "lb1", "unauthenticated")
+    send(command.replace(b"drain", b"maint"), "lb1", "lb2", "unauthenticated")
+    for name, reason in (("lb1", "replayed"), ("lb2", "other_session")):
+        rig.stop(name)
+        rig.start(name, "proxy")
+        send(command, "lb1", "lb2", reason)
+        assert finish(rig.server_command("lb1", "all", "10.73.0.11", "ready", "--all-nodes"))[0] == 0

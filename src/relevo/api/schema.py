@@ -21,6 +21,7 @@ from relevo.model import PlaneTimeouts, ServerMode, ServerOverride, ServiceKey
 from relevo.model.access_lists import AccessListSummary
 from relevo.model.process import PlaneAtStop
 from relevo.model.reload_plan import Consequence, Step
+from relevo.model.server_activity import ServerActivity
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
 from relevo.model.service_table import Trace as PlaneTrace
 from relevo.observe.config_diff import Difference
@@ -272,6 +273,28 @@ MAX_REASON: Final = 200
 """Maximum length of an override's reason in characters: one or two terminal lines."""
 
 
+class NodeResult(msgspec.Struct, frozen=True):
+    """The result of an override on one node of the cluster."""
+
+    name: str
+    """Name of the node (``router_id``); empty if it is unknown."""
+    address: str = ""
+    """Address of the node in ``directors``; empty for the local node, and if no peer could be contacted."""
+    servers: int = 0
+    """Number of real servers that the node has overridden, counted once for each virtual server."""
+    error: str = ""
+    """Why the node has not confirmed the override; empty if it has."""
+    not_kept: str = ""
+    """Why the node could not save a persistent override, which applies nevertheless; empty if it could."""
+
+    @property
+    def failed(self) -> bool:
+        return bool(self.error or self.not_kept)
+
+    def describe_node(self) -> str:
+        return f"{self.name} ({self.address})" if self.name and self.address else self.name or self.address or "peers"
+
+
 class ServersSet(msgspec.Struct, frozen=True):
     """The overrides in effect after a request, including ``ready``. An unchanged override keeps its original time and user."""
 
@@ -281,6 +304,8 @@ class ServersSet(msgspec.Struct, frozen=True):
     """Why persistent overrides could not be saved; empty if they were. They apply now, and are saved once the disk is
     writable.
     """
+    nodes: list[NodeResult] = []
+    """The result on each node, the local node first; empty unless the request was for all nodes."""
 
 
 class Server(_Request[ServersSet], frozen=True, tag="server"):
@@ -298,6 +323,29 @@ class Server(_Request[ServersSet], frozen=True, tag="server"):
     weight: int = 0
     keep: bool = False
     reason: str = ""
+
+
+class ClusterServer(Server, frozen=True, tag="clusterserver"):
+    """Apply an override on this node, and then on all other ``directors``. If this node rejects it, nothing is changed.
+
+    This is a separate command because an older daemon would ignore an unknown field of ``server`` and change only itself.
+    """
+
+
+class PeerActivities(msgspec.Struct, frozen=True):
+    """Response to ``PeerActivity``."""
+
+    peers: dict[str, ServerActivity] = {}
+    """The activity on each peer, by address."""
+
+
+class PeerActivity(_Request[PeerActivities], frozen=True, tag="peeractivity"):
+    """Return the activity of real servers that were set to ``mode``, on the peers with these addresses."""
+
+    service: str
+    server: str
+    mode: ServerMode
+    peers: tuple[str, ...]
 
 
 class TestAlert(_Request[Done], frozen=True, tag="testalert"):
@@ -389,6 +437,8 @@ Request = (
     | Table
     | Failover
     | Server
+    | ClusterServer
+    | PeerActivity
     | Sync
     | TestAlert
 )
@@ -417,7 +467,20 @@ def changes(request: _Request[Any]) -> bool:
             return isinstance(request, Reload | ReloadPrevious | Stop | Failover | Server | TestAlert)
 
 
-_SLOW_REQUESTS: Final = (Connections, Access, Trace, Table, Failover, Sync, Reload, ReloadPrevious, Plan, Record)
+_SLOW_REQUESTS: Final = (
+    Connections,
+    Access,
+    Trace,
+    Table,
+    Failover,
+    Sync,
+    Reload,
+    ReloadPrevious,
+    Plan,
+    Record,
+    ClusterServer,
+    PeerActivity,
+)
 
 
 def response_timeout_s(request: _Request[Any]) -> float:

@@ -12,8 +12,7 @@ from relevo.cli import completion
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.observe.explain import MAX_LISTED
-from relevo.observe.health import DISABLED_MODES
+from relevo.observe.remaining_capacity import local_overrides
 
 
 @click.command()
@@ -50,9 +49,7 @@ def failover(instance: str, back: bool, as_json: bool, run_dir: str | None) -> N
 def _warn_about_overrides(run_dir: str | None) -> None:
     """Warn about servers that an override disables on this node: the new master may still send them traffic."""
     with contextlib.suppress(ControlError):  # the failover has succeeded, even if this request fails
-        servers = request_daemon(run_dir, schema.Status()).balancer.servers
-        if out := sorted({f"{server.endpoint} {server.order}" for server in servers if server.order in DISABLED_MODES}):
-            named = ", ".join(out[:MAX_LISTED]) + (", …" if len(out) > MAX_LISTED else "")
+        if named := local_overrides(request_daemon(run_dir, schema.Status())):
             echo(
                 f"relevo: these overrides apply only to this node: {named}; check that they are also set on the new master",
                 err=True,

@@ -14,15 +14,17 @@ from relevo.cli import completion
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
-from relevo.model import ServerMode, ServerOverride
+from relevo.model import ServerMode
 from relevo.model.server_activity import ServerActivity
 from relevo.observe.plan_text import pluralise
-from relevo.observe.remaining_capacity import remaining
+from relevo.observe.remaining_capacity import has_peers, remaining
 from relevo.observe.server_activity import ActivityReader
 
 POLL_S: Final = 0.5
 IDLE_S: Final = 5.0
 """Seconds without traffic after which unconfirmed entries count as ended. IPVS updates its counters every two seconds."""
+PEER_LOST_S: Final = 10.0
+"""Seconds without a reading from a peer after which ``--wait`` fails. A restart of its daemon takes less."""
 
 
 @click.command()
@@ -32,6 +34,7 @@ IDLE_S: Final = 5.0
 @click.argument("weight", type=click.IntRange(0, 65_535), required=False)
 @click.option("-m", "--reason", "--message", default="", help="Reason to show next to the server (at most 200 characters).")
 @click.option("--keep", is_flag=True, help="Keep the override across daemon restarts, not only across reloads.")
+@click.option("--all-nodes", is_flag=True, help="Apply the change to all `directors`, and print the result for each node.")
 @click.option("--wait", is_flag=True, help="Wait until the server is idle (drain, maint, weight 0) or in service (ready).")
 @click.option("--timeout", default=3600.0, show_default=True, help="Maximum seconds for --wait; exit 1 if they pass.")
 @run_dir_option
@@ -42,6 +45,7 @@ def server(
     weight: int | None,
     reason: str,
     keep: bool,
+    all_nodes: bool,
     wait: bool,
     timeout: float,
     run_dir: str | None,
@@ -57,44 +61,52 @@ def server(
     weight N  use weight N instead of the configured or dynamic weight
     ready     clear the override: the configuration and health checks apply again
 
-    There is no confirmation prompt. The output shows the remaining weight and the open connections. An override applies only to
-    this node, and lasts until you set the server to ready or, without --keep, restart the daemon. If it cannot be saved for a
-    restart, it still takes effect, but the command exits 1.
+    There is no confirmation prompt. The output shows the remaining weight and the open connections. An override lasts until you
+    set the server to ready or, without --keep, restart the daemon. If it cannot be saved for a restart, it still takes effect,
+    but the command exits 1.
+
+    An override applies only to this node, unless you give --all-nodes, which needs `directors` and `directors_key`. The command
+    then exits 1 if any node does not confirm the change; the other nodes keep it.
     """
     if (weight is not None) != (mode == ServerMode.WEIGHT):
         raise click.UsageError("'weight' needs a number, and the other modes take none")
-    request = schema.Server(service, server, ServerMode(mode), weight or 0, keep, reason)
+    request = (schema.ClusterServer if all_nodes else schema.Server)(service, server, ServerMode(mode), weight or 0, keep, reason)
     reply = request_daemon(run_dir, request)
-    overrides = reply.servers
-    for override in overrides:
+    for override in reply.servers:
         echo(f"{override.server} of {override.service}: {override}")
     if reply.not_kept:
         echo(f"relevo: cannot save the change: {reply.not_kept}", err=True)
         echo("  the change is in effect, but a restart would undo it; the daemon keeps trying to save it", err=True)
-    _print_remaining_capacity(run_dir, overrides, reduces_capacity=mode != ServerMode.READY)
+    for node in reply.nodes:
+        result = f"FAILED: {node.error}" if node.error else f"applied to {pluralise(node.servers, 'server')}"
+        echo(f"{node.describe_node()}: {result}{node.not_kept and f', but not saved: {node.not_kept}'}")
+    _print_remaining_capacity(run_dir, reply, reduces_capacity=mode != ServerMode.READY)
+    succeeded = not reply.not_kept and not any(node.failed for node in reply.nodes)
     if wait and weight:
         echo("relevo: --wait has no effect, because the server still receives new connections", err=True)
-    elif wait and not _wait(run_dir, overrides, ServerMode(mode), timeout):
-        sys.exit(1)
-    if reply.not_kept:
+    elif wait:
+        succeeded &= _wait(run_dir, request, reply, timeout)
+    if failed := [node.describe_node() for node in reply.nodes if node.error]:
+        echo(f"relevo: the change is not confirmed on {', '.join(failed)}; repeat the command, or run it there", err=True)
+    if not succeeded:
         sys.exit(1)
 
 
-def _print_remaining_capacity(run_dir: str | None, overrides: list[ServerOverride], *, reduces_capacity: bool) -> None:
+def _print_remaining_capacity(run_dir: str | None, reply: schema.ServersSet, *, reduces_capacity: bool) -> None:
     """Print the remaining capacity of the services. The overrides are already in effect, so an error here is not fatal."""
     try:
         snapshot = request_daemon(run_dir, schema.Status())
     except ControlError as error:
         echo(f"relevo: cannot determine the remaining capacity: {error}", err=True)
         return
-    for service in remaining(snapshot, overrides) if reduces_capacity else ():
+    for service in remaining(snapshot, reply.servers) if reduces_capacity else ():
         echo(service)
         if service.weight < service.quorum:
             sorry = "; traffic goes to the sorry server" if service.uses_sorry_server else ""
             echo(f"relevo: {service.service} is below its quorum{sorry}", err=True)
-    # A master receives no adverts from its backups, so any node with a VRRP instance or BGP routes is assumed to have peers.
-    if snapshot.director.instances or snapshot.bgp.routes or snapshot.balancer.directors:
-        echo("relevo: applied on this node only; run the same command on its peers", err=True)
+    if has_peers(snapshot) and not reply.nodes:
+        advice = "add --all-nodes, or run" if snapshot.balancer.directors else "run"
+        echo(f"relevo: applied on this node only; {advice} the same command on its peers", err=True)
 
 
 # -- --wait -------------------------------------------------------------------------------------------------------------
@@ -113,7 +125,7 @@ class IdleDetector:
         if traffic != self._traffic:
             self._traffic, self._traffic_at = traffic, now
         if activity.unknown:
-            return "the number of remaining connections is unknown"
+            return f"the number of remaining connections is unknown: {activity.unknown}"
         if activity.accepting:
             return f"{activity.accepting} still receives new connections"
         if activity.open:
@@ -124,17 +136,35 @@ class IdleDetector:
         return ""
 
 
-def _wait(run_dir: str | None, overrides: list[ServerOverride], mode: ServerMode, timeout: float) -> bool:
-    """Wait until the servers are idle or in service, and print what is awaited whenever it changes. Return False on timeout."""
-    deadline, shown, detector = time.monotonic() + timeout, "", IdleDetector()
+def _wait(run_dir: str | None, request: schema.Server, reply: schema.ServersSet, timeout: float) -> bool:
+    """Wait until the servers are idle or in service on each node that has applied the change; return False if they are not.
+
+    What is awaited is printed whenever it changes. The nodes are keyed by address, which is empty for the local node.
+    """
+    is_ready, started = request.mode is ServerMode.READY, time.monotonic()
+    prefixes = {node.address: f"{node.describe_node()}: " for node in reply.nodes if not node.error} or {"": ""}
+    peers = tuple(filter(None, prefixes))
+    detectors = {address: IdleDetector() for address in prefixes}
+    read_at, shown = dict.fromkeys(peers, started), dict.fromkeys(prefixes, "")
     while True:
-        activity = _local_activity(run_dir, overrides, mode)
-        pending = _pending_service(activity) if mode is ServerMode.READY else detector.pending(activity, time.monotonic())
-        if not pending or time.monotonic() >= deadline:
-            echo(pending or ("in service" if mode is ServerMode.READY else "0 connections left"))
-            return not pending
-        if pending != shown:
-            echo(shown := pending, err=True)
+        activities = {"": _local_activity(run_dir, request, reply)}
+        if peers:
+            activities |= request_daemon(run_dir, schema.PeerActivity(request.service, request.server, request.mode, peers)).peers
+        now = time.monotonic()
+        read_at |= {address: now for address in peers if not activities[address].unknown}
+        pending = {
+            address: _pending_service(activity) if is_ready else detectors[address].pending(activity, now)
+            for address, activity in activities.items()
+        }
+        awaited = [address for address, text in pending.items() if text and now - read_at.get(address, now) < PEER_LOST_S]
+        if not awaited or now - started >= timeout:
+            for address, text in pending.items():
+                echo(prefixes[address] + (text or ("in service" if is_ready else "0 connections left")))
+            return not any(pending.values())
+        for address, text in pending.items():
+            if text and text != shown[address]:
+                echo(prefixes[address] + text, err=True)
+        shown = pending
         time.sleep(POLL_S)
 
 
@@ -144,7 +174,7 @@ def _pending_service(activity: ServerActivity) -> str:
     return activity.not_serving and f"not in service: {activity.not_serving}"
 
 
-def _local_activity(run_dir: str | None, overrides: list[ServerOverride], mode: ServerMode) -> ServerActivity:
-    reader = ActivityReader(request_daemon(run_dir, schema.Status()), overrides)
-    filters = () if mode is ServerMode.READY else reader.filters()
+def _local_activity(run_dir: str | None, request: schema.Server, reply: schema.ServersSet) -> ServerActivity:
+    reader = ActivityReader(request_daemon(run_dir, schema.Status()), reply.servers, whole_cluster=bool(reply.nodes))
+    filters = () if request.mode is ServerMode.READY else reader.filters()
     return reader.activity({each: request_daemon(run_dir, schema.Connections(each, limit=1)).total for each in filters})

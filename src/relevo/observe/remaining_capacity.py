@@ -1,4 +1,4 @@
-"""Calculates the capacity that virtual servers have left after overrides are applied to their real servers."""
+"""The effects of overrides: the capacity that virtual servers have left, and the differences from the peers."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from relevo.model import Endpoint, ServerOverride
+from relevo.observe.explain import MAX_LISTED
+from relevo.observe.health import DISABLED_MODES
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 
@@ -44,3 +46,17 @@ def remaining(snapshot: Snapshot, overrides: Iterable[ServerOverride]) -> list[R
             virtual.name, virtual.live_weight, virtual.quorum, active, virtual.uses_sorry_server
         )
     return list(left.values())
+
+
+def has_peers(snapshot: Snapshot) -> bool:
+    """Whether other nodes may serve the same services. A master receives no adverts from its backups, so any instance counts."""
+    return bool(snapshot.director.instances or snapshot.bgp.routes or snapshot.balancer.directors)
+
+
+def local_overrides(snapshot: Snapshot) -> str:
+    """List the servers that are disabled on this node, unless every peer is known to send clients to the same servers."""
+    nodes = snapshot.balancer.directors
+    if len(nodes) > 1 and not snapshot.balancer.silent_directors and all(node.table == nodes[0].table != "" for node in nodes):
+        return ""
+    names = sorted({f"{real.endpoint} {real.order}" for real in snapshot.balancer.servers if real.order in DISABLED_MODES})
+    return ", ".join(names[:MAX_LISTED]) + (", …" if len(names) > MAX_LISTED else "")

@@ -207,6 +207,8 @@ class VrrpSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Number of dropped BFD packets, by reason."""
     unknown_adverts: dict[str, int] = {}
     """Number of adverts that match no instance, by reason."""
+    refused_commands: dict[str, int] = {}
+    """Number of rejected cluster commands (``relevo server --all-nodes``), by reason."""
     realtime: str = ""
     """Scheduling of the VRRP process: ``real-time scheduling``, or the reason why it is not in use."""
 

@@ -1,13 +1,16 @@
-"""Converts a dashboard form into a daemon request and its confirmation prompt, and computes the remaining capacity."""
+"""Converts a dashboard form into a daemon request and its confirmation prompt, and describes the consequences."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from relevo.api import schema
 from relevo.model import ServerMode
+from relevo.model.service_table import SyncState
 from relevo.observe.explain import Sentence
+from relevo.observe.remaining_capacity import has_peers, local_overrides
 from relevo.observe.service_names import is_same, split_port, title, titled
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
@@ -35,7 +38,8 @@ def parse_form(form: Form) -> Change | None:
         case {"do": "server", "service": service, "server": _, "mode": "drain" | "maint" | "ready" as mode, **rest}:
             servers = form["server"]
             reason = str(rest.get("reason", ""))
-            request = schema.Server(service, ",".join(servers), ServerMode(mode), reason=reason)
+            kind = schema.ClusterServer if rest.get("all_nodes") == "yes" else schema.Server
+            request = kind(service, ",".join(servers), ServerMode(mode), reason=reason)
             return Change(request, Sentence(PROMPTS[mode], server=", ".join(servers)))
         case {"do": "failover", "instance": instance}:
             return Change(schema.Failover(instance), Sentence("Fail over {instance} to another node?", instance=instance))
@@ -57,6 +61,57 @@ class Impact(NamedTuple):
 
 
 def impact_of_form(form: Form, snapshot: Snapshot) -> Impact:
+    """Return the consequences of a server override or a planned failover."""
+    if form["do"][0] == "failover":
+        return _impact_of_failover(form["instance"][0], snapshot)
+    capacity = _remaining_capacity(form, snapshot)
+    return Impact([*capacity.sentences, *_scope_of_override(snapshot)], capacity.fingerprint)
+
+
+def _scope_of_override(snapshot: Snapshot) -> Iterator[Sentence]:
+    node, balancer = snapshot.router_id, snapshot.balancer
+    if balancer.directors:
+        yield Sentence("Unless you select all nodes, the change applies only to {node}, and not after a failover.", node=node)
+    elif has_peers(snapshot):
+        yield Sentence("The change applies only to {node}, and not after a failover. Repeat it on the peers.", node=node)
+    for peer in balancer.silent_directors:
+        yield Sentence("{node} is unreachable and will not receive the change.", node=peer.name or peer.address)
+
+
+def _impact_of_failover(name: str, snapshot: Snapshot) -> Impact:
+    """Return what moves and where to, and the effect on connections and overrides. Any change repeats the prompt."""
+    names = next((group.members for group in snapshot.director.groups if name in group.members), (name,))
+    members = [instance for instance in snapshot.director.instances if instance.name in names]
+    if not members:
+        return Impact([], "")
+    if refusal := next((member.no_successor for member in members if member.no_successor), None):
+        return Impact([Sentence("The failover would be rejected: {reason}", reason=refusal)], "rejected")
+    balancer, node, moved = snapshot.balancer, snapshot.router_id, ", ".join(names)
+    if len(balancer.directors) == 2:
+        sentences = [
+            Sentence("{instances} will move from {node} to {peer}.", instances=moved, node=node, peer=balancer.directors[1].name)
+        ]
+    else:
+        sentences = [
+            Sentence("{instances} will move from {node} to the backup with the highest priority.", instances=moved, node=node)
+        ]
+    if balancer.services:
+        sentences.append(_effect_on_connections(balancer.sync))
+    if servers := local_overrides(snapshot):
+        sentences.append(Sentence("These overrides may not be set on the new master: {servers}.", servers=servers))
+    sentences.append(Sentence("{node} will not preempt until the planned failover is cleared.", node=node))
+    return Impact(sentences, blake2b(" ".join(map(str, sentences)).encode(errors="replace"), digest_size=8).hexdigest())
+
+
+def _effect_on_connections(sync: SyncState | None) -> Sentence:
+    if sync is None or not sync.roles:
+        return Sentence("Connections are not synchronised, so established connections may be lost.")
+    if sync.problem:
+        return Sentence("Connection sync is failing, so established connections may be lost: {reason}", reason=sync.problem)
+    return Sentence("Established connections are synchronised first.")
+
+
+def _remaining_capacity(form: Form, snapshot: Snapshot) -> Impact:
     """Return the capacity of a virtual server after the selected servers are drained or taken out of service."""
     name, mode = form.get("service", [""])[0], form.get("mode", [""])[0]
     services = snapshot.balancer.services

@@ -3,7 +3,7 @@
     GET /change?do=server&service=…&server=10.0.0.1:80&mode=drain
         Drain 10.0.0.1:80 (no new connections)?  Active connections: 7.  Remaining servers: 1 (total weight 1).
     POST /do    …&mode=drain&once=Xy7…&known=1+False&sure=yes
-        303, back to the page with the button; after a planned failover, to a page that lists the instances that moved
+        303, back to the page with the button; after a planned failover or a change on all nodes, to a page with the results
 
 The confirmation is a GET, so that the browser's back button resends nothing. ``once`` is an idempotency key, so a double click
 makes one change. ``known`` is the state that the user has confirmed. If it has changed since, the prompt is shown again.
@@ -40,8 +40,15 @@ from relevo.web.request_body import read_body
 
 MAX_IDEMPOTENCY_KEYS: Final = 256
 """How many idempotency keys are kept, each with the result of its change."""
-OWN_FIELDS: Final = ("back", "once", "known", "sure", "reason")
+OWN_FIELDS: Final = ("back", "once", "known", "sure", "reason", "all_nodes")
 """Fields that the confirmation page sets. It passes all other fields through unchanged."""
+
+
+class _Result(msgspec.Struct, frozen=True):
+    """The fields of the daemon's responses that the result page shows."""
+
+    moved: tuple[schema.MovedInstance, ...] = ()
+    nodes: tuple[schema.NodeResult, ...] = ()
 
 
 class Actions:
@@ -71,6 +78,7 @@ class Actions:
             # Trial checks run only for users who may reload, so a read-only user cannot cause traffic to a server.
             plan = await self._plan(form, ask_checks=has_permission(request.scope, Permission.WRITE))
             impact = await self._impact(form, plan)
+            nodes = await self._node_names() if form["do"] == ["server"] else ""
         except ControlError as error:
             return self._layout.unreachable(request, error)
         sentences = [translate_message(sentence, language_of(request)) for sentence in (change.prompt, *impact.sentences)]
@@ -79,10 +87,14 @@ class Actions:
         fields = [(name, value) for name, values in form.items() if name not in OWN_FIELDS for value in values]
         fields += [("back", back), ("once", secrets.token_urlsafe(9)), ("known", impact.fingerprint)]
         why = _field(form, "reason") if form["do"] == ["server"] else None  # only a server override stores a reason
-        planned = {"plan": None} if plan is None else plan_values(plan, language_of(request))
-        return self._layout.static_page(
-            request, "Change", "confirm", said=sentences, fields=fields, back=back, why=why, **planned
-        )
+        values = {"plan": None} if plan is None else plan_values(plan, language_of(request))
+        values |= {"nodes": nodes, "all_nodes": isinstance(change.request, schema.ClusterServer)}
+        return self._layout.static_page(request, "Change", "confirm", said=sentences, fields=fields, back=back, why=why, **values)
+
+    async def _node_names(self) -> str:
+        """Return the names of all ``directors`` as text; empty if there are none."""
+        balancer = (await self._cache.snapshot()).balancer
+        return ", ".join(dict.fromkeys(node.name or node.address for node in (*balancer.directors, *balancer.silent_directors)))
 
     async def _apply(self, request: Request) -> Response:
         """Apply a confirmed change. Show the prompt again if the impact has changed since it was confirmed."""
@@ -105,38 +117,44 @@ class Actions:
             await self._send_once(once, msgspec.structs.replace(change.request, by=client_description(request)))
         except ControlError as error:
             return self._layout.error_page(request, "Change", HTTPStatus.CONFLICT, str(error), back)
-        if self._moved(once):
+        if self._result(once) != _Result():
             return RedirectResponse(f"/change?{urlencode({'result': once, 'back': back})}", HTTPStatus.SEE_OTHER)
         return RedirectResponse(back, HTTPStatus.SEE_OTHER)
 
-    def _moved(self, key: str) -> tuple[schema.MovedInstance, ...]:
-        """Return the instances that the change with this idempotency key has moved, if it was a successful planned failover."""
+    def _result(self, key: str) -> _Result:
+        """Return the result of the change with this idempotency key; it is empty unless the change has succeeded."""
         task = self._done.get(key)
         if task is None or not task.done() or task.cancelled() or task.exception():
-            return ()
-        try:
-            return msgspec.json.decode(task.result(), type=schema.FailoverResult).moved
-        except msgspec.ValidationError:  # the result of another kind of change
-            return ()
+            return _Result()
+        return msgspec.json.decode(task.result(), type=_Result)
 
     def _show_result(self, request: Request, key: str, back: str) -> Response:
+        result = self._result(key)
         sentences = [
             Sentence("{instance} moved to {master}.", instance=moved.name, master=moved.describe_master())
-            for moved in self._moved(key)
+            for moved in result.moved
         ]
+        sentences += map(_describe_result, result.nodes)
         if not sentences:  # the result is no longer stored
             return RedirectResponse(back, HTTPStatus.SEE_OTHER)
-        translated = [translate_message(sentence, language_of(request)) for sentence in sentences]
-        return self._layout.static_page(request, "Planned failover completed", "result", sentences=translated, back=back)
+        values: dict[str, Any] = {
+            "sentences": [translate_message(each, language_of(request)) for each in sentences],
+            "back": back,
+        }
+        if result.moved:
+            return self._layout.static_page(request, "Planned failover completed", "result", **values)
+        if any(node.error for node in result.nodes):
+            return self._layout.static_page(request, "Change not confirmed on all nodes", "result", **values)
+        return self._layout.static_page(request, "Change applied on all nodes", "result", **values)
 
     async def _plan(self, form: Form, *, ask_checks: bool = False) -> schema.ReloadPlan | None:
         return await send_request(self._daemon, schema.Plan(ask_checks=ask_checks)) if form["do"][0] == "reload" else None
 
     async def _impact(self, form: Form, plan: schema.ReloadPlan | None) -> Impact:
-        """Return the impact of a reload or a server override. Other actions remove no capacity."""
+        """Return the impact of a reload, a server override or a planned failover. Other actions do not affect clients."""
         if plan is not None:
             return impact_of_plan(plan)
-        return impact_of_form(form, await self._cache.snapshot()) if form["do"] == ["server"] else Impact([], "")
+        return impact_of_form(form, await self._cache.snapshot()) if form["do"][0] in ("server", "failover") else Impact([], "")
 
     async def _is_confirmed(self, form: Form) -> bool:
         """Whether the user has confirmed, and the confirmed impact is still current."""
@@ -155,6 +173,15 @@ class Actions:
             if len(self._done) > MAX_IDEMPOTENCY_KEYS:
                 del self._done[next(iter(self._done))]
         await asyncio.shield(task)  # a browser that disconnects does not cancel the change
+
+
+def _describe_result(result: schema.NodeResult) -> Sentence:
+    node = result.describe_node()
+    if result.error:
+        return Sentence("{node}: FAILED: {reason}", node=node, reason=result.error)
+    if result.not_kept:
+        return Sentence("{node}: applied, but not saved: {reason}", node=node, reason=result.not_kept)
+    return Sentence("{node}: applied.", node=node)
 
 
 def _field(form: Form, name: str, default: str = "") -> str:

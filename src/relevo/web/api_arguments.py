@@ -288,6 +288,8 @@ class OverrideArguments(Arguments, frozen=True):
     """Keep the override across restarts of the daemon."""
     reason: Annotated[str, Meta(max_length=schema.MAX_REASON, examples=["disk swap"])] = ""
     """Reason for the override, which is displayed with the server's status."""
+    all_nodes: bool = False
+    """Apply the override to all ``directors``, which needs ``directors_key``. The response has the result for each node."""
     rule = {
         "if": {"properties": {"mode": {"const": "weight"}}},
         "then": {"properties": {"weight": {"type": "integer"}}, "required": ["weight"]},
@@ -297,7 +299,8 @@ class OverrideArguments(Arguments, frozen=True):
         """Return the request; ``ValueError`` if the mode is ``weight`` and no weight is given."""
         if self.mode is ServerMode.WEIGHT and self.weight is None:
             raise ValueError("missing argument: weight is required when mode is weight")
-        return schema.Server(self.service, self.server, self.mode, self.weight or 0, self.keep, self.reason)
+        kind = schema.ClusterServer if self.all_nodes else schema.Server
+        return kind(self.service, self.server, self.mode, self.weight or 0, self.keep, self.reason)
 
 
 class AccessListArguments(Arguments, frozen=True):

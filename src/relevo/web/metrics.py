@@ -81,6 +81,8 @@ def _node(writer: MetricsWriter, snapshot: Snapshot) -> None:
     queues.counter("relevo_alerts_delivered", "Total number of alerts delivered.", lambda queue: queue.delivered)
     queues.counter("relevo_alerts_dropped", "Total number of alerts discarded without delivery.", lambda queue: queue.dropped)
     writer.counter("relevo_scripts_failed", "Total number of failed notify script runs.", unlabelled(snapshot.scripts_failed))
+    commands = [(labels(reason=reason), count) for reason, count in snapshot.director.refused_commands.items()]
+    writer.counter("relevo_cluster_commands_rejected", "Total number of rejected cluster commands, by reason.", commands)
 
 
 def _vrrp(writer: MetricsWriter, snapshot: Snapshot) -> None:

@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from relevo import __version__
+from relevo.api.schema import ServersSet
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.health import NodeHealth
 from relevo.web.api_arguments import SummaryArguments
@@ -165,6 +166,11 @@ def _describe(operation: Operation, components: dict[str, Any]) -> dict[str, Any
     if operation.response_type is NodeHealth:
         entry["responses"]["503"] = {
             "description": "A problem of at least `level` is active.",
+            "content": _json(operation.response_type),
+        }
+    if operation.response_type is ServersSet:
+        entry["responses"]["502"] = {
+            "description": "With `all_nodes`: at least one peer has not confirmed the override. The other nodes keep it.",
             "content": _json(operation.response_type),
         }
     if operation.method == "GET":

@@ -70,6 +70,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """Why the daemon is stopping; set from the start of the shutdown."""
     heartbeats: bool = False
     """Whether the node sends heartbeats (``wire.heartbeat``)."""
+    session: int = 0
+    """A random number that identifies the VRRP process; 0 from a release without cluster commands (``wire.cluster_command``)."""
 
 
 def truncate(text: str, length: int) -> str:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from relevo.wire.hello import MAX_HELLO, Hello
 
-_TAG_SIZE: Final = hashlib.sha256().digest_size
+TAG_SIZE: Final = hashlib.sha256().digest_size
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Hello).decode
 
@@ -28,7 +28,7 @@ def encode(hello: Hello, key: bytes, sender: str, receiver: str) -> bytes:
     """Return the signed datagram for a hello; ``sender`` and ``receiver`` are IP addresses."""
     body = _encode(hello)
     # Reasons have no size limit of their own. Drop that of the worst problem first, because ``worst`` has it as text.
-    while len(body) > MAX_HELLO - _TAG_SIZE and (hello.why or hello.departures or hello.ending):
+    while len(body) > MAX_HELLO - TAG_SIZE and (hello.why or hello.departures or hello.ending):
         if hello.why:
             hello = replace(hello, why=None)
         else:
@@ -57,9 +57,9 @@ def sign(body: bytes, key: bytes, sender: str, receiver: str) -> bytes:
 
 def verify(data: bytes, key: bytes, sender: str, receiver: str) -> bytes | None:
     """Return the body after the tag; ``None`` if the tag is wrong."""
-    tag, body = data[:_TAG_SIZE], data[_TAG_SIZE:]
+    tag, body = data[:TAG_SIZE], data[TAG_SIZE:]
     return body if hmac.compare_digest(tag, _tag(body, key, sender, receiver)) else None
 
 
 def _tag(body: bytes, key: bytes, sender: str, receiver: str) -> bytes:
-    return hmac.digest(key, f"{sender} {receiver} ".encode() + body, "sha256") if key else bytes(_TAG_SIZE)
+    return hmac.digest(key, f"{sender} {receiver} ".encode() + body, "sha256") if key else bytes(TAG_SIZE)

@@ -18,6 +18,7 @@ from relevo.host.processes import calling_user
 from relevo.model import ServerMode, ServerOverride
 from relevo.model.server_activity import ServerActivity
 from relevo.observe.remaining_capacity import RemainingCapacity
+from relevo.observe.server_activity import ActivityReader
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot, VrrpSnapshot, WorkerSnapshot
 from tests.unit.observe.test_health import DOWN, REFUSED, service
 from tests.unit.observe.test_health import node as in_a_pair
@@ -127,7 +128,10 @@ SILENT = WorkerSnapshot(role="balancer", pid=7, restarts=0, since_at=0.0, answer
 @pytest.mark.parametrize("shown", [in_a_pair(workers=(SILENT,)), in_a_pair(balancer={"plane_error": "No buffer space"})])
 def test_unknown_connection_count_is_not_treated_as_zero(shown, monkeypatch):
     _, done = run(monkeypatch, shown, SERVICE, SERVER, "drain", "--wait", "--timeout", "0")
-    assert (done.exit_code, done.stdout.splitlines()[-1]) == (1, "the number of remaining connections is unknown")
+    assert (done.exit_code, done.stdout.splitlines()[-1].partition(":")[0]) == (
+        1,
+        "the number of remaining connections is unknown",
+    )
 
 
 def test_wait_for_a_server_in_service_warns_that_it_has_no_effect(monkeypatch):
@@ -211,3 +215,12 @@ def test_caller_is_the_login_user(login: str, sudo: str, name: str, tmp_path: Pa
 
 def test_one_connection_is_singular() -> None:
     assert str(RemainingCapacity("web", 1, 1, 1, False)).endswith("; 1 connection is still open")
+
+
+@pytest.mark.parametrize(("whole_cluster", "counts"), [(False, (7, 0)), (True, (0, 7))])
+def test_synchronised_connections_of_a_backup_do_not_block_a_wait_for_all_nodes(whole_cluster, counts):
+    shown = in_a_pair(service(DRAINED))
+    backup = replace(shown.director.instances[0], state="BACKUP", addresses=("192.0.2.80/32",))
+    shown = replace(shown, director=VrrpSnapshot(instances=(backup,)))
+    activity = ActivityReader(shown, [ServerOverride(NAME, SERVER, ServerMode.DRAIN)], whole_cluster=whole_cluster).activity({})
+    assert (activity.open, activity.unconfirmed) == counts

@@ -123,6 +123,7 @@ class FakeDaemon:
             schema.Failover: schema.FailoverResult(True, (schema.MovedInstance("V", (), "192.0.2.2", EVIL),)),
             schema.Trace: schema.TraceReport(Trace(by=TraceDecision.NO_SERVICE)),
             schema.Server: schema.ServersSet([]),
+            schema.ClusterServer: schema.ServersSet(nodes=[schema.NodeResult("lb1"), schema.NodeResult("lb2", error=EVIL)]),
         }
         kind = type(request)
         return msgspec.json.encode(responses[kind] if kind in responses else schema.RESPONSE_TYPES[kind]())

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import html
+import json
 import re
 from urllib.parse import urlencode
 
+import pytest
 from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.model import ServerMode
+from relevo.observe.snapshot import DirectorPeerSnapshot, Snapshot
 from relevo.web.access_control import AccessPolicy
 from relevo.web.actions import Actions
 from relevo.web.app import Application
@@ -107,3 +110,44 @@ def test_impact_on_a_group_sums_the_connections_of_all_members():
     confirmation = FakeClient(daemon, ALL)(f"/change?{button}&server=10.0.0.1%3A80&mode=drain").body
     assert "Active connections: 6." in confirmation
     assert "will go down." in confirmation
+
+
+def in_a_pair(peer_table: str = "1") -> Snapshot:
+    """Return the state of lb1 with a drained server, and with a peer whose table has this digest."""
+    state = snapshot()
+    (service,) = state.balancer.services
+    service = replace(service, servers=(replace(service.servers[1], order="drain"),))
+    nodes = tuple(
+        DirectorPeerSnapshot(name=name, services="1", table=table, heard_at=0)
+        for name, table in (("lb1", "1"), ("lb2", peer_table))
+    )
+    return replace(state, router_id="lb1", balancer=replace(state.balancer, directors=nodes, services=(service,), sync=None))
+
+
+def test_override_for_all_nodes_is_offered_with_directors_and_ends_on_a_page_with_each_result():
+    assert "all_nodes" not in FakeClient(FakeDaemon(), ALL)(f"/change?{FORM}").body
+    daemon = FakeDaemon(in_a_pair())
+    client = FakeClient(daemon, ALL)
+    client.application = Application(daemon, keepalived_metrics=False).with_access(ALL)
+    confirmation = client(f"/change?{FORM}").body
+    assert 'name="all_nodes" value="yes"> Apply to all nodes (lb1, lb2)' in confirmation
+    assert "the change applies only to lb1" in confirmation
+    page = client(client("/do", "POST", f"{hidden(confirmation)}&all_nodes=yes&sure=yes".encode()).headers["location"]).body
+    assert [type(request) for request in daemon.requests if schema.changes(request)] == [schema.ClusterServer]
+    assert all(text in page for text in ("Change not confirmed on all nodes", "lb1: applied.", "lb2: FAILED: &lt;script"))
+
+
+def test_api_returns_502_if_a_peer_does_not_confirm_an_override():
+    body = b'{"service": "all", "server": "10.0.0.1", "mode": "drain", "all_nodes": true}'
+    response = FakeClient(FakeDaemon(), ALL)("/api/v1/server", "POST", body)
+    assert (response.status, [node["name"] for node in json.loads(response.body)["nodes"]]) == (502, ["lb1", "lb2"])
+
+
+@pytest.mark.parametrize("tables_differ", [False, True])
+def test_failover_confirmation_names_the_target_and_the_consequences(tables_differ):
+    state = in_a_pair("2" if tables_differ else "1")
+    name = state.director.instances[0].name
+    page = html.unescape(FakeClient(FakeDaemon(state), ALL)(f"/change?{urlencode({'do': 'failover', 'instance': name})}").body)
+    assert f"{name} will move from lb1 to lb2." in page
+    assert "Connections are not synchronised" in page
+    assert ("may not be set on the new master: 10.0.0.1:80 drain." in page) == tables_differ

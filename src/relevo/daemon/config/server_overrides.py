@@ -29,6 +29,7 @@ from relevo.fsm.server_health import MAX_WEIGHT
 from relevo.host.files.atomic_write import write_atomically
 from relevo.host.files.open_regular_file import nonblocking_opener
 from relevo.model import Configuration, Endpoint, ServerMode, ServerOverride, VirtualServer
+from relevo.model.cluster_commands import CommandStamp
 from relevo.model.problem_kinds import Kind
 from relevo.non_utf8 import escape_line
 from relevo.observe.service_names import is_named, is_same, normalise, server_and_service, split_port
@@ -39,6 +40,8 @@ MAX_LISTED: Final = 20
 MAX_FILE: Final = 64 << 20
 """Maximum file size in bytes: enough for a hundred thousand overrides with long reasons."""
 RETRY_S: Final = 5.0
+STAMP_LIFETIME_S: Final = 60.0
+"""Seconds for which the last command for a server is remembered. The command of a peer is rejected as late much sooner."""
 
 CallLater = Callable[[float, Callable[[], None]], None]
 """Schedules a function to be called after a delay in seconds."""
@@ -59,6 +62,7 @@ class ServerOverrides:
         self._write_error = ""  # why the last write failed; empty after a success
         self._retry_pending = False  # one timer is enough, however many writes fail
         self._unknown: list[msgspec.Raw] = []  # entries from a later release, preserved in case it runs here again
+        self._stamps: dict[tuple[str, str], CommandStamp] = {}  # of the last command, by service and server
 
     def recover(self, configuration: Configuration) -> None:
         """Load the overrides that a previous run stored."""
@@ -86,18 +90,31 @@ class ServerOverrides:
         """Drop the overrides for servers that a reload removed."""
         self._use(_still_valid(configuration, self.active))
 
-    def apply(self, request: schema.Server, configuration: Configuration, by: str) -> list[ServerOverride]:
-        """Apply and return the overrides that the user ``by`` requests. On ``UnknownName``, nothing is changed."""
+    def select(self, request: schema.Server, configuration: Configuration) -> list[ServerOverride]:
+        """Return an override for each server that a request names, without applying it. Raise ``UnknownName`` like ``apply``."""
+        selected = _servers_of(request, configuration)
+        return [
+            ServerOverride(service.name, str(server), request.mode, identity=_identity(service)) for service, server in selected
+        ]
+
+    def apply(
+        self, request: schema.Server, configuration: Configuration, by: str, stamp: CommandStamp | None = None
+    ) -> list[ServerOverride]:
+        """Apply and return the overrides that the user ``by`` requests. On ``ControlError``, nothing is changed.
+
+        ``stamp`` tells when the command was given; the default is now.
+        """
         reason = request.reason.strip()
         if len(reason) > schema.MAX_REASON:
             raise ControlError(f"the reason is too long: at most {schema.MAX_REASON} characters are allowed, got {len(reason)}")
         if not 0 <= request.weight <= MAX_WEIGHT:
             raise ControlError(f"invalid weight: expected 0 to {MAX_WEIGHT}")
-        template = ServerOverride("", "", request.mode, request.weight, request.keep, by, time.time(), escape_line(reason))
+        selected, at = self.select(request, configuration), time.time()
+        self._record_command(selected, stamp or CommandStamp(time.monotonic()))
         overrides = {(override.service, override.server): override for override in self.active}
         new_overrides = []
-        for service, endpoint in _servers_of(request, configuration):
-            override = replace(template, service=service.name, server=str(endpoint), identity=_identity(service))
+        for server in selected:
+            override = replace(server, weight=request.weight, keep=request.keep, by=by, at=at, reason=escape_line(reason))
             new_overrides.append(_merged(overrides.get((override.service, override.server)), override))
         overrides |= {(override.service, override.server): override for override in new_overrides}
         # "ready" clears an override, and is not stored.
@@ -106,6 +123,15 @@ class ServerOverrides:
             self._log(override)
         self._report(ClearProblem(Kind.OVERRIDES_LOST))  # the operator is managing the overrides again
         return new_overrides
+
+    def _record_command(self, overrides: list[ServerOverride], stamp: CommandStamp) -> None:
+        """Record a command as the last one for its servers. Raise ``ControlError`` if it would undo a later command."""
+        keys = [(override.service, override.server) for override in overrides]
+        for service, server in keys:
+            if stamp.precedes(self._stamps.get((service, server), stamp)):
+                raise ControlError(f"nothing was changed: a later command has set {server} of {service}")
+        recent = {key: last for key, last in self._stamps.items() if last.given_at > stamp.given_at - STAMP_LIFETIME_S}
+        self._stamps = recent | dict.fromkeys(keys, stamp)
 
     def write_error_for(self, overrides: list[ServerOverride]) -> str:
         """Return the last write error if the file is out of date for any of these overrides, otherwise an empty string."""

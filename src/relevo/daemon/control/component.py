@@ -9,9 +9,10 @@ from relevo.api.schema import Request, response_timeout_s
 from relevo.api.server import ControlServer
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, Daemon
-from relevo.daemon.control.request_handlers import handle
+from relevo.daemon.control.request_handlers import execute_peer_command, handle
 from relevo.errors import NoResponse
 from relevo.host.files.run_dir import SOCKET_NAME
+from relevo.node.vrrp.command_exchange import CommandReceived
 
 
 class ControlComponent(Component):
@@ -28,6 +29,10 @@ class ControlComponent(Component):
 
     def start(self) -> None:
         self._started.set()  # waiting requests resume after all components have started: nothing is awaited in between
+
+    def receive(self, event: object) -> None:
+        if isinstance(event, CommandReceived):
+            self.daemon.start_task(execute_peer_command(self.daemon, event), "cluster command")
 
     async def _handle(self, request: Request) -> Any:
         if not await is_set_within(self._started, response_timeout_s(request) / 2):  # the other half is for the response

@@ -1,4 +1,4 @@
-"""Handles requests from the control socket and the web process, in the supervisor.
+"""Handles requests from the control socket, the web process and the peers, in the supervisor.
 
 To add a request, define a type in ``api.schema`` and a function here with ``@dispatch.register``, which dispatches on the
 annotation of its first argument. It returns the response or raises ``ControlError``; ``handle`` does the logging.
@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import signal
 import time
-from functools import singledispatch
+from functools import partial, singledispatch
 from socket import gethostname
 from typing import Any, Final
 
@@ -18,7 +18,7 @@ from relevo import __version__
 from relevo.alerts.alert_texts import Alert
 from relevo.api import schema
 from relevo.api.schema import Request
-from relevo.api.server import display_user
+from relevo.api.server import display_user, respond
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.component import Daemon
 from relevo.daemon.control.confirm_failover import confirm_moved, require_successor
@@ -27,13 +27,18 @@ from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError, NoResponse, RelevoError, UnknownName
 from relevo.model import Configuration, PlaneTimeouts, ServerMode, service_table
 from relevo.model.access_lists import AccessListSummary
+from relevo.model.cluster_commands import CommandStamp, Outcome, ReadActivity, SetOverride
 from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, Why
+from relevo.model.server_activity import ServerActivity
+from relevo.node.vrrp.command_exchange import CommandExecuted, CommandReceived
 from relevo.non_utf8 import escape_line
 from relevo.observe.event_history import EventKind
+from relevo.observe.server_activity import ActivityReader
 from relevo.observe.service_names import is_same
 from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
+from relevo.wire.cluster_command import fits
 
 MAX_LISTED: Final = 5
 """Maximum number of prefixes or operations in one log line."""
@@ -53,6 +58,9 @@ async def handle(daemon: Daemon, request: Request) -> Any:
         raise
     why = escape_line(request.reason) if isinstance(request, schema.Server) else ""
     _log_request(daemon, action, "done", f"{request.by}: {why}" if why else request.by)
+    for node in result.nodes if isinstance(request, schema.ClusterServer) else ():
+        if node.error:
+            _log_request(daemon, action, "failed", escape_line(f"{request.by}: {node.describe_node()}: {node.error}"))
     return result
 
 
@@ -105,9 +113,8 @@ async def _record(_: schema.Record, daemon: Daemon) -> schema.Recording:
     from relevo.node.recorder.recording_file import encode_recording  # imported lazily: most daemons never need it
 
     recordings = {"director": daemon.find(VrrpComponent).recording, "balancer": daemon.find(BalancerComponent).recording}
-    node = daemon.configuration.global_defs.router_id or gethostname()
     # This takes about a second, so it runs in a thread to avoid delaying other requests.
-    content = await asyncio.to_thread(encode_recording, recordings, __version__, node, time.time())
+    content = await asyncio.to_thread(encode_recording, recordings, __version__, _node_name(daemon), time.time())
     return schema.Recording(content.decode())
 
 
@@ -188,6 +195,83 @@ async def _sync(request: schema.Sync, daemon: Daemon) -> schema.SyncReport:
     return schema.SyncReport(daemon.plane.name, time.time(), reply.sync)
 
 
+# -- cluster commands ---------------------------------------------------------------------------------------------------
+
+
+@dispatch.register
+async def _cluster_server(request: schema.ClusterServer, daemon: Daemon) -> schema.ServersSet:
+    directors, node, user = daemon.configuration.directors, _node_name(daemon), _requester(request)
+    if not directors.addresses or not directors.key_file:
+        hint = "set both in global_defs on every node, or run the command on each node"
+        raise ControlError("nothing was changed: a command for all nodes needs directors and directors_key", hint=hint)
+    by = f"{user} on {node}"
+    operation = SetOverride(request.service, request.server, request.mode, request.weight, request.keep, request.reason, by)
+    if not fits(operation):
+        hint = "name fewer servers in each command, or shorten the reason"
+        raise ControlError("nothing was changed: the command is too long to send to the peers", hint=hint)
+    stamp, overrides = CommandStamp(time.monotonic()), daemon.find(BalancerComponent).overrides
+    applied = overrides.apply(request, daemon.configuration, user, stamp)
+    not_kept = overrides.write_error_for(applied)
+    nodes = [schema.NodeResult(node, servers=len(applied), not_kept=not_kept)]
+    try:
+        for peer in await daemon.find(VrrpComponent).send_to_peers(operation, stamp.given_at):
+            outcome = peer.outcome
+            nodes.append(schema.NodeResult(peer.name, peer.address, outcome.servers, outcome.error, outcome.not_kept))
+    except ControlError as error:
+        nodes.append(schema.NodeResult("", error=str(error)))
+    return schema.ServersSet(applied, not_kept, nodes)
+
+
+@dispatch.register
+async def _peer_activity(request: schema.PeerActivity, daemon: Daemon) -> schema.PeerActivities:
+    operation = ReadActivity(request.service, request.server, request.mode)
+    try:
+        peers = await daemon.find(VrrpComponent).send_to_peers(operation, time.monotonic(), request.peers)
+    except ControlError as error:
+        return schema.PeerActivities(dict.fromkeys(request.peers, ServerActivity(str(error))))
+    return schema.PeerActivities({peer.address: peer.outcome.activity or ServerActivity(peer.outcome.error) for peer in peers})
+
+
+class _ServerFromPeer(schema.Server, frozen=True, kw_only=True):
+    """The override that a peer has sent. It is not a ``Request``, so no local client can choose a ``stamp``."""
+
+    stamp: CommandStamp
+
+
+@dispatch.register
+async def _server_from_peer(request: _ServerFromPeer, daemon: Daemon) -> Outcome:
+    if time.monotonic() - request.stamp.given_at > SetOverride.TIMEOUT_S:  # the supervisor was stalled
+        raise ControlError("nothing was changed: the command has timed out")
+    overrides = daemon.find(BalancerComponent).overrides
+    applied = overrides.apply(request, daemon.configuration, request.by, request.stamp)
+    return Outcome(servers=len(applied), not_kept=overrides.write_error_for(applied))
+
+
+async def _read_activity(daemon: Daemon, request: schema.Server) -> Outcome:
+    servers = daemon.find(BalancerComponent).overrides.select(request, daemon.configuration)
+    reader = ActivityReader(await _status(schema.Status(), daemon), servers, whole_cluster=True)
+    filters = () if request.mode is ServerMode.READY else reader.filters()
+    counts = {each: (await dispatch(schema.Connections(each, limit=1), daemon)).total for each in filters}
+    return Outcome(activity=reader.activity(counts))
+
+
+async def execute_peer_command(daemon: Daemon, command: CommandReceived) -> None:
+    """Execute a command that the VRRP process has authenticated, and return the outcome to that process."""
+    match command.operation:
+        case SetOverride(service, server, mode, weight, keep, reason, by):
+            request = _ServerFromPeer(service, server, mode, weight, keep, reason, by=escape_line(by), stamp=command.stamp)
+            result = await respond(partial(handle, daemon), request)
+        case ReadActivity(service, server, mode):
+            query = schema.Server(service, server, mode)
+            result = await respond(lambda _: _read_activity(daemon, query), query)
+    outcome = Outcome(result.error) if isinstance(result, schema.RequestRefusal) else result
+    daemon.find(VrrpComponent).send(CommandExecuted(command.address, command.stamp, outcome))
+
+
+def _node_name(daemon: Daemon) -> str:
+    return daemon.configuration.global_defs.router_id or gethostname()
+
+
 # -- planned failover ---------------------------------------------------------------------------------------------------
 
 
@@ -232,7 +316,9 @@ def _describe(request: Request) -> str:
     match request:
         case schema.Server(service=service, server=server, mode=mode, weight=weight):
             override = f"{mode} {weight}" if mode is ServerMode.WEIGHT else mode
-            return f"server {server} of {service} {override}"
+            return (
+                f"server {server} of {service} {override}{' on all nodes' if isinstance(request, schema.ClusterServer) else ''}"
+            )
         case schema.Failover(instance=instance, back=back):
             return f"failover {instance}{' back' if back else ''}"
         case schema.ReloadPrevious():

@@ -23,9 +23,9 @@ from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp import ENTRY, worker
 from relevo.daemon.vrrp.auth_hmac_keys import key_files
 from relevo.daemon.vrrp.failover_reasons import FailoverReasons
-from relevo.daemon.vrrp.ipc_messages import FromWorker, LinkCreated, SnapshotResponse, ToWorker
+from relevo.daemon.vrrp.ipc_messages import CommandOutcomes, FromWorker, LinkCreated, SnapshotResponse, ToWorker
 from relevo.daemon.worker_component import WorkerComponent
-from relevo.errors import ControlError, HostError
+from relevo.errors import ControlError, HostError, NoResponse
 from relevo.fsm.reporting import ProblemLog
 from relevo.host.files.key_files import read_keys
 from relevo.host.network.addresses import AddressTable
@@ -35,9 +35,11 @@ from relevo.host.processes.resolve_script import prepare
 from relevo.host.processes.run_command import run_command
 from relevo.host.sockets.peer_sockets import PortKeeper
 from relevo.model import Configuration
+from relevo.model.cluster_commands import PeerOperation, PeerOutcome
 from relevo.model.problem_kinds import Kind
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.recorder.ring_buffer import SIZE
+from relevo.node.vrrp.command_exchange import SendCommand
 from relevo.node.vrrp.effects import Fence, InstanceChanged, LocalAddresses, SessionChanged
 from relevo.node.vrrp.engine import startup_hold_s
 from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
@@ -49,6 +51,8 @@ from relevo.severity import Severity
 
 FAILOVER_TIMEOUT_S: Final = 3.0
 """Timeout of a planned failover, or two advert intervals if that is longer: the master waits for the longest skew time."""
+COMMAND_MARGIN_S: Final = 2.0
+"""Seconds that the supervisor waits for the outcome of a cluster command beyond the command's own timeout."""
 
 
 class VrrpComponent(WorkerComponent[ToWorker]):
@@ -199,6 +203,23 @@ class VrrpComponent(WorkerComponent[ToWorker]):
             if self._placed:  # it was killed
                 self.on_give_up()
             self._port_keeper.close()
+
+    # -- cluster commands --------------------------------------------------------------------------------------
+
+    async def send_to_peers(
+        self, operation: PeerOperation, given_at: float, peers: tuple[str, ...] = ()
+    ) -> tuple[PeerOutcome, ...]:
+        """Return the outcome of an operation on these peers, or on all. Raise ``ControlError`` if it cannot be sent."""
+        pending = self.request(lambda number: SendCommand(number, operation, given_at, peers))
+        response: CommandOutcomes | None = None
+        if pending is not None:
+            with contextlib.suppress(TimeoutError):
+                response = await asyncio.wait_for(pending, operation.TIMEOUT_S + COMMAND_MARGIN_S)
+        if response is None:
+            raise NoResponse("the VRRP process of this node, which contacts the peers, does not respond")
+        if response.error:
+            raise ControlError(response.error)
+        return response.outcomes
 
     # -- planned failover --------------------------------------------------------------------------------------
 

@@ -6,7 +6,9 @@ import msgspec
 
 from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, Stop, TakeSnapshot
 from relevo.fsm.reporting import Reportable
+from relevo.model.cluster_commands import PeerOutcome
 from relevo.node.balancer.inputs import PeerDigests
+from relevo.node.vrrp.command_exchange import CommandExecuted, CommandReceived, SendCommand
 from relevo.node.vrrp.effects import (
     Fence,
     GroupChanged,
@@ -29,6 +31,13 @@ class SnapshotResponse(Response, frozen=True, tag=True):
     snapshot: VrrpSnapshot
     directors: tuple[DirectorPeerSnapshot, ...] = ()
     silent_directors: tuple[SilentDirectorSnapshot, ...] = ()
+
+
+class CommandOutcomes(Response, frozen=True, tag=True):
+    """The response to ``SendCommand``. With an ``error``, the command was sent to no peer."""
+
+    outcomes: tuple[PeerOutcome, ...] = ()
+    error: str = ""
 
 
 class LinkCreated(msgspec.Struct, frozen=True, tag=True):
@@ -55,6 +64,8 @@ FromWorker = (
     | LocalAddresses
     | SnapshotResponse
     | ReloadSteps
+    | CommandOutcomes
+    | CommandReceived
 )
 ToWorker = (
     AnnouncementRequested
@@ -67,5 +78,7 @@ ToWorker = (
     | TakeSnapshot
     | Reload
     | DryRun
+    | SendCommand
+    | CommandExecuted
     | Stop
 )

@@ -1,4 +1,4 @@
-"""Sends and receives the UDP messages between ``directors``: hellos, and heartbeats if this node has VRRP instances.
+"""Sends and receives the UDP messages between ``directors``: hellos, cluster commands and, with VRRP instances, heartbeats.
 
 The worker's loop calls ``read`` with the ready descriptors, and ``expire`` at the ``deadline``. A socket that cannot be opened is
 retried every second, because this node's address may be configured after the daemon has started. Until then the node relies on
@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from relevo.daemon.vrrp.ipc_messages import CommandOutcomes
 from relevo.errors import HostError
 from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
@@ -26,6 +27,14 @@ from relevo.model.problem_kinds import Kind
 from relevo.model.stored_names import HEARTBEAT_CHANNEL_SUBJECT
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.balancer.inputs import PeerDigests
+from relevo.node.vrrp.command_exchange import (
+    CommandEffect,
+    CommandExchange,
+    CommandExecuted,
+    CommandFinished,
+    SendCommand,
+    Transmit,
+)
 from relevo.node.vrrp.effects import PublishInstanceStatus
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.hello_exchange import HELLO_INTERVAL_S, HelloSender, NodeStatus
@@ -55,12 +64,15 @@ class PeerIo:
         feed: Callable[[Input], None],
         send: Callable[[Any], None],
     ) -> None:
-        self.sender = HelloSender(engine.context, socket.gethostname(), time.time())
+        session = random.SystemRandom().randrange(1, 1 << 63)
+        self.sender = HelloSender(engine.context, socket.gethostname(), time.time(), session)
+        self.commands = CommandExchange(engine.context.peers, session, time.monotonic())
         self.takeovers = Takeovers(engine.context.peers)
         self._engine, self._table = engine, engine.context.peers
         self._epoll, self._keeper, self._feed, self._send = epoll, keeper, feed, send
         self._settings = _Settings()
         self._hellos: HelloSocket | None = None
+        self._own_address = ""  # among the directors; valid while the hello socket is open
         self._heartbeats: _Heartbeats | None = None
         self._statuses = PublishInstanceStatus(())  # kept for the next ``HeartbeatMachine``: the engine sends only changes
         self._tick_at: float | None = None  # ``None`` without ``directors``
@@ -92,13 +104,16 @@ class PeerIo:
         if settings.heartbeats and self._heartbeats is None:  # first: the kept hello port closes for a moment below
             self._open_heartbeats(own, others, settings.key.key, now)
         if self._hellos is None:
-            self._hellos = HelloSocket(own, others, self._keeper)
+            self._hellos, self._own_address = HelloSocket(own, others, self._keeper), own
             self._epoll.register(self._hellos.fileno(), select.EPOLLIN)
             self._feed(PeersConfigured(tuple(others)))
 
     def read(self, ready: Sequence[int], now: float) -> None:
         if self._hellos is not None and self._hellos.fileno() in ready:
-            self._receive_hellos(self._hellos.decode(self._receive(self._hellos, now), self._settings.key.key), now)
+            datagrams, key = self._receive(self._hellos, now), self._settings.key.key
+            self._receive_hellos(self._hellos.decode(datagrams, key), now)
+            for source, message in self._hellos.decode_commands(datagrams, key):
+                self._execute_commands(self.commands.receive(source, message, now))
         if self._heartbeats is not None and self._heartbeats.sock.fileno() in ready:
             for source, payload in self._receive(self._heartbeats.sock, now):
                 self._execute(self._heartbeats.machine.receive(source, payload, now))
@@ -112,7 +127,8 @@ class PeerIo:
         return datagrams
 
     def deadline(self) -> float | None:
-        return earliest((self._tick_at, self._heartbeats and self._heartbeats.machine.deadline(), *self._paused.values()))
+        heartbeat_at = self._heartbeats and self._heartbeats.machine.deadline()
+        return earliest((self._tick_at, heartbeat_at, self.commands.deadline(), *self._paused.values()))
 
     def expire(self, now: float) -> None:
         for descriptor in [descriptor for descriptor, until in self._paused.items() if until <= now]:
@@ -122,6 +138,7 @@ class PeerIo:
             self._tick(self._settings, now)
         if self._heartbeats is not None:
             self._execute(self._heartbeats.machine.expire(now))
+        self._execute_commands(self.commands.expire(now))
 
     def _tick(self, settings: _Settings, now: float) -> None:
         self._tick_at, self._rejected = now + HELLO_INTERVAL_S, set()
@@ -146,12 +163,15 @@ class PeerIo:
 
     def _send_hello(self, now: float) -> None:
         if self._hellos is not None and (state := self.sender.describe(now)).services:
-            self._hellos.send(self.sender.next_hello(state, now), self._settings.key.key)
+            hello = self.sender.next_hello(state, now)
+            self.commands.record_hello(hello.number, now)
+            self._hellos.send(hello, self._settings.key.key)
 
     def _receive_hellos(self, messages: Iterable[HelloReceived], now: float) -> None:
         """Pass each peer's latest hello to the engine, and the reasons for rejecting others."""
         latest = {}
         for message in messages:
+            self.commands.hello_errors[message.address] = message.said if isinstance(message.said, str) else ""
             if not isinstance(message.said, str):
                 if self._table.rows[message.address].is_new(message.said, now):
                     latest[message.address] = message.said
@@ -170,6 +190,27 @@ class PeerIo:
             if self._heartbeats is not None and hello.heartbeats and hello.ending is None:
                 for problem in self._heartbeats.machine.receive_hello(address, now):
                     self._send(problem)
+
+    # -- cluster commands --------------------------------------------------------------------------------------
+
+    def handle_command(self, message: SendCommand | CommandExecuted, now: float) -> None:
+        """Send a command of the supervisor, or its response to the command of a peer."""
+        if isinstance(message, CommandExecuted):
+            self._execute_commands(self.commands.respond(message))
+        elif self._hellos is None:
+            self._send(CommandOutcomes(message.number, error="this node cannot send to its peers: see relevo status --problems"))
+        else:
+            peers = (address for address in self._settings.addresses if address != self._own_address)
+            self._execute_commands(self.commands.send(message, peers, now))
+
+    def _execute_commands(self, effects: Iterable[CommandEffect]) -> None:
+        for effect in effects:
+            if isinstance(effect, CommandFinished):
+                self._send(CommandOutcomes(effect.number, effect.outcomes))
+            elif not isinstance(effect, Transmit):
+                self._send(effect)
+            elif self._hellos is not None:
+                self._hellos.send_command(effect.address, effect.message, self._settings.key.key)
 
     # -- heartbeats --------------------------------------------------------------------------------------------
 

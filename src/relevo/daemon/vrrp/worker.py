@@ -20,6 +20,8 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from relevo.daemon import sandbox
 from relevo.daemon.clock import Clock
 from relevo.daemon.ipc_channel import VrrpChannel
@@ -54,6 +56,7 @@ from relevo.node.recorder.record_vrrp import VrrpRecorder
 from relevo.node.recorder.ring_buffer import Memory
 from relevo.node.vrrp import effects as do
 from relevo.node.vrrp import inputs
+from relevo.node.vrrp.command_exchange import CommandExecuted, SendCommand
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState
@@ -251,6 +254,8 @@ class VrrpWorker:
                 self._reload(message)
             case ServiceStatus() | HealthSummary() | StepDownReasons():
                 self.peers.update(message, time.monotonic())
+            case SendCommand() | CommandExecuted():
+                self.peers.handle_command(message, time.monotonic())
             case DryRun():
                 self.channel.send(self._dry_run(message))
             case Stop():
@@ -263,6 +268,7 @@ class VrrpWorker:
         snapshot = vrrp_snapshot(self.engine, offset, self.scheduling, now)
         if not self.engine.configuration.directors.addresses:
             return SnapshotResponse(number, snapshot)
+        snapshot = replace(snapshot, refused_commands=dict(self.peers.commands.rejected))
         nodes = members(self.peers.sender, table, now, offset)
         return SnapshotResponse(number, snapshot, nodes, unreachable_peers(table, offset))
 

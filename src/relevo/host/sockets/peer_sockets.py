@@ -1,4 +1,4 @@
-"""The UDP sockets for the hellos and heartbeats between nodes."""
+"""The UDP sockets for the hellos, cluster commands and heartbeats between nodes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from relevo.errors import HostError
 from relevo.host.sockets.socket_filter import limit_senders
 from relevo.host.sockets.socket_setup import mark_as_network_control, opening_udp
 from relevo.node.vrrp.inputs import HelloReceived
-from relevo.wire import heartbeat
+from relevo.wire import cluster_command, heartbeat
+from relevo.wire.cluster_command import Command, CommandResponse, Rejection, is_command_message
 from relevo.wire.hello import MAX_HELLO, PORT, Hello
 from relevo.wire.signed_hello import decode, encode
 
@@ -95,7 +96,19 @@ class HelloSocket(PeerSocket):
     def decode(self, datagrams: Iterable[tuple[str, bytes]], key: bytes) -> list[HelloReceived]:
         """Return the hellos of peers, or the reasons for rejecting them. An empty datagram is a port probe."""
         of_peers = ((source, data) for source, data in datagrams if data and source in self._peers)
-        return [HelloReceived(source, decode(data, key, source, self._own)) for source, data in of_peers]
+        hellos = ((source, data) for source, data in of_peers if not is_command_message(data))
+        return [HelloReceived(source, decode(data, key, source, self._own)) for source, data in hellos]
+
+    def send_command(self, address: str, message: Command | CommandResponse, key: bytes) -> None:
+        with contextlib.suppress(OSError):  # the sender of the command retransmits it, and finally reports the failure
+            self._socket.sendto(cluster_command.encode(message, key, self._own, address), (address, PORT))
+
+    def decode_commands(
+        self, datagrams: Iterable[tuple[str, bytes]], key: bytes
+    ) -> list[tuple[str, Command | CommandResponse | Rejection]]:
+        """Return the source of each cluster command or response, with the message or the reason for rejecting it."""
+        commands = ((source, data) for source, data in datagrams if is_command_message(data) and source in self._peers)
+        return [(source, cluster_command.decode(data, key, source, self._own)) for source, data in commands]
 
 
 class HeartbeatSocket(PeerSocket):

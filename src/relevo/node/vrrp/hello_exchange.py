@@ -50,13 +50,13 @@ NodeStatus = ServiceStatus | HealthSummary | StepDownReasons
 class HelloSender:
     """Peers identify this node by its ``router_id`` or else ``host``; ``started_at`` is in Unix seconds."""
 
-    def __init__(self, context: VrrpContext, host: str, started_at: float) -> None:
+    def __init__(self, context: VrrpContext, host: str, started_at: float, session: int = 0) -> None:
         self.services: ServiceStatus | None = None  # until the balancer has sent it
         self.health = HealthSummary()
         self.step_down = StepDownReasons()
         self.own = Peer()  # this node as its peers see it
         self._context = context
-        self._identity = Hello(host, started_at, 0)
+        self._identity = Hello(host, started_at, 0, session=session)
 
     def receive(self, status: NodeStatus) -> bool:
         """Store a status; return whether a hello is due. A new master needs a step-down reason before it sends its alert."""

@@ -16,6 +16,7 @@ from relevo.daemon.config.server_overrides import ServerOverrides
 from relevo.errors import ControlError
 from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reportable
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
+from relevo.model.cluster_commands import CommandStamp
 from relevo.model.discovery import Discovery, Source, SourceKind
 from relevo.model.problem_kinds import Kind
 
@@ -309,3 +310,22 @@ def test_override_without_identity_matches_by_name_and_follows_a_rename(tmp_path
     assert [override.service for override in orders.active] == ["[DNS]:1"]
     orders.configure(of_group(Protocol.TCP))
     assert orders.active == ()
+
+
+def test_delayed_command_of_a_peer_does_not_undo_a_later_command(tmp_path: Path) -> None:
+    daemon = Daemon(tmp_path, 1, 2)
+
+    def from_peer(server: str, mode: ServerMode, stamp: CommandStamp) -> None:
+        daemon.overrides.apply(schema.Server("all", server, mode), daemon.configuration, "ben on lb2", stamp)
+
+    earlier = time.monotonic() - 1
+    daemon.report("10.0.0.1", "ready")
+    with pytest.raises(ControlError, match="a later command has set"):
+        from_peer("10.0.0.1,10.0.0.2", ServerMode.DRAIN, CommandStamp(earlier, session=7, number=1))
+    assert daemon.passed == ()
+    # The numbers of one sender are exact, even if the estimated times are in the opposite order.
+    from_peer("10.0.0.2", ServerMode.MAINT, CommandStamp(earlier, session=7, number=2))
+    from_peer("10.0.0.2", ServerMode.DRAIN, CommandStamp(earlier - 0.1, session=7, number=4))
+    with pytest.raises(ControlError, match="a later command has set"):
+        from_peer("10.0.0.2", ServerMode.READY, CommandStamp(earlier, session=7, number=3))
+    assert [override.mode for override in daemon.passed] == [ServerMode.DRAIN]

@@ -1,0 +1,72 @@
+"""The operations that a node can request from its peers (``relevo server --all-nodes``), and their results.
+
+These values are sent between releases, and are encoded by position. A new field must go at the end, with a default.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+import msgspec
+
+from relevo.model.server_activity import ServerActivity
+from relevo.model.services import ServerMode
+
+
+class SetOverride(msgspec.Struct, frozen=True, array_like=True, tag="override"):
+    """Override real servers. The peer resolves the names in its own configuration. ``by`` names the user and the node."""
+
+    TIMEOUT_S: ClassVar[float] = 4.0
+    """Seconds after the command was given until its sender reports a failure. From then on, no peer executes it."""
+
+    service: str
+    server: str
+    mode: ServerMode
+    weight: int = 0
+    keep: bool = False
+    reason: str = ""
+    by: str = ""
+
+
+class ReadActivity(msgspec.Struct, frozen=True, array_like=True, tag="activity"):
+    """Return the activity of real servers that were set to ``mode``."""
+
+    TIMEOUT_S: ClassVar[float] = 25.0  # the peer may have to scan a large connection table
+
+    service: str
+    server: str
+    mode: ServerMode
+
+
+PeerOperation = SetOverride | ReadActivity
+
+
+class Outcome(msgspec.Struct, frozen=True, array_like=True):
+    """The result of an operation on one node: an ``error``, the number of overridden ``servers``, or their ``activity``."""
+
+    error: str = ""
+    servers: int = 0
+    not_kept: str = ""
+    activity: ServerActivity | None = None
+
+
+class PeerOutcome(msgspec.Struct, frozen=True):
+    """``name`` is the peer's ``router_id``; empty if it is unknown."""
+
+    address: str
+    name: str
+    outcome: Outcome
+
+
+class CommandStamp(msgspec.Struct, frozen=True):
+    """Orders the commands that a node receives. ``given_at`` is on its own monotonic clock; ``session`` 0 is the node itself."""
+
+    given_at: float
+    session: int = 0
+    number: int = 0
+
+    def precedes(self, other: CommandStamp) -> bool:
+        """Whether this command was given before ``other``. Times from a peer are estimates, but its numbers are exact."""
+        if self.session and self.session == other.session:
+            return self.number < other.number
+        return self.given_at < other.given_at

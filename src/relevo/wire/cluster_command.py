@@ -1,0 +1,99 @@
+"""Encodes, signs and verifies cluster commands and their responses, which share the port of the hellos.
+
+    | tag: 32 bytes | 0xc1 | ``Command`` or ``CommandResponse`` in MessagePack |
+
+The tag is that of ``wire.signed_hello``. It covers the addresses of sender and receiver, so a reflected message is invalid. The
+byte 0xc1 starts no MessagePack value, so a hello and a command cannot be mistaken for each other.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from relevo.model.cluster_commands import Outcome, PeerOperation
+from relevo.wire.hello import MAX_HELLO, truncate
+from relevo.wire.signed_hello import TAG_SIZE, sign, verify
+
+MAX_OPERATION: Final = MAX_HELLO - 100
+"""Maximum size of an encoded operation in bytes. The tag and the other fields of a ``Command`` need less than 100."""
+MAX_TEXT: Final = 240
+"""Maximum size in bytes of each of the five texts in a response."""
+_MARKER: Final = b"\xc1"
+
+S = TypeVar("S", bound=msgspec.Struct)
+
+
+class Rejection(enum.StrEnum):
+    """Why a command or a response was rejected."""
+
+    UNAUTHENTICATED = "unauthenticated"
+    """It is not signed with this node's key for this sender and receiver, or this node has no key."""
+    MALFORMED = "malformed"
+    OTHER_SESSION = "other_session"
+    """It was addressed to an earlier VRRP process of this node."""
+    REPLAYED = "replayed"
+    LATE = "late"
+
+
+class Command(msgspec.Struct, frozen=True, array_like=True, tag="command"):
+    """One transmission of an operation. A retransmission has the same ``number`` and a new ``sequence``."""
+
+    session: int
+    """The sender's ``Hello.session``."""
+    number: int
+    sequence: int
+    receiver_session: int
+    hello: int
+    """The number of the last hello from the receiver."""
+    given_after_s: float
+    """Seconds from the arrival of that hello until the command was given; negative if the command is older."""
+    operation: PeerOperation
+
+
+class CommandResponse(msgspec.Struct, frozen=True, array_like=True, tag="response"):
+    """``session`` and ``number`` are those of the command."""
+
+    session: int
+    number: int
+    outcome: Outcome
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(Command | CommandResponse).decode
+
+
+def is_command_message(data: bytes) -> bool:
+    return data[TAG_SIZE : TAG_SIZE + 1] == _MARKER
+
+
+def fits(operation: PeerOperation) -> bool:
+    """Whether a command with this operation fits in a datagram."""
+    return len(_encode(operation)) <= MAX_OPERATION
+
+
+def encode(message: Command | CommandResponse, key: bytes, sender: str, receiver: str) -> bytes:
+    """Return the signed datagram for a message; ``sender`` and ``receiver`` are IP addresses."""
+    if isinstance(message, CommandResponse):
+        activity = message.outcome.activity
+        message = replace(message, outcome=replace(_truncated(message.outcome), activity=activity and _truncated(activity)))
+    return sign(_MARKER + _encode(message), key, sender, receiver)
+
+
+def decode(data: bytes, key: bytes, sender: str, receiver: str) -> Command | CommandResponse | Rejection:
+    """Return the message in a datagram, or the reason for rejecting it."""
+    if not key or (body := verify(data, key, sender, receiver)) is None:
+        return Rejection.UNAUTHENTICATED
+    try:
+        message: Command | CommandResponse = _decode(body.removeprefix(_MARKER))
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return Rejection.MALFORMED
+    return message
+
+
+def _truncated(value: S) -> S:
+    texts = {name: text for name, text in msgspec.structs.asdict(value).items() if isinstance(text, str)}
+    return replace(value, **{name: truncate(text, MAX_TEXT) for name, text in texts.items()})
