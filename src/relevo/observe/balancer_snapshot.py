@@ -157,6 +157,7 @@ class ServiceView(msgspec.Struct, frozen=True):
             why=result if isinstance(result, Reason) else UNSET,
             last_at=None if machine.last_at is None else machine.last_at + self.offset,
             awaited=runner.is_pending,
+            suspended=runner.suspended,
             certificate=None if last is None else last.certificate,
         )
 

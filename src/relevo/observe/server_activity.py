@@ -65,9 +65,11 @@ class ActivityReader:
         awaiting_fin = sum(count for matching, count in counts.items() if matching.state == AWAITS_SERVER_FIN)
         half_open = sum(server.active - server.established for _, server in self._active)
         copies = sum(server.active + server.inactive for _, server in self._standby)
+        # The results of suspended checks cannot change until the node becomes master.
+        checked = [(service, real) for service, real in self._standby if not any(check.suspended for check in real.checks)]
         not_serving = (
             f"{server.endpoint} of {service.name}: {why}"
-            for service, server in servers
+            for service, server in (*self._active, *checked)
             if (why := _why_not_serving(server, self._snapshot.taken_at))
         )
         return ServerActivity(

@@ -237,6 +237,8 @@ class CheckSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Time of the last result; ``None`` before the first result."""
     awaited: bool = False
     """Whether the first result is pending. Always false for suspended checks, file checks and BFD checks."""
+    suspended: bool = False
+    """Whether the check does not run because another node has the VIP (``ha_suspend``)."""
     certificate: Certificate | None = None
     """Certificate that the server presented in the last TLS check; with several URLs, the one that expires first."""
     why: Reason | UnsetType = UNSET

@@ -217,10 +217,20 @@ def test_one_connection_is_singular() -> None:
     assert str(RemainingCapacity("web", 1, 1, 1, False)).endswith("; 1 connection is still open")
 
 
-@pytest.mark.parametrize(("whole_cluster", "counts"), [(False, (7, 0)), (True, (0, 7))])
-def test_synchronised_connections_of_a_backup_do_not_block_a_wait_for_all_nodes(whole_cluster, counts):
-    shown = in_a_pair(service(DRAINED))
+def activity_on_a_backup(shown_server, *, whole_cluster=True) -> ServerActivity:
+    shown = in_a_pair(service(shown_server))
     backup = replace(shown.director.instances[0], state="BACKUP", addresses=("192.0.2.80/32",))
     shown = replace(shown, director=VrrpSnapshot(instances=(backup,)))
-    activity = ActivityReader(shown, [ServerOverride(NAME, SERVER, ServerMode.DRAIN)], whole_cluster=whole_cluster).activity({})
+    return ActivityReader(shown, [ServerOverride(NAME, SERVER, ServerMode.DRAIN)], whole_cluster=whole_cluster).activity({})
+
+
+@pytest.mark.parametrize(("whole_cluster", "counts"), [(False, (7, 0)), (True, (0, 7))])
+def test_synchronised_connections_of_a_backup_do_not_block_a_wait_for_all_nodes(whole_cluster, counts):
+    activity = activity_on_a_backup(DRAINED, whole_cluster=whole_cluster)
     assert (activity.open, activity.unconfirmed) == counts
+
+
+@pytest.mark.parametrize("suspended", [False, True])
+def test_failed_check_of_a_backup_blocks_a_wait_for_all_nodes_unless_it_is_suspended(suspended):
+    down = replace(real(1, **DOWN), checks=(replace(REFUSED, suspended=suspended),))
+    assert (not activity_on_a_backup(down).not_serving) == suspended
