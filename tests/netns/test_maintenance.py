@@ -11,10 +11,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.cli.server import IDLE_S
+from relevo.cli import server as cli
 from relevo.errors import ControlError
 from relevo.model import ServerMode
 from relevo.observe.event_history import EventKind
@@ -49,7 +50,7 @@ def test_drain_waits_for_a_half_closed_download_but_not_for_finished_connections
     download, address = rig.connect(DOWNLOAD)
     with download:
         download.shutdown(socket.SHUT_WR)
-        status, lines = finish(rig.server_command("lb1", "all", address, "drain", "--wait", "--timeout", str(IDLE_S + 3)))
+        status, lines = finish(rig.server_command("lb1", "all", address, "drain", "--wait", "--timeout", str(cli.IDLE_S + 3)))
         assert (status, lines[-1].endswith("may still be in use" if plane == "ebpf" else "1 connection left")) == (1, True), lines
         next(server for server in rig.servers if server.address == address).end_download.set()
         while download.recv(1 << 16):
@@ -74,7 +75,18 @@ def test_drain_does_not_wait_for_a_connection_that_the_server_has_closed(rig: Ri
 def start_pair(rig: Rig, plane: str = "ebpf") -> None:
     for name in DIRECTORS:
         rig.start(name, plane)
-    wait_until(lambda: all(len(rig.snapshot(name).balancer.directors) == 2 for name in DIRECTORS), TIMEOUT_S, "hellos arrive")
+    await_hellos(rig)
+
+
+def await_hellos(rig: Rig) -> None:
+    """Wait until each director has received a hello from the running daemon of the other."""
+    since = time.time()
+    for name in DIRECTORS:
+        wait_until(
+            lambda name=name: any(peer.heard_at > since for peer in rig.snapshot(name).balancer.directors[1:]),
+            TIMEOUT_S,
+            "a hello",
+        )
 
 
 def orders(rig: Rig, name: str) -> list[str]:
@@ -115,6 +127,7 @@ def test_command_for_all_nodes_reaches_the_peer_with_its_user_and_node(tmp_path:
     with contextlib.closing(Rig(tmp_path, 2)) as rig:
         for name in DIRECTORS:
             rig.start(name, "proxy", edit=lambda text: text.replace("priority 150", "priority 255"))
+        await_hellos(rig)
         request = schema.ClusterServer("all", "10.73.0.11", ServerMode.WEIGHT, 0, reason="disk swap", by="anna")
         assert send_request(tmp_path / "lb1", request).nodes == [
             schema.NodeResult("lb1", servers=1),
@@ -124,8 +137,10 @@ def test_command_for_all_nodes_reaches_the_peer_with_its_user_and_node(tmp_path:
         events = send_request(tmp_path / "lb2", schema.Events()).events
         assert [event.reason for event in events if event.kind is EventKind.REQUEST] == ["anna on lb1: disk swap"]
 
-        status, lines = finish(rig.server_command("lb2", "all", "10.73.0.11", "ready", "--all-nodes", "--wait"))
-        assert (status, lines[-2:]) == (0, ["lb2: in service", "lb1 (10.73.0.1): in service"]), lines
+        done = CliRunner().invoke(
+            cli.server, ["all", "10.73.0.11", "ready", "--all-nodes", "--wait", f"--run-dir={tmp_path}/lb2"]
+        )
+        assert (done.exit_code, done.stdout.splitlines()[-2:]) == (0, ["lb2: in service", "lb1 (10.73.0.1): in service"])
         send_request(tmp_path / "lb1", schema.Server("all", "10.73.0.11", ServerMode.DRAIN))
         assert [orders(rig, name) for name in DIRECTORS] == [["drain"], []]
         with pytest.raises(ControlError, match="too long"):
@@ -175,14 +190,12 @@ def test_peer_that_cannot_apply_a_command_is_reported(rig: Rig, peer: str, error
     if peer == "without a key":
         wait_until(lambda: "another key" in rig.log("lb1"), TIMEOUT_S, "a hello is rejected")
     elif peer != "stopped":
-        wait_until(lambda: len(rig.snapshot("lb1").balancer.directors) == 2, TIMEOUT_S, "hellos arrive")
+        await_hellos(rig)  # the older release accepts the new hellos too
     status, lines = finish(rig.server_command("lb1", "all", "10.73.0.11", "drain", "--all-nodes", "--wait"))
     assert (status, lines[1], "FAILED" in lines[2] and error in lines[2]) == (1, "lb1: applied to 1 server", True), lines
     assert orders(rig, "lb1") == ["drain"]
     if peer != "stopped":
         assert orders(rig, "lb2") == []
-    if peer == "9807ef2e":
-        assert len(rig.snapshot("lb2").balancer.directors) == 2, "the older release accepts the new hellos"
 
 
 @pytest.mark.full
@@ -207,5 +220,6 @@ def test_captured_command_is_rejected_and_counted_also_after_restarts(rig: Rig) 
     for name, reason in (("lb1", "replayed"), ("lb2", "other_session")):
         rig.stop(name)
         rig.start(name, "proxy")
+        await_hellos(rig)
         send(command, "lb1", "lb2", reason)
         assert finish(rig.server_command("lb1", "all", "10.73.0.11", "ready", "--all-nodes"))[0] == 0

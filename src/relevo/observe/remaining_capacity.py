@@ -6,8 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from relevo.model import Endpoint, ServerOverride
-from relevo.observe.explain import MAX_LISTED
-from relevo.observe.health import DISABLED_MODES
+from relevo.observe.health import DISABLED_MODES, MAX_LISTED
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 

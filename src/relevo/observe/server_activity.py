@@ -13,7 +13,6 @@ from typing import Final
 from relevo.model import ServerOverride
 from relevo.model.server_activity import ServerActivity
 from relevo.model.service_table import ConnectionFilter
-from relevo.observe.explain.servers import why_idle
 from relevo.observe.remaining_capacity import overridden_servers
 from relevo.observe.service_names import served_ports
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
@@ -70,7 +69,7 @@ class ActivityReader:
         not_serving = (
             f"{server.endpoint} of {service.name}: {why}"
             for service, server in (*self._active, *checked)
-            if (why := _why_not_serving(server, self._snapshot.taken_at))
+            if (why := _why_not_serving(server))
         )
         return ServerActivity(
             open=sum(server.established for _, server in self._active) + awaiting_fin,
@@ -98,7 +97,7 @@ def _is_standby(service: ServiceSnapshot, snapshot: Snapshot) -> bool:
     return bool(instances) and all(instance.state in ("BACKUP", "FAULT") for instance in instances)
 
 
-def _why_not_serving(server: ServerSnapshot, now: float) -> str:
+def _why_not_serving(server: ServerSnapshot) -> str:
     """Return why a server is not in service. A failed check counts even while retries keep the server in the table."""
     for check in server.checks:
         if check.awaited:
@@ -106,4 +105,6 @@ def _why_not_serving(server: ServerSnapshot, now: float) -> str:
         if check.failures or not check.up:
             return f"{check.kind}: {check.last_result}"
     is_spare = server.up and not server.declared_weight and not server.order  # configured with weight 0
-    return "" if server.gets_connections or is_spare else str(why_idle(server, now))
+    if server.gets_connections or is_spare:
+        return ""
+    return f"it is set to {server.order}" if server.order else str(server.unused or "it is down")

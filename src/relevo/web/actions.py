@@ -87,14 +87,15 @@ class Actions:
         fields = [(name, value) for name, values in form.items() if name not in OWN_FIELDS for value in values]
         fields += [("back", back), ("once", secrets.token_urlsafe(9)), ("known", impact.fingerprint)]
         why = _field(form, "reason") if form["do"] == ["server"] else None  # only a server override stores a reason
-        values = {"plan": None} if plan is None else plan_values(plan, language_of(request))
+        values: dict[str, Any] = {"plan": None} if plan is None else plan_values(plan, language_of(request))
         values |= {"nodes": nodes, "all_nodes": isinstance(change.request, schema.ClusterServer)}
         return self._layout.static_page(request, "Change", "confirm", said=sentences, fields=fields, back=back, why=why, **values)
 
     async def _node_names(self) -> str:
         """Return the names of all ``directors`` as text; empty if there are none."""
         balancer = (await self._cache.snapshot()).balancer
-        return ", ".join(dict.fromkeys(node.name or node.address for node in (*balancer.directors, *balancer.silent_directors)))
+        names = [node.name for node in balancer.directors] + [node.name or node.address for node in balancer.silent_directors]
+        return ", ".join(dict.fromkeys(names))  # a peer is in both lists for a moment after its last hello
 
     async def _apply(self, request: Request) -> Response:
         """Apply a confirmed change. Show the prompt again if the impact has changed since it was confirmed."""

@@ -189,7 +189,7 @@ FAILED_CHECK = f"not in service: {SERVER} of {NAME}: {REFUSED.kind}: {REFUSED.la
         (real(1, weight=0, declared_weight=0), 0, "in service"),
         (real(1, **DOWN), 1, FAILED_CHECK),
         (real(1, checks=(replace(REFUSED, up=True, failures=1),)), 1, FAILED_CHECK),
-        (DRAINED, 1, f"not in service: {SERVER} of {NAME}: drain"),
+        (DRAINED, 1, f"not in service: {SERVER} of {NAME}: it is set to drain"),
         (real(2), 1, "not in service: the server is no longer configured"),
     ],
 )

@@ -28,7 +28,7 @@ def test_the_longest_message_fits_a_frame() -> None:
 def test_older_message_is_decoded_and_unknown_fields_are_skipped() -> None:
     zero_tag = bytes(32)
     assert decode(zero_tag + msgspec.msgpack.encode(FIRST), b"", *ADDRESSES) == Hello(*FIRST)
-    later = (*FIRST, "ok", 0, "", ("VI_1",), None, (), None, False, "something new")
+    later = (*FIRST, "ok", 0, "", ("VI_1",), None, (), None, False, 0, "something new")
     assert decode(zero_tag + msgspec.msgpack.encode(later), b"", *ADDRESSES) == Hello(*FIRST, "ok", 0, "", ("VI_1",))
 
 
