@@ -173,7 +173,7 @@ class PlaneSuite:
         lower: int = 0,
         group: PersistenceGroup | None = None,
     ) -> ServiceKey:
-        key = plane.key(protocol)
+        key = plane.key(protocol) if group is None else self.member_key(plane)
         entry = ServiceEntry(
             key=key,
             scheduler=scheduler,
@@ -405,6 +405,10 @@ class PlaneSuite:
         assert self.names(self.open(plane, key, 3, second)) == "BBB"
         assert plane.connect(key, first).server == "C"
 
+    def member_key(self, plane: Adapter) -> ServiceKey:
+        """Return an unused key for a member of a group."""
+        return plane.key()
+
     def add_group(self, plane: Adapter, members: int, mark: int = 1000) -> list[ServiceKey]:
         self.require(plane, OptionalFeature.GROUPS)
         group = PersistenceGroup(next(_GROUP_NUMBERS), mark)
@@ -443,14 +447,13 @@ class PlaneSuite:
         assert link.alive()
 
     def test_connections_survive_joining_and_leaving_a_group(self, plane: Adapter) -> None:
-        self.require(plane, OptionalFeature.GROUPS)
-        key = self.add_service(plane, persistence=60)
+        (key,) = self.add_group(plane, 1)
         entry, links = self.service(plane, key).service, []
-        for group in (PersistenceGroup(next(_GROUP_NUMBERS), 1000), None):
+        for group in (None, entry.persistence_group, None):
             links.append(plane.connect(key, plane.client(0, 1)))
             assert plane.apply(EditService(replace(entry, persistence_group=group))) == []
             assert [state.service.persistence_group for state in plane.observe()] == [group]
-        assert [link.alive() for link in links] == [True, True]
+        assert [link.alive() for link in links] == [True] * 3
 
     def test_persistence_granularity_groups_clients_by_network(self, plane: Adapter) -> None:
         key = self.add_service(plane, persistence=60, granularity=24)

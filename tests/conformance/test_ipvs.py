@@ -7,6 +7,7 @@ import socket
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from ipaddress import ip_address
+from itertools import count
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -15,7 +16,7 @@ import pytest
 from relevo.config import compile_text
 from relevo.errors import PlaneError
 from relevo.fsm.pool_entries import desired
-from relevo.model import Endpoint, PlaneTimeouts, Sysctl
+from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey, Sysctl
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -49,6 +50,7 @@ if unavailable_reason():
     pytest.skip(unavailable_reason(), allow_module_level=True)
 
 Result = TypeVar("Result")
+MEMBER_HOSTS = count(1)
 STATES = {"ESTABLISHED": 1, "FIN_WAIT": 4, "TIME_WAIT": 5, "CLOSE": 6, "CLOSE_WAIT": 7}
 
 
@@ -179,6 +181,13 @@ class TestIpvsPlane(PlaneSuite):
         servers.release()
         adapter.apply(*(DeleteService(state.service.key) for state in adapter.observe()))
         adapter.expire(lambda connection: True)
+
+    def member_key(self, plane: IpvsAdapter) -> ServiceKey:
+        """Return a new VIP with the port of the servers, because IPVS does not translate the ports of a group."""
+        address = f"10.1.9.{next(MEMBER_HOSTS)}"
+        with plane.network.inside("director"):
+            shell(f"ip address add {address}/32 dev lo")
+        return ServiceKey(Protocol.TCP, Endpoint(address, PORT))
 
     def test_dropping_connections_raises_plane_error(self, plane: IpvsAdapter) -> None:
         with pytest.raises(PlaneError, match="cannot drop connections"):
