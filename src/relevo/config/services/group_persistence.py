@@ -12,6 +12,7 @@ own. The numbering here is the same, so that connection sync works between Relev
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from itertools import count
 from typing import Any, Final
@@ -19,7 +20,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from relevo.config.language.argument_cursor import Cursor
-from relevo.config.language.argument_types import Argument, integer
+from relevo.config.language.argument_types import Argument, advisory, integer
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.services.groups import MAX_MARK
@@ -35,12 +36,16 @@ _HASH_MODULUS: Final = 0xD6E8_FEB8_666B
 
 
 def _table(cursor: Cursor) -> str:
-    return cursor.word() if cursor.has_more() else MarkChain().table
+    name = cursor.word() if cursor.has_more() else MarkChain().table
+    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_./-]{0,254}", name):  # nft could not load a saved ruleset with another name
+        cursor.warn(f"invalid nftables table name '{name}': {MarkChain().table} is used", "use letters, digits and underscores")
+        return MarkChain().table
+    return name
 
 
 ENABLE: Final = Keyword(
     "nftables_ipvs",
-    Argument(_table, "[TABLE]"),
+    advisory(Argument(_table, "[TABLE]")),
     "apply persistence across all addresses and ports of a `virtual_server_group`; the `ipvs` data plane marks their packets "
     "in this nftables table",
     default_text=f"off; {MarkChain().table} without a value",

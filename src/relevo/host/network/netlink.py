@@ -77,10 +77,12 @@ class NetlinkSocket:
         self._socket.settimeout(timeout_s)
 
     def allow_size(self, size: int) -> None:
-        """Make room for a request of ``size`` bytes that cannot be split. This requires CAP_NET_ADMIN on the host."""
+        """Make room for a request of ``size`` bytes that cannot be split."""
         if size > self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2:
-            with contextlib.suppress(PermissionError):  # the request may still fit; otherwise sending it fails
+            try:
                 self._socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, size)
+            except PermissionError:  # in a user namespace, net.core.wmem_max is the limit
+                self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, size)
 
     def send(self, data: bytes) -> None:
         """Send one or more encoded requests."""
