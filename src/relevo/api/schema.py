@@ -123,6 +123,8 @@ class ReloadPlan(msgspec.Struct, frozen=True):
     """Errors, warnings and notes about the configuration file."""
     consequences: list[Consequence] | None = None
     """Predicted client impact of the changes. Older releases send neither this field nor ``findings``."""
+    rejections: list[str] = []
+    """Services that the data plane could not apply, with the causes. The reload would apply all other changes."""
 
 
 class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):

@@ -37,7 +37,8 @@ def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
     impact. It is followed by the file's errors and warnings, the changed settings (as in relevo diff), the operations in order,
     and the impact of each change. Nothing is changed. Each new or changed health check is run once, but no script is run.
 
-    Exit 0 if the reload would succeed, and 1 if it would be rejected or no daemon is running.
+    Exit 0 if the reload would succeed. Exit 1 if it would be rejected, if the running data plane could not apply a service, or if
+    no daemon is running.
     """
     if file and rollback:
         raise click.UsageError("FILE cannot be combined with --rollback")
@@ -49,7 +50,7 @@ def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
         echo(json_of(reload))
     else:
         _show(reload)
-    sys.exit(1 if reload.refused else 0)
+    sys.exit(1 if reload.refused or reload.rejections else 0)
 
 
 def rollback_unsupported() -> ControlError:
@@ -89,13 +90,15 @@ def _show(reload: ReloadPlan) -> None:
         if lines := [f"  {format_subjects(each)}: {each.why}" for each in consequences if each.certainty is certainty]:
             impacts.append([f"{heading}:", *lines])
     print_paragraphs(*change_paragraphs(reload.changes, reload.steps), *impacts)
-    for problem in reload.problems:
+    for problem in (*reload.problems, *reload.rejections):
         echo(f"relevo: {problem}", err=True)
 
 
 def _impact(reload: ReloadPlan) -> str:
     """Summarise the client impact. A reload is called harmless only if every change is known to be harmless."""
     consequences = reload.consequences or ()
+    if reload.rejections:
+        return "Some services could not be applied"
     if any(each.certainty is Certainty.HAPPENS for each in consequences) or any(step.breaks for step in reload.steps):
         return "Clients would be affected"
     if reload.consequences is None:

@@ -198,8 +198,8 @@ class Kind(enum.StrEnum):
     """The data plane does not support a configured feature, has rejected an entry, or has run out of a resource such as
     connection table space. Run ``relevo doctor``, then change the setting or select another data plane."""
     SERVICE_DOWN = "service_down", "is down"
-    """Too few real servers are up to meet the quorum of the virtual server, or the data plane cannot listen on its address. Run
-    ``relevo explain`` on the virtual server and fix the cause that it reports."""
+    """Too few real servers are up to meet the quorum of the virtual server, or the data plane has rejected it or cannot listen on
+    its address. Run ``relevo explain`` on the virtual server and fix the cause that it reports."""
     SERVICE_ON_SORRY_SERVER = "service_on_sorry_server", "is using its sorry server"
     """Too few real servers are up to meet the quorum of the virtual server, so clients are sent to its ``sorry_server``. Run
     ``relevo explain`` on the virtual server and restore the failed servers."""

@@ -214,7 +214,7 @@ def impact_of_plan(plan: ReloadPlan) -> Impact:
 def plan_values(plan: ReloadPlan, language: str) -> dict[str, Any]:
     """Return the template values for a plan."""
     lines: dict[Certainty, list[str]] = {certainty: [] for certainty in Certainty}
-    lines[Certainty.HAPPENS] += [format_step(step) for step in plan.steps if step.breaks]
+    lines[Certainty.HAPPENS] += [format_step(step) for step in plan.steps if step.breaks] + plan.rejections
     lines[Certainty.NOT_KNOWN] += plan.problems
     for consequence in plan.consequences or ():
         subjects = format_subjects(consequence, partial(translate, language=language))
