@@ -221,6 +221,8 @@ def remote_flow(network, remote, plane, protocol, front, back) -> Iterator[tuple
     key = ServiceKey(protocol, Endpoint(VIRTUAL[front], next(ports)))
     entry = ServerEntry(endpoint=Endpoint(SERVER[back], next(ports)), forwarding=Forwarding.FULLNAT)
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, entry)) == []
+    with network.inside("servers"):
+        Path("/proc/sys/net/ipv4/route/flush").write_text("1")  # the path MTUs of earlier tests
     with contextlib.ExitStack() as stack:
         with remote.inside("remote"):
             client = stack.enter_context(socket.socket(ADDRESS_FAMILY[front], socket_type(protocol)))
@@ -247,8 +249,8 @@ def test_merged_tcp_segments_pass_a_low_path_mtu(network, remote, plane, front, 
         sender.submit(server.sendall, data)
         with client.makefile("rb") as download:
             assert download.read(len(data)) == data
-        retransmissions = struct.unpack_from("I", server.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104), 100)[0]
-    assert retransmissions < 100, "only the segments before the first ICMP error may be lost"
+        # The IPv6 server has lowered its path MTU to 1280. The IPv4 server has received no error, because it clears DF.
+        assert (server.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) > 1280) == (back == 4)
 
 
 @pytest.mark.parametrize("number", [1, 2, 45], ids=["single", "two-merged", "45-merged"])

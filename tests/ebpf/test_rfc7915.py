@@ -6,6 +6,7 @@ the expected packets. The other tests use ``relevo``, because ``tayga`` implemen
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import re
 import struct
@@ -33,6 +34,7 @@ from scapy.layers.inet6 import (
 )
 from scapy.packet import Packet, Raw
 
+from relevo.lab.namespaces import netlink
 from relevo.model import Protocol
 from relevo.wire.checksum import internet_checksum
 from tests.conftest import program
@@ -253,6 +255,22 @@ def test_fragments_with_an_extension_header_after_the_fragment_header_are_droppe
     first = direction.before.ip() / IPv6ExtHdrFragment(id=6, m=1) / IPv6ExtHdrDestOpt() / direction.before.transport() / bytes(80)
     later = direction.before.ip() / IPv6ExtHdrFragment(id=6, offset=12, nh=60) / bytes(80)
     assert direction.forwarded(first, later) == []
+
+
+def test_ipv6_packet_is_fragmented_for_a_next_hop_below_1280_bytes(director: p.Director) -> None:
+    """The programs fragment the packet themselves, so its TTL is decremented once and the forward chain does not apply."""
+    route, loopback = {"dst": f"{p.SERVER[4]}/32", "oif": director.inside}, 1
+    with netlink() as ip, contextlib.ExitStack() as stack:
+        ip.route("add", **route, metrics={"mtu": 1000, "lock": 1 << 2})
+        stack.callback(director.clear_neighbours)
+        stack.callback(ip.route, "del", **route)
+        director.clear_neighbours()
+        direction = through_relevo(director, 6, Protocol.UDP, reply=False, narrow=False)
+        _, translated = director.run(p.from_client(packet(direction.before, 1240)))
+        with director.capture_reinjected(loopback) as reinjected:
+            assert director.run(translated, loopback)[0] == p.SHOT
+            sent = [director.tc(frame, loopback).packet for frame in reinjected() if frame[12:14] == translated[12:14]]
+    assert sent == as_bytes(split(direction.after, 1240, 976, IP(sent[0]).id, 63))
 
 
 # -- checksums (sections 4.5 and 5.5) ----------------------------------------------------------------------------------

@@ -79,6 +79,18 @@ INLINE enum reason route_nat64(frame_t *frame, struct job *job, const struct add
 	return reason == PASS_LOCAL ? DROP_NO_ROUTE : reason;
 }
 
+/*
+ * Routes a translated packet that has returned on lo to be fragmented, or one of its fragments. The kernel could fragment it, but
+ * would decrement its TTL again and apply the firewall's forward chain.
+ */
+INLINE enum reason forward_translated(frame_t *frame, struct job *job)
+{
+	struct packet *p = job->packet;
+	enum reason reason = route_nat64(frame, job, &p->source, &p->destination, 0);
+
+	return reason == GO_ON && !fits_mtu(frame, p, &job->route, 0) ? AGAIN_CUT : reason;
+}
+
 #endif
 
 /* Finds the route to the endpoints `t`, which are of the other IP version, and translates the packet. */
@@ -652,6 +664,10 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 			return DROP_FRAGMENT;
 		return reason;
 	}
+#ifndef RELEVO_XDP
+	if (unlikely(p->origin == TRANSLATED))
+		return forward_translated(frame, job);
+#endif
 	if (unlikely(p->quoted | p->fragment)) {
 #ifdef RELEVO_XDP
 		return PASS_SLOW;

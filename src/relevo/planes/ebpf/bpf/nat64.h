@@ -302,7 +302,7 @@ INLINE enum reason fit_other_version(const struct packet *p, const struct header
 	if (!route->mtu || size <= route->mtu)
 		return GO_ON;
 	if (p->family == 6 && h->segment + sizeof(struct ipv6hdr) <= MIN_MTU_V6) {
-		route->through_kernel = 1; /* the sender cannot go lower, so the kernel fragments the packet (§5.1.1) */
+		route->needs_fragments = 1; /* the sender cannot go lower (§5.1.1) */
 		return GO_ON;
 	}
 	route->mtu += p->l4 - ETHERNET - header;

@@ -2,7 +2,7 @@
 /*
  * IPv4 packets that exceed the MTU and may be fragmented (TC only). Such a packet is fragmented here, as a router would do
  * (RFC 791 §3.2), and the fragments are reinjected at the interface's ingress. A GSO packet is first reinjected with smaller
- * segments (TCP), or as separate datagrams (UDP).
+ * segments (TCP), or as separate datagrams (UDP). A packet that was IPv6 arrives here on lo, after its translation.
  */
 #pragma once
 #include "fragment.h"
@@ -226,7 +226,7 @@ INLINE void keep_scheduled_server(frame_t *frame, struct packet *p, __u32 server
 {
 	struct iphdr *ip = frame_begin(frame) + ETHERNET;
 
-	if (p->fragment != WHOLE || (void *)(ip + 1) > frame_end(frame))
+	if (p->fragment != WHOLE || p->origin == TRANSLATED || (void *)(ip + 1) > frame_end(frame))
 		return;
 	p->identification = ip->id;
 	record_ports();

@@ -25,6 +25,7 @@ enum origin {
 	EXTERNAL,
 	LOCAL_PROCESS,  /* sent by a local process */
 	FINISHED,       /* rewritten, and passed to the kernel's stack */
+	TRANSLATED,     /* translated to IPv4, and still to be fragmented for its route */
 	PENDING_COPY,   /* the copy of a packet that the firewall is checking: netfilter_admit.h */
 	COPY,           /* a copy that the firewall has admitted */
 	UNCHECKED_COPY, /* an admitted copy that has not been through flood protection yet */

@@ -68,6 +68,9 @@ struct route {
 	__u16 mtu;
 	__u8 renewed;
 	__u8 through_kernel;
+#ifndef RELEVO_XDP
+	__u8 needs_fragments;        /* the translated packet exceeds the MTU */
+#endif
 };
 
 #ifdef RELEVO_XDP
@@ -290,6 +293,8 @@ INLINE int transmit(frame_t *frame, struct route *route)
 #else
 	if (unlikely(route->through_kernel))
 		return send_through_stack(frame);
+	if (unlikely(route->needs_fragments))
+		return sign(frame, TRANSLATED) ? bpf_redirect(LOOPBACK, BPF_F_INGRESS) : TC_ACT_SHOT;
 	if (unlikely(route->renewed))
 		return bpf_redirect_neigh(route->interface, &route->next, sizeof(route->next), 0);
 	if (ethernet + ETHERNET > frame_end(frame) || !route->neighbour)
