@@ -2,6 +2,7 @@
 
     generate            produces a host setup and its scenarios from a seed
     packets             builds the packets that clients, servers and routers send, and decodes the frames that they receive
+    offloads            merges and segments packets, as a network card does
     player              runs scenarios through one data plane, locally or in user-mode Linux
     compare             compares the two results, and shrinks a scenario that differs
     known_differences   intended differences, each with a row in docs/reference/keepalived-differences.md

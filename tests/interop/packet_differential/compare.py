@@ -142,5 +142,5 @@ def _simpler(scenario: Scenario) -> list[Scenario]:
     fewer = {tuple(step for step in steps if step.client != client) for client in range(3)}
     fewer |= {steps[:at] + steps[at + size :] for size in (1, 4) for at in range(len(steps))}
     shorter = [replace(scenario, steps=rest) for rest in sorted(fewer - {steps, ()}, key=lambda rest: (len(rest), str(rest)))]
-    plainer = (replace(scenario, persistent=False), replace(scenario, last_port=0), replace(scenario, own_address=False))
-    return shorter + [variant for variant in plainer if variant != scenario]
+    plain = {"persistent": False, "last_port": 0, "own_address": False, "mixed_versions": False, "narrow_paths": False}
+    return shorter + [replace(scenario, **{name: value}) for name, value in plain.items() if getattr(scenario, name)]

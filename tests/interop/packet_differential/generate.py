@@ -46,6 +46,8 @@ TRAITS: Final = {
     "routes by source": "ip rule add from 10.1.0.240 table 7; ip route add default via 10.1.0.3 table 7",
     "low MTU to servers": "ip link set inside mtu 1400",
     "low client MTU": "ip route change 10.7.0.0/16 via 10.1.0.2 mtu 1300; ip route change fd00:7::/64 via fd00:1::2 mtu 1300",
+    "IPv4 next hops below 1280 bytes": "ip route add 10.7.0.2 via 10.1.0.2 mtu lock 1000; "
+    "ip route add 10.2.0.12 dev inside mtu lock 1000",
     "traffic shaping": "tc qdisc add dev inside root tbf rate 10gbit burst 1m latency 1s",
 }
 """Optional host settings, as shell commands. User-mode Linux supports all of them."""
@@ -87,6 +89,13 @@ class Form(enum.StrEnum):
     OPTIONS = "with IP options"
     MARKED = "with DSCP and ECN"
     LAST_HOP = "with TTL 1, then resent with a normal TTL"
+    WITHOUT_DF = "1300 bytes without DF, with an offloaded checksum"
+    MERGED = "3 x 1200 bytes without DF, merged"
+    LARGE_MERGED = "3 x 1300 bytes without DF, merged"
+
+
+OFFLOADED: Final = (Form.WITHOUT_DF, Form.MERGED, Form.LARGE_MERGED)
+"""The forms that Relevo receives with offloads. They must pass any path, so an IPv6 sender limits its packets to 1280 bytes."""
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -114,10 +123,15 @@ class Scenario(msgspec.Struct, frozen=True):
     """The last port of a port range, in which each client uses another port. IPVS has no ranges, so it uses a firewall mark."""
     own_address: bool = False
     """Whether the VIP is the director's address towards the servers, which is also the source address of FULLNAT."""
+    mixed_versions: bool = False
+    """Whether Relevo's servers have the other IP version. IPVS cannot translate, so its servers have the clients' version."""
+    narrow_paths: bool = False
+    """Whether the paths beyond the director's neighbours have an MTU of 1000 for IPv4 and of 1280 for IPv6."""
 
     def __str__(self) -> str:
         more = " persistent" * self.persistent + " by mark" * self.by_mark
         more += f" up to port {self.last_port}" * bool(self.last_port) + " on the director's own address" * self.own_address
+        more += " with mixed IP versions" * self.mixed_versions + " on narrow paths" * self.narrow_paths
         return f"IPv{self.version} {self.protocol} {self.forwarding} {self.scheduler}{more}"
 
 
@@ -141,7 +155,8 @@ def generate(seed: int, count: int) -> tuple[Host, list[Scenario]]:
     rng = random.Random(seed)
     host = tuple(rng.sample([*DEVICES, *TRAITS], rng.choice((0, 1, 2, 3, 4, 6))))
     scenarios = (_scenario(rng, by_mark="marks" in host and rng.random() < 0.5) for _ in range(count))
-    return host, [_vary_service(random.Random(f"{seed} {number}"), scenario) for number, scenario in enumerate(scenarios)]
+    scenarios = (_vary_service(random.Random(f"{seed} {number}"), scenario) for number, scenario in enumerate(scenarios))
+    return host, [_vary_paths(random.Random(f"{seed} {number} paths"), scenario) for number, scenario in enumerate(scenarios)]
 
 
 def _vary_service(rng: random.Random, scenario: Scenario) -> Scenario:
@@ -158,6 +173,20 @@ def _vary_service(rng: random.Random, scenario: Scenario) -> Scenario:
     return msgspec.structs.replace(
         scenario, scheduler=scheduler, last_port=last_port, own_address=own_address, steps=tuple(steps)
     )
+
+
+def _vary_paths(rng: random.Random, scenario: Scenario) -> Scenario:
+    """Return the scenario with random IP versions and path MTUs, and with some data packets in an offloaded form."""
+    # The table of mh depends on the servers' addresses.
+    mixed = scenario.forwarding is Forwarding.FULLNAT and scenario.scheduler != "mh" and rng.random() < 0.6
+    forms = [form for form in OFFLOADED if form is not Form.WITHOUT_DF or scenario.protocol is Protocol.UDP]
+    steps = []
+    for step in scenario.steps:
+        # Whether 1500 bytes fit depends on the IP version, so IPVS is no reference for a translated packet of that size.
+        replaced = step.act in (Action.SEND, Action.ANSWER) and (rng.random() < 0.2 or (mixed and step.form is Form.LARGE))
+        steps.append(msgspec.structs.replace(step, form=rng.choice(forms)) if replaced else step)
+    narrow = scenario.forwarding is not Forwarding.TUN and rng.random() < 0.5  # IPVS and Relevo fragment tunnels differently
+    return msgspec.structs.replace(scenario, steps=tuple(steps), mixed_versions=mixed, narrow_paths=narrow)
 
 
 def _scenario(rng: random.Random, *, by_mark: bool) -> Scenario:

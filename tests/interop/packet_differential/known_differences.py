@@ -88,13 +88,23 @@ def _error_of_ipv6_server(difference: Difference) -> bool:
     return difference.produced("", "error 1/4") and difference.scenario.steps[difference.at].act is Action.CLOSED
 
 
+def _mtu_limited_by_next_hop(difference: Difference) -> bool:
+    narrow = difference.scenario.mixed_versions and "IPv4 next hops below 1280 bytes" in difference.host
+    return narrow and difference.fields == ["content"] and difference.scenario.steps[difference.at].act is Action.TOO_BIG
+
+
 def _above_mtu_of_route(difference: Difference) -> bool:
     too_big = difference.produced("error 3/4", "segment", "datagram") or difference.produced("error 2/0", "segment", "datagram")
     return too_big and "low client MTU" in difference.host
 
 
 def _reassembled_by_bridge(difference: Difference) -> bool:
-    return difference.produced("datagram", "error 2/0") and "bridge" in difference.host
+    """The bridge is on the servers' side. A reassembled datagram is rejected, or is lost on a narrow path."""
+    scenario, step = difference.scenario, difference.step
+    from_ipv6_server = (scenario.version == 6) != scenario.mixed_versions and step is not None and step.act is not Action.SEND
+    fragmented = step is not None and step.form in (Form.FRAGMENTS, Form.LAST_FIRST, Form.WITHOUT_DF, Form.LARGE_MERGED)
+    lost = {seen.what for seen in difference.theirs} == {"datagram"} and all(seen.what != "datagram" for seen in difference.ours)
+    return "bridge" in difference.host and from_ipv6_server and fragmented and lost
 
 
 def _reply_bypasses_null_route(difference: Difference) -> bool:
@@ -145,6 +155,7 @@ KNOWN_DIFFERENCES: Final = (
     KnownDifference("ICMP errors that the node generates", _director_icmp_error),
     KnownDifference("ICMP error about a packet with IP options", _error_about_options),
     KnownDifference("ICMPv6 error from a real server, with NAT", _error_of_ipv6_server),
+    KnownDifference("MTU in an ICMP error between IP versions", _mtu_limited_by_next_hop),
     KnownDifference("Route with an `mtu`", _above_mtu_of_route, ends_comparison=True),
     KnownDifference("IPv6 fragments on a bridge with `br_netfilter`", _reassembled_by_bridge, ends_comparison=True),
     KnownDifference(

@@ -22,7 +22,7 @@ from scapy.packet import Packet, Raw
 
 from relevo.model import Endpoint, Protocol
 from relevo.wire.checksum import internet_checksum
-from tests.interop.packet_differential.generate import Action, Form
+from tests.interop.packet_differential.generate import OFFLOADED, Action, Form
 
 FLAGS: Final = {
     Action.SYN: "S",
@@ -56,6 +56,8 @@ def packets(source: Endpoint, destination: Endpoint, protocol: Protocol, act: Ac
 
     A packet that a director may reject is resent in an acceptable form, because even a rejected segment changes the IPVS state.
     """
+    if form in OFFLOADED:
+        return _without_df(source, destination, protocol, form, number)
     hops, traffic_class = 60, 0xBA if form is Form.MARKED else 0
     ends = {"src": source.address, "dst": destination.address}
     fragmented = form in (Form.FRAGMENTS, Form.LAST_FIRST)
@@ -81,6 +83,62 @@ def packets(source: Endpoint, destination: Endpoint, protocol: Protocol, act: Ac
         return [packet] * (2 if form is Form.TWICE else 1)
     fragments = fragment6(packet, 1280) if IPv6 in packet else fragment(packet, 1200)
     return fragments if form is Form.FRAGMENTS else fragments[::-1]
+
+
+def _without_df(source: Endpoint, destination: Endpoint, protocol: Protocol, form: Form, number: int) -> list[Packet]:
+    """Return data packets that must pass any path: IPv4 packets without DF, or IPv6 packets of at most 1280 bytes."""
+    size, ipv6 = 1200 if form is Form.MERGED else 1300, ":" in source.address
+    data = (b"%d " % number * 2000)[: size * (1 if form is Form.WITHOUT_DF else 3)]
+    if ipv6 and protocol is Protocol.TCP:
+        size = 1200
+    ends, ports = {"src": source.address, "dst": destination.address}, {"sport": source.port, "dport": destination.port}
+    sent = []
+    for index, at in enumerate(range(0, len(data), size)):
+        identification = (0x8000 + 4 * number + index) & 0xFFFF
+        transport = TCP(**ports, flags="A", seq=1000 + number + at, ack=7) if protocol is Protocol.TCP else UDP(**ports)
+        transport /= Raw(data[at : at + size])
+        if not ipv6:
+            sent.append(IP(**ends, ttl=60, id=identification) / transport)
+        elif len(transport) <= 1240:
+            sent.append(IPv6(**ends, hlim=60) / transport)
+        else:
+            sent += fragment6(IPv6(**ends, hlim=60) / IPv6ExtHdrFragment(id=identification) / transport, 1280)
+    return sent
+
+
+def join_segments(arrived: list[tuple[Packet, bool]]) -> list[tuple[Packet, bool]]:
+    """Join consecutive intact TCP segments with data, because their boundaries mean nothing to the receiver."""
+    joined: list[tuple[Packet, bool]] = []
+    for packet, tunnelled in sorted(arrived, key=lambda each: each[0][TCP].seq if _has_data(each[0]) else 0):
+        last = joined[-1][0] if joined else None
+        if last and _has_data(last) and _has_data(packet) and last[TCP].seq + len(last[TCP].payload) == packet[TCP].seq:
+            last[TCP].payload = Raw(bytes(last[TCP].payload) + bytes(packet[TCP].payload))
+            del last[TCP].chksum
+            for name in ("plen",) if isinstance(last, IPv6) else ("len", "chksum"):
+                delattr(last, name)
+            joined[-1] = _decoded(bytes(last)), tunnelled
+        else:
+            joined.append((packet, tunnelled))
+    return joined
+
+
+def _has_data(packet: Packet) -> bool:
+    return _protocol(packet) == 6 and len(packet[TCP].payload) > 0 and describe("", packet).intact
+
+
+def fits_narrow_path(datagram: bytes) -> bool:
+    """Whether a packet passes a path with an MTU of 1280 for IPv6, or of 1000 for IPv4, where routers fragment it without DF."""
+    return len(datagram) <= 1280 if datagram[0] >> 4 == 6 else len(datagram) <= 1000 or not datagram[6] & 0x40
+
+
+def in_other_version(seen: ReceivedPacket) -> ReceivedPacket:
+    """Return an ICMP error with the type, code and MTU of its equivalent in the other IP version."""
+    for ipv4, ipv6 in (("error 3/3", "error 1/4"), ("error 3/4", "error 2/0"), ("error 11/0", "error 3/0")):
+        if seen.what in (ipv4, ipv6):
+            value, rest = seen.content.removeprefix("value ").split(",", 1)
+            mtu = int(value) and int(value) + (20 if seen.what == ipv4 else -20)
+            return msgspec.structs.replace(seen, what=ipv6 if seen.what == ipv4 else ipv4, content=f"value {mtu},{rest}")
+    return seen
 
 
 def error(sender: str, about: Packet, *, too_big: bool) -> Packet:

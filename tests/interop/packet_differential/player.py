@@ -45,8 +45,19 @@ from relevo.model.service_table import (
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.planes.interface import Plane
 from relevo.planes.ipvs.plane import IpvsPlane
-from tests.interop.packet_differential import packets
-from tests.interop.packet_differential.generate import DEVICES, MARK, MARKED_PORTS, TRAITS, Action, Form, Host, Scenario, Step
+from tests.interop.packet_differential import offloads, packets
+from tests.interop.packet_differential.generate import (
+    DEVICES,
+    MARK,
+    MARKED_PORTS,
+    OFFLOADED,
+    TRAITS,
+    Action,
+    Form,
+    Host,
+    Scenario,
+    Step,
+)
 from tests.interop.packet_differential.packets import ReceivedPacket
 
 DIRECTOR: Final = bytes.fromhex("020000000001")
@@ -75,6 +86,7 @@ RANGE_OFFSETS: Final = (0, 1500, 3000)
 IDLE_S: Final = 2.5
 """Long enough for a timeout of one second to expire, given the kernel's coarse timers."""
 _ETH_P_ALL, _SIOCETHTOOL, _ETHTOOL_STXCSUM, _PACKET_IGNORE_OUTGOING, _SOL_PACKET = 3, 0x8946, 0x17, 23, 263
+_PACKET_VNET_HDR: Final = 15
 _ARP_REQUEST: Final = bytes(
     Ether(src="02:00:00:00:00:02", dst="02:00:00:00:00:01") / ARP(hwsrc="02:00:00:00:00:02", psrc="10.1.0.2", pdst="10.1.0.1")
 )
@@ -106,31 +118,32 @@ class Links:
         for name, end in self._ends.items():
             end.bind((name, _ETH_P_ALL))
             end.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
+            end.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 1)
             end.settimeout(10)
 
     def close(self) -> None:
         for end in self._ends.values():
             end.close()
 
-    async def send(self, sender: int, sent: list[Packet]) -> dict[int, list[bytes]]:
+    async def send(self, sender: int, sent: list[Packet], *, offloaded: bool = False) -> dict[int, list[bytes]]:
         """Send packets from a neighbour; return what each neighbour has received once no packet is in flight."""
         link, addresses = self._ends["inside" if sender > 10 else "outside"], DIRECTOR + DIRECTOR[:5] + bytes((sender,))
-        for packet in sent:
+        for header, packet in offloads.merge(sent) if offloaded else [(offloads.NO_OFFLOADS, bytes(each)) for each in sent]:
             with contextlib.suppress(OSError):  # exceeds the director's MTU: a real link would drop it silently
-                link.send(addresses + (b"\x08\x00" if packet.version == 4 else b"\x86\xdd") + bytes(packet))
-        await asyncio.sleep(PAUSE_S if self._slowly or len(sent) > 2 else 0)  # fragments may pass through user space
+                link.send(header + addresses + (b"\x08\x00" if packet[0] >> 4 == 4 else b"\x86\xdd") + packet)
+        await asyncio.sleep(PAUSE_S if self._slowly or offloaded or len(sent) > 2 else 0)  # fragments may pass through user space
         frames, outside = [], self._ends["outside"]
         # A CPU has one backlog queue for all devices, and no IP filter blocks ARP. Each ARP reply therefore proves that the
         # packets have advanced two more hops. The path through ``lo`` has five.
         for _ in range(3):
             await asyncio.sleep(0)  # let the data plane work, for example on packets that filters have queued
-            outside.send(_ARP_REQUEST)
-            while (frame := outside.recv(9000))[12:14] != _ARP_REQUEST[12:14]:
-                frames.append(frame)
+            outside.send(offloads.NO_OFFLOADS + _ARP_REQUEST)
+            while (wire := offloads.on_the_wire(outside.recv(9000)))[0][12:14] != _ARP_REQUEST[12:14]:
+                frames += wire
         for end in self._ends.values():
             with contextlib.suppress(BlockingIOError):
                 while True:
-                    frames.append(os.read(end.fileno(), 9000))
+                    frames += offloads.on_the_wire(os.read(end.fileno(), 9000))
         arrived: dict[int, list[bytes]] = {}
         for frame in frames:
             if frame[:5] == DIRECTOR[:5] and frame[5] in NEIGHBOURS:  # ignore IPv6 multicast
@@ -146,6 +159,8 @@ class ScenarioRunner:
         version, forwarding = scenario.version, scenario.forwarding
         if forwarding not in plane.capabilities().forwarding:
             forwarding = Forwarding.NAT
+        self._is_reference = isinstance(plane, IpvsPlane)
+        self._server_version = 10 - version if scenario.mixed_versions and not self._is_reference else version
         vip = address(version, 2, 1) if scenario.own_address else address(version, 1, 240)
         first = Endpoint(vip, (MARKED_PORTS if scenario.by_mark else 1000) + number)
         self._virtuals = [Endpoint(vip, first.port + offset * bool(scenario.last_port)) for offset in RANGE_OFFSETS]
@@ -166,7 +181,9 @@ class ScenarioRunner:
         if scenario.last_port and (scenario.persistent or not self._translates or number % 2):
             port = 0  # a persistent firewall-mark service cannot translate ports
         self._servers = {
-            host: ServerEntry(endpoint=Endpoint(address(version, 2, host), port), weight=host - 10, forwarding=forwarding)
+            host: ServerEntry(
+                endpoint=Endpoint(address(self._server_version, 2, host), port), weight=host - 10, forwarding=forwarding
+            )
             for host in (11, 12)
         }
         self._service = ServiceEntry(
@@ -192,7 +209,8 @@ class ScenarioRunner:
         await self._apply(*map(DeleteService, (self._key, *self._added)))
         if self._mark_rule:
             _run(self._mark_rule.format("-D"))
-        return [*steps, sorted(ReceivedPacket("the table", entry.state, str(entry.client), str(entry.server)) for entry in ours)]
+        table = (ReceivedPacket("the table", entry.state, str(entry.client), self._unmapped(str(entry.server))) for entry in ours)
+        return [*steps, sorted(table)]
 
     async def _apply(self, *operations: Operation) -> None:
         refused = await self._plane.apply(operations)
@@ -263,19 +281,22 @@ class ScenarioRunner:
 
     async def _send(self, step: Step, sender: int, sent: list[Packet]) -> list[ReceivedPacket]:
         seen = []
-        for receiver, datagrams in (await self._links.send(sender, sent)).items():
-            for packet, tunnelled in packets.received(datagrams):
+        offloaded = step.form in OFFLOADED
+        for receiver, datagrams in (await self._links.send(sender, sent, offloaded=offloaded and not self._is_reference)).items():
+            arrived = packets.received(filter(packets.fits_narrow_path, datagrams) if self._scenario.narrow_paths else datagrams)
+            for packet, tunnelled in packets.join_segments(arrived) if offloaded else arrived:
                 description = packets.describe(NEIGHBOURS[receiver] + " by tunnel" * tunnelled, packet)
                 if not description.what.startswith("error"):
                     self._remember(step.client, sender, receiver, packet)
-                seen.append(self._undo_fullnat(description))
-        return seen
+                seen.append(self._undo_translation(receiver, self._undo_fullnat(description)))
+        # A merged packet is rejected once, whereas its segments are rejected separately.
+        return list(set(seen)) if offloaded else seen
 
     def _remember(self, client: int, sender: int, receiver: int, packet: Packet) -> None:
         if sender not in self._servers and receiver in self._servers:
             self._served[client] = receiver, packet
             source, _ = packets.ends(packet)
-            if source.address == address(self._scenario.version, 2, 1):
+            if source.address == address(self._server_version, 2, 1):
                 self._aliases[str(source)] = self._clients[client]
         elif sender in self._servers and receiver not in self._servers:
             self._replies[client] = packet
@@ -286,6 +307,22 @@ class ScenarioRunner:
         for alias, client in self._aliases.items():
             text = text.replace(alias, str(client))
         return msgspec.json.decode(text, type=ReceivedPacket)
+
+    def _undo_translation(self, receiver: int, seen: ReceivedPacket) -> ReceivedPacket:
+        """Return a packet as a server of the clients' IP version receives it."""
+        if not self._scenario.mixed_versions or receiver not in self._servers:
+            return seen
+        if seen.what.startswith("error"):  # the reporting router has no address of the other version
+            seen = msgspec.structs.replace(seen if self._is_reference else packets.in_other_version(seen), source="")
+        return msgspec.json.decode(self._unmapped(msgspec.json.encode(seen).decode()), type=ReceivedPacket)
+
+    def _unmapped(self, text: str) -> str:
+        """Return a text with the servers' addresses in the clients' IP version."""
+        for host in self._servers:
+            own, same_version = (address(version, 2, host) for version in (self._server_version, self._scenario.version))
+            with_port = (str(Endpoint(each, 1)).removesuffix("1") for each in (own, same_version))
+            text = text.replace(*with_port).replace(own, same_version)
+        return text
 
 
 @contextlib.asynccontextmanager
