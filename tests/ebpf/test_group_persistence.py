@@ -70,6 +70,7 @@ def test_client_keeps_its_server_and_each_connection_its_port(director: Director
     assert [send(director, port, family) for port in (443, 5555)] == [Endpoint(SERVER[family], port) for port in (443, 5555)]
 
 
+@pytest.mark.full
 def test_servers_with_one_address_are_distinguished_by_port_in_a_long_list(director: Director) -> None:
     add_group(director, servers=tuple(Endpoint(SERVER[4], 8000 + number) for number in range(70)))
     for number in range(70):

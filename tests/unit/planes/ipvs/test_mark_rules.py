@@ -55,6 +55,7 @@ def test_saved_ruleset_can_be_loaded_again(tmp_path: Path) -> None:
     assert nft("list ruleset") == ""
 
 
+@pytest.mark.full
 def test_thousands_of_members_and_a_new_priority_replace_the_rules() -> None:
     old = {CHAIN: [element("192.0.2.1", range(80, 81))]}
     new = {CHAIN._replace(priority=5): [element("192.0.2.1", range(port, port + 1)) for port in range(1, 6000, 2)]}
