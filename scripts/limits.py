@@ -26,13 +26,16 @@ from relevo.node.discovery import validate_servers
 from relevo.observe import event_history
 from relevo.planes import persistence
 from relevo.planes.ebpf import layout
+from relevo.planes.ebpf import map_sizes
 from relevo.planes.ebpf import requirements
+from relevo.planes.proxy import control_client
 from relevo.planes.proxy import lingering
 from relevo.web import server
 
 Row = tuple[str, float, str, str]
 """The limited quantity, its maximum, the unit, and the behaviour above the limit."""
 
+OVERSIZED: Final = "further virtual servers are rejected; `plan` and `reload` exit with 1"
 REFUSED: Final = "the file is rejected"
 LEFT_OUT: Final = "the include is skipped, with a diagnostic"
 
@@ -65,7 +68,9 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("discovered servers per service", validate_servers.MAX_DISCOVERED, "", "the source's response is rejected"),
         ("size of a `discover` file", files.MAX_SIZE, "bytes", "the source's response is rejected"),
         ("length of a line in a `discover` stream", json_stream.MAX_LINE, "bytes", "the source's response is rejected"),
-        ("servers per service on the `ebpf` data plane", requirements.MAX_SERVERS, "", "further servers are rejected and logged"),
+        ("servers per service on the `ebpf` data plane", requirements.MAX_SERVERS, "", "further servers are rejected; `plan` and `reload` exit with 1"),
+        ("entries for hash tables and server lists to which the `ebpf` maps grow; 15/16 of them are usable, and an `mh` service needs `mh_table_size`", map_sizes.MAX_LIST_ENTRIES, "", OVERSIZED),
+        ("listening sockets of the `proxy` data plane, in percent of its limit of open files less a reserve of 256", int(100 * control_client.LISTENER_SHARE), "", OVERSIZED),
         ("prefixes in the deny and allow lists", layout.MAX_LISTINGS, "", "the file is not applied: the previous list, or none at a start, stays in use"),
         ("size of a `deny_file` or `allow_file`", prefix_lists.MAX_FILE, "bytes", "the file is not applied: the previous list, or none at a start, stays in use"),
         ("persistent clients per service on the `proxy` data plane", persistence.MAX_TEMPLATES, "", "further clients have no persistence"),
