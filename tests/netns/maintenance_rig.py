@@ -105,7 +105,7 @@ class Rig:
                 server.stop()
         self.namespaces.close()
 
-    def start(self, name: str, plane: str = "ebpf", source: Path = SOURCE, edit: Callable[[str], str] = str) -> None:
+    def start(self, name: str, plane: str, source: Path = SOURCE, edit: Callable[[str], str] = str) -> None:
         """Start a director from the source of a release, and wait until it has its VRRP state. lb1 becomes master."""
         file = self.directory / f"{name}.conf"
         file.write_text(edit(self._configuration(name, plane)))
@@ -125,7 +125,7 @@ class Rig:
                 data_plane {plane}
                 directors {" ".join(DIRECTORS.values())}
                 directors_key file:{self._key}
-                {"lvs_sync_daemon eth0 V" if plane == "ebpf" else ""}
+                {"lvs_sync_daemon eth0 V" if plane != "proxy" else ""}
             }}
             vrrp_instance V {{
                 interface eth0
@@ -138,7 +138,7 @@ class Rig:
             virtual_server {VIP} {PORT} {{
                 protocol TCP
                 lb_algo rr
-                lb_kind {"DR" if plane == "ebpf" else "NAT"}
+                lb_kind {"DR" if plane != "proxy" else "NAT"}
                 delay_loop 1
                 {servers}
             }}

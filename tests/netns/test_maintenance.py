@@ -19,6 +19,7 @@ from relevo.cli import server as cli
 from relevo.errors import ControlError
 from relevo.model import ServerMode
 from relevo.observe.event_history import EventKind
+from relevo.planes import ipvs
 from relevo.wire import hello
 from relevo.wire.cluster_command import is_command_message
 from tests.netns.conftest import wait_until
@@ -36,14 +37,21 @@ def rig(tmp_path: Path) -> Iterator[Rig]:
         yield built
 
 
+@pytest.fixture(params=["ebpf", "ipvs", "proxy"])
+def plane(request: pytest.FixtureRequest) -> str:
+    if request.param == "ebpf":
+        request.getfixturevalue("ebpf")
+    elif request.param == "ipvs" and (reason := ipvs.unavailable_reason()):
+        pytest.skip(reason)
+    return str(request.param)
+
+
 def finish(command: subprocess.Popen[str]) -> tuple[int, list[str]]:
     output, _ = command.communicate(timeout=TIMEOUT_S)
     return command.returncode, output.splitlines()
 
 
 @pytest.mark.full
-@pytest.mark.usefixtures("ebpf")
-@pytest.mark.parametrize("plane", ["ebpf", "proxy"])
 def test_drain_waits_for_a_half_closed_download_but_not_for_finished_connections(rig: Rig, plane: str) -> None:
     rig.start("lb1", plane)
     assert {rig.request() for _ in range(21)} == {server.address for server in rig.servers}
@@ -51,7 +59,9 @@ def test_drain_waits_for_a_half_closed_download_but_not_for_finished_connections
     with download:
         download.shutdown(socket.SHUT_WR)
         status, lines = finish(rig.server_command("lb1", "all", address, "drain", "--wait", "--timeout", str(cli.IDLE_S + 3)))
-        assert (status, lines[-1].endswith("may still be in use" if plane == "ebpf" else "1 connection left")) == (1, True), lines
+        assert (status, lines[-1].endswith("may still be in use" if plane != "proxy" else "1 connection left")) == (1, True), (
+            lines
+        )
         next(server for server in rig.servers if server.address == address).end_download.set()
         while download.recv(1 << 16):
             pass
@@ -60,19 +70,17 @@ def test_drain_waits_for_a_half_closed_download_but_not_for_finished_connections
 
 
 @pytest.mark.full
-@pytest.mark.usefixtures("ebpf")
-@pytest.mark.parametrize("plane", ["ebpf", "proxy"])
 def test_drain_does_not_wait_for_a_connection_that_the_server_has_closed(rig: Rig, plane: str) -> None:
     rig.start("lb1", plane)
     sock, address = rig.connect(REQUEST)
     with sock:
-        if plane == "ebpf":  # with DR, the node sees only the client's FIN
+        if plane != "proxy":  # with DR, the node sees only the client's FIN
             sock.shutdown(socket.SHUT_WR)
         status, lines = finish(rig.server_command("lb1", "all", address, "drain", "--wait", "--timeout", "30"))
     assert (status, lines[-1]) == (0, "0 connections left")
 
 
-def start_pair(rig: Rig, plane: str = "ebpf") -> None:
+def start_pair(rig: Rig, plane: str) -> None:
     for name in DIRECTORS:
         rig.start(name, plane)
     await_hellos(rig)
@@ -94,8 +102,10 @@ def orders(rig: Rig, name: str) -> list[str]:
 
 
 @pytest.mark.full
-@pytest.mark.usefixtures("ebpf")
-def test_rolling_maintenance_of_seven_hosts_takes_two_commands_each_and_fails_no_request(rig: Rig, record_property) -> None:
+@pytest.mark.parametrize("plane", ["ebpf", "ipvs"], indirect=True)
+def test_rolling_maintenance_of_seven_hosts_takes_two_commands_each_and_fails_no_request(
+    rig: Rig, plane: str, record_property
+) -> None:
     def maintain(number: int, node: str) -> None:
         server = rig.servers[number]
         served = results[server.address]
@@ -115,7 +125,7 @@ def test_rolling_maintenance_of_seven_hosts_takes_two_commands_each_and_fails_no
         assert finish(ready)[0] == 0
         assert all(real.gets_connections for name in DIRECTORS for real in rig.snapshot(name).balancer.servers)
 
-    start_pair(rig)
+    start_pair(rig, plane)
     with rig.traffic() as results:
         for number in range(len(rig.servers)):
             maintain(number, "lb2" if number % 2 else "lb1")  # the backup accepts the commands too

@@ -36,7 +36,7 @@ PEER_LOST_S: Final = 10.0
 @click.option("--keep", is_flag=True, help="Keep the override across daemon restarts, not only across reloads.")
 @click.option("--all-nodes", is_flag=True, help="Apply the change to all `directors`, and print the result for each node.")
 @click.option("--wait", is_flag=True, help="Wait until the server is idle (drain, maint, weight 0) or in service (ready).")
-@click.option("--timeout", default=3600.0, show_default=True, help="Maximum seconds for --wait; exit 1 if they pass.")
+@click.option("--timeout", default=3600.0, show_default=True, help="Maximum seconds for --wait; exit 1 on timeout.")
 @run_dir_option
 def server(
     service: str,
@@ -119,18 +119,18 @@ class IdleDetector:
         self._traffic: int | None = None
         self._traffic_at = 0.0  # when the counters last changed
 
-    def pending(self, activity: ServerActivity, now: float) -> str:
-        """Return what is still awaited; an empty string if the servers are idle."""
+    def pending(self, activity: ServerActivity, began: float, ended: float) -> str:
+        """Return what is still awaited; an empty string if the servers are idle. The reading was taken between the two times."""
         traffic = None if activity.unknown else activity.traffic
         if traffic != self._traffic:
-            self._traffic, self._traffic_at = traffic, now
+            self._traffic, self._traffic_at = traffic, ended
         if activity.unknown:
             return f"the number of remaining connections is unknown: {activity.unknown}"
         if activity.accepting:
             return f"{activity.accepting} still receives new connections"
         if activity.open:
             return f"{pluralise(activity.open, 'connection')} left"
-        if activity.unconfirmed and now - self._traffic_at < IDLE_S:
+        if activity.unconfirmed and began - self._traffic_at < IDLE_S:
             entries = pluralise(activity.unconfirmed, "connection")
             return f"waiting for {IDLE_S:g} s without traffic: {entries} may still be in use"
         return ""
@@ -147,13 +147,14 @@ def _wait(run_dir: str | None, request: schema.Server, reply: schema.ServersSet,
     detectors = {address: IdleDetector() for address in prefixes}
     read_at, shown = dict.fromkeys(peers, started), dict.fromkeys(prefixes, "")
     while True:
+        began = time.monotonic()
         activities = {"": _local_activity(run_dir, request, reply)}
         if peers:
             activities |= request_daemon(run_dir, schema.PeerActivity(request.service, request.server, request.mode, peers)).peers
         now = time.monotonic()
         read_at |= {address: now for address in peers if not activities[address].unknown}
         pending = {
-            address: _pending_service(activity) if is_ready else detectors[address].pending(activity, now)
+            address: _pending_service(activity) if is_ready else detectors[address].pending(activity, began, now)
             for address, activity in activities.items()
         }
         awaited = [address for address, text in pending.items() if text and now - read_at.get(address, now) < PEER_LOST_S]

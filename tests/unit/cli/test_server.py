@@ -154,13 +154,18 @@ def test_udp_flows_do_not_delay_the_wait_for_a_tcp_service_on_the_same_port(chan
 def test_unconfirmed_connections_are_waited_for_until_the_counters_stop_changing():
     detector = server.IdleDetector()
     readings = [(0, 100), (4, 150), (8.9, 150), (9, 150)]
-    pending = [detector.pending(ServerActivity(unconfirmed=3, traffic=traffic), now) for now, traffic in readings]
+    pending = [detector.pending(ServerActivity(unconfirmed=3, traffic=traffic), now, now) for now, traffic in readings]
     assert pending == [UNCONFIRMED, UNCONFIRMED, UNCONFIRMED, ""]
 
 
 def test_time_without_readings_does_not_count_as_idle():
     detector, quiet = server.IdleDetector(), ServerActivity(unconfirmed=3)
-    assert all(detector.pending(*reading) for reading in [(quiet, 0), (ServerActivity("no response"), 3), (quiet, 6)])
+    assert all(detector.pending(*reading) for reading in [(quiet, 0, 0), (ServerActivity("no response"), 3, 3), (quiet, 6, 6)])
+
+
+def test_duration_of_a_slow_reading_does_not_count_as_idle():
+    detector, quiet = server.IdleDetector(), ServerActivity(unconfirmed=3)
+    assert all(detector.pending(quiet, began, ended) for began, ended in [(0, 6), (6.5, 12)])
 
 
 @pytest.mark.parametrize(
