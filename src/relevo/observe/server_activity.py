@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from relevo.model import ServerOverride
+from relevo.model import Forwarding, ServerOverride
 from relevo.model.server_activity import ServerActivity
 from relevo.model.service_table import ConnectionFilter
 from relevo.observe.remaining_capacity import overridden_servers
@@ -42,10 +42,12 @@ class ActivityReader:
         if any(server.established or server.gets_connections for _, server in self._active):
             return
         for service, server in self._active:
+            if not server.inactive or self._is_one_way(server):
+                continue
             # DNS has a TCP and a UDP service on the same address and port; count them separately. A firewall mark covers both.
             protocols = LIVE_INACTIVE_STATES if service.mark else (service.protocol,)
             states = [state for protocol in protocols for state in LIVE_INACTIVE_STATES.get(protocol, ())]
-            for port, last_port in served_ports(service, self._snapshot.balancer.services) if server.inactive else ():
+            for port, last_port in served_ports(service, self._snapshot.balancer.services):
                 for state in states:
                     yield ConnectionFilter(
                         virtual="" if service.mark else service.address,
@@ -57,12 +59,17 @@ class ActivityReader:
                         templates=False,
                     )
 
+    def _is_one_way(self, server: ServerSnapshot) -> bool:
+        """Whether the replies bypass the node. No state then shows that the server has closed, so a scan would not help."""
+        return server.forwarding in (Forwarding.DR, Forwarding.TUN) and self._snapshot.balancer.plane != "proxy"
+
     def activity(self, counts: Mapping[ConnectionFilter, int]) -> ServerActivity:
         if unknown := _why_unknown(self._snapshot):
             return ServerActivity(unknown)
         servers = [*self._active, *self._standby]
         awaiting_fin = sum(count for matching, count in counts.items() if matching.state == AWAITS_SERVER_FIN)
         half_open = sum(server.active - server.established for _, server in self._active)
+        one_way = sum(server.inactive for _, server in self._active if self._is_one_way(server))
         copies = sum(server.active + server.inactive for _, server in self._standby)
         # The results of suspended checks cannot change until the node becomes master.
         checked = [(service, real) for service, real in self._standby if not any(check.suspended for check in real.checks)]
@@ -73,7 +80,7 @@ class ActivityReader:
         )
         return ServerActivity(
             open=sum(server.established for _, server in self._active) + awaiting_fin,
-            unconfirmed=sum(counts.values()) - awaiting_fin + half_open + copies,
+            unconfirmed=sum(counts.values()) - awaiting_fin + half_open + one_way + copies,
             traffic=sum(real.packets_in + real.packets_out + real.bytes_in + real.bytes_out for _, real in servers),
             accepting=next((f"{real.endpoint} of {service.name}" for service, real in servers if real.gets_connections), ""),
             not_serving=next(not_serving, "") if servers else "the server is no longer configured",

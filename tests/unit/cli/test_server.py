@@ -174,6 +174,7 @@ def test_duration_of_a_slow_reading_does_not_count_as_idle():
         ("CLOSE_WAIT", {"active": 0, "inactive": 3}, "3 connections left"),
         ("FIN_WAIT", {"active": 0, "inactive": 3}, UNCONFIRMED),
         ("TIME_WAIT", {"active": 0, "inactive": 3}, "0 connections left"),
+        ("", {"active": 0, "inactive": 3, "forwarding": "DR"}, UNCONFIRMED),
         ("", {"active": 3, "half_open": 3}, UNCONFIRMED),
         ("", {"active": 0, "weight": 1}, f"{SERVER} of {NAME} still receives new connections"),
     ],
