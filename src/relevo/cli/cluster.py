@@ -71,13 +71,14 @@ def status(as_json: bool, run_dir: str | None) -> None:
 
 
 def _lines(nodes: tuple[DirectorPeerSnapshot, ...], now: float) -> list[str]:
-    total = sum(node.rate for node in nodes)
+    total = sum(node.rate for node in nodes) if all(node.rate_known for node in nodes) else 0
     [(common_config, _)] = Counter(node.services for node in nodes).most_common(1)
     [(common_table, _)] = Counter(node.table for node in nodes).most_common(1)
     out = [f"{'node':<20} {'address':<16} {'routes':>6} {'share':>6} {'new/s':>8}  {'config':<10} {'table':<10} last seen"]
     for node in nodes:
         share = f"{100 * node.rate / total:.0f} %" if total else "-"
-        numbers = f"{node.routes:>6} {share:>6} {node.rate:>8.0f}"
+        rate = f"{node.rate:.0f}" if node.rate_known else "-"
+        numbers = f"{node.routes:>6} {share:>6} {rate:>8}"
         file = _marked(node.services, different=node.services != common_config)
         table = _marked(node.table, different=node.table != common_table)
         last_seen = "this node" if not node.address else f"{format_duration(now - node.heard_at)} ago"

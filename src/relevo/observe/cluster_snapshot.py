@@ -21,11 +21,11 @@ def unreachable_peers(table: PeerTable, offset: float) -> tuple[SilentDirectorSn
 def members(sender: HelloSender, table: PeerTable, now: float, offset: float) -> tuple[DirectorPeerSnapshot, ...]:
     """Return this node and all reachable peers."""
     rows, hellos = table.rows, sorted(table.hellos(now).items())
-    peers = (_node(address, hello, rows[address].rate, rows[address].since + offset) for address, hello in hellos)
-    return (_node("", sender.describe(now), sender.own.rate, now + offset), *peers)
+    peers = (_node(address, hello, rows[address].since + offset) for address, hello in hellos)
+    return (_node("", sender.describe(now), now + offset), *peers)
 
 
-def _node(address: str, hello: Hello, rate: float, heard_at: float) -> DirectorPeerSnapshot:
+def _node(address: str, hello: Hello, heard_at: float) -> DirectorPeerSnapshot:
     fields = {name: value for name, value in asdict(hello).items() if name in DirectorPeerSnapshot.__struct_fields__}
-    fields["why"] = hello.why or UNSET
-    return DirectorPeerSnapshot(**fields, address=address, rate=rate, heard_at=heard_at)
+    fields |= {"why": hello.why or UNSET, "rate": hello.rate or 0.0, "rate_known": hello.rate is not None}
+    return DirectorPeerSnapshot(**fields, address=address, heard_at=heard_at)

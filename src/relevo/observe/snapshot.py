@@ -417,9 +417,11 @@ class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     announced: tuple[str, ...] = ()
     """Up to 16 of the prefixes that the node announces."""
     connections: int = 0
-    """Number of open connections on the node."""
+    """Total connections that the node's services have received."""
     rate: float = 0.0
-    """New connections per second."""
+    """New connections per second, averaged over about 5 s; 0 if ``rate_known`` is false."""
+    rate_known: bool = True
+    """False if the node has just started, cannot read its counters, or runs a release that does not report its rate."""
     level: str = ""
     """Health of the node: ok, warning or critical; empty if the node does not report it."""
     problems: int = 0

@@ -50,7 +50,7 @@ class NodeRow(msgspec.Struct, frozen=True):
     more: int = 0
     """Number of problems in addition to the reported one."""
     masters: tuple[str, ...] = ()
-    rate: float = 0.0
+    rate: float | None = None
     differs: bool = False
     silent_since: float | None = None
 
@@ -115,7 +115,7 @@ def directors(snapshot: Snapshot, health: NodeHealth) -> list[NodeRow]:
             said=director.why or director.worst,
             more=max(0, director.problems - 1),
             masters=director.masters,
-            rate=director.rate,
+            rate=director.rate if director.rate_known else None,
             differs=director.services != own.services,
         )
         for director in (own, *others)

@@ -72,6 +72,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """Whether the node sends heartbeats (``wire.heartbeat``)."""
     session: int = 0
     """A random number that identifies the VRRP process; 0 from a release without cluster commands (``wire.cluster_command``)."""
+    rate: float | None = None
+    """New connections per second; ``None`` if unknown, or from a release that does not send it."""
 
 
 def truncate(text: str, length: int) -> str:

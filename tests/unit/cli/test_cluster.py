@@ -61,3 +61,8 @@ def test_node_without_peers_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None
 @pytest.mark.parametrize(("changes", "start"), [({}, ""), ({"table": "0"}, "! server st"), ({"services": "0"}, "! configura")])
 def test_difference_is_explained_on_stderr(monkeypatch: pytest.MonkeyPatch, changes: dict[str, str], start: str) -> None:
     assert status(monkeypatch, directors=(OWN, replace(OTHER, **changes))).stderr[:11] == start
+
+
+def test_unknown_rate_is_not_shown_as_0(monkeypatch: pytest.MonkeyPatch) -> None:
+    lines = status(monkeypatch, directors=(replace(OWN, rate=20.0), replace(OTHER, rate_known=False))).stdout.splitlines()
+    assert [line.split()[3:5] for line in lines[1:]] == [["-", "20"], ["-", "-"]]

@@ -18,6 +18,7 @@ def test_the_longest_message_fits_a_frame() -> None:
     prefixes = tuple(f"2001:db8:aaaa:bbbb:cccc:dddd:eeee:{number:04x}/128" for number in range(MAX_PREFIXES))
     masters = tuple(f"{number:0{MAX_NAME}}" for number in range(MAX_MASTERS))
     longest = Hello("n" * 64, 1e9, 2**63, "8" * 8, "8" * 8, 2**31, prefixes, 2**63, "critical", 2**31, "x" * MAX_TEXT, masters)
+    longest = replace(longest, rate=0.1)
     sent = encode(longest, b"key", *ADDRESSES)
     assert len(sent) <= MAX_HELLO
     assert decode(sent, b"key", *ADDRESSES) == longest
@@ -28,7 +29,7 @@ def test_the_longest_message_fits_a_frame() -> None:
 def test_older_message_is_decoded_and_unknown_fields_are_skipped() -> None:
     zero_tag = bytes(32)
     assert decode(zero_tag + msgspec.msgpack.encode(FIRST), b"", *ADDRESSES) == Hello(*FIRST)
-    later = (*FIRST, "ok", 0, "", ("VI_1",), None, (), None, False, 0, "something new")
+    later = (*FIRST, "ok", 0, "", ("VI_1",), None, (), None, False, 0, None, "something new")
     assert decode(zero_tag + msgspec.msgpack.encode(later), b"", *ADDRESSES) == Hello(*FIRST, "ok", 0, "", ("VI_1",))
 
 

@@ -163,7 +163,7 @@ class PeerIo:
 
     def _send_hello(self, now: float) -> None:
         if self._hellos is not None and (state := self.sender.describe(now)).services:
-            hello = self.sender.next_hello(state, now)
+            hello = self.sender.next_hello(state)
             self.commands.record_hello(hello.number, now)
             self._hellos.send(hello, self._settings.key.key)
 

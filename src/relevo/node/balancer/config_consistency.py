@@ -66,8 +66,8 @@ class ConsistencyCheck:
             self.table.digest, self._connections = table_digest(table), sum(state.traffic.connections for state in table)
             self.table.intended_digest = _intended_digest(table, unapplied) if unapplied else ""
 
-    def status(self, announced: Iterable[str]) -> ServiceStatus:
-        return ServiceStatus(self.services.digest, self.table.digest, tuple(announced), self._connections)
+    def status(self, announced: Iterable[str], rate: float | None) -> ServiceStatus:
+        return ServiceStatus(self.services.digest, self.table.digest, tuple(announced), self._connections, rate)
 
     def mismatch(self, now: float) -> str:
         """Return why this node must withdraw its routes; empty if it need not."""
@@ -148,6 +148,7 @@ class ServiceStatus(msgspec.Struct, frozen=True, tag=True):
     table: str = _hash(())
     announced: tuple[str, ...] = ()
     connections: int = 0
+    rate: float | None = None
 
 
 def max_detection_time_s(configuration: Configuration) -> float:

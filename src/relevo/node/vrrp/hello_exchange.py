@@ -19,7 +19,6 @@ from relevo.fsm.vrrp import State
 from relevo.model.reason import Reason
 from relevo.model.stored_names import STEP_DOWN_REASONS_TAG
 from relevo.node.balancer.config_consistency import ServiceStatus
-from relevo.node.vrrp.peer_table import Peer
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.wire.hello import MAX_MASTERS, MAX_NAME, MAX_PREFIXES, MAX_STEP_DOWNS, MAX_TEXT, Hello, StepDownReport, truncate
 
@@ -54,7 +53,7 @@ class HelloSender:
         self.services: ServiceStatus | None = None  # until the balancer has sent it
         self.health = HealthSummary()
         self.step_down = StepDownReasons()
-        self.own = Peer()  # this node as its peers see it
+        self._sent = 0
         self._context = context
         self._identity = Hello(host, started_at, 0, session=session)
 
@@ -72,7 +71,7 @@ class HelloSender:
     def describe(self, now: float) -> Hello:
         """Return this node's state, without the limits of the wire format. Its digests are empty while they are unknown."""
         configuration, routers = self._context.configuration, self._context.routers
-        services = (self.services or ServiceStatus("", "")) if configuration.virtual_servers else ServiceStatus()
+        services = (self.services or ServiceStatus("", "")) if configuration.virtual_servers else ServiceStatus(rate=0.0)
         return replace(
             self._identity,
             name=configuration.global_defs.router_id or self._identity.name,
@@ -85,14 +84,13 @@ class HelloSender:
             heartbeats=bool(configuration.vrrp_instances),
         )
 
-    def next_hello(self, state: Hello, now: float) -> Hello:
+    def next_hello(self, state: Hello) -> Hello:
         """Return the hello for a result of ``describe``: numbered, and truncated to the limits of the format."""
-        hello = replace(
+        self._sent += 1
+        return replace(
             state,
-            number=self.own.hello.number + 1 if self.own.hello else 1,
+            number=self._sent,
             announced=state.announced[:MAX_PREFIXES],
             worst=truncate(state.worst, MAX_TEXT),
             masters=tuple(truncate(name, MAX_NAME) for name in state.masters[:MAX_MASTERS]),
         )
-        self.own.store(hello, now)
-        return hello

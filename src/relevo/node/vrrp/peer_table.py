@@ -48,7 +48,6 @@ class Peer(msgspec.Struct):
     heartbeat: PeerLiveness | None = None
     sends_hellos: bool = False  # whether hellos are expected
     hello: Hello | None = None
-    rate: float = 0.0  # its new connections per second
     master_at: dict[str, float] = {}  # when its hellos last listed each instance as master, within ``LOST_S``
     error: Reason | None = None  # why adverts do not reach it
     error_at: float = 0.0
@@ -63,8 +62,6 @@ class Peer(msgspec.Struct):
         return not last or now - self.since > REPLAY_MEMORY_S or (hello.started_at, hello.number) > (last.started_at, last.number)
 
     def store(self, hello: Hello, now: float) -> None:
-        if self.hello and now > self.since:
-            self.rate = max(0, hello.connections - self.hello.connections) / (now - self.since)
         recent = {name: at for name, at in self.master_at.items() if now - at <= LOST_S}
         self.hello, self.since, self.master_at = hello, now, recent | dict.fromkeys(hello.masters, now)
 

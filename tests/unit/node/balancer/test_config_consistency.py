@@ -44,7 +44,7 @@ class Group:
             hellos = {}
             for number, director in enumerate(self.directors):
                 director.observe_table(self.tables[number], self.unapplied.get(number, ()))
-                status = director.status([] if number in self.without_routes else ["192.0.2.1/32"])
+                status = director.status([] if number in self.without_routes else ["192.0.2.1/32"], None)
                 hellos[number] = Hello("", 0.0, 0, status.services, status.table, len(status.announced))
             for number, director in enumerate(self.directors):
                 others = (hello for sender, hello in hellos.items() if sender not in (number, *silent))

@@ -23,7 +23,7 @@ def test_hello_uses_the_current_router_id():
     hellos = []
     for router_id in ("lb1", "paris", ""):
         context.configuration = Configuration(global_defs=GlobalDefs(router_id=router_id))
-        hellos.append(sender.next_hello(sender.describe(0.0), 0.0))
+        hellos.append(sender.next_hello(sender.describe(0.0)))
     assert [(hello.name, hello.number) for hello in hellos] == [("lb1", 1), ("paris", 2), ("host", 3)]
 
 
@@ -48,6 +48,6 @@ def test_hello_is_truncated_to_the_limits_of_the_format():
     sender, _ = make_sender(routers={f"VI_{number}": master for number in range(99)})
     sender.receive(ServiceStatus(announced=tuple(f"192.0.2.{number}/32" for number in range(99))))
     sender.receive(HealthSummary("warning", 1, "x" * 999))
-    hello = sender.next_hello(sender.describe(0.0), 0.0)
+    hello = sender.next_hello(sender.describe(0.0))
     assert (hello.routes, len(hello.announced), len(hello.masters)) == (99, MAX_PREFIXES, MAX_MASTERS)
     assert len(hello.worst.encode()) == MAX_TEXT
