@@ -397,6 +397,13 @@ class SyncState(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
     """Why connection sync is failing; empty if it works."""
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether this node may be missing connections. A master is their source, so only another master can be ahead of it."""
+        return self.in_sync is False and (
+            SyncRole.MASTER not in self.roles or any(peer.state == "syncing" for peer in self.directors)
+        )
+
 
 class SyncTask(msgspec.Struct, frozen=True, kw_only=True):
     """The connection sync that a data plane must perform: with ``peers`` if there are any, otherwise with the multicast

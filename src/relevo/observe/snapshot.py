@@ -282,7 +282,7 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     bytes_in: int = 0
     """Bytes sent to the server."""
     bytes_out: int = 0
-    """Bytes received from the server."""
+    """Bytes received from the server. With DR and TUN, replies bypass this node and are not counted."""
     packets_in: int = 0
     """Packets sent to the server. The proxy data plane does not count packets."""
     packets_out: int = 0
@@ -319,6 +319,11 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     def established(self) -> int:
         """Active connections without the half-open ones, as far as the data plane counts those."""
         return max(0, self.active - (self.half_open or 0))
+
+    @property
+    def replies_measured(self) -> bool:
+        """Whether ``bytes_out`` and ``packets_out`` are meaningful. With DR and TUN, replies normally bypass this node."""
+        return self.forwarding not in ("DR", "TUN") or self.bytes_out > 0
 
     @property
     def gets_connections(self) -> bool:
@@ -380,7 +385,7 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     bytes_in: int = 0
     """Bytes from clients."""
     bytes_out: int = 0
-    """Bytes to clients."""
+    """Bytes to clients, without the replies of DR and TUN servers."""
     packets_in: int = 0
     """Packets from clients. The proxy data plane does not count packets."""
     packets_out: int = 0
@@ -394,6 +399,11 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         if self.last_port:
             return f"{Endpoint(self.address, self.first_port)}-{self.last_port}"
         return str(Endpoint(self.address, self.port))
+
+    @property
+    def replies_measured(self) -> bool:
+        """Whether ``bytes_out`` includes the replies of all real servers."""
+        return all(server.replies_measured for server in self.real_servers)
 
     @property
     def real_servers(self) -> list[ServerSnapshot]:

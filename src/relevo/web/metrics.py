@@ -14,6 +14,7 @@ from itertools import zip_longest
 from typing import Final
 
 from relevo.model.problem_kinds import Kind, Level
+from relevo.model.service_table import SyncRole
 from relevo.observe.certificates import server_certificates
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.keepalived_dumps import NAMES, STATES, dropped, short_address
@@ -33,6 +34,7 @@ def exposition(snapshot: Snapshot, *, keepalived: bool) -> bytes:
     _bgp(writer, snapshot)
     _balancer(writer, snapshot.balancer)
     _services(writer, snapshot.balancer)
+    _standby(writer, snapshot)
     _certificates(writer, snapshot)
     if keepalived:
         _keepalived(writer, snapshot)
@@ -180,8 +182,8 @@ def _balancer(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
     if balancer.sync is not None and balancer.sync.in_sync is not None:
         writer.gauge(
             "relevo_sync_in_sync",
-            "Whether all of the master's connections are synchronised to this node.",
-            unlabelled(balancer.sync.in_sync),
+            "Whether this node has all of the master's connections. The master itself reports 1.",
+            unlabelled(not balancer.sync.is_behind),
         )
 
 
@@ -233,7 +235,9 @@ def _services(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
         "relevo_server_incoming_bytes", "Total bytes forwarded from clients to the real server.", lambda server: server.bytes_in
     )
     servers.counter(
-        "relevo_server_outgoing_bytes", "Total bytes forwarded from the real server to clients.", lambda server: server.bytes_out
+        "relevo_server_outgoing_bytes",
+        "Total bytes forwarded from the real server to clients. With DR and TUN, replies bypass this node and are not counted.",
+        lambda server: server.bytes_out,
     )
     _handshakes(writer, labelled_servers)
 
@@ -243,6 +247,19 @@ def _services(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
             check_labels = f'{server_labels},check="{check.kind}"'
             checks[check_labels] = check.up and checks.get(check_labels, True)
     writer.gauge("relevo_check_up", "Whether all of the real server's health checks of this type pass.", checks.items())
+
+
+def _standby(writer: MetricsWriter, snapshot: Snapshot) -> None:
+    """Mark the services whose connections are copies. The sync role decides for a service without a VIP, such as a mark."""
+    sync = snapshot.balancer.sync
+    only_receives = sync is not None and sync.roles == (SyncRole.BACKUP,)
+    routers = sorted(snapshot.director.instances, key=lambda router: router.state == "MASTER")  # a master's entry wins
+    is_remote = {address.partition("/")[0]: router.state != "MASTER" for router in routers for address in router.addresses}
+    writer.gauge(
+        "relevo_service_standby",
+        "Whether this node is a backup for the virtual server. Its active connections are then copies of the master's.",
+        [(_service_labels(service), is_remote.get(service.address, only_receives)) for service in snapshot.balancer.services],
+    )
 
 
 def _handshakes(writer: MetricsWriter, servers: list[tuple[str, ServerSnapshot]]) -> None:

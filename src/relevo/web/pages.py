@@ -105,7 +105,9 @@ def _service(view: View, state: State) -> Content:
             *explain.not_master_here(state.snapshot, service.of),
         ],
         "plots": [
-            (translate(label, view.language), view_models.plot(samples, field), in_bytes) for label, field, in_bytes in PLOTS
+            (translate(label, view.language), view_models.plot(samples, field), in_bytes)
+            for label, field, in_bytes in PLOTS
+            if field != "bytes_out" or service.of.replies_measured
         ],
         "page": view_models.servers(service, number, view.parameter("find"), now),
         "kept": {"name": view.parameter("name")},

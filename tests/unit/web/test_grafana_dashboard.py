@@ -46,16 +46,37 @@ def test_promtool_accepts_every_query(tmp_path: Path) -> None:
 def test_clusters_with_the_same_addresses_and_names_stay_apart_in_every_panel(tmp_path: Path) -> None:
     labels = 'job="relevo",instance="lb1",vrrp_instance="VI_1",local_address="192.0.2.80",remote_address="10.0.0.1"'
     names = {name for query in QUERIES for name in re.findall(r"\brelevo_\w+", query)}
+    zero = ("relevo_server_up", "relevo_service_standby")
     series = [
-        {"series": f'{name}{{cluster="{cluster}",{labels},state="{state}"}}', "values": f"{int(name != 'relevo_server_up')}+0x10"}
+        {"series": f'{name}{{cluster="{cluster}",{labels},state="{state}"}}', "values": f"{int(name not in zero)}+0x10"}
         for cluster in ("paris", "rome")
         for name in names
         for state in (("MASTER", "FAULT") if name == "relevo_vrrp_state" else ("",))
     ]
     both = [{"labels": f'{{cluster="{cluster}"}}', "value": 1} for cluster in ("paris", "rome")]
-    filled = (re.sub(r"\$[a-z]+", ".*", re.sub(r"\$__\w+", "5m", query)) for query in QUERIES)
-    cases = [{"expr": f"count by (cluster) ({query})", "eval_time": "9m", "exp_samples": both} for query in filled]
-    file = tmp_path / "test.yml"
+    assert_results(tmp_path, series, {f"count by (cluster) ({query})": both for query in QUERIES})
+
+
+def test_copies_on_the_backup_and_unmeasured_replies_are_not_shown(tmp_path: Path) -> None:
+    series = [
+        {"series": f'relevo_{name}{{instance="{node}",local_address="192.0.2.80"}}', "values": f"{value}+0x10"}
+        for node, standby in (("lb1", 0), ("lb2", 1))
+        for name, value in (("service_standby", standby), ("server_connections_active", 10), ("server_outgoing_bytes_total", 0))
+    ]
+    ten = [{"labels": "{}", "value": 10}]
+    active = {f"sum({query})": ten for query in QUERIES if "connections_active" in query}
+    replies: dict[str, Any] = {query: [] for query in QUERIES if "outgoing_bytes" in query}
+    assert (len(active), len(replies)) == (2, 1)
+    assert_results(tmp_path, series, active | replies)
+
+
+def assert_results(directory: Path, series: list[dict[str, str]], expected: dict[str, Any]) -> None:
+    """Check with promtool that each query returns the expected samples if all nodes are selected."""
+    cases = [
+        {"expr": re.sub(r"\$[a-z]+", ".*", re.sub(r"\$__\w+", "5m", query)), "eval_time": "9m", "exp_samples": samples}
+        for query, samples in expected.items()
+    ]
+    file = directory / "test.yml"
     file.write_text(json.dumps({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": cases}]}))
     done = subprocess.run([program("promtool"), "test", "rules", str(file)], capture_output=True, check=False)
     assert done.returncode == 0, done.stdout.decode() + done.stderr.decode()

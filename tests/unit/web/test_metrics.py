@@ -1,17 +1,19 @@
-"""The metrics never contain duplicate series."""
+"""The metrics never contain duplicate series, and describe masters and backups correctly."""
 
 from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
 from relevo.model.certificate import Certificate
+from relevo.model.service_table import SyncRole, SyncState
 from relevo.observe.health import health_of
-from relevo.observe.snapshot import CheckSnapshot, Snapshot
+from relevo.observe.snapshot import CheckSnapshot, Snapshot, VrrpSnapshot
 from relevo.web.metrics import exposition
-from tests.unit.observe.test_health import EXPIRED, NOW, node, server, service
+from tests.unit.observe.test_health import BEHIND, EXPIRED, NOW, instance, node, server, service
 
 
 def samples(snapshot: Snapshot, name: str) -> list[tuple[dict[str, str], float]]:
@@ -42,3 +44,24 @@ def test_two_problems_of_one_subject_are_one_series() -> None:
     assert samples(shown, "relevo_problem") == [
         ({"level": "warning", "kind": "certificate_ends", "subject": "certificate shop.example.com"}, 1.0)
     ]
+
+
+@pytest.mark.parametrize(
+    ("sync", "value"),
+    [
+        (SyncState(roles=(SyncRole.MASTER,), in_sync=False), 1),
+        (SyncState(roles=(SyncRole.BACKUP,), in_sync=True), 1),
+        (SyncState(roles=(SyncRole.BACKUP,), in_sync=False), 0),
+        (SyncState(roles=tuple(SyncRole), in_sync=False, directors=(BEHIND,)), 0),
+    ],
+)
+def test_only_a_node_that_may_be_missing_connections_is_out_of_sync(sync: SyncState, value: int) -> None:
+    assert samples(node(balancer={"sync": sync}), "relevo_sync_in_sync") == [({}, value)]
+
+
+@pytest.mark.parametrize(("state", "role", "standby"), [("MASTER", SyncRole.BACKUP, [0, 1]), ("BACKUP", SyncRole.MASTER, [1, 0])])
+def test_standby_follows_the_vip_or_else_the_sync_role(state: str, role: SyncRole, standby: list[int]) -> None:
+    services = replace(service(server(1)), address="192.0.2.80"), replace(service(server(1)), address="0.0.0.0", mark=7)
+    shown = node(*services, balancer={"sync": SyncState(roles=(role,))})
+    shown = replace(shown, director=VrrpSnapshot(instances=(instance(state=state),)))
+    assert [value for _, value in samples(shown, "relevo_service_standby")] == standby

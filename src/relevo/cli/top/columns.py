@@ -113,7 +113,14 @@ HALF_OPEN: Final = Column(
 )
 NEW: Final = _numeric_column("c", "new/s", 7, lambda row: row.connections_per_s, "{:.1f}".format)
 BYTES_IN: Final = _numeric_column("i", "in/s", 6, lambda row: row.bytes_in_per_s, _size)
-BYTES_OUT: Final = _numeric_column("o", "out/s", 6, lambda row: row.bytes_out_per_s, _size)
+BYTES_OUT: Final = Column(
+    "o",
+    "out/s",
+    6,
+    lambda row: _size(row.bytes_out_per_s) if row.server.replies_measured else "-",
+    sort_key=lambda row: -row.bytes_out_per_s,
+    right_aligned=True,
+)
 REASON: Final = Column("", "last check", 0, lambda row: row.reason)
 
 COLUMNS: Final = (VIRTUAL, REAL, STATE, WEIGHT, ACTIVE, HALF_OPEN, NEW, BYTES_IN, BYTES_OUT, REASON)

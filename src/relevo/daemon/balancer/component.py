@@ -224,9 +224,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 self._record_quorum(message)
             case Drained():
                 self._drained.set()
-            case Synced(synced=synced):
-                self.daemon.history_store.add(EventKind.SYNC, "connections", "in sync" if synced else "not in sync")
-                self.daemon.broadcast(message)
+            case ipc_messages.SyncChanged(in_sync=in_sync):
+                self.daemon.history_store.add(EventKind.SYNC, "connections", "in sync" if in_sync else "not in sync")
             case PlaneReady():
                 self._read_access_files()
                 self.daemon.broadcast(message)

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Final
 
+from relevo.daemon.balancer.ipc_messages import SyncChanged
 from relevo.errors import PlaneError
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident
@@ -17,6 +18,8 @@ from relevo.planes.interface import Plane
 
 FINISH_TIMEOUT_S: Final = 3.0
 """The limit for the last sync before an exit. The supervisor kills the worker after ``child_wait_time``, by default 5 s."""
+TAKEOVER_S: Final = 2.0
+"""Seconds before a loss of sync is logged. The loss of the master also ends the sync, and this node may be about to take over."""
 
 
 class SyncControl:
@@ -26,6 +29,7 @@ class SyncControl:
         self._plane = plane
         self._send = send
         self._is_configured = self._was_master = False
+        self._loss_report: asyncio.Task[None] | None = None
 
     async def configure(self, task: SyncTask | None) -> str:
         """Run connection sync as ``task`` requires, or stop it with ``None``. Return the error, or an empty string."""
@@ -56,6 +60,24 @@ class SyncControl:
         self._send(Incident(f"the last connection sync is incomplete: {reason}", kind=IncidentKind.AT_STOP))
 
     def _report(self, in_sync: bool) -> None:
+        """Inform VRRP at once. Log a loss of sync only if it lasts."""
+        self._send(Synced(in_sync))
+        if self._loss_report is not None:
+            self._loss_report.cancel()
+        if in_sync:
+            self._log(in_sync=True)
+        else:
+            self._loss_report = asyncio.create_task(self._log_lasting_loss(), name="loss of sync")
+
+    async def _log_lasting_loss(self) -> None:
+        await asyncio.sleep(TAKEOVER_S)
+        with contextlib.suppress(PlaneError, OSError):  # the loss is logged if the state cannot be read
+            state = await self._plane.sync_state(counted=False)
+            if state is None or not state.is_behind:
+                return
+        self._log(in_sync=False)
+
+    def _log(self, *, in_sync: bool) -> None:
         state = "all of the master's connections are on this node" if in_sync else "this node may be missing connections"
         self._send(Log(f"connection sync: {state}"))
-        self._send(Synced(in_sync))
+        self._send(SyncChanged(in_sync))

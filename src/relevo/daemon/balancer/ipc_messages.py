@@ -57,6 +57,12 @@ class ResultsChanged(msgspec.Struct, frozen=True, tag=True):
     removed: tuple[CheckKey, ...]
 
 
+class SyncChanged(msgspec.Struct, frozen=True, tag=True):
+    """A change of the connection sync state for the event history. Unlike ``Synced``, it is not sent for a takeover."""
+
+    in_sync: bool
+
+
 class SnapshotResponse(Response, frozen=True, tag=True):
     snapshot: BalancerSnapshot
 
@@ -112,6 +118,7 @@ FromWorker = (
     | ServiceStatus
     | Drained
     | Synced
+    | SyncChanged
     | ShutdownNotice
     | ResultsChanged
     | SnapshotResponse
