@@ -39,7 +39,7 @@ from relevo.host.files.run_dir import directory_of_daemon
 from relevo.model.process import process_label
 from relevo.model.service_table import Handshakes, ShieldState
 from relevo.observe.drop_reasons import DESCRIPTIONS
-from relevo.observe.explain import MAX_LISTED, explain, format_duration, remarks, state_of_server
+from relevo.observe.explain import MAX_LISTED, explain, format_duration, format_milliseconds, remarks, state_of_server
 from relevo.observe.health import health_of
 from relevo.observe.plan_text import pluralise
 from relevo.observe.service_names import all_names, similar, title
@@ -359,6 +359,9 @@ def _server_line(server: ServerSnapshot, now: float) -> str:
     if server.handshakes is not None and (server.handshakes.failed or server.handshakes.refused):
         notes.append(f"handshakes: {server.handshakes.failed} failed, {server.handshakes.refused} refused")
     notes += [_check_text(check, now) for check in server.checks] or ["none"]
+    if server.failed_checks or server.state_changes:
+        totals = f"{pluralise(server.failed_checks, 'failed check')}, {pluralise(server.state_changes, 'state change')}"
+        notes.append(totals + (f", downtime {format_duration(server.downtime_s)}" if server.downtime_s else ""))
     counts = f"{server.established:>7} {'-' if server.half_open is None else server.half_open:>9} {server.connections:>9}"
     return f"  {server.endpoint:<24} {padded} {server.weight:>6} {counts}  {'; '.join(notes)}"
 
@@ -368,4 +371,5 @@ def _check_text(check: CheckSnapshot, now: float) -> str:
         return f"{check.kind} {check.last_result}"
     if check.last_at is None:
         return f"{check.kind} not run yet"
-    return f"{check.kind} {check.last_result}, {format_duration(now - check.last_at)} ago"
+    took = "" if check.duration_s is None else f", took {format_milliseconds(check.duration_s)}"
+    return f"{check.kind} {check.last_result}{took}, {format_duration(now - check.last_at)} ago"

@@ -269,14 +269,14 @@ class PoolMachine:
         """Carry a server's state over a reload, and report its changes. ``before`` is ``None`` for a new server."""
         server = health.server
         if previous is None:
-            health.record_transition(now)
+            health.begin_state(now)
             health.awaits_first_result = not health.up
             return self._report_change(server, True, BY_RELOAD, Reason(Why.ADDED)) if health.up else []
+        health.continue_from(previous)
         if previous.up is not health.up:
             health.record_transition(now)
             reason = Reason(Why.CHECK_REMOVED) if health.up else next(iter(health.failing.values()))
             return self._report_change(server, health.up, BY_RELOAD, reason)
-        health.continue_from(previous)
         return [self._weight_line(health, previous.weight)] if health.up and previous.weight != health.weight else []
 
     def _reload_sorry(self, old: Endpoint | None) -> list[Effect]:

@@ -39,6 +39,12 @@ class ServerHealth(msgspec.Struct):
     """Whether the server started as down (``alpha``), and no check has reported a result yet."""
     step: int = SLOW_START_STEPS
     """The progress of the slow start; ``SLOW_START_STEPS`` when it is over."""
+    failed_checks: int = 0
+    """The number of failed check results, including those that a retry made harmless."""
+    state_changes: int = 0
+    """How often the server has entered or left service."""
+    past_downtime_s: float = 0.0
+    """The total duration of the outages that have ended."""
 
     @property
     def passes(self) -> bool:
@@ -78,13 +84,26 @@ class ServerHealth(msgspec.Struct):
         weight = self.weight
         return weight if self.step == SLOW_START_STEPS or not weight else max(1, weight * self.step // SLOW_START_STEPS)
 
+    def downtime_s(self, now: float) -> float:
+        """Return the total time out of service. The wait for the first result (``alpha``) is not an outage."""
+        return self.past_downtime_s + (0.0 if self.up or self.awaits_first_result else max(0.0, now - self.since))
+
     def record_transition(self, now: float) -> None:
         """Record that the server has just entered or left service."""
+        if not self.awaits_first_result:
+            self.state_changes += 1
+            self.past_downtime_s += now - self.since if self.up else 0.0
+        self.begin_state(now)
+
+    def begin_state(self, now: float) -> None:
+        """Start the time in the current state, and the slow start."""
         self.since, self.awaits_first_result = now, False
         self.step = 1 if self.server.slow_start_s else SLOW_START_STEPS
 
     def continue_from(self, previous: ServerHealth) -> None:
-        """Copy the timestamps and the slow start progress from the same server before a reload."""
+        """Copy the timestamps, the counters and the slow start progress from the same server before a reload."""
+        self.failed_checks, self.state_changes = previous.failed_checks, previous.state_changes
+        self.past_downtime_s = previous.past_downtime_s
         self.since, self.awaits_first_result = previous.since, previous.awaits_first_result
         self.step = previous.step if self.server.slow_start_s else SLOW_START_STEPS
 

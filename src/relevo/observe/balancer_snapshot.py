@@ -6,6 +6,7 @@ is missing from the data plane has weight 0 and no traffic. This module is read-
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -35,6 +36,7 @@ class ServiceView(msgspec.Struct, frozen=True):
     balancer: Balancer
     observed: Mapping[ServiceKey, ServiceState]
     offset: float
+    now: float = msgspec.field(default_factory=time.monotonic)
 
     def services(self) -> tuple[ServiceSnapshot, ...]:
         """Return a snapshot of each virtual server; a group yields one for each member."""
@@ -129,6 +131,9 @@ class ServiceView(msgspec.Struct, frozen=True):
             packets_in=state.traffic.packets_in,
             packets_out=state.traffic.packets_out,
             since_at=health.since + self.offset,
+            failed_checks=health.failed_checks,
+            state_changes=health.state_changes,
+            downtime_s=health.downtime_s(self.now),
             sorry=sorry,
             source=server.source,
             order=str(override) if override else "",
@@ -156,6 +161,7 @@ class ServiceView(msgspec.Struct, frozen=True):
             last_result=str(result),
             why=result if isinstance(result, Reason) else UNSET,
             last_at=None if machine.last_at is None else machine.last_at + self.offset,
+            duration_s=runner.duration_s,
             awaited=runner.is_pending,
             suspended=runner.suspended,
             certificate=None if last is None else last.certificate,

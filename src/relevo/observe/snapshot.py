@@ -235,6 +235,8 @@ class CheckSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Last result: the failure reason, or ``ok``; empty before the first result."""
     last_at: float | None = None
     """Time of the last result; ``None`` before the first result."""
+    duration_s: float | None = None
+    """Duration of the last probe; ``None`` before the first result, and for file checks and BFD checks."""
     awaited: bool = False
     """Whether the first result is pending. Always false for suspended checks, file checks and BFD checks."""
     suspended: bool = False
@@ -289,6 +291,12 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Packets received from the server."""
     since_at: float
     """When the server last changed between up and down."""
+    failed_checks: int = 0
+    """Total failed health checks, including those that were retried. This and the next two counters survive a reload."""
+    state_changes: int = 0
+    """Total changes between up and down."""
+    downtime_s: float = 0.0
+    """Total time for which the server was down or in maintenance, including a current outage."""
     sorry: bool = False
     """Whether this is the sorry server."""
     source: str = ""
@@ -319,6 +327,11 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     def established(self) -> int:
         """Active connections without the half-open ones, as far as the data plane counts those."""
         return max(0, self.active - (self.half_open or 0))
+
+    @property
+    def check_duration_s(self) -> float | None:
+        """The longest duration of the last probe of any check; ``None`` if no probe has finished."""
+        return max((check.duration_s for check in self.checks if check.duration_s is not None), default=None)
 
     @property
     def replies_measured(self) -> bool:

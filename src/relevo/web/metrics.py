@@ -240,6 +240,7 @@ def _services(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
         lambda server: server.bytes_out,
     )
     _handshakes(writer, labelled_servers)
+    _check_statistics(writer, labelled_servers)
 
     checks: dict[str, bool] = {}  # a server's checks of one type share a series, which is 1 if all of them pass
     for server_labels, server in labelled_servers:
@@ -259,6 +260,30 @@ def _standby(writer: MetricsWriter, snapshot: Snapshot) -> None:
         "relevo_service_standby",
         "Whether this node is a backup for the virtual server. Its active connections are then copies of the master's.",
         [(_service_labels(service), is_remote.get(service.address, only_receives)) for service in snapshot.balancer.services],
+    )
+
+
+def _check_statistics(writer: MetricsWriter, labelled_servers: list[tuple[str, ServerSnapshot]]) -> None:
+    writer.gauge(
+        "relevo_server_check_duration_seconds",
+        "Duration of the real server's last health check, in seconds; with several checks, the longest duration.",
+        [(series, round(seconds, 6)) for series, server in labelled_servers if (seconds := server.check_duration_s) is not None],
+    )
+    servers = writer.for_each(labelled_servers)
+    servers.counter(
+        "relevo_server_checks_failed",
+        "Total number of failed health checks of the real server, including those that were retried.",
+        lambda server: server.failed_checks,
+    )
+    servers.counter(
+        "relevo_server_state_changes",
+        "Total number of changes of the real server between up and down.",
+        lambda server: server.state_changes,
+    )
+    servers.counter(
+        "relevo_server_downtime_seconds",
+        "Total time for which the real server was down or in maintenance, in seconds.",
+        lambda server: round(server.downtime_s, 3),
     )
 
 

@@ -18,6 +18,7 @@ from jinja2 import DictLoader, Environment, StrictUndefined
 from markupsafe import Markup
 
 from relevo.host.files import release_archive
+from relevo.observe.explain import format_duration, format_milliseconds
 from relevo.observe.rate_history import scaled
 from relevo.observe.service_names import display_name
 from relevo.web.i18n import translate, translate_message
@@ -71,6 +72,7 @@ class Templates:
             auto_reload=False,
         )
         self._environment.filters.update(iso=_iso, clock=_clock, number=_number, bytes=_bytes, spelled=display_name)
+        self._environment.filters.update(duration=format_duration, milliseconds=format_milliseconds)
         self._environment.globals["static"] = self._static_url
         self.version = sha256(b"".join([*self.static.values(), *map(str.encode, sources.values())])).hexdigest()[:8]
         for name in sources:  # compiled while modules can still be imported

@@ -154,3 +154,11 @@ def test_port_range_is_merged_except_for_a_differing_port(monkeypatch: pytest.Mo
     lines = [line.split() for line in CliRunner().invoke(command, []).stdout.splitlines()]
     assert [words[1] for words in lines if words[:1] == ["TCP"]] == ["192.0.2.80:8000-8004", "192.0.2.80:8005", "192.0.2.80:8006"]
     assert ["10.0.0.1:0", "UP", "1", "10", "-", "0", "none"] in lines
+
+
+def test_server_line_shows_check_duration_and_totals() -> None:
+    check = CheckSnapshot(kind="HTTP_GET", target="x", up=True, state="up", last_result="ok", last_at=NOW - 1, duration_s=2.502)
+    flaky = server(1, checks=(check,), failed_checks=83, state_changes=2, downtime_s=9.5)
+    assert status._server_line(flaky, NOW).endswith(
+        "ok, took 2502 ms, 1.0 s ago; 83 failed checks, 2 state changes, downtime 9.5 s"
+    )

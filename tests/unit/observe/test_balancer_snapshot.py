@@ -1,16 +1,18 @@
 """Tests of virtual server and real server snapshots."""
 
+import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from relevo.fsm.check import Result
+from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint, Forwarding, Protocol, ServerMode, ServerOverride, ServiceKey
 from relevo.model.reason import Reason, Why
 from relevo.model.service_table import Traffic
-from relevo.node.balancer.inputs import ProbeFinished, UseOverrides
+from relevo.node.balancer.balancer import Balancer
+from relevo.node.balancer.inputs import ProbeFinished, UseConfiguration, UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.health import health_of
-from tests.unit.node.balancer.test_balancer import Scenario, at, server, service
+from tests.unit.node.balancer.test_balancer import Scenario, at, configuration_of, server, service, tcp
 from tests.unit.observe.test_health import node
 
 
@@ -82,3 +84,44 @@ def test_server_snapshot_has_override_user_time_and_reason():
     ((drained, other),) = (virtual.servers for virtual in service_snapshots(story))
     assert (drained.order, drained.ordered_by, drained.ordered_at, drained.order_reason) == ("drain", "anna", 5.0, "disk swap")
     assert (other.order, other.ordered_by, other.ordered_at, other.order_reason) == ("", "", None, "")
+
+
+def check_statistics(story):
+    (virtual,) = ServiceView(story.host.balancer, {}, 0.0, story.host.now).services()
+    return [(real.failed_checks, real.state_changes, real.downtime_s) for real in virtual.servers]
+
+
+def test_failed_checks_state_changes_and_downtime_survive_a_reload():
+    story = Scenario(service(server(1), server(2))).wait(2.0)
+    story.dead = {at(1)}
+    story.wait(20.0)
+    [(failed, changes, downtime_s), healthy] = check_statistics(story)
+    down_at = story.host.now - downtime_s
+    assert (failed > 2, changes, 2.0 < down_at < 10.0, healthy) == (True, 1, True, (0, 0, 0.0))
+
+    story.dead = set()
+    story.reload(service(server(1), server(2), server(3)))
+    assert check_statistics(story) == [(failed, 1, downtime_s), healthy, healthy]
+    (virtual,) = service_snapshots(story.wait(20.0))
+    assert check_statistics(story)[0] == (failed, 2, pytest.approx(virtual.servers[0].since_at - down_at))
+
+
+def test_wait_for_the_first_result_is_not_downtime():
+    story = Scenario(service(server(1, tcp(1, alpha=True)))).wait(0.5)
+    assert check_statistics(story) == check_statistics(story.wait(10.0)) == [(0, 0, 0.0)]
+
+
+def test_retried_failure_is_counted_and_the_probe_is_timed():
+    balancer = Balancer(lambda: 0.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
+    for result, duration_s in (
+        (Result(), 0.1),
+        (Result(Failure.TIMEOUT), 3.0),
+        (Result(), 2.5),
+        (Result.not_run("no port"), 0.0),
+    ):
+        started_at = balancer.deadline()
+        [probe] = balancer.expire(started_at)
+        balancer.receive(ProbeFinished(probe.key, result), started_at + duration_s)
+    (real,) = ServiceView(balancer, {}, 0.0).services()[0].servers
+    assert (real.failed_checks, real.state_changes, real.check_duration_s) == (1, 0, pytest.approx(2.5))

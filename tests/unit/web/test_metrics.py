@@ -65,3 +65,15 @@ def test_standby_follows_the_vip_or_else_the_sync_role(state: str, role: SyncRol
     shown = node(*services, balancer={"sync": SyncState(roles=(role,))})
     shown = replace(shown, director=VrrpSnapshot(instances=(instance(state=state),)))
     assert [value for _, value in samples(shown, "relevo_service_standby")] == standby
+
+
+def test_check_statistics_are_exported_and_an_unknown_duration_has_no_series() -> None:
+    checks = tuple(CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="up", duration_s=took) for took in (2.5, 0.1, None))
+    shown = node(service(server(1, checks=checks, failed_checks=83, state_changes=2, downtime_s=9.5), server(2, checks=())))
+    names = "check_duration_seconds", "checks_failed_total", "state_changes_total", "downtime_seconds_total"
+    assert [[value for _, value in samples(shown, f"relevo_server_{name}")] for name in names] == [
+        [2.5],
+        [83, 0],
+        [2, 0],
+        [9.5, 0],
+    ]

@@ -80,6 +80,10 @@ class CheckRunner(msgspec.Struct, eq=False):
     machine: CheckMachine
     running: bool = False
     """Whether its probe is running."""
+    started_at: float = 0.0
+    """When its latest probe started."""
+    duration_s: float | None = None
+    """How long the probe of its last result took."""
     has_result: bool = False
     """Whether it has a result with its current settings, which an identical check may therefore copy."""
     weight: Weight | None = None
@@ -146,7 +150,7 @@ class Checks:
                 if self._is_scheduled(at, runner):
                     runner.machine.expire(max(at, now))  # ``at`` may exceed ``now`` by a rounding error
                     self._late.append(max(0.0, now - at))
-                    runner.running = True
+                    runner.running, runner.started_at = True, now
                     yield runner
 
     def finish(self, key: CheckKey, result: Result, now: float) -> list[tuple[CheckRunner, list[checking.Effect]]]:
@@ -165,6 +169,8 @@ class Checks:
                 changes.append((follower, follower.machine.receive(result, now)))
         self._schedule(runner)
         for affected, effects in changes:
+            if result.asked:
+                affected.duration_s = now - runner.started_at
             if effects and affected.machine.state is checking.UP and isinstance(affected.check, MiscCheck):
                 self._recheck_previous_primary(affected, now)
         return changes
@@ -352,6 +358,7 @@ class Checks:
         """
         if is_new and runner.machine.is_unproven:
             runner.machine, runner.weight, runner.has_result = leader.machine.copy(), leader.weight, True
+            runner.duration_s = leader.duration_s
             return
         due = runner.machine.deadline()
         if due is not None:

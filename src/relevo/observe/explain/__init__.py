@@ -10,7 +10,7 @@ sentence may be reworded, together with its translation in ``web/locale``: progr
 """
 
 from relevo.observe.explain.routers import WAITING, instance, recently_dropped, route
-from relevo.observe.explain.sentence import Sentence, format_duration
+from relevo.observe.explain.sentence import Sentence, format_duration, format_milliseconds
 from relevo.observe.explain.servers import override_text, remarks, server, state_of_server
 from relevo.observe.explain.services import (
     firewall,
@@ -30,6 +30,7 @@ __all__ = [
     "explain",
     "firewall",
     "format_duration",
+    "format_milliseconds",
     "inactive_instance",
     "instance",
     "is_filtering",

@@ -39,3 +39,8 @@ def format_duration(seconds: float) -> str:
         if whole >= size:
             return f"{whole // size} {unit} {whole % size // part} {smaller}"
     return f"{whole} s"
+
+
+def format_milliseconds(seconds: float) -> str:
+    """Format the duration of a health check. One unit for all values makes servers easy to compare."""
+    return f"{seconds * 1000:.{1 if seconds < 0.01 else 0}f} ms"

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 from relevo.model.reason import Reason, Why
 from relevo.observe.certificates import format_date
-from relevo.observe.explain.sentence import Sentence, format_duration
+from relevo.observe.explain.sentence import Sentence, format_duration, format_milliseconds
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot
 
 
@@ -51,8 +51,21 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
             failed=real.handshakes.failed,
             refused=real.handshakes.refused,
         )
+    yield from _check_statistics(real)
     yield from (_check(check, now) for check in real.checks)
     yield from _certificates(real)
+
+
+def _check_statistics(real: ServerSnapshot) -> Iterator[Sentence]:
+    if real.failed_checks or real.state_changes:
+        yield Sentence(
+            "Failed checks: {failed}. State changes: {changes}. Total downtime: {time}.",
+            failed=real.failed_checks,
+            changes=real.state_changes,
+            time=format_duration(real.downtime_s),
+        )
+    if real.check_duration_s is not None:
+        yield Sentence("Its last health check took {time}.", time=format_milliseconds(real.check_duration_s))
 
 
 def _certificates(real: ServerSnapshot) -> Iterator[Sentence]:
