@@ -161,3 +161,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, vrrp_instance: VI_1}
             exp_annotations: {summary: "a sent an advert more than one interval late; the host may be overloaded"}
+  # Node a is elected, and crashes after five minutes. Another cluster has the same address and keeps its master.
+  - interval: 10s
+    input_series:
+      - {series: 'relevo_vrrp_master{vrrp_instance="VI_1", address="192.0.2.1/24", instance="a", cluster="x"}', values: 0x3 1x26 stale}
+      - {series: 'relevo_vrrp_master{vrrp_instance="VI_1", address="192.0.2.1/24", instance="b", cluster="x"}', values: 0x30 1x90}
+      - {series: 'relevo_vrrp_master{vrrp_instance="VI_1", address="192.0.2.1/24", instance="c", cluster="y"}', values: 1x120}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RelevoFailover}
+      - eval_time: 6m
+        alertname: RelevoFailover
+        exp_alerts:
+          - exp_labels: {severity: warning, vrrp_instance: VI_1, address: 192.0.2.1/24, instance: b, cluster: x}
+            exp_annotations: {summary: "VI_1 failed over to b; run relevo explain VI_1 there"}
+      - {eval_time: 16m, alertname: RelevoFailover}

@@ -27,6 +27,16 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.vrrp_instance }} has a split brain: two masters hold {{ $labels.address }}"
+      # A node became master, and another node was master before. The first election of a cluster does not match.
+      - alert: RelevoFailover
+        expr: >-
+          relevo_vrrp_master == 1
+          and on (cluster, vrrp_instance, address)
+            count by (cluster, vrrp_instance, address) (max_over_time(relevo_vrrp_master[10m]) == 1) > 1
+          and on (cluster, vrrp_instance, address) sum by (cluster, vrrp_instance, address) (relevo_vrrp_master) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.vrrp_instance }} failed over to {{ $labels.instance }}; run relevo explain {{ $labels.vrrp_instance }} there"
       - alert: RelevoServiceDown
         expr: relevo_problem{kind=~"service_down|service_on_sorry_server"}
         for: 30s

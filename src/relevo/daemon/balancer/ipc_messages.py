@@ -153,6 +153,8 @@ class CheckEnded(msgspec.Struct, frozen=True, tag=True):
     reason: str = ""
     attempted: bool = True
     """False if the command was not run because this node is temporarily out of resources."""
+    output: str = ""
+    """The last line that the command printed, escaped and truncated."""
 
 
 class DryRunChecks(msgspec.Struct, frozen=True, tag=True):

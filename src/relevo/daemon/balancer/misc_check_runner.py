@@ -12,7 +12,7 @@ from relevo.daemon.balancer.ipc_messages import CancelCheck, CheckEnded, RunChec
 from relevo.errors import HostError
 from relevo.fsm.reporting import Reporter, raise_or_clear
 from relevo.host.processes.resolve_script import Command, prepare, script_of, start_error
-from relevo.host.processes.run_command import CommandResult, Outcome, run_command
+from relevo.host.processes.run_command import CommandResult, Outcome, run_with_last_line
 from relevo.model import Configuration, Script
 from relevo.model.checks import MiscCheck
 from relevo.model.problem_kinds import Kind
@@ -92,10 +92,8 @@ class MiscCommands:
             self._send(CheckEnded(number, None, "the command cannot run"))
             return
         async with self._slots:
-            result = await run_command(
-                command.argv, timeout_s=check.timeout_s, identity=command.identity, starting=self._starting
-            )
-        self._send(_response(number, result))
+            result, output = await run_with_last_line(command, check.timeout_s, self._starting)
+        self._send(_response(number, result, output))
 
     def _forget(self, number: int, task: asyncio.Task[None]) -> None:
         if self._running.get(number) is task:  # a restarted balancer reuses numbers from 1
@@ -122,11 +120,11 @@ def _name(script: Script) -> str:
     return f"MISC_CHECK {script.argv[0]}"
 
 
-def _response(number: int, result: CommandResult) -> CheckEnded:
+def _response(number: int, result: CommandResult, output: str) -> CheckEnded:
     match result.outcome:
         case Outcome.EXITED:
-            return CheckEnded(number, result.number, result.reason)
+            return CheckEnded(number, result.number, result.reason, output=output)
         case Outcome.NOT_STARTED:
             return CheckEnded(number, None, result.reason, attempted=result.number not in RESOURCE_ERRORS)
         case _:
-            return CheckEnded(number, -1, result.reason)
+            return CheckEnded(number, -1, result.reason, output=output)

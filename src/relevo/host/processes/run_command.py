@@ -1,6 +1,7 @@
 """Runs one command: as a given user, in its own session, with a timeout. No shell parses its arguments.
 
     run_command                returns how the command ended
+    run_with_last_line         also returns the last line that it printed
     run_for_error              returns why it failed, with the last line of its standard error
     run_for_output             returns its standard output
     start, terminate_session   start and stop a long-running command
@@ -67,6 +68,7 @@ async def run_command(
     timeout_s: float,
     identity: Identity | None = None,
     starting: asyncio.Semaphore | None = None,
+    stdout: int = asyncio.subprocess.DEVNULL,
     stderr: int = asyncio.subprocess.DEVNULL,
 ) -> CommandResult:
     """Run ``argv`` to completion; ``argv[0]`` is a path. Arguments are passed unchanged.
@@ -81,16 +83,32 @@ async def run_command(
         return _open_once(argv[0].removeprefix(FILE_REDIRECTION).strip())
     try:
         async with starting or contextlib.nullcontext():
-            process = await start(argv, identity, stderr=stderr)
+            process = await start(argv, identity, stdout=stdout, stderr=stderr)
     except HostError as error:
         return not_started(str(error), getattr(error.__cause__, "errno", None) or 0)
     return await _wait(process, timeout_s)
 
 
+async def run_with_last_line(command: Command, timeout_s: float, starting: asyncio.Semaphore) -> tuple[CommandResult, str]:
+    """Run a command; return its result and the last line of its standard output and standard error, escaped and truncated."""
+    try:
+        tail = OutputTail()
+    except OSError as error:
+        return not_started(error.strerror or str(error), error.errno or 0), ""
+    try:
+        pipe = tail.write_end
+        result = await run_command(
+            command.argv, timeout_s=timeout_s, identity=command.identity, starting=starting, stdout=pipe, stderr=pipe
+        )
+    finally:
+        line = await tail.close()
+    return result, line
+
+
 async def run_for_error(command: Command, timeout_s: float) -> str:
     """Run a command; return the failure reason with the last line of its standard error, or an empty string on success."""
     try:
-        stderr_tail = StderrTail()
+        stderr_tail = OutputTail()
     except OSError as error:
         return not_started(error.strerror or str(error)).reason
     try:
@@ -270,16 +288,16 @@ async def _addresses(host: str, port: str, kind: int) -> Sequence[tuple[Any, ...
         return await asyncio.get_running_loop().getaddrinfo(encode_lossless(host), port, type=kind)
 
 
-# -- capturing the last line of standard error -------------------------------------------------------------------------
+# -- capturing the last line of the output -----------------------------------------------------------------------------
 
 
-STDERR_TAIL_BYTES: Final = 200
+TAIL_BYTES: Final = 200
 _PIPE_SIZE: Final = 1 << 16
 """Capacity of a pipe (pipe(7)): one read empties it."""
 
 
-class StderrTail:
-    """Captures the end of a command's standard error through a pipe; ``write_end`` is passed to the command.
+class OutputTail:
+    """Captures the end of a command's output through a pipe; ``write_end`` is passed to the command.
 
     A script may start a daemon that inherits the pipe, and that would die of SIGPIPE if the pipe had no reader.
     """
@@ -310,7 +328,7 @@ class StderrTail:
             data = os.read(self._read_end, _PIPE_SIZE)
         except BlockingIOError:
             return False
-        self._kept = (self._kept + data)[-STDERR_TAIL_BYTES:]
+        self._kept = (self._kept + data)[-TAIL_BYTES:]
         return not data
 
     async def _drain_in_background(self) -> None:

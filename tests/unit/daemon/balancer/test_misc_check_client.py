@@ -114,6 +114,23 @@ def test_exit_status_is_reported(tmp_path: Path) -> None:
     assert lines == []
 
 
+@pytest.mark.parametrize(
+    ("text", "detail"),
+    [
+        ("echo first; echo replica lags; exit 1", "exited with status 1: replica lags"),
+        ("echo denied >&2; exit 1", "exited with status 1: denied"),
+        (r"printf '\033[2J<b>\377\r{0}'; exit 1", r"exited with status 1: \x1b[2J<b>\xff\x0d{0}"),
+        ("printf %0999999d 0; exit 1", "exited with status 1: " + "0" * 200),
+        ("echo fine", ""),
+    ],
+)
+def test_failure_includes_the_last_line_of_output_as_bounded_text(tmp_path: Path, text: str, detail: str) -> None:
+    check, checks = misc(script(tmp_path, text)), MiscChecks(lambda _: None)
+    checks.start(KEY, check)
+    (response,), _ = run(file(check), run_request())
+    assert [result.detail for _, result in checks.ended(response)] == [detail]
+
+
 def test_command_is_killed_after_its_timeout(tmp_path: Path) -> None:
     sent, _ = run(file(misc(script(tmp_path, "sleep 100 & wait"), timeout_s=0.2)), run_request())
     assert (sent[0].status, sent[0].reason) == (-1, "timed out after 0.2 s and was killed")
