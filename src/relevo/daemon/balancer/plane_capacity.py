@@ -32,12 +32,13 @@ class PlaneCapacity:
         self._failed_for: Configuration | None = None
         self._error = ""  # of the last attempt
         self._retry_at = 0.0
+        self._is_stopped = False
         self.is_resizing = False
         """Whether oversized services are about to fit. This is false during the retries of a failed resize."""
 
     def update(self, configuration: Configuration, observed: Iterable[ServiceState]) -> Mapping[ServiceKey, str]:
         """Start a resize if the configuration needs one. Return the services that do not fit now, with the reasons."""
-        if self._task is None:
+        if self._task is None and not self._is_stopped:
             is_retry = configuration is self._failed_for
             if not (sizes := self._plane.required_sizes(configuration)):
                 self._set_error("")
@@ -77,7 +78,8 @@ class PlaneCapacity:
             self._send(raise_or_clear(Kind.PLANE_LIMITED, subject, error, ask="relevo doctor"))
 
     async def stop(self) -> None:
-        """Cancel a running resize, and wait until its thread has left the data plane."""
+        """Cancel a running resize, and wait until its thread has left the data plane. No further resize starts."""
+        self._is_stopped = True
         if self._task is not None and self._task.cancel():
             await asyncio.wait({self._task})
         self._task, self.is_resizing = None, False

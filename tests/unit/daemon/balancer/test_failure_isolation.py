@@ -210,6 +210,17 @@ def test_server_is_removed_while_a_reload_waits_for_a_resize() -> None:
     asyncio.run(scenario())
 
 
+def test_stop_does_not_wait_for_a_resize() -> None:
+    async def scenario() -> None:
+        async with running(LimitedPlane(size=4, max_size=100)) as supervisor:
+            supervisor.outbox.put_nowait(Reload(1, configuration(8)))
+            await until(lambda: supervisor.of(PrepareResize))
+        assert [response.rejections for response in supervisor.of(ReloadSteps)] == [(TOO_MANY,)]
+        assert len(supervisor.of(PrepareResize)) == 1
+
+    asyncio.run(scenario())
+
+
 def test_failed_resize_is_a_problem_until_a_retry_succeeds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plane_capacity, "RESIZE_RETRY_S", 0.0)
 
