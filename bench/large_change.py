@@ -24,6 +24,8 @@ from bench.rig import SERVERS, VIP, Rig
 PORT, CHECK_PORT = 80, 81
 CHECK_INTERVAL_S = 0.1
 CLIENT_INTERVAL_S = 0.005
+CLIENT_TIMEOUT_S = 0.15
+"""Short, because a connection that is open while its server is removed gets no response."""
 IN_A_ROW = 4
 """With round robin, this many consecutive clients at the first server show that the second one has been removed."""
 TIMEOUT_S = 60.0
@@ -80,7 +82,7 @@ def wait_for_replies(rig: Rig, expected: bytes) -> float:
     while not replies.endswith(expected) and time.monotonic() - started < TIMEOUT_S:
         time.sleep(CLIENT_INTERVAL_S)
         try:
-            with rig.inside("client"), socket.create_connection((VIP, PORT), timeout=1) as connection:
+            with rig.inside("client"), socket.create_connection((VIP, PORT), CLIENT_TIMEOUT_S) as connection:
                 replies += connection.recv(1) or b"-"
         except OSError:
             replies += b"-"
