@@ -180,10 +180,10 @@ def _vary_paths(rng: random.Random, scenario: Scenario) -> Scenario:
     # The table of mh depends on the servers' addresses.
     mixed = scenario.forwarding is Forwarding.FULLNAT and scenario.scheduler != "mh" and rng.random() < 0.6
     forms = [form for form in OFFLOADED if form is not Form.WITHOUT_DF or scenario.protocol is Protocol.UDP]
-    steps = []
+    steps, share = [], 0.3 if mixed else 0.03  # these steps are slow, and matter most for translation
     for step in scenario.steps:
         # Whether 1500 bytes fit depends on the IP version, so IPVS is no reference for a translated packet of that size.
-        replaced = step.act in (Action.SEND, Action.ANSWER) and (rng.random() < 0.2 or (mixed and step.form is Form.LARGE))
+        replaced = step.act in (Action.SEND, Action.ANSWER) and (rng.random() < share or (mixed and step.form is Form.LARGE))
         steps.append(msgspec.structs.replace(step, form=rng.choice(forms)) if replaced else step)
     narrow = scenario.forwarding is not Forwarding.TUN and rng.random() < 0.5  # IPVS and Relevo fragment tunnels differently
     return msgspec.structs.replace(scenario, steps=tuple(steps), mixed_versions=mixed, narrow_paths=narrow)
