@@ -29,6 +29,7 @@ from relevo.errors import ControlError
 from relevo.host import libc
 from relevo.lab import servers
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, index_of, netlink
+from relevo.lab.topology import Service
 from relevo.observe.snapshot import Snapshot
 from relevo.planes.ebpf.layout import ServiceValue
 from relevo.planes.ebpf.mmap_array import MmapArray
@@ -197,7 +198,7 @@ def main() -> None:
 
 def measure(rack: Rack, namespaces: NetworkNamespaces) -> list[list[str]]:
     """Fail all servers, kill the daemon, and restart it."""
-    rack.fork(lambda: servers.serve("inbox", "inbox", "127.0.0.1", MAIL_PORT, rack.directory / "mail"))
+    rack.fork(lambda: servers.serve(Service("inbox", MAIL_PORT), "inbox", "127.0.0.1", rack.directory / "mail"))
     alive = rack.fork(lambda: serve(False))
     rack.start()
     wait("every server has been checked", lambda: _all_checked(rack.snapshot()), 1.0)

@@ -39,6 +39,40 @@ virtual_server 10.9.0.125 25 {
     real_server 10.9.0.25 25 { SMTP_CHECK { } }
 }
 """
+THREE_NETWORKS = """
+global_defs {
+    notification_email { admin@example.com }
+    smtp_server 192.0.2.25
+    lvs_sync_daemon eth2 outside
+    lvs_sync_key file:/nonexistent/sync.key
+    directors 172.16.0.1 172.16.0.2
+    directors_key file:/nonexistent/sync.key
+}
+vrrp_sync_group both {
+    group { outside inside }
+    smtp_alert
+}
+vrrp_instance outside {
+    interface eth0
+    virtual_router_id 51
+    priority PRIORITY
+    smtp_alert
+    virtual_ipaddress { 192.0.2.80/24 }
+}
+vrrp_instance inside {
+    interface eth1
+    virtual_router_id 52
+    priority PRIORITY
+    virtual_ipaddress { 10.0.0.1/24 }
+}
+virtual_server 192.0.2.80 80 {
+    lb_algo wrr
+    lb_kind NAT
+    protocol TCP
+    real_server 10.0.0.11 80 { TCP_CHECK { } }
+    real_server 10.0.0.12 80 { TCP_CHECK { } }
+}
+"""
 
 
 @pytest.fixture(params=["namespaces", "loopback"])
@@ -139,6 +173,21 @@ def test_drill_passes_with_bgp_ecmp() -> None:
     assert {"crash a director", "reboot the crashed director", "drain another director (relevo failover bgp)"} <= outcomes.keys()
 
 
+@pytest.mark.full
+def test_drill_passes_with_client_server_and_heartbeat_networks(stage_name: str, tmp_path: Path) -> None:
+    for priority in ("150", "100"):
+        (tmp_path / priority).write_text(THREE_NETWORKS.replace("PRIORITY", priority))
+    process = lab("drill", "-j", "--speed-up", "50", "--backend", stage_name, str(tmp_path / "150"), str(tmp_path / "100"))
+    out, errors = process.communicate(timeout=240)
+    assert process.returncode == 0, errors
+    assert "A generated key replaces unreadable key files: /nonexistent/sync.key." in errors
+    if stage_name == "namespaces":
+        assert "networks 192.0.2.0/24 (eth0), 10.0.0.0/24 (eth1), 172.16.0.0/24 (eth2)" in errors
+        assert {step["step"]: step["measured"] for step in json.loads(out)}["crash the master"].endswith(
+            " 0 of 20 open connections lost"
+        )
+
+
 def test_drill_with_one_mail_server_runs_no_scripts_or_webhooks(tmp_path: Path) -> None:
     """The only real server also receives the alerts. The loopback backend is used because it can reach this host."""
     with socket.create_server(("127.0.0.1", 0)) as chat:
@@ -155,9 +204,9 @@ def test_drill_with_one_mail_server_runs_no_scripts_or_webhooks(tmp_path: Path) 
 
 
 def test_failed_step_fails_the_drill(tmp_path: Path) -> None:
-    """The health checks fail because the configured digest is wrong."""
+    """The health checks fail because they expect a status that the servers never return."""
     text = Path(FILES[0]).read_text()
-    text = text.replace("TCP_CHECK {", "HTTP_GET {\n url {\n path /\n digest 00000000000000000000000000000000\n }\n", 1)
+    text = text.replace("TCP_CHECK {", "HTTP_GET {\n url {\n path /\n status_code 404\n }\n", 1)
     file = tmp_path / "broken.conf"
     file.write_text(text)
     process = lab("drill", "-j", "--speed-up", "20", "--stage", "loopback", str(file))
@@ -167,7 +216,7 @@ def test_failed_step_fails_the_drill(tmp_path: Path) -> None:
 
 
 @on_backends("namespaces")
-def test_lab_dashboards_are_reachable_from_the_host(stage_name: str) -> None:
+def test_lab_dashboards_are_reachable_from_the_host_and_show_traffic(stage_name: str) -> None:
     process = lab("up", "--web", "--stage", stage_name, *FILES)
     assert process.stdout is not None
     try:
@@ -176,6 +225,12 @@ def test_lab_dashboards_are_reachable_from_the_host(stage_name: str) -> None:
         for number, address in enumerate(addresses.values(), 1):
             with urllib.request.urlopen(address, timeout=10) as answer:
                 assert f"LVS_EXAMPLE_0{number}" in answer.read().decode()
+
+        def connections() -> int:
+            with urllib.request.urlopen(addresses["director-1"] + "api/v1/servers?counters=true", timeout=10) as answer:
+                return sum(server["counters"]["connections"] for server in json.load(answer)["servers"])
+
+        wait_until(lambda: connections() > 0, 30.0, "the master counts the client's requests")
     finally:
         process.terminate()
         process.communicate(timeout=60)

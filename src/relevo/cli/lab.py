@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import os
 import signal
 import sys
 import threading
@@ -19,7 +20,7 @@ from collections.abc import Iterator
 from itertools import zip_longest
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 import msgspec
@@ -30,15 +31,23 @@ from relevo.config import Severity, compile_text, render
 from relevo.daemon.config.compile_file import compile_file, flat_text
 from relevo.errors import LabError
 from relevo.lab.backends import choose_backend
+from relevo.lab.client import Client, Prober
 from relevo.lab.cluster import Cluster
 from relevo.lab.dashboards import Dashboards
 from relevo.lab.drill import Drill, StepResult
 from relevo.lab.sanitise_config import sanitise
 from relevo.lab.servers import nginx
+from relevo.lab.steps.expectations import Expectations
 from relevo.lab.topology import plan_topology
+from relevo.model import Configuration
 
 if TYPE_CHECKING:
     from rich.console import Console
+
+DEMO_RATE: Final = 10
+"""Requests per second that ``up --web`` sends to each service."""
+DEMO_SERVICES: Final = 10
+"""Number of services that receive these requests. The limit keeps the load light with a large configuration."""
 
 
 class _DefaultUp(click.Group):
@@ -94,7 +103,7 @@ _config_ids = click.option(
 @_files
 @_backend
 @_speed_up
-@click.option("--web", is_flag=True, help="Serve each node's dashboard to a browser on this host.")
+@click.option("--web", is_flag=True, help="Serve each node's dashboard to a browser on this host, and generate light traffic.")
 @_config_ids
 def up(files: tuple[str, ...], backend: str, speed_up: float, web: bool, config_ids: tuple[str, ...]) -> None:
     """Start the cluster and keep it running until Ctrl-C."""
@@ -112,10 +121,23 @@ def up(files: tuple[str, ...], backend: str, speed_up: float, web: bool, config_
         if web:
             for name, address in Dashboards(cluster.backend, cluster.topology.directors).addresses.items():
                 click.echo(f"dashboard of {name}: {address}")
-        console.print("Press Ctrl-C to stop and remove the lab.")
-        while not interrupted.is_set():
-            time.sleep(1.0)
+        with _demo_traffic(cluster, console) if web else contextlib.nullcontext():
+            console.print("Press Ctrl-C to stop and remove the lab.")
+            while not interrupted.is_set():
+                time.sleep(1.0)
     console.print("The lab has been removed.")
+
+
+@contextlib.contextmanager
+def _demo_traffic(cluster: Cluster, console: Console) -> Iterator[None]:
+    """Send requests to the services for the duration of the context, so that the dashboards show traffic."""
+    expectations, client = Expectations(cluster), Client(cluster.backend, cluster.topology.client)
+    endpoints = [expectations.lab_endpoint(service.endpoint) for service in expectations.tested_services()[:DEMO_SERVICES]]
+    with contextlib.ExitStack() as probers:
+        for endpoint in endpoints:
+            probers.enter_context(Prober(client, endpoint, 1 / DEMO_RATE, records=False).running())
+            console.print(f"The client sends {DEMO_RATE} requests per second to {endpoint}.", highlight=False, markup=False)
+        yield
 
 
 @lab.command()
@@ -223,7 +245,6 @@ def _plan_cluster(
             if diagnostic.severity not in (Severity.NOTE, Severity.WARNING):
                 console.print(render(diagnostic, compiled.sources), style="red", markup=False, highlight=False)
     chosen = choose_backend(backend)
-    console.print(f"Lab backend: {chosen.description}.", highlight=False)
     if nginx() is None:
         console.print("nginx is not installed; using Relevo's built-in web server instead.", highlight=False)
     if speed_up != 1.0:
@@ -237,7 +258,18 @@ def _plan_cluster(
     )
     for director, (_, config_id), copy in zip(topology.directors, nodes, sanitised, strict=True):
         director.config_id, director.text = config_id, copy.text
-    return Cluster(topology, chosen, speed_up=speed_up, web=web)
+        director.missing_keys = _missing_keys(director.model)
+    if missing := sorted({path for director in topology.directors for path in director.missing_keys}):
+        console.print(f"A generated key replaces unreadable key files: {', '.join(missing)}.", highlight=False, markup=False)
+    cluster = Cluster(topology, chosen, speed_up=speed_up, web=web)
+    console.print(f"Lab backend: {chosen.description}.", highlight=False, markup=False)  # now it includes the networks
+    return cluster
+
+
+def _missing_keys(model: Configuration) -> frozenset[str]:
+    """Return the key files that cannot be read. A test host usually does not have the keys of the real cluster."""
+    paths = (*model.key_files(), *model.advert_key_files(), model.directors.key_file, model.bgp.key_file if model.bgp else "")
+    return frozenset(path for path in paths if path and not os.access(path, os.R_OK))
 
 
 def _progress_console() -> Console:

@@ -49,6 +49,7 @@ class Changes(msgspec.Struct, frozen=True):
     script_flag_directory: str = ""
     """If set, each ``vrrp_script`` only tests for the file ``script_flag_name`` here, as its target is not in the lab."""
     routing: Mapping[str, str] = {}  # keywords of ``bgp`` for the lab's routing daemon
+    key_files: Mapping[str, str] = {}  # replaces the paths of key files
     proxied: bool = False
     """Use the proxy data plane, which has no connection sync: DR and TUN become NAT, and ``preempt_when_synced`` is removed."""
 
@@ -75,6 +76,7 @@ def script_flag_name(script: str) -> str:
 
 def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
     _move_addresses(statement, changes, edits)
+    _move_key_files(statement, changes.key_files, edits)
     if changes.proxied:
         _adapt_to_proxy(statement, edits)
     if changes.speed_up != 1.0:
@@ -104,6 +106,12 @@ def _move_addresses(statement: Statement, changes: Changes, edits: Edits) -> Non
             edits.replace_word(statement, number, changes.address(address) + slash + length)
         elif word == "dev" and 0 < number < len(statement.args) and changes.interface:
             edits.replace_word(statement, number + 1, changes.interface)
+
+
+def _move_key_files(statement: Statement, key_files: Mapping[str, str], edits: Edits) -> None:
+    for number, word in enumerate(statement.args, 1):
+        if word.startswith("file:") and (key_file := key_files.get(word.removeprefix("file:"))):
+            edits.replace_word(statement, number, f'"file:{key_file}"')
 
 
 def _adapt_to_proxy(statement: Statement, edits: Edits) -> None:

@@ -10,7 +10,10 @@ import contextlib
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
+from ipaddress import IPv4Network
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from relevo.errors import LabError
 from relevo.lab.adapt_config import Changes
@@ -24,7 +27,7 @@ from relevo.lab.namespaces import (
     netlink,
     unavailable_reason,
 )
-from relevo.lab.topology import CLIENTS, PORT_SHIFT, Host, Service, Topology, prepare_packet_forwarding
+from relevo.lab.topology import CLIENTS, PORT_SHIFT, Host, Link, Topology, prepare_packet_forwarding
 from relevo.model import Endpoint
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.planes import registry
@@ -35,6 +38,8 @@ LOOPBACK = "lo"
 LOCALHOST = "127.0.0.1"
 UNUSED_PEER = "127.0.6.255"
 """Unicast peer of a single director, because ``unicast_peer`` requires an address. No host has this one."""
+RTNH_F_ONLINK = 4
+"""rtnetlink(7): the gateway is on the link, even if it is in none of the link's subnets."""
 
 
 class Backend(ABC):
@@ -57,7 +62,7 @@ class Backend(ABC):
 
     @abstractmethod
     def set_link(self, host: Host, connected: bool) -> None:
-        """Connect a host to the LAN, or disconnect it."""
+        """Connect a host to its networks, or disconnect it from all of them."""
 
     @abstractmethod
     def drop_virtual_addresses(self, director: Host) -> None:
@@ -88,8 +93,9 @@ class LoopbackBackend(Backend):
             raise LabError("cannot run this cluster on the loopback backend: BGP announcements require network namespaces")
         for host in topology.hosts():
             host.address = self._address(host.address)
-            host.interface = LOOPBACK
-            host.services = [Service(service.kind, self._port(service.port)) for service in host.services]
+            self._local_addresses |= {link.address: host.address for link in host.other_links}
+            host.interface, host.other_links = LOOPBACK, []
+            host.services = [replace(service, port=self._port(service.port)) for service in host.services]
         return topology
 
     def _address(self, address: str) -> str:
@@ -150,7 +156,7 @@ class LoopbackBackend(Backend):
 
 
 class NamespaceBackend(Backend):
-    """One network namespace for each host, connected by a bridge."""
+    """One network namespace for each host, and one bridge for each network segment."""
 
     name = "namespaces"
 
@@ -161,40 +167,47 @@ class NamespaceBackend(Backend):
         self._topology: Topology | None = None
 
     def build(self, topology: Topology) -> Topology:
-        """Create a namespace for each host, with a veth pair to the bridge."""
+        """Create a namespace for each host, with a veth pair to the bridge of each of its segments."""
         self._topology = topology
         self._namespaces.create("lan")
         with self._namespaces.inside("lan"), netlink() as ip:
             bring_up(ip, "lo")
-            ip.link("add", ifname="br0", kind="bridge", br_mcast_snooping=0)
-            bring_up(ip, "br0")
+            for bridge in {_bridge(topology, network) for network in (topology.lan, *topology.networks)}:
+                ip.link("add", ifname=bridge, kind="bridge", br_mcast_snooping=0)
+                bring_up(ip, bridge)
         for number, host in enumerate(topology.hosts()):
             self._namespaces.create(host.name)
             self._connect(host, number, topology)
+        if topology.networks:
+            self.description += f"; networks {', '.join(f'{network} ({name})' for network, name in topology.networks.items())}"
         self._set_up_client_network(topology)
         for host in topology.hosts():
             self._await_carrier(host)
         return topology
 
     def _connect(self, host: Host, number: int, topology: Topology) -> None:
-        port = f"p{number}"
+        networks = {link.interface: topology.network_of(link.address) for link in host.links}
         with self._namespaces.inside("lan"), netlink() as ip:
-            # Create the peer in the host's namespace: in this one, a second "eth0" would be a duplicate name.
-            peer = {"ifname": host.interface, "net_ns_fd": self._namespaces.descriptor(host.name)}
-            ip.link("add", ifname=port, kind="veth", peer=peer)
-            ip.link("set", index=index_of(ip, port), master=index_of(ip, "br0"))
-            bring_up(ip, port)
+            for interface, port in _ports(host, number).items():
+                # Create the peer in the host's namespace: in this one, a second "eth0" would be a duplicate name.
+                peer = {"ifname": interface, "net_ns_fd": self._namespaces.descriptor(host.name)}
+                ip.link("add", ifname=port, kind="veth", peer=peer)
+                ip.link("set", index=index_of(ip, port), master=index_of(ip, _bridge(topology, networks[interface])))
+                bring_up(ip, port)
         with self._namespaces.inside(host.name), netlink() as ip:
-            bring_up(ip, "lo")
-            index = index_of(ip, host.interface)
-            ip.addr("add", index=index, address=host.address, prefixlen=topology.lan.prefixlen)
-            bring_up(ip, host.interface)
+            for interface, address in (*host.links, *_preset_links(host, topology)):
+                ip.addr("add", index=index_of(ip, interface), address=address, prefixlen=topology.network_of(address).prefixlen)
+            for interface in ("lo", *networks):
+                bring_up(ip, interface)
+                if topology.networks:  # a reply may arrive on another interface than its request left from
+                    for scope in ("all", interface):
+                        Path(f"/proc/sys/net/ipv4/conf/{scope}/rp_filter").write_text("0", encoding="ascii")
 
     def _set_up_client_network(self, topology: Topology) -> None:
         """Give the client a whole subnet of addresses, and add a route to it on every host.
 
         With NAT, a server sees the client's address and its replies must return through the director. Its gateway to the
-        clients is therefore the VIP, as in LVS-NAT.
+        clients is therefore a VIP, as in LVS-NAT.
         """
         configurations = [director.configuration for director in topology.directors if director.configuration is not None]
         if not all(registry.needs_process(registry.choose(configuration).name) for configuration in configurations):
@@ -203,8 +216,11 @@ class NamespaceBackend(Backend):
             with self._namespaces.inside(host.name), netlink() as ip:
                 if host is topology.client:  # like "ip route add local": every address in the subnet is local
                     ip.route("add", dst=str(CLIENTS), type="local", table=255, oif=index_of(ip, "lo"), scope="host")
-                else:
-                    ip.route("add", dst=str(CLIENTS), gateway=host.return_gateway or topology.client.address)
+                elif host.return_gateway:
+                    interface = index_of(ip, host.interface)
+                    ip.route("add", dst=str(CLIENTS), gateway=host.return_gateway, oif=interface, flags=RTNH_F_ONLINK)
+                elif link := topology.client.link_to(topology.network_of(host.address)):
+                    ip.route("add", dst=str(CLIENTS), gateway=link.address)
                 if host in topology.directors:
                     Path("/proc/sys/net/ipv4/ip_forward").write_text("1", encoding="ascii")
         if topology.router is not None:
@@ -236,11 +252,11 @@ class NamespaceBackend(Backend):
         return self._namespaces.inside(host.name)
 
     def set_link(self, host: Host, connected: bool) -> None:
-        """Set the bridge port of a host up or down, which changes the host's carrier. On connect, wait for the carrier."""
+        """Set the bridge ports of a host up or down, which changes the host's carrier. On connect, wait for the carrier."""
         assert self._topology is not None
-        port = f"p{self._topology.hosts().index(host)}"
         with self._namespaces.inside("lan"), netlink() as ip:
-            ip.link("set", index=index_of(ip, port), state="up" if connected else "down")
+            for port in _ports(host, self._topology.hosts().index(host)).values():
+                ip.link("set", index=index_of(ip, port), state="up" if connected else "down")
         if connected:
             self._await_carrier(host)
 
@@ -255,7 +271,8 @@ class NamespaceBackend(Backend):
 
     def _await_carrier(self, host: Host) -> None:
         with self.inside(host), netlink() as ip:
-            await_carrier(ip, host.interface)
+            for link in host.links:
+                await_carrier(ip, link.interface)
 
     def client_address(self, number: int) -> str:
         """Clients are 10.77.0.1 and up."""
@@ -263,6 +280,25 @@ class NamespaceBackend(Backend):
 
     def close(self) -> None:
         self._namespaces.close()
+
+
+def _bridge(topology: Topology, network: IPv4Network) -> str:
+    """Return the name of a network's bridge. The bridge of the client's network is ``br0``."""
+    segments = list(dict.fromkeys((topology.networks.get(topology.lan), *topology.networks.values())))
+    return f"br{segments.index(topology.networks.get(network))}"
+
+
+def _ports(host: Host, number: int) -> dict[str, str]:
+    """Return the name of the bridge port for each interface of the host with this number."""
+    interfaces = dict.fromkeys(link.interface for link in host.links)
+    return {interface: f"p{number}-{index}" if index else f"p{number}" for index, interface in enumerate(interfaces)}
+
+
+def _preset_links(host: Host, topology: Topology) -> Iterator[Link]:
+    for address in host.preset_addresses:
+        link = host.link_to(topology.network_of(address))
+        assert link is not None, "a director is on every network"
+        yield Link(link.interface, address)
 
 
 def choose_backend(name: str) -> Backend:

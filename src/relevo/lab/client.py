@@ -127,9 +127,11 @@ class Prober:
     """Opens a connection every ``interval_s``, each from a different client address, and records when the service responds.
 
     Probes run concurrently, so a probe that is lost during an outage does not delay the first response after it.
+    A prober that runs indefinitely must not record the response times (``records=False``).
     """
 
-    def __init__(self, client: Client, service: Endpoint, interval_s: float) -> None:
+    def __init__(self, client: Client, service: Endpoint, interval_s: float, *, records: bool = True) -> None:
+        self._records = records
         self._client = client
         self._service = service
         self._http = service_kind(service.port, Protocol.TCP) == "http"
@@ -181,7 +183,7 @@ class Prober:
             answered = bool(sock.recv(4096))
         except OSError:
             answered = False
-        if answered:
+        if answered and self._records:
             self.probes.responses.append(time.monotonic())
         self._end(poll, waiting, descriptor, failed=not answered)
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import secrets
 import shutil
 import signal
 import socket
@@ -94,12 +95,12 @@ class Cluster(Processes):
         directory = self._directory(host, service)
         directory.mkdir(parents=True, exist_ok=True)
         address = self._listening_address(host, service)
-        self._start(_key(host, service), host, lambda: servers.serve(service.kind, host.name, address, service.port, directory))
+        self._start(_key(host, service), host, lambda: servers.serve(service, host.name, address, directory))
         if service.kind != "udp":
             self._wait_for_port(host, address, service)
 
     def _listening_address(self, host: Host, service: Service) -> str:
-        if host.vips:
+        if host.vips or (host.other_links and service.kind != "inbox"):
             return "0.0.0.0"  # noqa: S104 - the namespace has only this host's addresses, including the VIPs
         return LOCALHOST if service.kind == "inbox" and self.backend.name != "loopback" else host.address
 
@@ -158,12 +159,22 @@ class Cluster(Processes):
             changes = replace(changes, script_flag_directory=str(self._shared_directory(director)))
             for script in scripts:
                 self.set_script(director, script.name, passes=True)
+        if director.missing_keys:
+            changes = replace(changes, key_files=dict.fromkeys(director.missing_keys, self._generated_key()))
         if changes == Changes() and not self.web and not director.text:
             return director.file
         copy = self.directory / f"{director.name}.conf"
         text = adapt_config(director.text or flat_text(director.file, director.config_id), changes)
         copy.write_bytes(encode_lossless(text + (web_block(self.backend, director) if self.web else "")))
         return str(copy)
+
+    def _generated_key(self) -> str:
+        """Return the path of a random key that all directors share."""
+        file = self.directory / "generated.key"
+        if not file.exists():
+            file.touch(mode=0o600)
+            file.write_text(secrets.token_hex(24), encoding="ascii")  # 48 bytes suit every kind of key
+        return str(file)
 
     def _wait_for_daemon(self, director: Host) -> None:
         until = time.monotonic() + START_TIMEOUT_S
@@ -181,7 +192,7 @@ class Cluster(Processes):
         self.terminate(director.name, signal.SIGTERM)
 
     def crash_director(self, director: Host) -> None:
-        """Simulate the crash of a director's host: freeze its daemon, disconnect its link and kill its processes.
+        """Simulate the crash of a director's host: freeze its daemon, disconnect its links and kill its processes.
 
         The daemon is frozen first, because it would otherwise detect the link failure and send an email about the FAULT state.
         The inbox keeps running, with the emails that it has received.

@@ -36,6 +36,12 @@ EXTERNAL_KEYWORDS: Final = {
     "bgp": "notify",
 }
 """Keywords, by block, that contact other systems, run programs, or write files that a real daemon on this host may use."""
+SITE_KEYWORDS: Final = {
+    "vrrp_instance": "track_bfd",
+    "vrrp_sync_group": "track_bfd",
+    "url": "digest regex regex_no_match regex_options regex_stack regex_min_offset regex_max_offset",
+}
+"""Keywords, by block, that would always report a failure, because the lab has neither the site's routers nor its web pages."""
 NAMESPACE_ONLY_KEYWORDS: Final = {
     "": "static_ipaddress static_routes static_rules",
     "global_defs": "lvs_flush lvs_flush_on_stop lvs_flush_onstop lvs_timeouts lvs_sysctls vrrp_strict directors",
@@ -65,9 +71,9 @@ class _Sanitiser:
         self.edits = edits
         self.removed: set[str] = set()
         self._has_namespace = has_namespace
-        self._tables: tuple[Mapping[str, str], ...] = (
-            (EXTERNAL_KEYWORDS,) if has_namespace else (EXTERNAL_KEYWORDS, NAMESPACE_ONLY_KEYWORDS)
-        )
+        self._tables: list[Mapping[str, str]] = [EXTERNAL_KEYWORDS, SITE_KEYWORDS]
+        if not has_namespace:
+            self._tables.append(NAMESPACE_ONLY_KEYWORDS)
 
     def visit(self, statement: Statement, block: str, *, tcp: bool) -> None:
         if self._has_external_effect(statement, block):

@@ -13,12 +13,17 @@ import shutil
 import signal
 import socket
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
 import h11
 
 from relevo.host import libc
+from relevo.lab.topology import Service
+
+PROXY_HEADER_TIMEOUT_S = 3.0
+_PROXY_V2_SIGNATURE = b"\r\n\r\n\0\r\nQUIT\n"
 
 # nginx runs as a single foreground process, so the lab can stop it by the PID that it forked.
 _NGINX = """
@@ -37,18 +42,19 @@ def nginx() -> str | None:
     return shutil.which("nginx", path=os.environ.get("PATH", "") + ":/usr/sbin")
 
 
-def serve(kind: str, name: str, address: str, port: int, directory: Path) -> NoReturn:
+def serve(service: Service, name: str, address: str, directory: Path) -> NoReturn:
     """Run a server in a forked child on its host; never return. ``directory`` is the server's private directory."""
     libc.die_with_parent()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C goes to the whole process group, but only the lab handles it
-    binary = nginx() if kind == "http" else None
+    # nginx would reject health checks that are sent without a PROXY header.
+    binary = nginx() if service.kind == "http" and not service.proxy_protocol else None
     if binary is not None:
         file = directory / "nginx.conf"
         user = "user root;" if os.geteuid() == 0 else ""  # a user namespace has no other user
-        file.write_text(_NGINX.format(user=user, directory=directory, address=address, port=port, name=name))
+        file.write_text(_NGINX.format(user=user, directory=directory, address=address, port=service.port, name=name))
         os.execv(binary, [binary, "-e", str(directory / "error.log"), "-c", str(file)])
-    work = {"http": _serve_http, "smtp": _serve_smtp, "inbox": _serve_smtp, "udp": _serve_udp_echo}[kind]
-    asyncio.run(work(name, address, port, directory))
+    work = {"http": _serve_http, "smtp": _serve_smtp, "inbox": _serve_smtp, "udp": _serve_udp_echo}[service.kind]
+    asyncio.run(work(name, address, service, directory))
     os._exit(0)  # not ``sys.exit``: a forked child must not run the lab's clean-up
 
 
@@ -60,11 +66,13 @@ def _listener(address: str, port: int, kind: socket.SocketKind = socket.SOCK_STR
     return sock
 
 
-async def _serve_http(name: str, address: str, port: int, directory: Path) -> None:
+async def _serve_http(name: str, address: str, service: Service, directory: Path) -> None:
     async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         body = f"{name}\n".encode()
         connection = h11.Connection(h11.SERVER)
         try:
+            if service.proxy_protocol and (request := await _skip_proxy_header(reader)):
+                connection.receive_data(request)
             while True:
                 event = connection.next_event()
                 if event is h11.NEED_DATA:
@@ -79,13 +87,26 @@ async def _serve_http(name: str, address: str, port: int, directory: Path) -> No
                     connection.start_next_cycle()
                 elif isinstance(event, h11.ConnectionClosed):
                     return
-        except (OSError, h11.ProtocolError):
+        except (OSError, asyncio.IncompleteReadError, h11.ProtocolError):
             return
         finally:
             writer.close()
 
-    server = await asyncio.start_server(handle_connection, sock=_listener(address, port), backlog=1024)
+    server = await asyncio.start_server(handle_connection, sock=_listener(address, service.port), backlog=1024)
     await server.serve_forever()
+
+
+async def _skip_proxy_header(reader: asyncio.StreamReader) -> bytes:
+    """Read a PROXY protocol header of version 1 or 2. Without one, return the bytes that were read."""
+    start = await reader.readexactly(len(_PROXY_V2_SIGNATURE))
+    if start == _PROXY_V2_SIGNATURE:
+        command_family_length = await reader.readexactly(4)
+        await reader.readexactly(int.from_bytes(command_family_length[2:]))
+    elif start.startswith(b"PROXY "):
+        await reader.readline()
+    else:
+        return start
+    return b""
 
 
 class _Inbox:
@@ -108,18 +129,20 @@ class _Inbox:
         return "250 Message accepted for delivery"
 
 
-async def _serve_smtp(name: str, address: str, port: int, directory: Path) -> None:
+async def _serve_smtp(name: str, address: str, service: Service, directory: Path) -> None:
     from aiosmtpd.smtp import SMTP
 
     logging.disable()  # aiosmtpd logs every unusual command, and health checks send some
     inbox = _Inbox(directory / "inbox.jsonl", name)
     loop = asyncio.get_running_loop()
-    server = await loop.create_server(lambda: SMTP(inbox, hostname=name, ident="Relevo lab"), sock=_listener(address, port))
+    timeout_s = PROXY_HEADER_TIMEOUT_S if service.proxy_protocol else None
+    session = partial(SMTP, inbox, hostname=name, ident="Relevo lab", proxy_protocol_timeout=timeout_s)
+    server = await loop.create_server(session, sock=_listener(address, service.port))
     await server.serve_forever()
 
 
-async def _serve_udp_echo(name: str, address: str, port: int, directory: Path) -> None:
-    sock = _listener(address, port, socket.SOCK_DGRAM)
+async def _serve_udp_echo(name: str, address: str, service: Service, directory: Path) -> None:
+    sock = _listener(address, service.port, socket.SOCK_DGRAM)
     loop = asyncio.get_running_loop()
     while True:
         data, client = await loop.sock_recvfrom(sock, 65_535)

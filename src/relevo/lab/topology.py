@@ -1,22 +1,24 @@
 """Derives the lab's hosts from configuration files. ``plan_topology`` is the entry point; this module creates and starts nothing.
 
-All hosts are on one IPv4 LAN:
+The hosts are on the networks that ``networks`` derives:
 
-    director-1, director-2     one per file, each with an inbox; a director may also be a real server
+    director-1, director-2     one per file, on every network, each with an inbox; a director may also be a real server
     web-4, mail-6, sorry-2     named after their role and the last octet of their address
-    client                     has a whole subnet of addresses
+    client                     has a whole subnet of addresses; is on the networks of the services and of DR servers
     router                     between the client and the directors, if they announce their VIPs with BGP
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from ipaddress import IPv4Network, collapse_addresses, ip_address
-from typing import Final
+from collections.abc import Iterable
+from ipaddress import IPv4Address, IPv4Network
+from itertools import chain
+from typing import Final, NamedTuple
 
 import msgspec
 
 from relevo.errors import LabError
+from relevo.lab.networks import Networks, interface_names, is_ipv4, peer_addresses, plan_networks, remote_addresses
 from relevo.model import Configuration, Forwarding, Protocol, VirtualServer
 from relevo.model.bgp import BgpRoute
 
@@ -25,8 +27,6 @@ INBOX_PORTS: Final = range(2525, 2535)
 """Alternative inbox ports for a director that is also a real server on the port of ``smtp_server``."""
 PORT_SHIFT: Final = 8000
 """Added to ports below 1024 if the lab is not allowed to bind them."""
-MIN_LAN_PREFIX_LENGTH: Final = 16
-"""Shortest prefix length of the lab's LAN. Addresses that are further apart are unlikely to be on one segment."""
 CLIENTS: Final = IPv4Network("10.77.0.0/16")
 """The client's addresses. Persistence tests need many different ones."""
 
@@ -36,6 +36,14 @@ class Service(msgspec.Struct, frozen=True):
 
     kind: str
     port: int
+    proxy_protocol: bool = False
+
+
+class Link(NamedTuple):
+    """An address of a host, and its interface. The address determines the network."""
+
+    interface: str
+    address: str
 
 
 class Host(msgspec.Struct):
@@ -54,6 +62,19 @@ class Host(msgspec.Struct):
     """For a NAT server: the VIP that is its gateway to the clients."""
     vips: list[str] = []
     """For a DR server: the VIPs that it must have locally, because packets reach it unchanged."""
+    other_links: list[Link] = []
+    """The host's addresses other than ``address``, usually on further networks."""
+    preset_addresses: list[str] = []
+    """For a director: service and FULLNAT source addresses that the daemon does not add, but expects on the host."""
+    missing_keys: frozenset[str] = frozenset()
+    """For a director: the key files that cannot be read on this host, which a generated key replaces."""
+
+    @property
+    def links(self) -> list[Link]:
+        return [Link(self.interface, self.address), *self.other_links]
+
+    def link_to(self, network: IPv4Network) -> Link | None:
+        return next((link for link in self.links if IPv4Address(link.address) in network), None)
 
     @property
     def model(self) -> Configuration:
@@ -67,13 +88,15 @@ class Host(msgspec.Struct):
 
 
 class Topology(msgspec.Struct):
-    """All lab hosts, on one LAN. If the directors announce their VIPs with BGP, the client is behind a ``router``."""
+    """All lab hosts. ``lan`` connects the client to the directors, through a ``router`` if they announce VIPs with BGP."""
 
     lan: IPv4Network
     directors: list[Host]
     servers: list[Host]
     client: Host
     router: Host | None = None
+    networks: Networks = {}
+    """All networks, if there are others than ``lan``."""
 
     @property
     def model(self) -> Configuration:
@@ -88,52 +111,120 @@ class Topology(msgspec.Struct):
 
     def server_at(self, address: str) -> Host:
         """Return the host of a real server, which may be a director."""
-        return next(host for host in (*self.servers, *self.directors) if host.address == address)
+        return next(host for host in (*self.servers, *self.directors) if any(link.address == address for link in host.links))
+
+    def network_of(self, address: str) -> IPv4Network:
+        return next((network for network in self.networks if IPv4Address(address) in network), self.lan)
+
+
+class _AddressPool:
+    """Allocates addresses to hosts that have no configured one, from the top of each network."""
+
+    def __init__(self, used: Iterable[str]) -> None:
+        self._used = set(used)
+
+    def allocate(self, network: IPv4Network) -> str:
+        last = network.num_addresses - 2
+        # The three highest addresses come last, because routers often have them.
+        for index in chain(range(last - 3, 0, -1), range(last, max(0, last - 3), -1)):
+            if (address := str(network[index])) not in self._used:
+                self._used.add(address)
+                return address
+        raise LabError(f"cannot plan the lab's networks: {network} has too few free addresses for the directors and the client")
 
 
 def plan_topology(files: list[tuple[str, Configuration]]) -> Topology:
-    """Return the topology for ``files`` (name and model of each director). Raise ``LabError`` unless it fits one IPv4 LAN."""
+    """Return the topology for ``files`` (name and model of each director). Raise ``LabError`` if the lab cannot build it."""
     if not files:
         raise LabError("the lab needs at least one configuration file")
     models = [model for _, model in files]
     servers = _servers(models)
-    used = _addresses_on_lan(models) | set(servers)
-    lan = _lan(used)
-    used.update(address for model in models for address in model.directors.addresses)
-    candidates = list(lan.hosts())[:-3]
-    # For hosts without a configured address.
-    spare = (str(address) for address in reversed(candidates) if str(address) not in used)
-    directors = [_director(number, file, model, lan, spare) for number, (file, model) in enumerate(files, 1)]
-    client = Host("client", next(spare))
-    for director in directors:
-        if director.address in servers:  # it is a real server too
-            director.services += servers.pop(director.address).services
+    served = _service_addresses(models)
+    others = [*served, *servers, *(address for model in models for address in _source_addresses(model))]
+    networks = plan_networks(models, others)
+    lan = next((network for address in served for network in networks if IPv4Address(address) in network), next(iter(networks)))
+    own = _own_addresses(models)
+    managed = {address for model in models for address in _managed_addresses(model)}
+    pool = _AddressPool(chain(others, managed, *own, *map(peer_addresses, models)))
+
+    directors: list[Host] = []
+    for (file, model), addresses in zip(files, own, strict=True):
+        names = interface_names(models[0], model)
+        first, *rest = (
+            Link(names.get(networks[network], networks[network]), address)
+            for network in dict.fromkeys((lan, *networks))
+            for address in [each for each in addresses if IPv4Address(each) in network] or [pool.allocate(network)]
+        )
+        director = Host(f"director-{len(directors) + 1}", first.address, first.interface, file=file, configuration=model)
+        director.other_links = rest
+        for link in director.links:
+            if link.address in servers:  # it is a real server too
+                director.services += servers.pop(link.address).services
         _add_inbox(director)
-    router = Host("router", next(spare)) if any(_announced(model) for model in models) else None
-    return Topology(lan, directors, list(servers.values()), client, router)
+        expected = [*([] if model.vrrp_instances else served), *_source_addresses(model)]
+        director.preset_addresses = [address for address in dict.fromkeys(expected) if address not in {*managed, *addresses}]
+        managed.update(director.preset_addresses)  # two hosts cannot have the same address
+        directors.append(director)
+
+    client = Host("client", pool.allocate(lan))
+    router = Host("router", pool.allocate(lan)) if any(_announced(model) for model in models) else None
+    topology = Topology(lan, directors, list(servers.values()), client, router, networks if len(networks) > 1 else {})
+    _connect_client(topology, [*served, *_direct_servers(models)], pool)
+    return topology
+
+
+def _connect_client(topology: Topology, addresses: list[str], pool: _AddressPool) -> None:
+    """Connect the client to the networks of these addresses, with one interface for each segment."""
+    segments = [topology.networks.get(topology.lan)]
+    for network in dict.fromkeys(map(topology.network_of, addresses)):
+        if network != topology.lan:
+            if topology.networks[network] not in segments:
+                segments.append(topology.networks[network])
+            topology.client.other_links.append(Link(f"eth{segments.index(topology.networks[network])}", pool.allocate(network)))
+
+
+def _own_addresses(models: list[Configuration]) -> list[list[str]]:
+    """Return the addresses that each director must have, so that its file runs on it unchanged."""
+    own = [[instance.source_address for instance in model.vrrp_instances if is_ipv4(instance.source_address)] for model in models]
+    listed = dict.fromkeys(address for model in models for address in remote_addresses(model))
+    for model, addresses in zip(models, own, strict=True):
+        # A list of peers omits the director's own address, which the other files list.
+        addresses.extend(address for address in listed if _is_omitted_only_by(model, models, address))
+    for model, addresses in zip(models, own, strict=True):
+        # Every file lists all ``directors`` without identifying its own entry.
+        if not set(addresses).intersection(model.directors.addresses):
+            taken = set(chain(*own))
+            addresses.extend([address for address in model.directors.addresses if address not in taken][:1])
+    return [list(dict.fromkeys(addresses)) for addresses in own]
+
+
+def _is_omitted_only_by(model: Configuration, models: list[Configuration], address: str) -> bool:
+    omitting = [other for other in models if address not in remote_addresses(other)]
+    return len(models) > 1 and len(omitting) == 1 and omitting[0] is model
 
 
 def _servers(models: list[Configuration]) -> dict[str, Host]:
     """Return the hosts of real and sorry servers, by address."""
     lab_services: dict[str, list[Service]] = {}
     sorry_addresses: set[str] = set()
-    for service in (service for model in models for service in model.virtual_servers):
+    for service in _ipv4_services(models):
+        proxied = {server.endpoint for server in service.real_servers if server.proxy_protocol}
         endpoints = [server.endpoint for server in service.real_servers]
         if service.sorry_server:
             endpoints.append(service.sorry_server)
             sorry_addresses.add(service.sorry_server.address)
         for endpoint in endpoints:
             running = lab_services.setdefault(endpoint.address, [])
-            lab_service = Service(service_kind(endpoint.port, service.protocol), endpoint.port)
-            if endpoint.port and lab_service not in running:  # several virtual servers may share a real server
+            lab_service = Service(service_kind(endpoint.port, service.protocol), endpoint.port, endpoint in proxied)
+            is_shared = any((other.kind, other.port) == (lab_service.kind, lab_service.port) for other in running)
+            if endpoint.port and not is_shared:  # several virtual servers may share a real server
                 running.append(lab_service)
     hosts: dict[str, Host] = {}
     for address, running in lab_services.items():
         role = "sorry" if address in sorry_addresses else _role(running)
         octets = address.split(".")
-        name = f"{role}-{octets[-1]}"
-        if any(host.name == name for host in hosts.values()):
-            name = f"{role}-{'.'.join(octets[-2:])}"  # unique within ``MIN_LAN_PREFIX_LENGTH``
+        names = (f"{role}-{'.'.join(octets[-count:])}" for count in range(1, 5))
+        name = next(name for name in names if all(host.name != name for host in hosts.values()))
         hosts[address] = Host(name, address, services=running)
     return hosts
 
@@ -142,45 +233,46 @@ def _role(lab_services: list[Service]) -> str:
     return {"http": "web", "smtp": "mail", "udp": "udp"}[lab_services[0].kind] if lab_services else "server"
 
 
-def _addresses_on_lan(models: list[Configuration]) -> set[str]:
-    """Return the directors' addresses and the VIPs, except VIPs announced with BGP, which are behind the router."""
+def _ipv4_services(models: list[Configuration]) -> list[VirtualServer]:
+    """Return the services that have IPv4 servers."""
+    services = (service for model in models for service in model.virtual_servers)
+    return [service for service in services if all(is_ipv4(address) for address in _server_addresses(service))]
+
+
+def _server_addresses(service: VirtualServer) -> list[str]:
+    sorry = [service.sorry_server.address] if service.sorry_server else []
+    return [*(server.endpoint.address for server in service.real_servers), *sorry]
+
+
+def _service_addresses(models: list[Configuration]) -> list[str]:
+    """Return the IPv4 addresses of the services, except those announced with BGP, which are behind the router."""
     routes = [route for model in models for route in _announced(model)]
-    addresses: set[str] = set()
-    for model in models:
-        addresses |= model.virtual_addresses()
-        addresses.update(instance.source_address for instance in model.vrrp_instances)
-        if model.bgp is not None:
-            addresses.update(model.bgp.directors)
-        served = (service.endpoint.address for service in model.virtual_servers if not is_fwmark_service(service))
-        addresses.update(address for address in served if not any(route.covers(address) for route in routes))
-    return addresses - {""}  # the source address of an instance is optional
+    services = (service for model in models for service in model.virtual_servers if not is_fwmark_service(service))
+    addresses = dict.fromkeys(service.endpoint.address for service in services)
+    return [address for address in addresses if is_ipv4(address) and not any(route.covers(address) for route in routes)]
 
 
-def _lan(addresses: Iterable[str]) -> IPv4Network:
-    """Return the smallest network, /24 or larger, that contains all these addresses."""
-    parsed = [ip_address(address) for address in addresses]
-    if not parsed or any(address.version != 4 for address in parsed):
-        raise LabError("the lab supports only IPv4 clusters, but this configuration has IPv6 addresses or no addresses")
-    for length in range(24, MIN_LAN_PREFIX_LENGTH - 1, -1):
-        network = IPv4Network((parsed[0], length), strict=False)
-        if all(address in network for address in parsed):
-            return network
-    networks = collapse_addresses(IPv4Network((address, 24), strict=False) for address in parsed)
-    raise LabError(f"the lab supports only one LAN, but the addresses are in {', '.join(map(str, networks))}")
+def _source_addresses(model: Configuration) -> list[str]:
+    """Return the IPv4 source addresses for FULLNAT."""
+    return [address for service in model.virtual_servers for address in service.local_addresses if is_ipv4(address)]
 
 
-def _director(number: int, file: str, model: Configuration, lan: IPv4Network, spare: Iterator[str]) -> Host:
-    """Return the host for a file. It gets the configured address and interface, so the file runs on it unchanged."""
-    instance = model.vrrp_instances[0] if model.vrrp_instances else None
-    listed = [address for address in model.directors.addresses if ip_address(address) in lan]
-    if instance and instance.source_address:
-        address = instance.source_address
-    elif number <= len(listed):  # every file lists all directors without identifying its own
-        address = listed[number - 1]
-    else:
-        address = next(spare)
-    interface = instance.interface if instance and instance.interface else "eth0"
-    return Host(f"director-{number}", address, interface=interface, file=file, configuration=model)
+def _managed_addresses(model: Configuration) -> set[str]:
+    """Return the addresses that the daemon adds to its host."""
+    return {*model.virtual_addresses(), *(static.address for static in model.static.addresses)}
+
+
+def _direct_servers(models: list[Configuration]) -> list[str]:
+    """Return the addresses of the servers that reply to the client directly."""
+    servers = (server for service in _ipv4_services(models) for server in _forwarding_by_server(service))
+    return [address for address, forwarding in servers if forwarding is Forwarding.DR]
+
+
+def _forwarding_by_server(service: VirtualServer) -> list[tuple[str, Forwarding]]:
+    servers = [(server.endpoint.address, server.forwarding) for server in service.real_servers]
+    if service.sorry_server:
+        servers.append((service.sorry_server.address, service.sorry_forwarding or service.forwarding))
+    return servers
 
 
 def _add_inbox(director: Host) -> None:
@@ -203,24 +295,34 @@ def prepare_packet_forwarding(topology: Topology) -> None:
     """Record the setup that each server needs behind a packet-forwarding data plane, which is any but the proxy."""
     for director in topology.directors:
         for service in director.model.virtual_servers:
-            if not is_fwmark_service(service):
+            if not is_fwmark_service(service) and not uses_ipv6(service):
                 _prepare_servers(topology, service)
 
 
 def _prepare_servers(topology: Topology, service: VirtualServer) -> None:
     virtual = service.endpoint.address
-    servers = [(server.endpoint, server.forwarding) for server in service.real_servers]
-    if service.sorry_server:
-        servers.append((service.sorry_server, service.sorry_forwarding or service.forwarding))
-    for endpoint, forwarding in servers:
-        host = topology.server_at(endpoint.address)
+    for address, forwarding in _forwarding_by_server(service):
+        host = topology.server_at(address)
         is_director = host in topology.directors
         if forwarding is Forwarding.NAT and not is_director:
             # Replies must pass through the director. A server has one gateway, so active-active directors need FULLNAT.
-            host.return_gateway = host.return_gateway or virtual
+            host.return_gateway = host.return_gateway or _gateway(topology, host, virtual)
         # DR packets arrive unchanged. A director gets the VIP from VRRP, unless it announces the VIP to a router.
         elif forwarding is Forwarding.DR and (topology.router or not is_director) and virtual not in host.vips:
             host.vips.append(virtual)
+
+
+def _gateway(topology: Topology, server: Host, virtual: str) -> str:
+    """Return a NAT server's gateway: if possible, a VIP on its network that fails over together with the service's VIP."""
+    network, model = topology.network_of(server.address), topology.model
+    owners = (instance for instance in model.vrrp_instances if any(vip.address == virtual for vip in instance.all_addresses))
+    together = {name for instance in owners for name in model.members_with(instance.name)}
+    instances = sorted(model.vrrp_instances, key=lambda instance: instance.name not in together)
+    candidates = [virtual, *(vip.address for instance in instances for vip in instance.all_addresses)]
+    if len(topology.directors) == 1 or not instances:
+        candidates += [link.address for link in topology.directors[0].links]
+    # The service's VIP is the last resort: the master answers ARP requests for it on every interface.
+    return next((address for address in candidates if is_ipv4(address) and IPv4Address(address) in network), virtual)
 
 
 def service_kind(port: int, protocol: Protocol) -> str:
@@ -228,6 +330,10 @@ def service_kind(port: int, protocol: Protocol) -> str:
     if protocol is Protocol.UDP:
         return "udp"
     return "smtp" if port in SMTP_PORTS or port - PORT_SHIFT in SMTP_PORTS else "http"
+
+
+def uses_ipv6(service: VirtualServer) -> bool:
+    return any(":" in address for address in (service.endpoint.address, *_server_addresses(service)))
 
 
 def is_fwmark_service(service: VirtualServer) -> bool:

@@ -14,6 +14,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from relevo.alerts.alert_texts import peer_alert, route_alert, vrrp_alert
 from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.daemon.config.compile_file import compile_file
@@ -220,6 +221,14 @@ def test_steps_of_two_web_services_have_different_names(tmp_path: Path) -> None:
     with drill_for(tmp_path, text) as steps:
         names = [name for name, _ in steps.steps() if name.endswith("stop one real server")]
     assert names == ["web 127.0.43.100:80: stop one real server", "web 127.0.43.100:81: stop one real server"]
+
+
+def test_peer_and_route_emails_are_accepted_at_any_time(tmp_path: Path) -> None:
+    alerts = (peer_alert("lb2 (127.0.43.2)", False, ""), peer_alert("127.0.43.2", True, ""), route_alert("10.0.0.1/32", True, ""))
+    with drill_for(tmp_path, FILE % 100) as steps:
+        is_predictable = steps.context.expected_mail.is_predictable
+        assert [alert.subject for alert in alerts if is_predictable(alert.subject)] == []
+        assert is_predictable(vrrp_alert("Instance", "V", "MASTER").subject)
 
 
 def test_unsupported_service_is_reported_and_fails_no_step(tmp_path: Path) -> None:

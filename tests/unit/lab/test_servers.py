@@ -14,9 +14,9 @@ import pytest
 
 from relevo.lab import dashboards, servers
 from relevo.lab.backends import LoopbackBackend
-from relevo.lab.client import Client, Prober, still_alive
+from relevo.lab.client import Client, Prober, read_server_name, still_alive
 from relevo.lab.processes import Processes
-from relevo.lab.topology import Host
+from relevo.lab.topology import Host, Service
 from relevo.model import Endpoint
 from tests.forked import in_child
 from tests.unit.in_process_daemon import until
@@ -26,9 +26,9 @@ CLIENT = Client(BACKEND, HOST)
 
 
 @contextlib.contextmanager
-def serving(kind: str, port: int, directory: Path) -> Iterator[None]:
+def serving(kind: str, port: int, directory: Path, *, proxy_protocol: bool = False) -> Iterator[None]:
     processes = Processes(BACKEND)
-    processes._start(kind, HOST, lambda: servers.serve(kind, HOST.name, HOST.address, port, directory))
+    processes._start(kind, HOST, lambda: servers.serve(Service(kind, port, proxy_protocol), HOST.name, HOST.address, directory))
     try:
         yield
     finally:
@@ -94,3 +94,14 @@ def test_dashboard_relay_waits_for_starting_server(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(servers, "nginx", lambda: None)
     assert f"listen {HOST.address}\n" in dashboards.web_block(BACKEND, HOST)
     in_child(browse)  # the relays stop only when their process exits
+
+
+def test_web_server_accepts_requests_with_and_without_a_proxy_header(tmp_path: Path) -> None:
+    service = Endpoint(HOST.address, 8080)
+    version_2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c" + bytes(12)
+    with serving("http", service.port, tmp_path, proxy_protocol=True):
+        assert until(lambda: CLIENT.identify_server(service)) == HOST.name
+        for header in (b"PROXY TCP4 192.0.2.1 192.0.2.80 40000 80\r\n", version_2):
+            with socket.create_connection((service.address, service.port), 5) as sock:
+                sock.sendall(header)
+                assert read_server_name(sock, service) == HOST.name

@@ -86,6 +86,7 @@ class EcmpSteps(Steps):
     def reboot_director(self) -> str:
         """Restart the first director. It must announce its routes only after its health checks have run."""
         self.cluster.revive_director(self.expectations.directors[0])
+        self.expected_mail.start(self.expectations.directors[0], as_master=False)
         self.context.await_first_checks()
         return f"route restored after {self._await_next_hops(self.expectations.directors, NEW_SESSION_S + SLACK_S):.1f} s"
 

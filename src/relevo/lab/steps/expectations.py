@@ -10,8 +10,9 @@ from typing import Final
 
 from relevo.fsm.vrrp.timers import master_down_s
 from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host, Service, is_fwmark_service, service_kind
+from relevo.lab.topology import Host, Service, is_fwmark_service, service_kind, uses_ipv6
 from relevo.model import Check, Endpoint, Forwarding, Protocol, RealServer, VirtualServer, VrrpInstance
+from relevo.model.vrrp import SyncGroup
 
 SLACK_S: Final = 3.0
 """Added to every time limit, to allow for a busy host."""
@@ -43,10 +44,19 @@ class Expectations:
         declared = (instance for director in self.directors for instance in director.model.vrrp_instances)
         return [instance for instance in declared if instance.name in own and instance.priority > own[instance.name]]
 
+    def untested_groups(self) -> list[SyncGroup]:
+        """Return the sync groups with an untested instance."""
+        untested = {instance.name for instance in self.untested_instances()}
+        return [group for group in self._topology.model.sync_groups if untested.intersection(group.members)]
+
     def tested_services(self) -> list[VirtualServer]:
         """Return the services that the client can test: TCP, with a configured real server, and supported by the lab."""
         supported = (service for service in self.services if not self.unsupported_reason(service))
         return [service for service in supported if service.protocol is Protocol.TCP and service.real_servers]
+
+    def checked_services(self) -> list[VirtualServer]:
+        """Return the tested services whose real servers all have a health check, so that a failed server is removed."""
+        return [service for service in self.tested_services() if all(server.checks for server in service.real_servers)]
 
     def unsupported_services(self) -> list[VirtualServer]:
         """Return the services that the lab does not support. They stay configured on the directors, but no step tests them."""
@@ -56,6 +66,8 @@ class Expectations:
         """Return why the lab does not support a service, or an empty string if it does."""
         if is_fwmark_service(service):
             return "the lab does not set firewall marks"
+        if uses_ipv6(service):
+            return "the lab's client and servers have no IPv6 addresses"
         if not all(server.endpoint.port for server in service.real_servers):  # in a group, it inherits the port of each member
             return "a real server has no port"
         if any(check.name == "SSL_GET" for check in checks_of(service)):
@@ -137,6 +149,10 @@ class Expectations:
         """Longest time that a director may take to replace a master of lower priority."""
         delays_s = (instance.preempt_delay_s for director in self.directors for instance in director.model.vrrp_instances)
         return max(delays_s) + self.takeover_bound_s()
+
+    def sync_wait_s(self) -> float:
+        """Longest time that the preferred master may wait for connection sync before it preempts."""
+        return max(instance.preempt_when_synced_s for instance in self.instances(self.preferred_master))
 
 
 def checks_of(service: VirtualServer) -> list[Check]:

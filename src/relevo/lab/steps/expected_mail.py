@@ -12,10 +12,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from typing import Final
 
 from relevo.lab.steps.expectations import Expectations, checks_of
 from relevo.lab.topology import Host
 from relevo.model import Endpoint, VirtualServer
+
+UNPREDICTABLE: Final = ("Problem ", "Director ", "BGP route ")
+"""Subject prefixes of emails that depend on timing. For example, a peer that restarts quickly is never reported as down."""
 
 
 class ExpectedMail:
@@ -67,16 +71,20 @@ class ExpectedMail:
         return subjects
 
     def is_predictable(self, subject: str) -> bool:
-        """Whether the drill can predict an email. It cannot for problem alerts, or for untested instances and services."""
+        """Whether the drill can predict an email. It cannot for untested instances and services."""
         ignored = [f"VRRP Instance {instance.name}" for instance in self._expectations.untested_instances()]
         ignored += [f"server {self._expectations.name_in_logs(service)}" for service in self._expectations.unsupported_services()]
+        ignored += [f"VRRP Group {group.name}" for group in self._expectations.untested_groups()]
         about, _, _state = subject.rpartition(" - ")
-        return not subject.startswith("Problem ") and not about.endswith(tuple(ignored))
+        return not subject.startswith(UNPREDICTABLE) and not about.endswith(tuple(ignored))
 
     def _instance_subjects(self, director: Host, state: str) -> list[str]:
         transition = "Stopping" if state == "STOP" else f"Entering {state} state"
         alerting = (instance for instance in self._expectations.instances(director) if instance.smtp_alert)
-        return [f"VRRP Instance {instance.name} - {transition}" for instance in alerting]
+        subjects = [f"VRRP Instance {instance.name} - {transition}" for instance in alerting]
+        untested = {group.name for group in self._expectations.untested_groups()}
+        groups = (group for group in director.model.sync_groups if group.smtp_alert and group.name not in untested)
+        return subjects + [f"VRRP Group {group.name} - {transition}" for group in groups]
 
 
 def _mails_at_start(service: VirtualServer) -> bool:

@@ -116,7 +116,7 @@ class FailoverSteps(Steps):
 
         def revive() -> str:
             self._fail_back(partial(self.cluster.revive_director, preferred))
-            bound_s = self.expectations.preemption_bound_s()
+            bound_s = self.expectations.preemption_bound_s() + self.expectations.sync_wait_s()
             took_s = self.context.wait(f"{preferred.name} is master", lambda: self.context.master() is preferred, bound_s)
             time.sleep(AFTER_S)
             return f"{preferred.name} is master after {took_s:.1f} s"
@@ -199,6 +199,8 @@ class FailoverSteps(Steps):
 
     def _take_over(self, master: Host, trigger: Action, bound_s: float) -> None:
         trigger()
+        if master is not self.expectations.preferred_master:  # a failback; the wait for connection sync causes no outage
+            bound_s += self.expectations.sync_wait_s()
         self.context.wait("another director is master", lambda: self.context.master() not in (None, master), bound_s)
         time.sleep(AFTER_S)
 
@@ -209,9 +211,10 @@ class FailoverSteps(Steps):
     # -- control socket requests -------------------------------------------------------------------------------
 
     def _failover(self, director: Host, *, back: bool = False) -> None:
-        for instance in self.expectations.instances():
+        """Run ``relevo failover`` for every instance. One member of a sync group moves the whole group."""
+        for name in dict.fromkeys(director.model.members_with(instance.name)[0] for instance in self.expectations.instances()):
             try:
-                send_request(self.cluster.run_dir(director), schema.Failover(instance.name, back=back))
+                send_request(self.cluster.run_dir(director), schema.Failover(name, back=back))
             except ControlError as error:
                 raise StepFailed(str(error)) from error
 

@@ -27,7 +27,7 @@ class ServerFailureSteps(Steps):
     def steps(self) -> list[Step]:
         """Return the steps for each service. They come in pairs: the second restarts the servers that the first has stopped."""
         steps = []
-        for service in self.expectations.tested_services():
+        for service in self.expectations.checked_services():
             label = self.expectations.label(service)
             steps.append(Step(f"{label}: stop one real server", partial(self.stop_one_server, service)))
             steps.append(Step(f"{label}: restart the real server", partial(self.restart_one_server, service)))

@@ -44,6 +44,9 @@ class StartSteps(Steps):
             names_by_reason["another director is preferred"] = list(untested)
         for service in self.expectations.unsupported_services():
             names_by_reason.setdefault(self.expectations.unsupported_reason(service), []).append(service.name)
+        checked = self.expectations.checked_services()
+        if unchecked := [service.name for service in self.expectations.tested_services() if service not in checked]:
+            names_by_reason["a real server has no health check"] = [f"server failure in {name}" for name in unchecked]
         if self.cluster.topology.router is not None and self.expectations.probed_service() is None:
             names_by_reason["there is no testable TCP service"] = ["director failure"]
         return [f"not tested because {reason}: {' '.join(names)}" for reason, names in names_by_reason.items()]
@@ -69,7 +72,7 @@ class StartSteps(Steps):
             masters = (instance for instance in instances if instance.state == "MASTER")
             return {address.partition("/")[0] for instance in masters for address in instance.addresses}
         with self.cluster.backend.inside(director), netlink() as ip:
-            return {entry.get_attr("IFA_LOCAL") for entry in ip.get_addr()}
+            return {entry.get_attr("IFA_LOCAL") or entry.get_attr("IFA_ADDRESS") for entry in ip.get_addr()}
 
     def check_table(self) -> DetailedResult:
         """Check that the master's table contains every real server that is up."""

@@ -62,7 +62,7 @@ class MailAndLogSteps(Steps):
         """Check that the directors logged the transitions with keepalived's messages."""
         master_patterns = [rf"\({re.escape(instance.name)}\) Entering MASTER STATE" for instance in self.expectations.instances()]
         common_patterns = []
-        for service in self.expectations.tested_services():
+        for service in self.expectations.checked_services():
             stopped = re.escape(self.expectations.endpoint_in_logs(heaviest_server(service).endpoint, service))
             common_patterns += [f"Removing service {stopped}", f"Adding service {stopped}"]
         count = 0
