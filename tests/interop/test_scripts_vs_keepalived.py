@@ -139,6 +139,8 @@ DIFFERENCES = {
     ("$LC_CTYPE", None, "C.UTF-8"),  # Python sets it if the environment has no locale (PEP 538)
 }
 """Known differences as (label, keepalived's value, Relevo's value). docs/reference/keepalived-differences.md lists both."""
+MISC_CHECK_OUTPUT = ("output", "/dev/null", "pipe")
+"""Relevo also reads the standard output of a MISC_CHECK, where monitoring plugins print their result."""
 
 Records = dict[str, dict[str, str]]
 
@@ -190,7 +192,7 @@ def records_of(daemon: str, text: str, at_start: str, at_stop: str, directory: P
     return got
 
 
-def compare(text: str, at_start: str, at_stop: str, directory: Path) -> Records:
+def compare(text: str, at_start: str, at_stop: str, directory: Path, *further_differences: tuple[str, str, str]) -> Records:
     """Assert that scripts get the same from both programs, and return keepalived's records."""
     theirs = records_of(program("keepalived"), text, at_start, at_stop, directory)
     ours = records_of(str(Path(sys.executable).with_name("relevo-keepalived")), text, at_start, at_stop, directory)
@@ -201,7 +203,7 @@ def compare(text: str, at_start: str, at_stop: str, directory: Path) -> Records:
         for label in theirs[script] | ours[script]
         if theirs[script].get(label) != ours[script].get(label)
     }
-    assert differences.keys() == DIFFERENCES, differences
+    assert differences.keys() == {*DIFFERENCES, *further_differences}, differences
     return theirs
 
 
@@ -213,5 +215,5 @@ def test_vrrp_and_daemon_scripts_get_the_same_environment_as_in_keepalived(direc
 
 def test_virtual_server_scripts_get_the_same_environment_as_in_keepalived(directory: Path) -> None:
     skip_without_ipvs()
-    records = compare(SERVICES, "up quorum-up down quorum-down", "", directory)
+    records = compare(SERVICES, "up quorum-up down quorum-down", "", directory, MISC_CHECK_OUTPUT)
     assert records["misc-default"]["arguments"] == "<misc-default><a b>"
