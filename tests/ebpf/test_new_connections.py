@@ -106,7 +106,7 @@ def test_new_connection_entry_has_the_expected_fields(director: Director, family
     assert (bytes(entry.virtual.bytes), port_from_network(entry.virtual_port)) == (packed(VIRTUAL[family]), PORT)
     assert (entry.protocol, entry.state, entry.packets, entry.master) == (6, TcpState.SYN_RECV, 1, 0)
     assert (entry.server, entry.generation) == (director.number(key), director.server(key).generation)
-    wanted = ConnectionFlag.ACTIVE
+    wanted = ConnectionFlag.ACTIVE | ConnectionFlag.HANDSHAKE
     wanted |= {FULLNAT: ConnectionFlag.FULLNAT, DR: ConnectionFlag.NO_OUTPUT, TUN: ConnectionFlag.NO_OUTPUT}.get(method, 0)
     assert entry.flags == wanted
     assert director.traffic(key).connections == 1

@@ -47,8 +47,12 @@ def read() -> set[str]:
 
 READ_BY_CLIENTS = {("AccessListSummary", "widened")}
 """Response fields that only API clients read: the CLI computes this one before it sends the request."""
-READ_THROUGH_PROPERTIES = {("VirtualServer", "namesakes"), ("Directors", "heartbeat_timeout_s")}
-"""Fields that are read through a property of the model: through ``name`` and ``detection_s``."""
+READ_THROUGH_PROPERTIES = {
+    ("VirtualServer", "namesakes"),
+    ("Directors", "heartbeat_timeout_s"),
+    ("ConnectionFilter", "virtual_last_port"),
+}
+"""Fields that are read through a property or method of the model: ``name``, ``detection_s`` and ``predicate``."""
 FIELDS = sorted(
     {(struct.__name__, name) for struct in structs() for name in struct.__struct_fields__}
     - READ_BY_CLIENTS
