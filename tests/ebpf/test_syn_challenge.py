@@ -221,7 +221,7 @@ def test_challenge_activates_above_the_rate_and_deactivates_a_minute_later(direc
     assert len(director.connections()) == 6
 
 
-ADMITTED_COPY = b"\2\0\0\0\0\0" + b"\2\4relv"
+ADMITTED_COPY = b"\2\0\0\0\0\0" + b"\2\5relv"
 """The MAC addresses of a packet copy that the firewall has accepted (``bpf/loopback.h``)."""
 
 

@@ -45,7 +45,7 @@ def test_reading_a_small_map_in_large_batches_takes_little_memory(monkeypatch: p
 
     monkeypatch.setattr(syscall, "bpf", answer)
     table = syscall.Map.__new__(syscall.Map)
-    table.descriptor, table.key_size, table.value_size = 0, 4, 64
+    table.descriptor, table.key_size, table._value = 0, 4, bytes(64)
     tracemalloc.start()
     try:
         batches = list(table.batches(16_384))

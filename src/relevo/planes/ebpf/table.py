@@ -601,11 +601,8 @@ class Table:
             for server, counted, (handshakes, half_open) in zip(service.servers, traffic, passive, strict=True)
         ]
         unlisted = [*service.retained.values(), *(slot for server in service.all_servers() for slot in server.inherited)]
-        parts = [
-            *traffic,
-            *(self._traffic(slot.number) for slot in unlisted),
-            service.value.former,
-        ]  # include removed servers, so that the totals never decrease
+        # Removed servers are included, so that the totals never decrease.
+        parts = [*traffic, *(self._traffic(slot.number) for slot in unlisted), service.value.former]
         return ServiceState(
             service=service.entry,
             servers=tuple(reversed(servers)),

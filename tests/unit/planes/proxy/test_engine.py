@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import select
 import socket
@@ -194,6 +195,7 @@ def test_idle_connection_is_reset_and_busy_one_is_kept(bench: Bench, backend: Ma
 def test_peer_that_does_not_read_is_reset_at_the_time_limit_after_an_error(bench: Bench, client_fails: bool) -> None:
     with socket.create_server((SERVERS + "1", 0)) as listener:
         key = bench.serve(ServerEntry(endpoint=Endpoint(*listener.getsockname())))
+        gc.collect()  # otherwise an earlier test's socket may be closed meanwhile
         before = os.listdir("/proc/self/fd")
         with bench.dial(key) as client, listener.accept()[0] as server:
             failing, stalled = (client, server) if client_fails else (server, client)
