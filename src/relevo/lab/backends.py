@@ -178,9 +178,8 @@ class NamespaceBackend(Backend):
         for number, host in enumerate(topology.hosts()):
             self._namespaces.create(host.name)
             self._connect(host, number, topology)
-        if topology.networks:
-            self.description += f"; networks {', '.join(f'{network} ({name})' for network, name in topology.networks.items())}"
         self._set_up_client_network(topology)
+        self._describe_networks(topology)
         for host in topology.hosts():
             self._await_carrier(host)
         return topology
@@ -230,9 +229,15 @@ class NamespaceBackend(Backend):
         for host in topology.servers:
             if host.vips:
                 self._add_vips_to_loopback(host)
+
+    def _describe_networks(self, topology: Topology) -> None:
+        if topology.networks:
+            self.description += f"; networks {', '.join(f'{network} ({name})' for network, name in topology.networks.items())}"
         gateways = sorted({host.return_gateway for host in topology.servers if host.return_gateway})
         if gateways:
             self.description += f"; servers route to clients through {' and '.join(gateways)}, as NAT requires"
+        if unreliable := topology.networks_without_gateway():
+            self.description += f"; {' and '.join(map(str, unreliable))} needs a gateway VIP, or NAT fails after a failover"
 
     def _add_vips_to_loopback(self, host: Host) -> None:
         """Add the VIPs to a server's loopback interface and suppress ARP replies for them, as DR requires."""

@@ -116,6 +116,11 @@ class Topology(msgspec.Struct):
     def network_of(self, address: str) -> IPv4Network:
         return next((network for network in self.networks if IPv4Address(address) in network), self.lan)
 
+    def networks_without_gateway(self) -> list[IPv4Network]:
+        """Return the networks of NAT servers whose gateway is on another network, so that they miss its gratuitous ARP."""
+        gateways = ((self.network_of(host.address), host.return_gateway) for host in self.servers if host.return_gateway)
+        return sorted({network for network, gateway in gateways if IPv4Address(gateway) not in network})
+
 
 class _AddressPool:
     """Allocates addresses to hosts that have no configured one, from the top of each network."""

@@ -43,7 +43,11 @@ OUTSIDE = instance("eth0", "192.0.2.80/24")
 def test_nat_servers_use_the_gateway_vip_and_are_separate_from_the_client(instances: str) -> None:
     topology = planned(*[instances + service("10.0.0.11")] * 2)
     assert links(topology) == ["eth0 192.0.2.251, eth1 10.0.0.251", "eth0 192.0.2.250, eth1 10.0.0.250", "eth0 192.0.2.249"]
-    assert topology.servers[0].return_gateway == "10.0.0.1"
+    assert (topology.servers[0].return_gateway, topology.networks_without_gateway()) == ("10.0.0.1", [])
+
+
+def test_server_network_without_a_gateway_vip_is_reported() -> None:
+    assert list(map(str, planned(*[OUTSIDE + service("10.0.0.11")] * 2).networks_without_gateway())) == ["10.0.0.0/24"]
 
 
 @pytest.mark.parametrize(
