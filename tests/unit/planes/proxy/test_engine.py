@@ -200,9 +200,11 @@ def test_peer_that_does_not_read_is_reset_at_the_time_limit_after_an_error(bench
         with bench.dial(key) as client, listener.accept()[0] as server:
             failing, stalled = (client, server) if client_fails else (server, client)
             failing.setblocking(False)
-            with contextlib.suppress(BlockingIOError):
-                while failing.send(bytes(1 << 20)):
-                    bench.engine.run_once(0.002)
+            while select.select([], [failing], [], 0)[1]:  # until the relay's buffers are full too, not only this socket's
+                with contextlib.suppress(BlockingIOError):
+                    while failing.send(bytes(1 << 20)):
+                        bench.engine.run_once(0.002)
+                bench.run()
             reset(failing)
             bench.run(lambda: bench.states() == ["FIN_WAIT"])
             bench.clock.now += LINGER_S - 1
