@@ -14,7 +14,7 @@ from relevo.api.client import send_request
 from tests.interop.ecmp import Rack
 from tests.netns.conftest import wait_for_log, wait_until
 
-pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+pytestmark = [pytest.mark.full, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 OPEN_CONNECTIONS = 1000
 MAX_LOST_FRACTION = 0.01
@@ -63,7 +63,6 @@ def test_director_crash_and_recovery_lose_no_connections_with_sync(synchronised:
     assert lost_in_crash_and_recovery(synchronised) == (0, 0)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(("engine", "router"), [("frr", "frr"), ("exabgp", "bird"), ("exabgp", "frr")])
 def test_no_connections_are_lost_with_frr_or_exabgp(engine: str, router: str) -> None:
     for cluster in racks(sync=True, engine=engine, router=router):

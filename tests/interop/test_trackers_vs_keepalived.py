@@ -202,6 +202,7 @@ REVERSE_LOST_ON_RELOAD = {
 """keepalived ignores a script's ``reverse`` after a reload, until its next result change (initialise_track_script_state)."""
 
 
+@pytest.mark.full
 def test_advertised_priorities_and_notifications_match_keepalived(sides: list[Program]) -> None:
     compared = set(range(1, len(CASES) + 1))
 

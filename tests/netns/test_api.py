@@ -62,6 +62,7 @@ def test_only_the_control_socket_and_configured_connection_sync_listen(start_exa
     assert [(path.name, path.stat().st_mode & 0o777) for path in sockets] == [("control.sock", 0o600)]
 
 
+@pytest.mark.full
 def test_api_conforms_to_its_openapi_document(start_example: StartExample, tmp_path: Path) -> None:
     argv = [str(Path(sys.executable).with_name("schemathesis")), "run", f"{WEB_URL}/api/v1/openapi.json", "--no-color"]
     argv += ["--exclude-path", BASE + STREAM.path]  # the stream never ends

@@ -12,13 +12,16 @@ import pytest
 from tests.conftest import PATH
 
 CASES = sorted(path for path in (Path(__file__).parents[1] / "cases").glob("*.sh") if path.name != "lib.sh")
-MARKS = {
-    "excluded-device-garp": pytest.mark.alone,
-    "dual-stack": pytest.mark.full,
-    "failing-master": pytest.mark.full,
-    "passive-checks": pytest.mark.full,
-    "passive-checks-flood": pytest.mark.full,
-}
+LONG_CASES = (
+    "check-edited-while-down",
+    "dual-stack",
+    "failing-master",
+    "passive-checks",
+    "passive-checks-flood",
+    "single-node-restart",
+    "two-masters",
+)
+MARKS = {"excluded-device-garp": pytest.mark.alone, **dict.fromkeys(LONG_CASES, pytest.mark.full)}
 LIMIT_S = 180.0
 PRIVATE_NETNS_DIRECTORY = (
     "unshare",

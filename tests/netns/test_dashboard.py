@@ -149,6 +149,7 @@ def test_live_updates_preserve_selection_focus_and_checkboxes(web_cluster: Clust
         assert checkbox_of(session, "192.168.6.5:80"), "going back shows no resubmission prompt"
 
 
+@pytest.mark.full
 def test_many_open_windows_all_load(web_cluster: Cluster) -> None:
     with browser(web_cluster, web_cluster.topology.directors[0]) as session:
         for _ in range(9):
@@ -241,7 +242,7 @@ def test_phone_layout_shows_failure_reasons_and_a_degraded_service(web_cluster: 
         )
 
 
-@pytest.mark.parametrize("dark", [False, True])
+@pytest.mark.parametrize("dark", [False, pytest.param(True, marks=pytest.mark.full)])
 def test_pages_have_no_accessibility_violations(web_cluster: Cluster, dark: bool) -> None:
     axe = pytest.importorskip("axe_core_python")
     source = (Path(axe.__file__).parent / "axe.min.js").read_text(encoding="utf-8")

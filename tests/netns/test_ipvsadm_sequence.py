@@ -393,6 +393,7 @@ def run_and_check(ipvsadm: Ipvsadm, sequence: Sequence, command: Command) -> Non
     assert ipvsadm.listing() == listing(sequence.table), line
 
 
+@pytest.mark.full
 def test_every_scheduler_on_every_kind_of_service(ipvsadm: Ipvsadm, sequence: Sequence) -> None:
     commands = 0
     for command in sequence.every_kind():

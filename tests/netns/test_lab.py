@@ -149,6 +149,7 @@ def test_lab_leaves_no_processes_or_files_after_a_signal(stage_name: str, number
     shutil.rmtree(tmp_path)
 
 
+@pytest.mark.full
 def test_drill_passes_when_directors_are_also_real_servers() -> None:
     files = sorted(map(str, (Path(__file__).parents[2] / "examples" / "three-nodes").glob("*.conf")))
     process = lab("drill", "-j", *files)
@@ -203,6 +204,7 @@ def test_drill_with_one_mail_server_runs_no_scripts_or_webhooks(tmp_path: Path) 
     assert not (tmp_path / "ran").exists()
 
 
+@pytest.mark.full
 def test_failed_step_fails_the_drill(tmp_path: Path) -> None:
     """The health checks fail because they expect a status that the servers never return."""
     text = Path(FILES[0]).read_text()

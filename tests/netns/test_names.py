@@ -107,6 +107,7 @@ def directory() -> Iterator[Path]:
                 daemon.terminate()
 
 
+@pytest.mark.full
 def test_every_command_accepts_the_names_in_any_output(directory: Path) -> None:
     def run(command, *words):
         done = CliRunner().invoke(command, [*words, "--run-dir", str(directory / "run")])

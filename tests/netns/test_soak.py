@@ -31,7 +31,7 @@ def test_seed_always_generates_the_same_rounds() -> None:
     assert len({str(each) for seed in range(20) for each in islice(plan.rounds(seed), 1)}) == 20
 
 
-@pytest.mark.parametrize(("plane", "rounds"), [("ebpf", "11,19,69"), ("proxy", "14,16")])
+@pytest.mark.parametrize(("plane", "rounds"), [("ebpf", "11,19,69"), pytest.param("proxy", "14,16", marks=pytest.mark.full)])
 def test_cluster_recovers_after_faults(plane: str, rounds: str) -> None:
     """These rounds have found bugs: a split brain, an isolated node, and a competing master that is killed."""
     if plane == "ebpf" and ebpf.unavailable_reason():

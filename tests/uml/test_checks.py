@@ -33,6 +33,7 @@ def test_real_servers_and_scripts_behave_as_with_keepalived(ran: CommandResult) 
     assert "4 passed" in ran.output, ran.output[-6000:]
 
 
+@pytest.mark.full
 @pytest.mark.uml(*PYTEST, "tests/interop/test_pools_vs_keepalived.py")
 def test_ipvs_tables_match_keepalived_after_every_event_of_many_scenarios(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-12_000:]
