@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import io
 import os
 import shutil
 import signal
 import subprocess
 import sys
-import tarfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -105,8 +103,7 @@ def test_daemon_of_an_earlier_release_sends_alerts_with_the_files_of_this_one(
     archive = subprocess.run(["git", "-C", PACKAGE.parents[1], "archive", f"{commit}:src"], capture_output=True, check=False)
     if archive.returncode:
         pytest.skip(f"commit {commit} is not in this clone")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(tmp_path, filter="data")
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
     with daemon(tmp_path, served_port) as inbox:
         with real_server(SECOND, served_port):
             until(lambda: serves(served_port) == {FIRST, SECOND}, "both servers")
