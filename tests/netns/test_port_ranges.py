@@ -213,7 +213,6 @@ def release_9807ef2(tmp_path_factory: pytest.TempPathFactory) -> Path:
     if archive.returncode:
         pytest.skip("commit 9807ef2e is not in this clone")
     source = tmp_path_factory.mktemp("release")
-    source.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", source], input=archive.stdout, check=True)
     subprocess.run([sys.executable, "-m", "relevo.planes.ebpf.build"], cwd=source, check=True)
     return source
