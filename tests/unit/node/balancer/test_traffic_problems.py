@@ -104,7 +104,7 @@ def test_outage_of_all_servers_blames_none_at_its_start_or_end():
     assert not traffic.run(2, TIMES_OUT, WORKS).run(3, WORKS, WORKS).ever
 
 
-def test_counters_of_a_server_outlast_its_removal():
+def test_handshake_counters_persist_after_a_server_is_removed():
     traffic = Traffic().run(1, REFUSES, WORKS)
     monitor = traffic.host.balancer.traffic
     assert monitor.handshakes(KEY, at(1), None) == REFUSES

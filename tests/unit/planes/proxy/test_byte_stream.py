@@ -1,7 +1,7 @@
 """The proxy delivers what a direct connection delivers: the bytes, urgent data with its mark, and the FIN or reset at the end.
 
-Each generated scenario runs over a direct connection and through each relay. The client, the server and the engine take turns in
-one thread, in an order that depends on the seed. ``RELEVO_SEED=n pytest`` with this file repeats one scenario.
+Each generated scenario runs over a direct connection and through each relay. The client, the server and the engine run in one
+thread, and the seed determines how their steps are interleaved. Set ``RELEVO_SEED`` to repeat one scenario.
 
 A scenario has only outcomes that are deterministic on a direct connection:
 
