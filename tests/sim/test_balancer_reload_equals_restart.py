@@ -20,7 +20,7 @@ from tests.scale import seeds
 from tests.sim.scenario_model import format_timeline
 from tests.sim.service_host import ServiceHost
 
-SEEDS = seeds(100, 10_000)
+SEEDS = seeds(200, 10_000)
 PARTS = 10
 SETTLED_S = 30.0
 """Long enough for a first check, a delay loop and all retries."""

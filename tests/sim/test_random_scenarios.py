@@ -27,7 +27,7 @@ from relevo.sim.scenario import run, shrink_violation
 from tests.scale import seeds, sized
 from tests.sim.random_clusters import random_cluster, random_files
 
-SEEDS = [int(os.environ["RELEVO_SEED"])] if "RELEVO_SEED" in os.environ else seeds(20, 10_000)
+SEEDS = [int(os.environ["RELEVO_SEED"])] if "RELEVO_SEED" in os.environ else seeds(40, 10_000)
 PARTS = sized(2, 100)
 
 

@@ -12,7 +12,7 @@ from tests.scale import seeds
 from tests.sim.random_configurations import configuration
 from tests.sim.scenario_model import RETRIED_S, SETTLED_S, Run, format_timeline, step
 
-SEEDS = seeds(80, 12_000)
+SEEDS = seeds(200, 12_000)
 PARTS = 20
 MAX_STEPS = 7
 
