@@ -218,6 +218,39 @@ class VrrpSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 # ``gc=False``: these values cannot form cycles, and the garbage collector would otherwise rescan up to 10,000 servers repeatedly.
 
 
+class TrafficRates(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """Traffic per second through this node, averaged over about 10 s. ``None`` means that a rate cannot be measured."""
+
+    connections: float
+    """New connections that were sent to a server."""
+    refused: float | None = None
+    """New connections that were not sent to any server; always ``None`` for a real server."""
+    packets_in: float | None = None
+    """Packets from clients. The proxy data plane does not count packets."""
+    packets_out: float | None = None
+    """Packets to clients. With DR and TUN, replies bypass this node."""
+    bytes_in: float | None = None
+    """Bytes from clients."""
+    bytes_out: float | None = None
+    """Bytes to clients. With DR and TUN, replies bypass this node."""
+
+
+class Usage(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """The use of a resource, and its limit."""
+
+    used: int
+    """Amount in use."""
+    peak: int
+    """Highest amount that was read since the balancer process started."""
+    limit: int | None = None
+    """Maximum amount; ``None`` if there is no limit."""
+
+    @property
+    def fraction(self) -> float | None:
+        """The part of the limit that is in use; ``None`` if there is no limit."""
+        return self.used / self.limit if self.limit else None
+
+
 class CheckSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A health check of a real server: its status and its last result."""
 
@@ -259,6 +292,8 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """IP address of the server."""
     port: int
     """Port of the server."""
+    display_name: str = ""
+    """The optional ``name`` of the server."""
     up: bool
     """Whether all health checks of the server pass."""
     in_plane: bool
@@ -289,10 +324,20 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Packets sent to the server. The proxy data plane does not count packets."""
     packets_out: int = 0
     """Packets received from the server."""
+    rates: TrafficRates | None = None
+    """Current traffic of the server; ``None`` until its counters have been read twice."""
+    share: float | None = None
+    """The server's part of the recent new connections of its virtual server, from 0 to 1; ``None`` if there were none."""
+    expected_share: float | None = None
+    """The share that follows from the weights; ``None`` if the scheduler does not distribute new connections by weight."""
+    usage: Usage | None = None
+    """Connections that count towards ``uthreshold``, which is the limit; ``None`` if the server is not in the data plane."""
     since_at: float
     """When the server last changed between up and down."""
     failed_checks: int = 0
     """Total failed health checks, including those that were retried. This and the next two counters survive a reload."""
+    recent_checks: str = ""
+    """Results of the last 30 health checks, the oldest first: ``+`` for a success and ``-`` for a failure."""
     state_changes: int = 0
     """Total changes between up and down."""
     downtime_s: float = 0.0
@@ -349,6 +394,8 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     name: str = ""
     """Name of the virtual server, as used in logs and emails."""
+    display_name: str = ""
+    """The optional ``name`` of the virtual server."""
     protocol: str
     """Protocol: ``TCP``, ``UDP`` or ``SCTP``; not meaningful for a firewall mark service."""
     address: str
@@ -403,6 +450,10 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Packets from clients. The proxy data plane does not count packets."""
     packets_out: int = 0
     """Packets to clients."""
+    rates: TrafficRates | None = None
+    """Current traffic of the service; ``None`` until its counters have been read twice."""
+    usage: Usage | None = None
+    """Total ``usage`` of the servers. It has a limit if every server that receives connections has a ``uthreshold``."""
     servers: tuple[ServerSnapshot, ...] = ()
     """Real servers of the service, and the sorry server while it is in use."""
 
@@ -487,6 +538,10 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Configured features that the data plane does not support on this host."""
     packets: dict[str, int] = {}
     """Number of packets that were dropped or passed on, by reason."""
+    rates: TrafficRates | None = None
+    """Current traffic of all services; ``None`` if it is unknown."""
+    usage: dict[str, Usage] = {}
+    """Use of the data plane's limited resources, by resource. ``connections`` is the connection table."""
     filtered_at: float | None = None
     """When ``drop_filtered`` last increased, accurate to 5 s; ``None`` if this balancer process has seen no increase."""
     denied: int = 0
