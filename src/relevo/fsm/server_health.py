@@ -19,6 +19,8 @@ MAX_WEIGHT: Final = 65_535
 """The maximum weight of a server, as in IPVS."""
 SLOW_START_STEPS: Final = 20
 """The number of steps in which a weight grows during a slow start, as in HAProxy."""
+RECENT_CHECKS: Final = 30
+"""The number of check results that a server keeps."""
 
 
 class ServerHealth(msgspec.Struct):
@@ -41,6 +43,8 @@ class ServerHealth(msgspec.Struct):
     """The progress of the slow start; ``SLOW_START_STEPS`` when it is over."""
     failed_checks: int = 0
     """The number of failed check results, including those that a retry made harmless."""
+    recent_checks: str = ""
+    """The last results, the oldest first: ``+`` for a success and ``-`` for a failure."""
     state_changes: int = 0
     """How often the server has entered or left service."""
     past_downtime_s: float = 0.0
@@ -88,6 +92,11 @@ class ServerHealth(msgspec.Struct):
         """Return the total time out of service. The wait for the first result (``alpha``) is not an outage."""
         return self.past_downtime_s + (0.0 if self.up or self.awaits_first_result else max(0.0, now - self.since))
 
+    def record_result(self, *, passed: bool) -> None:
+        """Count the result of a health check."""
+        self.failed_checks += not passed
+        self.recent_checks = (self.recent_checks + ("+" if passed else "-"))[-RECENT_CHECKS:]
+
     def record_transition(self, now: float) -> None:
         """Record that the server has just entered or left service."""
         if not self.awaits_first_result:
@@ -103,7 +112,7 @@ class ServerHealth(msgspec.Struct):
     def continue_from(self, previous: ServerHealth) -> None:
         """Copy the timestamps, the counters and the slow start progress from the same server before a reload."""
         self.failed_checks, self.state_changes = previous.failed_checks, previous.state_changes
-        self.past_downtime_s = previous.past_downtime_s
+        self.past_downtime_s, self.recent_checks = previous.past_downtime_s, previous.recent_checks
         self.since, self.awaits_first_result = previous.since, previous.awaits_first_result
         self.step = previous.step if self.server.slow_start_s else SLOW_START_STEPS
 

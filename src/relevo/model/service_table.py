@@ -189,6 +189,8 @@ class ServerState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Connections that are being closed, and UDP flows."""
     half_open: int | None = None
     """Active connections whose TCP handshake is not complete; ``None`` if the data plane does not count them."""
+    answered: int = 0
+    """Inactive UDP flows that no longer count towards the connection thresholds; only the proxy data plane has these."""
     persistent: int = 0
     """Number of clients bound to the server by persistence."""
     overloaded: bool = False

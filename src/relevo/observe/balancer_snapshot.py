@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec import UNSET
@@ -23,11 +23,25 @@ from relevo.model.reload_diff import check_names
 from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner
-from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot
+from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates
+from relevo.observe.traffic_rates import RateMeter
+from relevo.observe.usage import UsageMeter
+
+EQUAL_SCHEDULERS: Final = ("rr", "lc")
+WEIGHTED_SCHEDULERS: Final = ("wrr", "wlc", "sh", "mh")
+"""The schedulers that give equally fast servers equal shares of many clients, and those that give shares by weight."""
 
 # Placeholders for entries that are missing from the data plane: all counters are 0, and the addresses are never read.
 _NO_SERVICE: Final = ServiceState(service=ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint("::"))))
 _NO_SERVER: Final = ServerState(server=ServerEntry(endpoint=Endpoint("::"), weight=0))
+
+
+class _Shares(NamedTuple):
+    """The rates of a service's servers, and their actual and expected parts of the new connections."""
+
+    rates: Mapping[Endpoint, TrafficRates]
+    actual: Mapping[Endpoint, float]
+    expected: Mapping[Endpoint, float]
 
 
 class ServiceView(msgspec.Struct, frozen=True):
@@ -37,6 +51,8 @@ class ServiceView(msgspec.Struct, frozen=True):
     observed: Mapping[ServiceKey, ServiceState]
     offset: float
     now: float = msgspec.field(default_factory=time.monotonic)
+    rates: RateMeter = msgspec.field(default_factory=RateMeter)
+    usage: UsageMeter = msgspec.field(default_factory=UsageMeter)
 
     def services(self) -> tuple[ServiceSnapshot, ...]:
         """Return a snapshot of each virtual server; a group yields one for each member."""
@@ -76,6 +92,8 @@ class ServiceView(msgspec.Struct, frozen=True):
             bytes_out=state.traffic.bytes_out,
             packets_in=state.traffic.packets_in,
             packets_out=state.traffic.packets_out,
+            rates=None if state is _NO_SERVICE else self.rates.service(key, self.now),
+            usage=None if state is _NO_SERVICE else self.usage.service(state),
             servers=tuple(self._servers(pool, key, state, waits)),
         )
 
@@ -85,16 +103,27 @@ class ServiceView(msgspec.Struct, frozen=True):
         in_plane = {entry.server.endpoint: entry for entry in state.servers}
         in_pool = {at_port(declared, key): health for declared, health in pool.servers.items()}
         preferred = preferred_server(service.scheduler, in_plane)
+        shares = self._shares(key, service.scheduler, in_plane)
         for endpoint, health in in_pool.items():
             entry = in_plane.get(endpoint)
-            yield self._server(service, key, endpoint, health, entry, why_unused(pool, health, entry, preferred, waits=waits))
+            unused = why_unused(pool, health, entry, preferred, waits=waits)
+            yield self._server(service, key, endpoint, health, entry, unused, shares=shares)
         if service.sorry_server is None:
             return
         endpoint = at_port(service.sorry_server, key)
         if endpoint in in_plane and endpoint not in in_pool:  # a real server can be the sorry server too
             placeholder = ServerHealth(RealServer(endpoint=endpoint, forwarding=service.forwarding), since=pool.since)
             unused = None if pool.uses_sorry else Reason(Why.STANDS_BY)  # ``sorry_server_inhibit`` keeps it installed
-            yield self._server(service, key, endpoint, placeholder, in_plane[endpoint], unused, sorry=True)
+            yield self._server(service, key, endpoint, placeholder, in_plane[endpoint], unused, shares=shares, sorry=True)
+
+    def _shares(self, key: ServiceKey, scheduler: str, in_plane: Mapping[Endpoint, ServerState]) -> _Shares:
+        rates = {endpoint: each for endpoint, each in self.rates.servers(key, self.now).items() if endpoint in in_plane}
+        weights = {endpoint: state.server.weight for endpoint, state in in_plane.items()}
+        if scheduler in EQUAL_SCHEDULERS:
+            weights = {endpoint: min(weight, 1) for endpoint, weight in weights.items()}
+        elif scheduler not in WEIGHTED_SCHEDULERS:
+            weights = {}
+        return _Shares(rates, _fractions({endpoint: each.connections for endpoint, each in rates.items()}), _fractions(weights))
 
     def _server(
         self,
@@ -105,6 +134,7 @@ class ServiceView(msgspec.Struct, frozen=True):
         observed: ServerState | None,
         unused: Reason | None,
         *,
+        shares: _Shares,
         sorry: bool = False,
     ) -> ServerSnapshot:
         server, override = health.server, health.override
@@ -130,8 +160,13 @@ class ServiceView(msgspec.Struct, frozen=True):
             bytes_out=state.traffic.bytes_out,
             packets_in=state.traffic.packets_in,
             packets_out=state.traffic.packets_out,
+            rates=shares.rates.get(endpoint),
+            share=shares.actual.get(endpoint),
+            expected_share=shares.expected.get(endpoint),
+            usage=None if observed is None else self.usage.server(key, observed),
             since_at=health.since + self.offset,
             failed_checks=health.failed_checks,
+            recent_checks=health.recent_checks,
             state_changes=health.state_changes,
             downtime_s=health.downtime_s(self.now),
             sorry=sorry,
@@ -166,6 +201,12 @@ class ServiceView(msgspec.Struct, frozen=True):
             suspended=runner.suspended,
             certificate=None if last is None else last.certificate,
         )
+
+
+def _fractions(amounts: Mapping[Endpoint, float]) -> dict[Endpoint, float]:
+    """Return each amount as a part of the total; nothing if the total is 0."""
+    total = sum(amounts.values())
+    return {endpoint: round(amount / total, 6) for endpoint, amount in amounts.items()} if total else {}
 
 
 # Why a server that is up receives no new connections. All front ends display this one reason from the snapshot.

@@ -325,11 +325,11 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     packets_out: int = 0
     """Packets received from the server."""
     rates: TrafficRates | None = None
-    """Current traffic of the server; ``None`` until its counters have been read twice."""
+    """Current traffic of the server; ``None`` if it is not in the data plane, and until its counters have been read twice."""
     share: float | None = None
     """The server's part of the recent new connections of its virtual server, from 0 to 1; ``None`` if there were none."""
     expected_share: float | None = None
-    """The share that follows from the weights; ``None`` if the scheduler does not distribute new connections by weight."""
+    """The share that follows from the weights; ``None`` if the scheduler does not distribute connections in fixed proportions."""
     usage: Usage | None = None
     """Connections that count towards ``uthreshold``, which is the limit; ``None`` if the server is not in the data plane."""
     since_at: float
@@ -539,7 +539,7 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     packets: dict[str, int] = {}
     """Number of packets that were dropped or passed on, by reason."""
     rates: TrafficRates | None = None
-    """Current traffic of all services; ``None`` if it is unknown."""
+    """Current traffic of all services; ``None`` if it is unknown. The replies omit services that have DR or TUN servers."""
     usage: dict[str, Usage] = {}
     """Use of the data plane's limited resources, by resource. ``connections`` is the connection table."""
     filtered_at: float | None = None
@@ -571,6 +571,11 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     def servers(self) -> list[ServerSnapshot]:
         """The servers of all virtual servers."""
         return [server for service in self.services for server in service.servers]
+
+    @property
+    def replies_measured(self) -> bool:
+        """Whether the replies in ``rates`` include those of all services."""
+        return all(service.rates is None or service.rates.bytes_out is not None for service in self.services)
 
     @property
     def checks(self) -> list[CheckSnapshot]:

@@ -10,6 +10,10 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from typing import NamedTuple
 
 from relevo.model import Configuration, ServiceKey, VirtualServer
+from relevo.model.service_table import ServiceState
+
+ResourceUse = dict[str, tuple[int, int | None]]
+"""The amount in use and the limit, if there is one, of each resource that traffic consumes. ``observe.usage`` has the names."""
 
 
 class Resource(NamedTuple):
@@ -27,6 +31,9 @@ class FixedCapacity:
     def resources(self, resized_for: Configuration | None = None) -> list[Resource]:
         return []
 
+    def usage(self, observed: Sequence[ServiceState]) -> ResourceUse:
+        return {"connections": (table_entries(observed), None)}
+
     def required_sizes(self, configuration: Configuration) -> dict[str, int]:
         return {}
 
@@ -35,6 +42,11 @@ class FixedCapacity:
 
     async def resize(self) -> None:
         """Do nothing."""
+
+
+def table_entries(observed: Sequence[ServiceState]) -> int:
+    """Return the number of connections and persistence templates of all servers."""
+    return sum(server.active + server.inactive + server.persistent for state in observed for server in state.servers)
 
 
 def find_oversized(

@@ -39,7 +39,7 @@ from relevo.model.service_table import (
     SyncTask,
     Trace,
 )
-from relevo.planes.capacity import Resource
+from relevo.planes.capacity import Resource, ResourceUse
 from relevo.planes.errors import Refusal
 
 
@@ -181,6 +181,9 @@ class Plane(ConnectionSync, Protocol):
 
     def resources(self, resized_for: Configuration | None = None) -> list[Resource]:
         """Return the limited resources that all services share: as of the last ``observe``, or after a ``resize``."""
+
+    def usage(self, observed: Sequence[ServiceState]) -> ResourceUse:
+        """Return the use of the resources that traffic consumes. ``observed`` is the result of the last ``observe``."""
 
     def required_sizes(self, configuration: Configuration) -> dict[str, int]:
         """Return the sizes, by name, to which the data plane should grow for a configuration; empty if it need not or cannot."""

@@ -418,6 +418,7 @@ def _service_state(service: Service) -> ServiceState:
             server=server.entry,
             active=server.active,
             inactive=server.inactive,
+            answered=server.answered,
             persistent=server.templates,
             overloaded=server.overloaded,
             half_open=server.half_open,

@@ -9,9 +9,10 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServerMode, ServerOverr
 from relevo.model.reason import Reason, Why
 from relevo.model.service_table import Traffic
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.inputs import ProbeFinished, UseConfiguration, UseOverrides
+from relevo.node.balancer.inputs import CountersRead, ProbeFinished, UseConfiguration, UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.health import health_of
+from relevo.observe.traffic_rates import RateMeter
 from tests.unit.node.balancer.test_balancer import Scenario, at, configuration_of, server, service, tcp
 from tests.unit.observe.test_health import node
 
@@ -125,3 +126,24 @@ def test_retried_failure_is_counted_and_the_probe_is_timed():
         balancer.receive(ProbeFinished(probe.key, result), started_at + duration_s)
     (real,) = ServiceView(balancer, {}, 0.0).services()[0].servers
     assert (real.failed_checks, real.state_changes, real.check_duration_s) == (1, 0, pytest.approx(2.5))
+    assert real.recent_checks == "+-+"
+
+
+def test_recent_checks_are_limited_and_survive_a_reload():
+    story = Scenario(service(server(1))).wait(300.0)
+    story.reload(service(server(1), server(2)))
+    assert service_snapshots(story)[0].servers[0].recent_checks == "+" * 30
+
+
+@pytest.mark.parametrize(("scheduler", "expected"), [("wrr", [0.75, 0.25, 0]), ("rr", [0.5, 0.5, 0]), ("fo", [None] * 3)])
+def test_actual_share_follows_the_traffic_and_expected_share_the_scheduler(scheduler, expected):
+    story = Scenario(service(server(1, weight=3), server(2, weight=1), server(3, weight=0), scheduler=scheduler)).wait(12.0)
+    (idle,) = story.host.table.values()
+    counts = {at(1): 10, at(2): 40, at(3): 0}
+    servers = tuple(replace(each, traffic=Traffic(connections=counts[each.server.endpoint])) for each in idle.servers)
+    busy, rates = replace(idle, servers=servers), RateMeter()
+    for now, state in ((0.0, idle), (5.0, busy)):
+        rates.sample(CountersRead((state,)), now)
+    (virtual,) = ServiceView(story.host.balancer, {busy.service.key: busy}, 0.0, 5.0, rates).services()
+    assert [(real.rates.connections, real.share) for real in virtual.servers] == [(2, 0.2), (8, 0.8), (0, 0)]
+    assert [real.expected_share for real in virtual.servers] == expected

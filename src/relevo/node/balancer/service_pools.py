@@ -158,8 +158,8 @@ class Services:
         if not runner.machine.up and pool.servers[endpoint].kept_since is None:
             effects += self._apply_weight(runner, None, now)
         is_new = runner.machine.not_run_result is None  # else the result is that of an earlier probe
-        if result is not None and is_new and not result.passed:
-            pool.servers[endpoint].failed_checks += 1
+        if result is not None and is_new:
+            pool.servers[endpoint].record_result(passed=result.passed)
         if result is not None and is_new and self.retention.record_result(pool, runner.key, result, now, was_up=was_up):
             effects.append(ReconcileTable())
         return effects

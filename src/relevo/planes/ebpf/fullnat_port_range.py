@@ -6,11 +6,13 @@ would forward the replies to the health check to the client. On a served port, a
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from itertools import chain
 from typing import Final
 
-from relevo.model import Protocol, ServiceKey
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.service_table import ServiceState
 from relevo.planes import port_set
 from relevo.planes.ebpf.layout import PortList
 from relevo.planes.ebpf.loaded_instance import Instance
@@ -49,6 +51,20 @@ def claim(kernel_ports: EphemeralPorts) -> tuple[range, PlaneEvent | None]:
         return DYNAMIC_PORTS, PlaneEvent(text, subject="FULLNAT")
     text = f"ebpf: {shortage}; reserved {port_set.to_text(reservation)} in net.ipv4.ip_local_reserved_ports"
     return DYNAMIC_PORTS, PlaneEvent(text)
+
+
+def busiest_server(observed: Iterable[ServiceState], port_count: int) -> tuple[int, int] | None:
+    """Return the used and the available source ports of the FULLNAT server that is closest to its limit; ``None`` without one.
+
+    Only open TCP connections count, because the ports of closed connections and of short UDP flows are reused on demand.
+    """
+    used: Counter[tuple[Endpoint, tuple[str, ...]]] = Counter()
+    for state in observed:
+        for server in state.servers:
+            if server.server.forwarding is Forwarding.FULLNAT:
+                used[server.server.endpoint, server.server.local_addresses] += server.active
+    servers = [(count, port_count * max(1, len(addresses))) for (_, addresses), count in used.items() if port_count]
+    return max(servers, key=lambda ports: ports[0] / ports[1], default=None)
 
 
 class SourcePorts:

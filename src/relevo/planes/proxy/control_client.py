@@ -25,8 +25,9 @@ from relevo.model.service_table import (
     ServiceState,
     Trace,
 )
-from relevo.planes.capacity import Resource
+from relevo.planes.capacity import Resource, ResourceUse
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
+from relevo.planes.persistence import MAX_TEMPLATES
 from relevo.planes.proxy.ipc_messages import (
     Apply,
     AwaitFailures,
@@ -60,6 +61,7 @@ class ProxyPlane(UserSpacePlane):
         self._lock = asyncio.Lock()
         self._events: list[PlaneEvent] = []  # the process never pushes events: they arrive in the replies to ``observe``
         self._descriptors = 0  # likewise
+        self._usage: ResourceUse = {}  # likewise
 
     def prepare(self, owner: tuple[int, int]) -> None:
         """Keep the socket reachable after access to its parent directories is lost. Raises ``PlaneError`` on failure."""
@@ -77,13 +79,19 @@ class ProxyPlane(UserSpacePlane):
     async def observe(self) -> list[ServiceState]:
         reply = await self._request(Observe())
         self._events += reply.events
-        self._descriptors = reply.descriptors
+        self._descriptors, self._usage = reply.descriptors, reply.usage
         return reply.services
 
     def resources(self, resized_for: Configuration | None = None) -> list[Resource]:
         limit = int(self._descriptors * LISTENER_SHARE)
         error = f"the limit of open files allows the proxy data plane {limit} listening sockets"
         return [Resource(limit, lambda service: len(service.keys), error)] if limit else []
+
+    def usage(self, observed: Sequence[ServiceState]) -> ResourceUse:
+        usage = super().usage(observed) | self._usage
+        if any(state.service.persistence_timeout_s for state in observed):
+            usage["persistence"] = (sum(server.persistent for state in observed for server in state.servers), MAX_TEMPLATES)
+        return usage
 
     async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         reply = await self._request(Apply(tuple(operations), retained))

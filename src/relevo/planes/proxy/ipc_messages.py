@@ -15,6 +15,7 @@ from relevo.model.service_table import (
     ServiceState,
     Trace,
 )
+from relevo.planes.capacity import ResourceUse
 from relevo.planes.errors import Refusal
 from relevo.planes.interface import PlaneEvent
 from relevo.wire.ipc_framing import decoder, frame
@@ -72,6 +73,7 @@ class Reply(msgspec.Struct, frozen=True):
     dropped: int = 0
     descriptors: int = 0
     """The number of descriptors that listeners and connections share."""
+    usage: ResourceUse = {}
     trace: Trace | None = None
     error: str = ""
 

@@ -17,6 +17,7 @@ from typing import Final
 from relevo.host import libc
 from relevo.model import Endpoint
 from relevo.model.service_table import ServerKey
+from relevo.planes.capacity import ResourceUse
 from relevo.planes.proxy.engine import Engine
 from relevo.planes.proxy.ipc_messages import (
     Apply,
@@ -85,7 +86,12 @@ class ControlConnection:
                 return Reply(refused={index: reasons[identity] for index, identity in identities if identity in reasons})
             case Observe():
                 engine = self.engine
-                return Reply(services=engine.observe(), events=engine.exhaustion.take(), descriptors=2 * engine.max_connections)
+                services, descriptors, sessions = engine.observe(), 2 * engine.max_connections, engine.sessions
+                usage: ResourceUse = {
+                    "descriptors": (descriptors - engine.session_capacity() + sessions.count, descriptors),
+                    "udp_sessions": (sessions.count, sessions.max_sessions),
+                }
+                return Reply(services=services, events=engine.exhaustion.take(), descriptors=descriptors, usage=usage)
             case ListConnections():
                 return Reply(connections=self.engine.connections())
             case DropConnections(wanted=wanted):
