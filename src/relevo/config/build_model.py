@@ -23,6 +23,7 @@ from relevo.config.services.group_persistence import with_group_persistence
 from relevo.config.services.groups import LOCAL_GROUPS, SERVICE_GROUPS, named_groups
 from relevo.config.services.keywords import SERVICES
 from relevo.config.services.tls import SSL, tls_client
+from relevo.config.services.unique_names import with_unique_names
 from relevo.config.snmp.keywords import ENABLE_SNMP
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.includes import Reader
@@ -78,6 +79,7 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
     with root.diagnostics.advisory():
         static = static_interfaces(root, defaults.effective(DEFAULT_INTERFACE), instances.blocks)
     built = with_trackers(built, instances.blocks, groups, trackers, virtual_servers, positions, static)
+    virtual_servers = with_unique_names(virtual_servers, root.given(SERVICES, []), built, [group for group, _ in groups])
     check_iptables_chains(defaults, built)
     check_script_security(root, defaults)
     if not built and not virtual_servers and not root.diagnostics.too_large:

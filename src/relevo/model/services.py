@@ -115,6 +115,8 @@ class RealServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """One server of a pool. It is up when all of its ``checks`` are up; without checks it is always up."""
 
     endpoint: Endpoint
+    display_name: str = ""
+    """The optional ``name``. It is not part of the server's identity."""
     weight: int = 1
     forwarding: Forwarding = DEFAULT_FORWARDING
     tunnel: Tunnel = Tunnel()
@@ -221,6 +223,8 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     endpoint: Endpoint
     """Address and port; for a ``group``, those of its first member."""
     protocol: Protocol
+    display_name: str = ""
+    """The optional ``name``. It is not part of the service's identity."""
     mark: int = 0
     """Firewall mark that selects the service's packets; 0 if there is none."""
     group: str = ""

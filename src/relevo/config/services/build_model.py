@@ -157,7 +157,9 @@ class _ServiceTable:
 def _merged(first: VirtualServer, second: VirtualServer, fields: Fields) -> VirtualServer:
     """Merge two blocks with the same keys. keepalived has the same result: it adds the service twice and ignores EEXIST."""
     message = f"virtual server {first.label} is declared twice: the real servers of both blocks are merged"
-    same_settings = msgspec.structs.replace(second, real_servers=first.real_servers, namesakes=first.namesakes) == first
+    first = msgspec.structs.replace(first, display_name=first.display_name or second.display_name)
+    second = msgspec.structs.replace(second, display_name=second.display_name or first.display_name, namesakes=first.namesakes)
+    same_settings = msgspec.structs.replace(second, real_servers=first.real_servers) == first
     if same_settings:
         fields.report(Severity.NOTE, "", message)
     else:

@@ -30,6 +30,7 @@ from relevo.config.services.keywords import (
     PROTOCOL,
     REAL_SERVER,
     REAL_SERVERS,
+    SERVER_NAME,
     SLOW_START,
     UTHRESHOLD,
     WEIGHT,
@@ -102,7 +103,9 @@ def discovered(fields: Fields, service: Endpoint, client_ports: Set[int]) -> Rea
     template.enclosing = NO_BLOCKS
     _check_agent_weight(template, server)
     port = service.port if server.forwarding in KEEPS_PORT else declared.port or service.port
-    return _with_proxy_header(replace(server, endpoint=declared), fields, port)
+    if server.display_name:
+        template.report(Severity.ERROR, SERVER_NAME.key, "discovered servers cannot share a name: ignored", "remove this line")
+    return _with_proxy_header(replace(server, endpoint=declared, display_name=""), fields, port)
 
 
 def inherited_port(fields: Fields, service: Endpoint) -> int:

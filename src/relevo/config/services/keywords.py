@@ -8,6 +8,7 @@ A health check setting may appear in ``virtual_server``, ``real_server`` or the 
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal
@@ -41,6 +42,20 @@ from relevo.model.discovery import ANY, Discovery
 
 MAX_WEIGHT: Final = 2**31 - 1
 """keepalived's limit: weights in IPVS are signed integers."""
+MAX_NAME: Final = 63
+"""Maximum length of a ``name``: that of a DNS label."""
+_VALID_NAME: Final = re.compile(r"[^\W\d_][\w.-]*")
+"""A name needs no quoting in a shell, and cannot be mistaken for an address, an option or a list."""
+
+
+def _name(cursor: Cursor) -> str:
+    name = cursor.word("a name")
+    if cursor.has_more() or not _VALID_NAME.fullmatch(name) or len(name) > MAX_NAME:
+        hint = f"write one word of at most {MAX_NAME} letters, digits, '.', '_' and '-' that begins with a letter, such as web1"
+        raise cursor.reject(f"invalid name '{' '.join((name, *cursor.rest()))}'", hint)
+    if name.lower() == "all":
+        raise cursor.reject(f"the name '{name}' is reserved: relevo server uses it for all services", "choose another name")
+    return name
 
 
 def _percent(cursor: Cursor) -> int:
@@ -56,6 +71,7 @@ _METHODS: Final = (
 )
 PROXY_PROTOCOL: Final = words_for({"v1": 1, "v2": 2, "off": 0}, "a PROXY protocol version", "VERSION")
 PERCENT: Final = Argument(_percent, "N%", "", "1%..100%", format="{}%".format)
+_NAME: Final = Argument(_name, "NAME")
 
 
 def _inherited(name: str, argument: Argument[Any], help_text: str, **options: Any) -> Keyword[Any]:
@@ -90,6 +106,14 @@ def endpoint_of(fields: Fields) -> Endpoint:
     return endpoint
 
 
+SERVER_NAME: Final = Keyword(
+    "name",
+    _NAME,
+    "name that is shown beside the real server's address, and that commands accept in its place; a host may have the same "
+    "name in several virtual servers",
+    target="display_name",
+    since=RELEVO_ONLY,
+)
 WEIGHT: Final[Keyword[int]] = _inherited(
     "weight",
     integer(0, MAX_WEIGHT, "a weight"),
@@ -123,6 +147,7 @@ SLOW_START: Final = _inherited(
 REAL_SERVER: Final = Block(
     "real_server",
     (
+        SERVER_NAME,
         WEIGHT,
         METHOD,
         _inherited("inhibit_on_failure", boolean(), "when a health check fails, set the server's weight to 0 instead of removing it, so that it keeps its "
@@ -254,6 +279,13 @@ def _scheduler(cursor: Cursor) -> str:
 
 
 _SCHEDULER: Final = Argument(_scheduler, "WORD", "", " ".join(SCHEDULERS))
+SERVICE_NAME: Final = Keyword(
+    "name",
+    _NAME,
+    "unique name that is shown beside the virtual server's address, and that commands accept in its place",
+    target="display_name",
+    since=RELEVO_ONLY,
+)
 SCHEDULER: Final = Keyword(
     "lb_algo",
     _SCHEDULER,
@@ -325,6 +357,7 @@ REAL_SERVERS: Final[Keyword[Any]] = Keyword(
 SCHEDULER_FLAGS: Final = tuple(map(_scheduler_flag, _SCHEDULER_FLAGS))
 
 _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
+    SERVICE_NAME,
     SCHEDULER,
     Keyword("lvs_sched", _SCHEDULER, "synonym of `lb_algo`: the scheduler that selects the real server for each new connection", sets="lb_algo"),
     KIND,

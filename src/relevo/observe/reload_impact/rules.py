@@ -91,7 +91,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         "delay_loop_s": services.inherited,
         **_all(script, "quorum_up quorum_down"),
         "shield": access,
-        **_all(no_impact, "smtp_alert passive_check"),
+        **_all(no_impact, "display_name smtp_alert passive_check"),
         "port_ranges": services.derived,
     },
     RealServer: {
@@ -100,7 +100,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         "forwarding": services.method,
         "tunnel": services.forwarding,
         **_all(script, "notify_up notify_down"),
-        "smtp_alert": no_impact,
+        **_all(no_impact, "display_name smtp_alert"),
     },
     check.CheckTiming: _all(checks.covered_by_trial, "delay_loop_s retry delay_before_retry_s warmup_s alpha log_all_failures"),
     check.TcpCheck: _trial_rules(),
