@@ -65,6 +65,7 @@ class ServiceView(msgspec.Struct, frozen=True):
         waits = service.name in self.balancer.services.initial_checks.pending
         return ServiceSnapshot(
             name=service.name,
+            display_name=service.display_name,
             protocol=key.protocol.value,
             address=key.endpoint.address,
             port=key.endpoint.port,
@@ -145,6 +146,7 @@ class ServiceView(msgspec.Struct, frozen=True):
         return ServerSnapshot(
             address=endpoint.address,
             port=endpoint.port,
+            display_name=server.display_name,
             up=health.up,
             in_plane=observed is not None,
             weight=state.server.weight,
