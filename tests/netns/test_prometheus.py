@@ -16,6 +16,7 @@ from relevo.lab.topology import Host
 from tests.conftest import program
 from tests.netns.conftest import StartExample, wait_until
 from tests.netns.test_dashboard import WEB_URL, with_web
+from tests.unit.web.test_grafana_dashboard import QUERIES
 
 MONITORING = Path(__file__).parents[2] / "packaging" / "monitoring"
 EXPORTER = """
@@ -41,8 +42,9 @@ def promtool(*words: str, stdin: bytes = b"") -> None:
     assert (done.returncode, done.stderr) == (0, b""), done.stdout.decode()
 
 
-def get(cluster: Cluster, host: Host, url: str) -> bytes:
-    with cluster.backend.inside(host), urllib.request.urlopen(url, timeout=10) as answer:
+def get(cluster: Cluster, host: Host, url: str, token: str = "") -> bytes:
+    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"} if token else {})
+    with cluster.backend.inside(host), urllib.request.urlopen(request, timeout=10) as answer:
         return bytes(answer.read())
 
 
@@ -76,9 +78,7 @@ def test_prometheus_finds_every_series_of_the_dashboard_rules_and_keepalived_exp
         return set(json.loads(answer)["data"])
 
     wait_until(lambda: "relevo_build_info" in scraped_series(), 60, "Prometheus has scraped the director")
-    dashboard = json.loads((MONITORING / "grafana.json").read_text())
-    queries = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
-    queries.append((MONITORING / "alerts.yml").read_text())
+    queries = [*QUERIES, (MONITORING / "alerts.yml").read_text()]
     wanted = {name for expression in queries for name in re.findall(r"\brelevo_\w+", expression)}
     described = set(re.findall(r"^# TYPE (\S+)", metrics.decode(), re.MULTILINE))
     assert len(wanted) > 10

@@ -34,10 +34,12 @@ from relevo.cli.nagios_plugin import exit_unknown, report
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.cli.status_summary import EXIT_STATUS, MAX_PROBLEMS, health_lines, summary_lines
+from relevo.cli.traffic_text import format_share, format_usage, node_lines, rate_lines
 from relevo.errors import ControlError
 from relevo.host.files.run_dir import directory_of_daemon
 from relevo.model.process import process_label
 from relevo.model.service_table import Handshakes, ShieldState
+from relevo.observe import traffic_rates
 from relevo.observe.drop_reasons import DESCRIPTIONS
 from relevo.observe.explain import MAX_LISTED, explain, format_duration, format_milliseconds, remarks, state_of_server
 from relevo.observe.health import health_of
@@ -53,6 +55,7 @@ from relevo.observe.snapshot import (
     Snapshot,
     SourceSnapshot,
     TrackerSnapshot,
+    TrafficRates,
 )
 from relevo.observe.snapshot_filter import select
 
@@ -267,6 +270,7 @@ def _plane_lines(balancer: BalancerSnapshot) -> list[str]:
         lines.append(f"  {balancer.plane_error}")
     if balancer.check_lateness_s > CHECK_DELAY_THRESHOLD_S:
         lines.append(f"  health checks start up to {balancer.check_lateness_s:.1f} s late: this host is overloaded")
+    lines += [f"  {line}" for line in node_lines(balancer)]
     lines += [f"  {attachment}" for attachment in balancer.plane_attachments]
     lines += [f"  unavailable on this host: {message}" for message in balancer.plane_lacks]
     if balancer.denied or balancer.allowed:
@@ -288,17 +292,23 @@ def _ranges(services: Iterable[ServiceSnapshot]) -> Iterator[tuple[ServiceSnapsh
         else:
             by_server = zip(*(service.servers for service in run), strict=True)
             refused = sum((Counter(service.refused) for service in run), Counter[str]())
-            yield replace(run[0], servers=tuple(map(_summed, by_server)), refused=dict(refused)), run[-1].port
+            rates = traffic_rates.total(service.rates for service in run if service.rates)
+            servers = tuple(_summed(ports, rates) for ports in by_server)
+            # Each port has its own limits and peaks, so the range has no ``usage``.
+            yield replace(run[0], servers=servers, refused=dict(refused), rates=rates, usage=None), run[-1].port
 
 
-def _summed(ports: tuple[ServerSnapshot, ...]) -> ServerSnapshot:
+def _summed(ports: tuple[ServerSnapshot, ...], of_service: TrafficRates | None) -> ServerSnapshot:
     """Return one real server with the connections of all ports of a range."""
     first, last = ports[0], ports[-1]
     active, total = sum(server.active for server in ports), sum(server.connections for server in ports)
     half_open = None if first.half_open is None else sum(server.half_open or 0 for server in ports)
     handshakes = first.handshakes and sum((server.handshakes or Handshakes() for server in ports), Handshakes())
     port = first.port if first.port == last.port else 0
-    return replace(first, port=port, active=active, connections=total, half_open=half_open, handshakes=handshakes)
+    rates = traffic_rates.total(server.rates for server in ports if server.rates)
+    share = rates.connections / of_service.connections if rates and of_service and of_service.connections else None
+    summed = replace(first, port=port, active=active, connections=total, half_open=half_open, handshakes=handshakes)
+    return replace(summed, rates=rates, share=share, usage=None)
 
 
 def _range_key(index: int, service: ServiceSnapshot) -> tuple[object, ...]:
@@ -322,11 +332,15 @@ def _service_lines(service: ServiceSnapshot, last_port: int, now: float) -> list
         lines.append("  not accepting connections yet: waiting for the first health check results")
     if service.listening:
         lines.append(f"  not listening: {service.listening}")
+    lines += [f"  {line}" for line in rate_lines(service.rates)]
+    if service.usage is not None and service.usage.limit:
+        lines.append(f"  connection limit: {format_usage(service.usage)}")
     if service.refused:
         lines.append("  connections refused: " + ", ".join(f"{count} {reason}" for reason, count in service.refused.items()))
     if service.shield is not None:
         lines += _flood_protection_lines(service.shield, now)
-    lines.append(f"  {'server':<24} {'state':<6} {'weight':>6} {'active':>7} {'half-open':>9} {'total':>9}  last check")
+    counts = f"{'active':>7} {'half-open':>9} {'total':>9} {'new/s':>7} {'share/exp':>9}"
+    lines.append(f"  {'server':<24} {'state':<6} {'weight':>6} {counts}  last check")
     return lines + [_server_line(server, now) for server in service.servers]
 
 
@@ -356,6 +370,8 @@ def _server_line(server: ServerSnapshot, now: float) -> str:
         notes.append("slow start")
     if server.kept:
         notes.append("failing, but kept in service because too many servers are failing")
+    if server.usage is not None and server.usage.limit:
+        notes.append(f"connection limit: {format_usage(server.usage)}")
     if server.handshakes is not None and (server.handshakes.failed or server.handshakes.refused):
         notes.append(f"handshakes: {server.handshakes.failed} failed, {server.handshakes.refused} refused")
     notes += [_check_text(check, now) for check in server.checks] or ["none"]
@@ -363,6 +379,8 @@ def _server_line(server: ServerSnapshot, now: float) -> str:
         totals = f"{pluralise(server.failed_checks, 'failed check')}, {pluralise(server.state_changes, 'state change')}"
         notes.append(totals + (f", downtime {format_duration(server.downtime_s)}" if server.downtime_s else ""))
     counts = f"{server.established:>7} {'-' if server.half_open is None else server.half_open:>9} {server.connections:>9}"
+    new = "-" if server.rates is None else f"{server.rates.connections:.1f}"
+    counts += f" {new:>7} {format_share(server):>9}"
     return f"  {server.endpoint:<24} {padded} {server.weight:>6} {counts}  {'; '.join(notes)}"
 
 

@@ -6,6 +6,7 @@ from collections import Counter
 from typing import Final
 
 from relevo.cli.colours import state_text
+from relevo.cli.traffic_text import node_lines
 from relevo.model.active_problem import Condition
 from relevo.model.problem_kinds import Level
 from relevo.observe.explain import format_duration
@@ -64,4 +65,5 @@ def summary_lines(snapshot: Snapshot) -> list[str]:
         servers = [server for service in services for server in service.real_servers]
         out.append(f"{sum(service.up for service in services)} of {len(services)} services are up")
         out.append(f"{sum(server.up for server in servers)} of {len(servers)} servers are up")
+        out += node_lines(snapshot.balancer)
     return [*out, "for details, run relevo status --all or relevo status NAME"]

@@ -493,7 +493,7 @@ class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     connections: int = 0
     """Total connections that the node's services have received."""
     rate: float = 0.0
-    """New connections per second, averaged over about 5 s; 0 if ``rate_known`` is false."""
+    """New connections per second, averaged over about 10 s; 0 if ``rate_known`` is false."""
     rate_known: bool = True
     """False if the node has just started, cannot read its counters, or runs a release that does not report its rate."""
     level: str = ""

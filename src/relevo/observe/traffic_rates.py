@@ -10,12 +10,14 @@ import operator
 from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from relevo.model import Endpoint, Forwarding, ServiceKey
 from relevo.model.service_table import ServerState, Traffic
-from relevo.node.balancer.inputs import CountersRead
 from relevo.observe.snapshot import TrafficRates
+
+if TYPE_CHECKING:  # ``relevo status`` imports this module, and must start quickly
+    from relevo.node.balancer.inputs import CountersRead
 
 MIN_INTERVAL_S: Final = 4.0
 """Minimum time between two readings, which normally arrive every 5 s. Changes of the table cause additional ones."""

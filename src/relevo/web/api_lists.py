@@ -18,10 +18,11 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from relevo.model.problem_kinds import Level
+from relevo.model.service_table import Handshakes
 from relevo.observe.explain import state_of_server, state_of_service, worst_check
 from relevo.observe.health import health_of
 from relevo.observe.service_names import NamedPort, is_named, is_same, is_substring, names_of_server, names_of_service
-from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
+from relevo.observe.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.web.api_arguments import PageArguments, ServerListArguments, ServiceListArguments, SummaryArguments
 from relevo.web.snapshot_cache import CachedSnapshot, Server, ServerStatus, Service, ServiceStatus, natural_key
 
@@ -38,7 +39,37 @@ class Counters(msgspec.Struct, frozen=True, kw_only=True):
     bytes_in: int
     """Bytes received from clients."""
     bytes_out: int
-    """Bytes sent to clients."""
+    """Bytes sent to clients, without the replies of DR and TUN servers."""
+    rates: TrafficRates | None
+    """Current traffic; ``None`` if it is unknown."""
+    usage: Usage | None
+    """Connections that count towards ``uthreshold``, or the entries of a node's connection table; ``None`` if unknown."""
+
+
+class NodeCounters(Counters, frozen=True, kw_only=True):
+    """Counters and rates of a node."""
+
+    resources: dict[str, Usage]
+    """Use of the data plane's limited resources, by resource."""
+
+
+class ServerCounters(Counters, frozen=True, kw_only=True):
+    """Counters, rates and health check statistics of a real server."""
+
+    share: float | None
+    """The server's part of the recent new connections, from 0 to 1; ``None`` if there were none."""
+    expected_share: float | None
+    """The share that follows from the weights; ``None`` if the scheduler has no fixed proportions."""
+    handshakes: Handshakes | None
+    """Results of the TCP handshakes; ``None`` if the data plane cannot count them."""
+    check_duration_s: float | None
+    """Longest duration of the last probe of any health check; ``None`` before the first result."""
+    failed_checks: int
+    """Total failed health checks, including those that were retried."""
+    state_changes: int
+    """Total changes between up and down."""
+    downtime_s: float
+    """Total time for which the server was down or in maintenance."""
 
 
 class ServiceRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,7 +106,7 @@ class ServerRow(msgspec.Struct, frozen=True, kw_only=True):
     """Weight in the data plane. A server with weight 0 receives no new connections."""
     reason: str
     """The override with its author and reason, or why the server is unused, or the result of a failing check; else empty."""
-    counters: Counters | UnsetType = UNSET
+    counters: ServerCounters | UnsetType = UNSET
     """Included only if ``counters`` is requested."""
 
 
@@ -116,7 +147,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """Number of virtual servers in each state."""
     servers: dict[str, int]
     """Number of real servers in each state. A server is counted once for each of its virtual servers."""
-    counters: Counters | UnsetType = UNSET
+    counters: NodeCounters | UnsetType = UNSET
     """Included only if ``counters`` is requested."""
 
 
@@ -141,7 +172,8 @@ def servers(cached: CachedSnapshot, query: ServerListArguments) -> ServerList:
 
 def summary(cached: CachedSnapshot, query: SummaryArguments) -> Summary:
     health = health_of(cached.snapshot, every_subject=True)
-    routers, services = cached.snapshot.director.instances, cached.snapshot.balancer.services
+    balancer = cached.snapshot.balancer
+    routers, services = cached.snapshot.director.instances, balancer.services
     return Summary(
         router_id=cached.snapshot.router_id,
         level=health.level,
@@ -149,7 +181,7 @@ def summary(cached: CachedSnapshot, query: SummaryArguments) -> Summary:
         instances=_count((router.state for router in routers), always=("MASTER", "BACKUP", "FAULT")),
         services=_count(map(state_of_service, services), always=ServiceStatus),
         servers=_count(map(state_of_server, cached.snapshot.balancer.servers), always=ServerStatus),
-        counters=_counters(services) if query.counters else UNSET,
+        counters=_node_counters(balancer) if query.counters else UNSET,
     )
 
 
@@ -195,22 +227,31 @@ def _service_row(service: Service, query: SummaryArguments) -> ServiceRow:
         since_at=service.snapshot.since_at,
         servers=len(servers),
         servers_up=sum(real.gets_connections for real in servers),
-        counters=_counters([service.snapshot]) if query.counters else UNSET,
+        counters=_service_counters(service.snapshot) if query.counters else UNSET,
     )
 
 
-def _counters(services: Sequence[ServiceSnapshot]) -> Counters:
-    return Counters(
-        active=sum(real.active for service in services for real in service.servers),
-        connections=sum(service.connections for service in services),
-        bytes_in=sum(service.bytes_in for service in services),
-        bytes_out=sum(service.bytes_out for service in services),
-    )
+def _totals(services: Sequence[ServiceSnapshot]) -> dict[str, int]:
+    return {
+        "active": sum(real.active for service in services for real in service.servers),
+        "connections": sum(service.connections for service in services),
+        "bytes_in": sum(service.bytes_in for service in services),
+        "bytes_out": sum(service.bytes_out for service in services),
+    }
+
+
+def _node_counters(balancer: BalancerSnapshot) -> NodeCounters:
+    table = balancer.usage.get("connections")
+    return NodeCounters(**_totals(balancer.services), rates=balancer.rates, usage=table, resources=balancer.usage)
+
+
+def _service_counters(service: ServiceSnapshot) -> Counters:
+    return Counters(**_totals([service]), rates=service.rates, usage=service.usage)
 
 
 def _server_row(server: Server, query: SummaryArguments) -> ServerRow:
     real = server.snapshot
-    counters = Counters(active=real.active, connections=real.connections, bytes_in=real.bytes_in, bytes_out=real.bytes_out)
+    counters = ServerCounters(**{name: getattr(real, name) for name in ServerCounters.__struct_fields__})
     return ServerRow(
         service=server.service.name,
         name=real.endpoint,

@@ -179,6 +179,15 @@ def _balancer(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
     writer.counter(
         "relevo_plane_packets", "Total number of packets that the data plane dropped or passed to the host, by reason.", packets
     )
+    resources = [(labels(resource=name), usage) for name, usage in balancer.usage.items()]
+    writer.for_each(resources).gauge("relevo_resource_used", "Amount of a data plane resource in use.", lambda usage: usage.used)
+    limits = [(series, usage.limit) for series, usage in resources if usage.limit]
+    writer.gauge("relevo_resource_limit", "Limit of a data plane resource; absent if it has none.", limits)
+    writer.gauge(
+        "relevo_sync_bidirectional",
+        "Whether this node both sends and receives synchronised connections. Its active connections then include its peers'.",
+        unlabelled(balancer.sync is not None and set(balancer.sync.roles) == set(SyncRole)),
+    )
     if balancer.sync is not None and balancer.sync.in_sync is not None:
         writer.gauge(
             "relevo_sync_in_sync",
@@ -239,6 +248,9 @@ def _services(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
         "Total bytes forwarded from the real server to clients. With DR and TUN, replies bypass this node and are not counted.",
         lambda server: server.bytes_out,
     )
+    _names(writer, labelled_services, labelled_servers)
+    _packets(writer, [] if balancer.plane == "proxy" else labelled_services)
+    _shares_and_limits(writer, labelled_servers)
     _handshakes(writer, labelled_servers)
     _check_statistics(writer, labelled_servers)
 
@@ -248,6 +260,50 @@ def _services(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
             check_labels = f'{server_labels},check="{check.kind}"'
             checks[check_labels] = check.up and checks.get(check_labels, True)
     writer.gauge("relevo_check_up", "Whether all of the real server's health checks of this type pass.", checks.items())
+
+
+def _names(writer: MetricsWriter, services: list[tuple[str, ServiceSnapshot]], servers: list[tuple[str, ServerSnapshot]]) -> None:
+    """Add the names as separate metrics, because a new label would interrupt the existing series."""
+    writer.gauge(
+        "relevo_service_info",
+        "1 for each virtual server that has a name, which is the label service_name.",
+        [(f"{series},{labels(service_name=each.display_name)}", 1) for series, each in services if each.display_name],
+    )
+    writer.gauge(
+        "relevo_server_info",
+        "1 for each real server that has a name, which is the label server_name.",
+        [(f"{series},{labels(server_name=each.display_name)}", 1) for series, each in servers if each.display_name],
+    )
+
+
+def _packets(writer: MetricsWriter, services: list[tuple[str, ServiceSnapshot]]) -> None:
+    writer.counter(
+        "relevo_service_incoming_packets",
+        "Total packets forwarded from clients to the real servers; absent on the proxy data plane.",
+        [(series, service.packets_in) for series, service in services],
+    )
+    writer.counter(
+        "relevo_service_outgoing_packets",
+        "Total packets forwarded from the real servers to clients; absent with DR and TUN, and on the proxy data plane.",
+        [(series, service.packets_out) for series, service in services if service.replies_measured],
+    )
+
+
+def _shares_and_limits(writer: MetricsWriter, servers: list[tuple[str, ServerSnapshot]]) -> None:
+    writer.gauge(
+        "relevo_server_expected_share_ratio",
+        "Part of the new connections that the real server should receive according to the scheduler and the weights.",
+        [(series, server.expected_share) for series, server in servers if server.expected_share is not None],
+    )
+    limited = writer.for_each((series, server.usage) for series, server in servers if server.usage and server.usage.limit)
+    limited.gauge(
+        "relevo_server_connections_used",
+        "Number of connections that count towards the real server's uthreshold; absent without one.",
+        lambda usage: usage.used,
+    )
+    limited.gauge(
+        "relevo_server_connections_limit", "The real server's uthreshold; absent without one.", lambda usage: usage.limit or 0
+    )
 
 
 def _standby(writer: MetricsWriter, snapshot: Snapshot) -> None:

@@ -11,6 +11,7 @@ from relevo.api import schema
 from relevo.cli.top.cells import Style
 from relevo.cli.top.screen import HELP, Screen
 from relevo.model import ServerMode
+from relevo.observe.snapshot import TrafficRates, Usage
 from tests.unit.observe.test_health import DOWN, node, server, service
 from tests.unit.web.fake_client import EVIL, NOW, snapshot
 
@@ -99,32 +100,22 @@ def test_last_snapshot_stays_visible_while_the_daemon_is_unresponsive():
     assert "no response" not in "\n".join(text(screen))
 
 
-def test_rates_are_computed_between_two_snapshots():
-    screen, later = opened(2), snapshot(2)
-    service = later.balancer.services[0]
-    servers = tuple(msgspec.structs.replace(real, connections=100, bytes_in=5_000_000) for real in service.servers)
-    services = (msgspec.structs.replace(service, servers=servers),)
-    balancer = msgspec.structs.replace(later.balancer, services=services)
-    screen.show(msgspec.structs.replace(later, taken_at=NOW + 2, balancer=balancer))
-    assert [(row.connections_per_s, row.bytes_in_per_s) for row in screen.table.rows] == [(50.0, 2_500_000.0)] * 2
-    assert "2.5M" in "\n".join(text(screen))
+def test_rows_show_names_and_rates_and_a_dash_for_what_is_not_measured():
+    rates = TrafficRates(connections=50, bytes_in=2_500_000)
+    busy = server(1, display_name="web1", rates=rates, share=1.0, expected_share=0.5, usage=Usage(used=2, peak=4, limit=8))
+    screen = Screen()
+    screen.show(node(service(busy, server(2), display_name="shop")))
+    rows = [line.split()[:11] for line in text(screen) if line.startswith("shop")]
+    assert rows == [
+        ["shop", "web1", "UP", "1", "0", "25%", "50.0", "100%/50%", "2.5M", "-", "-"],
+        ["shop", "10.0.0.2:80", "UP", "1", "0", "-", "-", "-/-", "-", "-", "-"],
+    ]
+    assert [row.server for row in press(screen, "/", *"10.0.0.1", "enter").table.visible()] == [busy]
 
 
-def test_rates_are_per_virtual_server():
-    def counted(at, *connections):
-        shown = snapshot(1)
-        (service,) = shown.balancer.services
-        (server,) = service.servers
-        services = tuple(
-            msgspec.structs.replace(service, port=port, servers=(msgspec.structs.replace(server, connections=count),))
-            for port, count in zip((80, 443), connections, strict=True)
-        )
-        return msgspec.structs.replace(shown, taken_at=at, balancer=msgspec.structs.replace(shown.balancer, services=services))
-
-    screen = opened()
-    screen.show(counted(NOW, 0, 1000))
-    screen.show(counted(NOW + 1, 100, 1000))
-    assert sorted(row.connections_per_s for row in screen.table.rows) == [0, 100]
+def test_sorting_reveals_a_column_that_a_narrow_terminal_omits():
+    assert "share/exp" not in "".join(text(opened(), 79))
+    assert "share/exp▾" in "".join(text(press(opened(), "p"), 79))
 
 
 def test_narrow_terminal_shows_problems_and_reasons():

@@ -19,6 +19,8 @@ from relevo.observe.snapshot import (
     Snapshot,
     SourceSnapshot,
     TrackerSnapshot,
+    TrafficRates,
+    Usage,
     VrrpSnapshot,
     WorkerSnapshot,
 )
@@ -58,7 +60,7 @@ def test_health_lines_do_not_scroll_out_of_the_terminal(
         status.status([], standalone_mode=False)
     printed = capsys.readouterr().out
     assert printed.count("\n") < height  # the shell prompt needs a line too
-    assert (height >= 14) == ("10.0.0.1:80" in printed)  # the full output, if it fits
+    assert (height >= 16) == ("10.0.0.1:80" in printed)  # the full output, if it fits
 
 
 def tracked(**changes: Any) -> dict[str, Any]:
@@ -111,7 +113,7 @@ def with_plane(**changes: Any) -> Snapshot:
         ),
         (with_plane(check_lateness_s=0.2), "health checks start up to 0.2 s late"),
         (with_plane(allowed=3), "access: 0 prefixes denied, 3 always allowed"),
-        (with_plane(packets={"pass_other": 9, "drop_new": 4}), ")\n  drop_new: 4 packets\n\n"),
+        (with_plane(packets={"pass_other": 9, "drop_new": 4}), "yet\n  drop_new: 4 packets\n\n"),
         (node(service(server(1), group="web", persistence_timeout_s=50)), "[web] wrr persistent 50 s: UP"),
         (node(service(server(1), up=False, uses_sorry_server=True)), "wrr: SORRY SERVER for"),
         (node(service(server(1), waits=True)), "\n  not accepting connections yet"),
@@ -134,14 +136,14 @@ def test_optional_detail_is_shown_only_when_it_applies(monkeypatch: pytest.Monke
 
     assert text in shown(snapshot)
     usual = shown(with_plane(check_lateness_s=status.CHECK_DELAY_THRESHOLD_S))
-    assert (text in usual, len(usual.splitlines())) == (False, 13), usual
+    assert (text in usual, len(usual.splitlines())) == (False, 15), usual
 
 
 def test_half_open_connections_and_failures_are_shown_apart(monkeypatch: pytest.MonkeyPatch) -> None:
     broken = server(1, active=126, half_open=120, handshakes=Handshakes(succeeded=6, failed=110, refused=2))
     monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(broken, refused={"no_destination": 7})))
     lines = [" ".join(line.split()) for line in CliRunner().invoke(command, []).stdout.splitlines()]
-    assert "10.0.0.1:80 UP 1 6 120 0 handshakes: 110 failed, 2 refused; none" in lines
+    assert "10.0.0.1:80 UP 1 6 120 0 - -/- handshakes: 110 failed, 2 refused; none" in lines
     assert "connections refused: 7 no_destination" in lines
 
 
@@ -153,7 +155,20 @@ def test_port_range_is_merged_except_for_a_differing_port(monkeypatch: pytest.Mo
     monkeypatch.setattr(status, "request_daemon", lambda *_: node(*ports))
     lines = [line.split() for line in CliRunner().invoke(command, []).stdout.splitlines()]
     assert [words[1] for words in lines if words[:1] == ["TCP"]] == ["192.0.2.80:8000-8004", "192.0.2.80:8005", "192.0.2.80:8006"]
-    assert ["10.0.0.1:0", "UP", "1", "10", "-", "0", "none"] in lines
+    assert ["10.0.0.1:0", "UP", "1", "10", "-", "0", "-", "-/-", "none"] in lines
+
+
+def test_rates_shares_and_limits_are_shown_and_unmeasured_values_are_not_zero(monkeypatch: pytest.MonkeyPatch) -> None:
+    rates, usage = TrafficRates(connections=20, packets_in=100, bytes_in=4200), Usage(used=6, peak=8, limit=8)
+    busy = server(1, rates=rates, usage=usage, share=0.31, expected_share=0.25)
+    monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(busy, rates=rates, usage=usage)))
+    assert [" ".join(line.split()) for line in CliRunner().invoke(command, []).stdout.splitlines()][-5:] == [
+        "connections/s: 20.0 new, refusals not measured",
+        "in: 4.2k bytes/s, 100 packets/s; out: not measured",
+        "connection limit: 6 of 8 (75%), peak 8",
+        "server state weight active half-open total new/s share/exp last check",
+        "10.0.0.1:80 UP 1 0 - 0 20.0 31%/25% connection limit: 6 of 8 (75%), peak 8; none",
+    ]
 
 
 def test_server_line_shows_check_duration_and_totals() -> None:

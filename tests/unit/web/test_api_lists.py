@@ -100,7 +100,7 @@ def test_counters_are_included_only_on_request() -> None:
         with_them, without = get_json(f"{path}?counters=true"), get_json(path)
         rows = [(with_them, without)] if path == "/summary" else zip(with_them[path[1:]], without[path[1:]], strict=True)
         for row, short in rows:
-            assert {*row.pop("counters")} == {"active", "connections", "bytes_in", "bytes_out"}
+            assert {*row.pop("counters")} >= {"active", "connections", "bytes_in", "bytes_out", "rates", "usage"}
             assert row == short
 
 

@@ -16,7 +16,8 @@ from tests.conftest import program
 from tests.unit.web.fake_client import snapshot
 
 DASHBOARD = json.loads((Path(__file__).parents[3] / "packaging" / "monitoring" / "grafana.json").read_text())
-PANELS: list[dict[str, Any]] = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
+ALL_PANELS = [each for panel in DASHBOARD["panels"] for each in (panel, *panel.get("panels", ()))]
+PANELS: list[dict[str, Any]] = [panel for panel in ALL_PANELS if panel["type"] != "row"]
 QUERIES = [target["expr"] for panel in PANELS for target in panel["targets"]]
 QUERIES += [annotation["target"]["expr"] for annotation in DASHBOARD["annotations"]["list"] if "builtIn" not in annotation]
 SELECTOR = 'cluster=~"$cluster", job=~"$job", instance=~"$instance"'
@@ -61,13 +62,40 @@ def test_copies_on_the_backup_and_unmeasured_replies_are_not_shown(tmp_path: Pat
     series = [
         {"series": f'relevo_{name}{{instance="{node}",local_address="192.0.2.80"}}', "values": f"{value}+0x10"}
         for node, standby in (("lb1", 0), ("lb2", 1))
-        for name, value in (("service_standby", standby), ("server_connections_active", 10), ("server_outgoing_bytes_total", 0))
+        for name, value in (
+            ("service_standby", standby),
+            ("service_up", 1),
+            ("server_up", 1),
+            ("server_connections_active", 10),
+            ("server_outgoing_bytes_total", 0),
+        )
     ]
     ten = [{"labels": "{}", "value": 10}]
     active = {f"sum({query})": ten for query in QUERIES if "connections_active" in query}
     replies: dict[str, Any] = {query: [] for query in QUERIES if "outgoing_bytes" in query}
-    assert (len(active), len(replies)) == (2, 1)
+    assert (len(active), len(replies)) == (3, 1)
     assert_results(tmp_path, series, active | replies)
+
+
+@pytest.mark.parametrize(("bidirectional", "total"), [(1, 10), (0, 20)])
+def test_connections_of_active_nodes_are_added_unless_synchronised(bidirectional: int, total: int, tmp_path: Path) -> None:
+    series = [
+        {"series": f'relevo_{name}{{instance="{node}"}}', "values": f"{value}+0x10"}
+        for node in ("lb1", "lb2")
+        for name, value in (
+            ("sync_bidirectional", bidirectional),
+            ("server_connections_active", 10),
+            ("service_up", 1),
+            ("server_up", 1),
+        )
+    ]
+    expected = [{"labels": "{}", "value": total}]
+    assert_results(tmp_path, series, {f"sum({query})": expected for query in QUERIES if "connections_active" in query})
+
+
+def test_panels_with_a_series_for_each_service_are_in_the_row_of_their_cluster() -> None:
+    *tables, row = DASHBOARD["panels"]
+    assert ({panel["type"] for panel in tables}, row["type"], row["repeat"]) == ({"table"}, "row", "cluster")
 
 
 def assert_results(directory: Path, series: list[dict[str, str]], expected: dict[str, Any]) -> None:
@@ -89,15 +117,15 @@ def test_no_query_matches_across_clusters() -> None:
 @pytest.mark.parametrize("panel", PANELS, ids=lambda panel: panel["title"])
 def test_a_panel_names_the_cluster(panel: dict[str, Any]) -> None:
     if panel["type"] == "table":
-        assert "cluster" not in panel["transformations"][0]["options"]["excludeByName"]
+        assert "cluster" not in panel["transformations"][-1]["options"]["excludeByName"]
     else:
         assert all("{{cluster}}" in target["legendFormat"] for target in panel["targets"])
 
 
 def test_no_duplicate_queries_ids_or_overlapping_panels() -> None:
     assert [query for query, count in Counter(QUERIES).items() if count > 1] == []
-    assert len({panel["id"] for panel in DASHBOARD["panels"]}) == len(DASHBOARD["panels"])
-    positions = [panel["gridPos"] for panel in DASHBOARD["panels"]]
+    assert len({panel["id"] for panel in ALL_PANELS}) == len(ALL_PANELS)
+    positions = [panel["gridPos"] for panel in ALL_PANELS]
     covered = Counter(
         (x, y) for at in positions for x in range(at["x"], at["x"] + at["w"]) for y in range(at["y"], at["y"] + at["h"])
     )

@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from relevo.model.certificate import Certificate
 from relevo.model.service_table import SyncRole, SyncState
 from relevo.observe.health import health_of
-from relevo.observe.snapshot import CheckSnapshot, Snapshot, VrrpSnapshot
+from relevo.observe.snapshot import CheckSnapshot, Snapshot, Usage, VrrpSnapshot
 from relevo.web.metrics import exposition
 from tests.unit.observe.test_health import BEHIND, EXPIRED, NOW, instance, node, server, service
 
@@ -77,3 +77,22 @@ def test_check_statistics_are_exported_and_an_unknown_duration_has_no_series() -
         [2, 0],
         [9.5, 0],
     ]
+
+
+def test_names_limits_and_replies_have_a_series_only_if_they_exist() -> None:
+    named = server(1, display_name='a"\nb', usage=Usage(used=3, peak=4, limit=8), expected_share=0.25, forwarding="DR")
+    shown = node(service(named, server(2, usage=Usage(used=1, peak=1)), packets_in=7))
+    usage = {"connections": Usage(used=4, peak=5), "descriptors": Usage(used=9, peak=9, limit=1024)}
+    shown = replace(shown, balancer=replace(shown.balancer, plane="ebpf", usage=usage))
+    assert [series["server_name"] for series, _ in samples(shown, "relevo_server_info")] == ['a"\nb']
+    expected = {
+        "service_info": [],
+        "server_connections_used": [3],
+        "server_connections_limit": [8],
+        "server_expected_share_ratio": [0.25],
+        "service_incoming_packets_total": [7],
+        "service_outgoing_packets_total": [],
+        "resource_used": [4, 9],
+        "resource_limit": [1024],
+    }
+    assert {name: [value for _, value in samples(shown, f"relevo_{name}")] for name in expected} == expected

@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from relevo.cli.top.cells import fit
+from relevo.cli.traffic_text import format_share, format_size
 from relevo.observe import explain
-from relevo.observe.rate_history import scaled
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
@@ -27,14 +27,11 @@ class RowName(NamedTuple):
 
 
 class Row(NamedTuple):
-    """A real server of a virtual server at the time ``at``, with the rates of its counters."""
+    """A real server of a virtual server at the time ``at``."""
 
     service: ServiceSnapshot
     server: ServerSnapshot
     at: float
-    connections_per_s: float
-    bytes_in_per_s: float
-    bytes_out_per_s: float
 
     @property
     def name(self) -> RowName:
@@ -51,23 +48,8 @@ class Row(NamedTuple):
         return "; ".join(str(part) for part in parts if part)
 
 
-def rows_of(snapshot: Snapshot, previous: Snapshot) -> list[Row]:
-    """Return a row for each real server, with its rates since the ``previous`` snapshot."""
-    before = {(title(service), server.endpoint): server for service in previous.balancer.services for server in service.servers}
-    seconds = max(0.001, snapshot.taken_at - previous.taken_at)  # the clock may have been set back
-
-    def rate(count: int, previous_count: int) -> float:
-        # A counter restarts at 0 when the server is added to the data plane again.
-        return max(0, count - previous_count) / seconds
-
-    rows = []
-    for service in snapshot.balancer.services:
-        for server in service.servers:
-            old = before.get((title(service), server.endpoint), server)  # a new server has the rate 0
-            connections = rate(server.connections, old.connections)
-            bytes_in, bytes_out = rate(server.bytes_in, old.bytes_in), rate(server.bytes_out, old.bytes_out)
-            rows.append(Row(service, server, snapshot.taken_at, connections, bytes_in, bytes_out))
-    return rows
+def rows_of(snapshot: Snapshot) -> list[Row]:
+    return [Row(service, server, snapshot.taken_at) for service in snapshot.balancer.services for server in service.servers]
 
 
 class Column(NamedTuple):
@@ -86,61 +68,83 @@ class Column(NamedTuple):
 
 
 def _numeric_column(
-    key: str, title: str, width: int, value: Callable[[Row], float], text: Callable[[float], str] = str
+    key: str, title: str, width: int, value: Callable[[ServerSnapshot], float | None], text: Callable[[float], str] = str
 ) -> Column:
-    """Return a numeric column that sorts in descending order."""
-    return Column(key, title, width, lambda row: text(value(row)), sort_key=lambda row: -value(row), right_aligned=True)
+    """Return a numeric column that sorts in descending order. A value that is not measured is a dash."""
+
+    def cell(row: Row) -> str:
+        number = value(row.server)
+        return "-" if number is None else text(number)
+
+    return Column(key, title, width, cell, sort_key=lambda row: -(value(row.server) or 0), right_aligned=True)
 
 
-def _size(count: float) -> str:
-    digits, prefix = scaled(count)
-    return digits + prefix
+def _server_name(row: Row) -> str:
+    return row.server.display_name or row.server.endpoint
 
 
-VIRTUAL: Final = Column("v", "virtual server", 27, lambda row: title(row.service))
-REAL: Final = Column("n", "real server", 24, lambda row: row.server.endpoint, sort_key=lambda row: row.server.endpoint)
+def _failed_handshakes(server: ServerSnapshot) -> int | None:
+    return None if server.handshakes is None else server.handshakes.failed + server.handshakes.refused
+
+
+VIRTUAL: Final = Column("v", "virtual server", 27, lambda row: row.service.display_name or title(row.service))
+REAL: Final = Column("n", "real server", 24, _server_name, sort_key=_server_name)
 # UP is sorted last.
 STATE: Final = Column("s", "state", 6, lambda row: row.state, sort_key=lambda row: (row.state == "UP", row.state))
-WEIGHT: Final = _numeric_column("w", "weight", 7, lambda row: row.server.weight)
-ACTIVE: Final = _numeric_column("a", "active", 7, lambda row: row.server.established)
-HALF_OPEN: Final = Column(
-    "f",
-    "half-open",
-    10,
-    lambda row: "-" if row.server.half_open is None else str(row.server.half_open),
-    sort_key=lambda row: -(row.server.half_open or 0),
-    right_aligned=True,
+WEIGHT: Final = _numeric_column("w", "weight", 7, lambda server: server.weight)
+ACTIVE: Final = _numeric_column("a", "active", 7, lambda server: server.established)
+HALF_OPEN: Final = _numeric_column("f", "half-open", 10, lambda server: server.half_open)
+HANDSHAKES: Final = _numeric_column("x", "conn-err", 9, _failed_handshakes)
+LIMIT: Final = _numeric_column("l", "limit", 6, lambda server: server.usage.fraction if server.usage else None, "{:.0%}".format)
+NEW: Final = _numeric_column("c", "new/s", 7, lambda server: server.rates.connections if server.rates else None, "{:.1f}".format)
+SHARE: Final = Column(
+    "p", "share/exp", 10, lambda row: format_share(row.server), lambda row: -(row.server.share or 0), right_aligned=True
 )
-NEW: Final = _numeric_column("c", "new/s", 7, lambda row: row.connections_per_s, "{:.1f}".format)
-BYTES_IN: Final = _numeric_column("i", "in/s", 6, lambda row: row.bytes_in_per_s, _size)
-BYTES_OUT: Final = Column(
-    "o",
-    "out/s",
-    6,
-    lambda row: _size(row.bytes_out_per_s) if row.server.replies_measured else "-",
-    sort_key=lambda row: -row.bytes_out_per_s,
-    right_aligned=True,
+BYTES_IN: Final = _numeric_column("i", "in/s", 6, lambda server: server.rates.bytes_in if server.rates else None, format_size)
+BYTES_OUT: Final = _numeric_column("o", "out/s", 6, lambda server: server.rates.bytes_out if server.rates else None, format_size)
+CHECK_TIME: Final = _numeric_column(
+    "t", "chk-ms", 7, lambda server: server.check_duration_s, lambda time_s: f"{time_s * 1000:.0f}"
 )
+FAILED_CHECKS: Final = _numeric_column("e", "chk-err", 8, lambda server: server.failed_checks)
 REASON: Final = Column("", "last check", 0, lambda row: row.reason)
 
-COLUMNS: Final = (VIRTUAL, REAL, STATE, WEIGHT, ACTIVE, HALF_OPEN, NEW, BYTES_IN, BYTES_OUT, REASON)
+COLUMNS: Final = (
+    VIRTUAL,
+    REAL,
+    STATE,
+    WEIGHT,
+    ACTIVE,
+    HALF_OPEN,
+    HANDSHAKES,
+    LIMIT,
+    NEW,
+    SHARE,
+    BYTES_IN,
+    BYTES_OUT,
+    CHECK_TIME,
+    FAILED_CHECKS,
+    REASON,
+)
 BY_KEY: Final = {column.key: column for column in COLUMNS if column.key}
-DROPPED_FIRST: Final = (WEIGHT, BYTES_IN, BYTES_OUT, NEW, HALF_OPEN, ACTIVE)
+DROPPED_FIRST: Final = (SHARE, WEIGHT, FAILED_CHECKS, HANDSHAKES, LIMIT, CHECK_TIME, BYTES_IN, BYTES_OUT, NEW, HALF_OPEN, ACTIVE)
 """The columns that a narrow terminal drops, in this order."""
+OPTIONAL: Final = (HALF_OPEN, HANDSHAKES, LIMIT, FAILED_CHECKS)
+"""The columns that are shown only while a row has a value above 0."""
 
 
-def fitting_columns(rows: Sequence[Row], width: int) -> list[Column]:
+def fitting_columns(rows: Sequence[Row], width: int, sorted_by: Column) -> list[Column]:
     """Return the columns that fit in the terminal. The numeric columns take priority over the reason column.
 
-    Half-open connections are shown only while there are any.
+    The column that the table is sorted by is always shown.
     """
     columns = [_narrowed(column, rows) if column in (VIRTUAL, REAL) else column for column in COLUMNS if column is not REASON]
     spare = width + 1 - sum(column.width + 1 for column in columns)  # a space follows each column except the last
-    if not any(row.server.half_open for row in rows):
-        columns.remove(HALF_OPEN)
-        spare += HALF_OPEN.width + 1
+    for column in OPTIONAL:
+        if column is not sorted_by and not any(map(column.sort_key, rows)):
+            columns.remove(column)
+            spare += column.width + 1
     for column in DROPPED_FIRST:
-        if spare < 0 and column in columns:
+        if spare < 0 and column in columns and column is not sorted_by:
             columns.remove(column)
             spare += column.width + 1
     return [*columns, REASON] if spare > MIN_REASON_WIDTH else columns

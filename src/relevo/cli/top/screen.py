@@ -5,9 +5,10 @@
     lb1  Relevo 0.2.0, up 1 min 40 s, data plane ebpf
     WARNING TCP 192.0.2.80:80 is degraded: …
     VI_1  MASTER  for 1 min 0 s (last transition: started)
+    connections/s: 3.0 new, 0.0 refused | in: 1.2k bytes/s, 15 packets/s; out: …
 
     virtual server    real server  state▾  weight  active   new/s   in/s  out/s
-    TCP 192.0.2.80:80 10.0.0.2:80  DOWN         1       0     0.0      0      0
+    TCP 192.0.2.80:80 10.0.0.2:80  DOWN         0       0       -      -      -
       TCP_CHECK: connection refused
     TCP 192.0.2.80:80 10.0.0.1:80  UP           1      12     3.0   1.2k   480k
     ? help  d drain  u undo  q quit
@@ -26,6 +27,7 @@ from relevo.api import schema
 from relevo.cli.top.cells import Line, Piece, Style, style_of, truncate
 from relevo.cli.top.columns import BY_KEY, Row, RowName, rows_of
 from relevo.cli.top.table import Table
+from relevo.cli.traffic_text import node_lines
 from relevo.model import ServerMode
 from relevo.model.problem_kinds import Level
 from relevo.observe import explain
@@ -52,7 +54,8 @@ HELP: Final = (
     "/        filter the rows by text; an empty filter shows all rows",
     "v n s w  sort by virtual server, real server, state, weight",
     "a c i o  sort by active connections, new connections, bytes in, bytes out",
-    "f        sort by half-open connections",
+    "f x l p  sort by half-open connections, failed handshakes, limit use, share",
+    "t e      sort by check duration, failed checks; a sort reveals its column",
     "r        reverse the sort order",
     "? or h   show this help",
     "q        quit",
@@ -86,7 +89,7 @@ class Screen:
     # -- updates from the daemon -----------------------------------------------------------------------------------
 
     def show(self, snapshot: Snapshot) -> None:
-        self.table.replace_rows(rows_of(snapshot, previous=self._snapshot or snapshot))
+        self.table.replace_rows(rows_of(snapshot))
         self._snapshot, self._error = snapshot, ""
         if self._prompt is not None and self.table.find(self._prompt.row_name) is None:
             self.notice = (f"nothing was changed: {self._prompt.row_name.server} has been removed", Style.WARN)
@@ -191,7 +194,7 @@ class Screen:
         if self._error:
             duration = format_duration(now - self._error_since)
             lines.append([(f"no response for {duration}, the data below is stale: {self._error}", Style.BAD)])
-        return [*lines, *_problem_lines(snapshot, width), *_instance_lines(snapshot), []]
+        return [*lines, *_problem_lines(snapshot, width), *_instance_lines(snapshot), *_traffic_lines(snapshot, width), []]
 
     def _body(self, width: int, height: int) -> list[Line]:
         if self._prompt is not None and (row := self.table.find(self._prompt.row_name)):
@@ -236,6 +239,17 @@ def _instance_lines(snapshot: Snapshot) -> Iterator[Line]:
     for instance in snapshot.director.instances[:MAX_INSTANCES]:
         reason = f"  for {format_duration(snapshot.taken_at - instance.since_at)} (last transition: {instance.reason})"
         yield [(f"{instance.name}  ", Style.PLAIN), (instance.state, style_of(instance.state)), (reason, Style.DIM)]
+
+
+def _traffic_lines(snapshot: Snapshot, width: int) -> list[Line]:
+    """Return the rates and the resources of the node, with as many entries in each line as fit."""
+    lines: list[str] = []
+    for entry in node_lines(snapshot.balancer) if snapshot.balancer.services else ():
+        if lines and len(joined := f"{lines[-1]} | {entry}") <= width:
+            lines[-1] = joined
+        else:
+            lines.append(entry)
+    return [[(line, Style.PLAIN)] for line in lines]
 
 
 def _prompt_lines(row: Row, mode: ServerMode) -> list[str]:

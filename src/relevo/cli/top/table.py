@@ -26,7 +26,7 @@ class Table:
     def visible(self) -> list[Row]:
         """Return the rows that match the search text, sorted."""
         search = self.search.lower()
-        rows = [row for row in self.rows if search in " ".join(column.text(row) for column in COLUMNS).lower()]
+        rows = [row for row in self.rows if not search or search in _searchable_text(row)]
         rows.sort(key=self._sorted_by.sort_key)
         return rows[::-1] if self._reversed else rows
 
@@ -71,7 +71,7 @@ class Table:
 
     def lines(self, width: int, height: int) -> list[Line]:
         """Return the header and a page of rows, scrolled just far enough to show the cursor. The caller truncates the excess."""
-        columns = fitting_columns(self.rows, width)
+        columns = fitting_columns(self.rows, width, self._sorted_by)
         room = max(1, height - 1)  # without the titles
         first = min(max(self._first_shown, self._cursor - room + 1), self._cursor)
         page = [
@@ -88,6 +88,11 @@ class Table:
         arrow = "▴" if self._reversed else "▾"
         titles = [column.cell(column.title + (arrow if column.key == self._sorted_by.key else "")) for column in columns]
         return [(" ".join(titles), Style.HEADER)]
+
+
+def _searchable_text(row: Row) -> str:
+    """Return the text of all columns, and the addresses that names replace in them."""
+    return " ".join((*(column.text(row) for column in COLUMNS), *row.name)).lower()
 
 
 def _row_lines(row: Row, columns: list[Column], *, is_selected: bool) -> list[Line]:
