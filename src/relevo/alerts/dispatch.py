@@ -29,6 +29,7 @@ from relevo.alerts.notify_scripts import Notifier
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model import Configuration, Mail, VrrpInstance, VrrpNotify
 from relevo.model.reason import Reason, Why, text_reason
+from relevo.model.subject import Owners, Subject, SubjectKind
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.vrrp.effects import (
     GroupChanged,
@@ -40,7 +41,7 @@ from relevo.node.vrrp.effects import (
     PeerChanged,
 )
 from relevo.observe.event_history import EventKind
-from relevo.observe.service_names import display_name
+from relevo.observe.service_names import display_name, logged_subject
 
 
 class Outbox(Protocol):
@@ -95,13 +96,13 @@ class Dispatcher:
         }
         self._outbox.configure(configuration.global_defs.mail, configuration.global_defs.router_id)
         self._notifier.configure(configuration.global_defs)
-        self._subjects: set[str] | None = None
+        self._subjects: dict[str, Owners] | None = None
 
-    def has_subject(self, subject: str) -> bool:
-        """Whether the instance, group, route or server that a notify script ran for is still configured."""
+    def owners_of(self, subject: str) -> Owners | None:
+        """Return the instance, group, route or server that a notify script ran for; ``None`` if it is no longer configured."""
         if self._subjects is None:  # built on demand: there may be ten thousand, and only a failed script needs them
-            self._subjects = set(_subjects_of(self._configuration))
-        return subject in self._subjects
+            self._subjects = {str(owner): (owner,) for owner in _subjects_of(self._configuration)}
+        return self._subjects.get(subject)
 
     def notified_state(self, name: str) -> str:
         """Return the last state that an instance's scripts and FIFOs received; empty before its first state."""
@@ -197,7 +198,7 @@ class Dispatcher:
         """Write a transition to the FIFOs, then run the script for the new state, then the general ``notify`` script."""
         scripts = {"MASTER": notify.master, "BACKUP": notify.backup, "FAULT": notify.fault, "STOP": notify.stop}
         self._fifos.write_vrrp(kind, name, state, priority)
-        subject = name if kind == INSTANCE else f"group {name}"
+        subject = str(Subject(SubjectKind.INSTANCE if kind == INSTANCE else SubjectKind.GROUP, name))
         self._notifier.begin_state(subject)
         self._notifier.run(subject, notify.deleted if state == "DELETED" else scripts[state])
         self._notifier.run(subject, notify.any, kind, name, state, str(priority))
@@ -218,7 +219,7 @@ class Dispatcher:
         self._record(EventKind.SERVER, service, state, why, server)
         if event.transition:
             self._fifos.write_service(f"RS {server} {service} {state}")
-            subject = _server_subject(service, server)
+            subject = str(logged_subject(service, server))
             self._notifier.begin_state(subject)
             self._notifier.run(subject, declared.notify_up if up else declared.notify_down)
         if event.in_maintenance:  # checks are expected to fail and recover during maintenance
@@ -232,7 +233,7 @@ class Dispatcher:
         declared = self._servers.get((event.service, event.server))
         if declared is not None:
             self._fifos.write_service(f"RS {event.server} {event.service} UP")
-            self._notifier.run(_server_subject(event.service, event.server), declared.notify_up)
+            self._notifier.run(str(logged_subject(event.service, event.server)), declared.notify_up)
 
     @receive.register
     def _on_quorum_changed(self, event: QuorumChanged, *, stopping: bool = False) -> None:
@@ -282,16 +283,12 @@ def _reported_state(instance: VrrpInstance, state: str) -> str:
     return "FAULT" if state == "DELETED" and not instance.notify_deleted else state
 
 
-def _subjects_of(configuration: Configuration) -> Iterator[str]:
-    """Yield every name under which ``Notifier`` may queue scripts."""
-    yield from (instance.name for instance in configuration.vrrp_instances)
-    yield from (f"group {group.name}" for group in configuration.sync_groups)
+def _subjects_of(configuration: Configuration) -> Iterator[Subject]:
+    """Yield every object for which ``Notifier`` may queue scripts."""
+    yield from (Subject(SubjectKind.INSTANCE, instance.name) for instance in configuration.vrrp_instances)
+    yield from (Subject(SubjectKind.GROUP, group.name) for group in configuration.sync_groups)
     if configuration.bgp:
-        yield from (announced.route.prefix for announced in configuration.bgp.announcements)
+        yield from (Subject(SubjectKind.ROUTE, announced.route.prefix) for announced in configuration.bgp.announcements)
     for service in configuration.virtual_servers:
-        yield display_name(service.name)
-        yield from (_server_subject(service.name, server.endpoint.formatted(service.protocol)) for server in service.real_servers)
-
-
-def _server_subject(service: str, server: str) -> str:
-    return f"{display_name(server, server=True)} of {display_name(service)}"
+        yield logged_subject(service.name)
+        yield from (logged_subject(service.name, server.endpoint.formatted(service.protocol)) for server in service.real_servers)

@@ -22,6 +22,7 @@ from relevo.host.processes.resolve_script import prepare
 from relevo.host.processes.run_command import not_started, run_for_error
 from relevo.model import GlobalDefs, Script
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.subject import Owners
 
 MAX_QUEUED: Final = 25_000
 """Maximum entries in all queues: ten thousand servers may go down and up. Further scripts are dropped and counted as failed."""
@@ -39,10 +40,10 @@ class _Job(NamedTuple):
 class Notifier:
     """Queues of scripts by subject. ``failed`` counts those that were dropped, could not start, or did not exit with status 0."""
 
-    def __init__(self, report: Reporter, exists: Callable[[str], bool] = lambda subject: True) -> None:
+    def __init__(self, report: Reporter, owners_of: Callable[[str], Owners | None] = lambda subject: ()) -> None:
         self.failed = 0
         self._report = report
-        self._exists = exists  # whether the configuration still has a subject
+        self._owners_of = owners_of  # returns ``None`` for a subject that is no longer configured
         self._globals = GlobalDefs()
         self._queues: dict[str, deque[_Job]] = {}  # by subject
         self._failures: dict[str, Script] = {}  # subject → the first script that failed in its current state
@@ -61,7 +62,7 @@ class Notifier:
     def prune_failures(self, scripts: Collection[Script]) -> None:
         """After a reload, clear the failures of scripts that are not in ``scripts``, and of subjects that were removed."""
         for subject, script in list(self._failures.items()):
-            if script not in scripts or not self._exists(subject):
+            if script not in scripts or self._owners_of(subject) is None:
                 self._clear_failure(subject)
 
     def begin_state(self, subject: str) -> None:
@@ -134,13 +135,13 @@ class Notifier:
     def _fail(self, subject: str, script: Script, reason: str) -> None:
         self.failed += 1
         text = f"script {script.argv[0]}: {reason}"
-        if not self._exists(subject):  # no later state change would clear the problem
+        if (owners := self._owners_of(subject)) is None:  # no later state change would clear the problem
             self._report(Incident(text, kind=IncidentKind.CONTINUED))
         elif subject in self._failures:  # the problem keeps the first failure: the state's own script runs before `notify`
             self._report(ProblemLog(text, kind=Kind.NOTIFY_FAILED))
         else:
             self._failures[subject] = script
-            self._report(RaiseProblem(Kind.NOTIFY_FAILED, subject, text))
+            self._report(RaiseProblem(Kind.NOTIFY_FAILED, subject, text, owners=owners))
 
     def _clear_failure(self, subject: str) -> None:
         if self._failures.pop(subject, None) is not None:

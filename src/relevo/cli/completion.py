@@ -16,7 +16,7 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import RelevoError
 from relevo.host.files.run_dir import directory_of_daemon
-from relevo.observe.service_names import is_same
+from relevo.observe.resolve import resolve_services
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 TIMEOUT_S: Final = 2.0
@@ -66,13 +66,13 @@ def _instance_names(snapshot: Snapshot) -> list[str]:
 
 
 def _service_names(snapshot: Snapshot) -> list[str]:
-    return [_name_of(virtual) for virtual in snapshot.balancer.services]
+    return [name for virtual in snapshot.balancer.services for name in (_name_of(virtual), virtual.display_name) if name]
 
 
 def _server_names(snapshot: Snapshot, service: str) -> Iterable[str]:
-    for virtual in snapshot.balancer.services:
-        if service == "all" or is_same(service, _name_of(virtual)):
-            yield from (real.endpoint for real in virtual.servers if not real.sorry)
+    services = snapshot.balancer.services
+    for virtual in services if service == "all" else resolve_services(services, service):
+        yield from (name for real in virtual.real_servers for name in (real.endpoint, real.display_name) if name)
 
 
 def _name_of(virtual: ServiceSnapshot) -> str:

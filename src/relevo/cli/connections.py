@@ -10,19 +10,22 @@ import click
 
 from relevo.api import schema
 from relevo.api.client import request_daemon
-from relevo.cli.endpoint_args import EndpointArg, EndpointType, virtual_endpoints
+from relevo.cli.endpoint_args import EndpointArg, EndpointType, server_endpoints, snapshot_for_names, virtual_endpoints
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
-from relevo.model import Protocol
+from relevo.model import Endpoint, Protocol
 from relevo.model.service_table import Connection, ConnectionFilter
+from relevo.model.subject import Subject, SubjectKind
+from relevo.observe.resolve import SubjectNames
+from relevo.observe.service_names import labelled
 
 _TITLES = ("Pro", "Expires", "State", "Client", "Virtual", "Server")
 
 
 @click.command()
 @click.option("--client", type=EndpointType(), default=EndpointArg(), help="Match this client address, network or port.")
-@click.option("--virtual", type=EndpointType(or_group=True), default=EndpointArg(), help="Match this VIP, port or group.")
-@click.option("--server", type=EndpointType(), default=EndpointArg(), help="Match this real server.")
+@click.option("--virtual", type=EndpointType(or_group=True), default=EndpointArg(), help="Match this VIP, port or name.")
+@click.option("--server", type=EndpointType(or_group=True), default=EndpointArg(), help="Match this real server or name.")
 @click.option("--tcp", "protocol", flag_value="TCP", help="Match TCP connections only.")
 @click.option("--udp", "protocol", flag_value="UDP", help="Match UDP flows only.")
 @click.option("--state", default="", metavar="STATE", help="Match this connection state, such as ESTABLISHED.")
@@ -38,7 +41,7 @@ _TITLES = ("Pro", "Expires", "State", "Client", "Virtual", "Server")
 def connections(
     client: EndpointArg,
     virtual: EndpointArg | str,
-    server: EndpointArg,
+    server: EndpointArg | str,
     protocol: str | None,
     state: str,
     templates: bool | None,
@@ -54,20 +57,22 @@ def connections(
     A connection must match all the given filters. A persistence template is shown as a connection from port 0. After --drop,
     further packets of a dropped connection match no entry.
     """
+    servers = server_endpoints(server, run_dir)
     filters = [
         ConnectionFilter(
-            protocol=Protocol(protocol) if protocol else endpoint.protocol or server.protocol or client.protocol,
+            protocol=Protocol(protocol) if protocol else endpoint.protocol or real.protocol or client.protocol,
             client=client.address,
             client_port=client.port,
             virtual=endpoint.address,
             virtual_port=endpoint.port,
             virtual_last_port=endpoint.last_port,
-            server=server.address,
-            server_port=server.port,
+            server=real.address,
+            server_port=real.port,
             state=state.upper(),
             templates=templates,
         )
         for endpoint in virtual_endpoints(virtual, run_dir)
+        for real in servers
     ]
     if drop and not everything and ConnectionFilter() in filters:  # an empty filter matches all
         raise click.UsageError("--drop without a filter would drop every connection: add --all to confirm")
@@ -78,10 +83,10 @@ def connections(
     ]
     listed = [connection for reply in replies for connection in reply.connections]
     reply = schema.ConnectionList(sum(reply.total for reply in replies), listed[: limit or None])
-    _show(reply, drop=drop, count=count, as_json=as_json)
+    _show(reply, run_dir, drop=drop, count=count, as_json=as_json)
 
 
-def _show(reply: schema.ConnectionList, *, drop: bool, count: bool, as_json: bool) -> None:
+def _show(reply: schema.ConnectionList, run_dir: str | None, *, drop: bool, count: bool, as_json: bool) -> None:
     if drop:
         echo(json_of({"dropped": reply.total}) if as_json else f"{reply.total} dropped")
     elif count:
@@ -89,24 +94,32 @@ def _show(reply: schema.ConnectionList, *, drop: bool, count: bool, as_json: boo
     elif as_json:
         echo(json_of({"total": reply.total, "connections": reply.connections}))
     else:
-        for line in listing(reply.connections):
+        for line in listing(reply.connections, SubjectNames(snapshot_for_names(run_dir) or ())):
             echo(line)
         if reply.total > len(reply.connections):
             echo(f"{reply.total - len(reply.connections)} more not shown; use --limit 0 to list all", err=True)
 
 
-def listing(connections: list[Connection]) -> list[str]:
-    rows = [_TITLES, *map(_row, connections)]
+def listing(connections: list[Connection], names: SubjectNames) -> list[str]:
+    rows = [_TITLES, *(_row(connection, names) for connection in connections)]
     widths = [max(len(row[column]) for row in rows) for column in range(len(_TITLES))]
     return ["  ".join(f"{cell:<{width}}" for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
 
 
-def _row(connection: Connection) -> tuple[str, ...]:
+def _row(connection: Connection, names: SubjectNames) -> tuple[str, ...]:
     expires = "-"
     if connection.expires_s is not None:
         minutes, seconds = divmod(int(connection.expires_s), 60)
         expires = f"{minutes}:{seconds:02}"
-    protocol, virtual = connection.protocol.value, str(connection.virtual)
-    if connection.mark:  # a firewall mark template has neither protocol nor address
-        protocol, virtual = "-", f"mark {connection.mark}"
-    return (protocol, expires, connection.state, str(connection.client), virtual, str(connection.server))
+    protocol = "-" if connection.mark else connection.protocol.value  # a firewall mark template has no protocol
+    return (protocol, expires, connection.state, str(connection.client), *labelled_endpoints(connection, names))
+
+
+def labelled_endpoints(connection: Connection, names: SubjectNames) -> tuple[str, str]:
+    """Return the virtual and the real server of a connection, with their names."""
+    virtual = f"mark {connection.mark}" if connection.mark else str(connection.virtual)
+    service, server = virtual if connection.mark else f"{connection.protocol.value} {virtual}", connection.server
+    # A connection to a port range or a firewall mark does not identify its service, whose servers may have no port.
+    candidates = ((str(server), service), (str(server), ""), (str(Endpoint(server.address)), ""))
+    name = next(filter(None, (names.of(Subject(SubjectKind.SERVER, *candidate)) for candidate in candidates)), "")
+    return labelled(names.of(Subject(SubjectKind.SERVICE, service)), virtual), labelled(name, str(server))

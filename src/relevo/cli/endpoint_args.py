@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import re
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import click
 
 from relevo.api import schema
-from relevo.api.client import request_daemon
-from relevo.errors import UnknownName
+from relevo.api.client import request_daemon, send_request
+from relevo.errors import RelevoError, UnknownName
+from relevo.host.files.run_dir import directory_of_daemon
 from relevo.model import Protocol
 from relevo.model.service_table import ConnectionFilter
-from relevo.observe.service_names import is_same, names_of_service, normalise, served_ports, server_and_service
+from relevo.observe.resolve import ServerIndex, resolve_services
+from relevo.observe.service_names import normalise, served_ports, server_and_service
+from relevo.observe.snapshot import Snapshot
+
+NAMES_TIMEOUT_S: Final = 5.0
+"""Timeout in seconds for a snapshot that is needed only for the names in it."""
 
 
 class EndpointArg(NamedTuple):
@@ -28,7 +34,7 @@ class EndpointArg(NamedTuple):
 class EndpointType(click.ParamType[EndpointArg | str]):
     """``ADDRESS``, ``NETWORK/LENGTH``, ``ADDRESS:PORT``, ``[IPV6]:PORT`` or ``:PORT``.
 
-    With ``or_group``, a name or a port range is returned unchanged, and ``virtual_endpoints`` resolves it through the daemon.
+    With ``or_group``, a name or a port range is returned unchanged, for ``virtual_endpoints`` or ``server_endpoints``.
     """
 
     name = "end"
@@ -49,7 +55,7 @@ class EndpointType(click.ParamType[EndpointArg | str]):
             ConnectionFilter(client=address).predicate()
             return EndpointArg(address, port, Protocol(protocol.upper()) if protocol else None)
         except ValueError:
-            if self._or_group and re.fullmatch(r"[^:]*[a-z][^:]*|.+:\d+-\d+", rest):
+            if self._or_group and re.fullmatch(r"[^:]*[^\W\d_][^:]*|.+:\d+-\d+|\S+ \(.+\)", rest):
                 return str(value)
             self.fail(f"'{value}' is not ADDRESS, NETWORK/LENGTH, ADDRESS:PORT, [IPV6]:PORT or :PORT", param, ctx)
 
@@ -60,10 +66,14 @@ def _split(value: str) -> tuple[str, int]:
     return (parts[1], int(parts[2] or 0)) if parts else (value, 0)
 
 
-def mark_of(virtual: EndpointArg | str) -> int:
-    """Return the firewall mark in a name such as ``mark 7``, or 0."""
-    mark = re.fullmatch(r"mark (\d{1,10})", normalise(virtual)[1]) if isinstance(virtual, str) else None
-    return int(mark[1]) if mark else 0
+def mark_of(virtual: EndpointArg | str, run_dir: str | None) -> int:
+    """Return the firewall mark in a name such as ``mark 7``, or that of the service with this ``name``; otherwise 0."""
+    if isinstance(virtual, EndpointArg):
+        return 0
+    if mark := re.fullmatch(r"mark (\d{1,10})", normalise(virtual)[1]):  # no service needs to have this mark
+        return int(mark[1])
+    members = resolve_services(request_daemon(run_dir, schema.Status()).balancer.services, virtual)
+    return members[0].mark if len(members) == 1 else 0
 
 
 def virtual_endpoints(virtual: EndpointArg | str, run_dir: str | None) -> list[EndpointArg]:
@@ -71,7 +81,7 @@ def virtual_endpoints(virtual: EndpointArg | str, run_dir: str | None) -> list[E
     if isinstance(virtual, EndpointArg):
         return [virtual]
     services = request_daemon(run_dir, schema.Status()).balancer.services
-    members = [member for member in services if any(is_same(virtual, name) for name in names_of_service(member) if name)]
+    members = resolve_services(services, virtual)
     if not members:
         raise UnknownName(f"'{virtual}' is neither ADDRESS:PORT nor the name of a virtual server")
     if any(member.mark for member in members):
@@ -83,3 +93,22 @@ def virtual_endpoints(virtual: EndpointArg | str, run_dir: str | None) -> list[E
         for member in members
         for port, last_port in served_ports(member, services)
     ]
+
+
+def server_endpoints(server: EndpointArg | str, run_dir: str | None) -> list[EndpointArg]:
+    """Return the endpoint itself, or the endpoints of the real servers with this name. No two of them overlap."""
+    if isinstance(server, EndpointArg):
+        return [server]
+    named = ServerIndex(request_daemon(run_dir, schema.Status()).balancer.services).resolve(server)
+    if not named:
+        raise UnknownName(f"'{server}' is neither ADDRESS:PORT nor the name of a real server")
+    endpoints = dict.fromkeys(EndpointArg(real.address, real.port) for _, real in named)
+    return [endpoint for endpoint in endpoints if not endpoint.port or EndpointArg(endpoint.address) not in endpoints]
+
+
+def snapshot_for_names(run_dir: str | None) -> Snapshot | None:
+    """Return the snapshot, or ``None`` if it is unavailable: output without names must work even while a worker is hung."""
+    try:
+        return send_request(directory_of_daemon(run_dir), schema.Status(), NAMES_TIMEOUT_S)
+    except RelevoError:
+        return None

@@ -18,13 +18,14 @@ from relevo.api import schema
 from relevo.api.client import request_daemon
 from relevo.cli import completion
 from relevo.cli.colours import state_text
+from relevo.cli.endpoint_args import snapshot_for_names
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.model.problem_kinds import SUBJECT_LABELS
-from relevo.observe.event_history import Event, EventKind, matches_filter
+from relevo.observe.event_history import Event, EventKind
 from relevo.observe.parse_time import period
-from relevo.observe.service_names import display_name
+from relevo.observe.resolve import SubjectNames
+from relevo.observe.snapshot_filter import event_filter, event_label
 
 DEFAULT_LINES: Final = 100
 """Default number of events to print if no time range is given."""
@@ -82,30 +83,18 @@ def events(
     request = _period_request(since, until) if since or until else schema.Events(limit=0)  # fetch all: names are filtered here
     if lines is None:
         lines = 0 if since or until else DEFAULT_LINES
-    subjects = (*names, *_aliases(names, run_dir))
+    snapshot = snapshot_for_names(run_dir) if names or not as_json else None
+    matches, labels = event_filter(snapshot, names, kinds), SubjectNames(snapshot or ())
     for batch in _events(run_dir, request, follow):
-        matching = [event for event in batch if matches_filter(event, subjects, kinds)]
+        matching = list(filter(matches, batch))
         for event in matching[-lines:]:  # [-0:] is all of them
-            echo(json_of(event) if as_json else format_event(event), styled=True)
+            echo(json_of(event) if as_json else format_event(event, labels), styled=True)
         lines = 0  # the limit applies only to past events
 
 
 def _period_request(since: str, until: str) -> schema.Events:
     since_at, until_at = period(since, until, time.time())
     return schema.Events(limit=0, since_at=since_at if since else None, until_at=until_at if until else None)
-
-
-def _aliases(names: Collection[str], run_dir: str | None) -> list[str]:
-    """Return the other names under which events refer to these objects: a group member is logged under its group's name."""
-    if not names:
-        return []
-    from relevo.observe.snapshot_filter import names_in_events  # imported late: most calls give no name
-
-    try:
-        snapshot = request_daemon(run_dir, schema.Status())
-    except ControlError:  # a worker is hung, and the events may show why
-        return []
-    return [alias for name in names for alias in names_in_events(snapshot, name)]
 
 
 def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterator[Sequence[Event]]:
@@ -137,10 +126,8 @@ def _request_with_retry(run_dir: str | None, request: schema.Events) -> schema.E
             return request_daemon(run_dir, request)
 
 
-def format_event(event: Event) -> str:
+def format_event(event: Event, names: SubjectNames | None = None) -> str:
     """Format an event: time, name, state and reason."""
     when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(event.at)) + f".{int(event.at * 1000) % 1000:03d}"
-    name = display_name(SUBJECT_LABELS.get(event.name, event.name) if event.kind == EventKind.PROBLEM else event.name)
-    if event.server:
-        name = f"{display_name(event.server, server=True)} of {name}"
+    name = event_label(event, names or SubjectNames())
     return f"{when}  {event.kind:<8}  {name}  {state_text(event.state)}" + (f"  {event.reason}" if event.reason else "")

@@ -33,7 +33,7 @@ def report(get_snapshot: Callable[[], Snapshot]) -> NoReturn:
     """Print the health of the snapshot that ``get_snapshot`` returns, and exit with the matching status."""
     try:
         snapshot = get_snapshot()
-        health = health_of(snapshot)
+        health = health_of(snapshot, with_names=True)
         lines, status = _lines(health, snapshot), STATUS[health.level]
     except RelevoError as error:
         exit_unknown(f"{error} ({error.hint})" if error.hint else str(error))

@@ -11,6 +11,7 @@ import click
 from relevo.api import schema
 from relevo.api.client import request_daemon
 from relevo.cli import completion
+from relevo.cli.endpoint_args import snapshot_for_names
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
@@ -18,7 +19,9 @@ from relevo.model import ServerMode
 from relevo.model.server_activity import ServerActivity
 from relevo.observe.plan_text import pluralise
 from relevo.observe.remaining_capacity import has_peers, remaining
+from relevo.observe.resolve import SubjectNames
 from relevo.observe.server_activity import ActivityReader
+from relevo.observe.service_names import labelled, logged_subject
 
 POLL_S: Final = 0.5
 IDLE_S: Final = 5.0
@@ -52,8 +55,8 @@ def server(
 ) -> None:
     """Drain a real server, put it in maintenance or override its weight.
 
-    SERVICE is ADDRESS:PORT, a service name as in the log, a group, or "all". SERVER is ADDRESS:PORT, or ADDRESS for all ports.
-    Separate several servers with commas; if any of them is unknown, nothing is changed.
+    SERVICE is a name, a group, ADDRESS:PORT, ADDRESS for all of its services, or "all". SERVER is a name, ADDRESS:PORT, or
+    ADDRESS for all ports. Separate several servers with commas; if any of them is unknown, nothing is changed.
 
     \b
     drain     accept no new connections, but keep the existing ones
@@ -72,8 +75,10 @@ def server(
         raise click.UsageError("'weight' needs a number, and the other modes take none")
     request = (schema.ClusterServer if all_nodes else schema.Server)(service, server, ServerMode(mode), weight or 0, keep, reason)
     reply = request_daemon(run_dir, request)
+    names = SubjectNames(snapshot_for_names(run_dir) or ())
     for override in reply.servers:
-        echo(f"{override.server} of {override.service}: {override}")
+        real = labelled(names.of(logged_subject(override.service, override.server)), override.server)
+        echo(f"{real} of {labelled(names.of(logged_subject(override.service)), override.service)}: {override}")
     if reply.not_kept:
         echo(f"relevo: cannot save the change: {reply.not_kept}", err=True)
         echo("  the change is in effect, but a restart would undo it; the daemon keeps trying to save it", err=True)

@@ -25,13 +25,15 @@ from msgspec.structs import replace
 from relevo.api import schema
 from relevo.api.client import request_daemon
 from relevo.api.schema import TraceReport
-from relevo.cli.endpoint_args import EndpointArg, EndpointType, mark_of, virtual_endpoints
+from relevo.cli.connections import labelled_endpoints
+from relevo.cli.endpoint_args import EndpointArg, EndpointType, mark_of, snapshot_for_names, virtual_endpoints
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.model import Endpoint, Protocol
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, ServiceState, Trace, TraceDecision
 from relevo.observe import explain
-from relevo.observe.service_names import titled
+from relevo.observe.resolve import SubjectNames
+from relevo.observe.service_names import labelled, server_label, titled
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 POLL_S: Final = 1.0
@@ -69,7 +71,9 @@ def trace(
     server that is shown. Exit 1 if no server would receive the connection.
     """
     client_is_ipv6 = ":" in client.address
-    if virtual is not None and (named_mark := mark_of(virtual)):  # "mark 7" selects the service regardless of the address
+    if virtual is not None and (
+        named_mark := mark_of(virtual, run_dir)
+    ):  # "mark 7" selects the service regardless of the address
         mark = named_mark
         virtual = EndpointArg("::" if client_is_ipv6 else "0.0.0.0")  # noqa: S104 - nothing listens there
     if watch and mark:
@@ -121,12 +125,13 @@ def lines(flow: Flow, report: TraceReport, snapshot: Snapshot) -> list[str]:
     rows = []
     name = f"{flow.protocol.value} {flow.virtual}"  # a service that awaits its first checks is only in the snapshot
     if report.service is not None:
-        service = report.service.service
-        name = str(service.key)
+        name = str(report.service.service.key)
+    virtual = next(iter(titled(name, snapshot.balancer.services)), None)
+    if report.service is not None:
+        service, name = report.service.service, labelled(virtual.display_name if virtual else "", name)
         persistent = f", persistent {service.persistence_timeout_s} s" if service.persistence_timeout_s else ""
         rows.append(("virtual server", f"{name}, {service.scheduler}{persistent}"))
-    virtual = next(iter(titled(name, snapshot.balancer.services)), None)
-    rows += [("server", _server(report.trace)), ("reason", _reason(report, virtual))]
+    rows += [("server", _server(report.trace, virtual)), ("reason", _reason(report, virtual))]
     if virtual is not None:
         rows += [("skipped", text) for text in _unused(virtual, snapshot.taken_at)]
     rows += [("warning", _master_elsewhere(flow.virtual.address, snapshot)), _firewall(report, snapshot)]
@@ -134,11 +139,16 @@ def lines(flow: Flow, report: TraceReport, snapshot: Snapshot) -> list[str]:
     return [f"{flow.protocol.value} {client} to {flow.virtual}", *(f"  {label:<14}  {text}" for label, text in rows if text)]
 
 
-def _server(trace: Trace) -> str:
+def _server(trace: Trace, virtual: ServiceSnapshot | None) -> str:
     """Return the server, or the scheduler's candidates: IPVS does not expose which server is next."""
+    names = {Endpoint(real.address, real.port): real.display_name for real in (virtual.servers if virtual else ())}
+
+    def label(server: Endpoint) -> str:
+        return labelled(names.get(server, names.get(Endpoint(server.address), "")), str(server))
+
     if trace.server:
-        return str(trace.server)
-    return f"one of {', '.join(map(str, trace.candidates))}" if trace.candidates else "none"
+        return label(trace.server)
+    return f"one of {', '.join(map(label, trace.candidates))}" if trace.candidates else "none"
 
 
 def _reason(report: TraceReport, virtual: ServiceSnapshot | None) -> str:
@@ -187,7 +197,7 @@ def _no_server_reason(service: ServiceState | None) -> str:
 def _unused(virtual: ServiceSnapshot, now: float) -> list[str]:
     """List the servers that are up but that this client cannot be sent to."""
     unused = [real for real in virtual.real_servers if real.unused]
-    named = [f"{real.endpoint}: {explain.remarks(real, now)[-1]}" for real in unused[: explain.MAX_LISTED]]
+    named = [f"{server_label(real)}: {explain.remarks(real, now)[-1]}" for real in unused[: explain.MAX_LISTED]]
     more = len(unused) - len(named)
     return [*named, f"{more} more"] if more else named
 
@@ -212,22 +222,25 @@ def _watch(run_dir: str | None, filters: list[ConnectionFilter], *, as_json: boo
     """Print the existing connections, then one line for each connection that opens or closes."""
     previous: dict[tuple[Protocol, Endpoint, Endpoint], Connection] = {}
     new = "open"  # connections in the first poll were already open
+    names = None if as_json else SubjectNames(snapshot_for_names(run_dir) or ())
     while True:
         present = {
             (connection.protocol, connection.client, connection.virtual): connection
             for matching in filters
             for connection in request_daemon(run_dir, schema.Connections(matching)).connections
         }
-        _show_changes("ended", [previous[key] for key in previous.keys() - present.keys()], as_json=as_json)
-        _show_changes(new, [present[key] for key in present.keys() - previous.keys()], as_json=as_json)
+        _show_changes("ended", [previous[key] for key in previous.keys() - present.keys()], names)
+        _show_changes(new, [present[key] for key in present.keys() - previous.keys()], names)
         previous, new = present, "opened"
         time.sleep(POLL_S)
 
 
-def _show_changes(change: str, connections: list[Connection], *, as_json: bool) -> None:
+def _show_changes(change: str, connections: list[Connection], names: SubjectNames | None) -> None:
+    """Print each connection as text with the ``names``, or without them as JSON."""
     for connection in sorted(connections, key=attrgetter("client")):
-        if as_json:
+        if names is None:
             echo(json_of({"at": time.time(), "what": change, "connection": connection}))
         else:
-            endpoints = f"{connection.client} to {connection.virtual}, server {connection.server}"
+            virtual, server = labelled_endpoints(connection, names)
+            endpoints = f"{connection.client} to {virtual}, server {server}"
             echo(f"{datetime.now():%H:%M:%S}  {change:<6}  {connection.protocol.value} {endpoints}")

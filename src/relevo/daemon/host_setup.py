@@ -28,6 +28,7 @@ from relevo.model import Configuration, Script, ServiceKey
 from relevo.model.configuration import Firewall as FirewallSettings
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.process import NETWORK_NAMESPACES
+from relevo.model.subject import SubjectKind, owners
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.planes import registry
 from relevo.wire import nftables
@@ -195,7 +196,8 @@ class Firewall(Component):
                 self._changes.subscribe()
             else:
                 self._changes.close()
-            self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "no_accept", problem if self._failed else ""))
+            vips = owners(SubjectKind.ADDRESS, *sorted(addresses))
+            self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "no_accept", problem if self._failed else "", owners=vips))
             if problem and not addresses:
                 self.report(Incident(f"no_accept: {problem}", kind=IncidentKind.CONTINUED))
 

@@ -28,6 +28,7 @@ from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_
 from relevo.model.active_problem import Condition
 from relevo.model.problem_kinds import MAILS, REPORTED_AS_STATE_CHANGES, WEBHOOK_ALERTS, Kind
 from relevo.model.reason import Reason, Why
+from relevo.model.subject import Subject, SubjectKind
 from relevo.node.alert_debounce import AlertDebouncer
 from relevo.node.problem_registry import Change, Key
 from relevo.node.vrrp.effects import InstanceChanged
@@ -101,16 +102,19 @@ class ProblemsComponent(Component):
             case Incident(kind=kind, text=text) if self._count(kind) <= MAX_PUBLISHED:
                 self.daemon.history_store.add(EventKind.PROBLEM, kind, "PAST", text)
             case InstanceChanged(name=name):
-                self._record_change(name, name)
+                self._record_change(name, Subject(SubjectKind.INSTANCE, name))
             case ServerChanged(service=service, server=server, transition=True):
                 # Counted per service, so that a server that leaves five hundred services has changed once.
-                self._record_change(f"{service} {server}", display_name(server, server=True))
+                self._record_change(f"{service} {server}", Subject(SubjectKind.SERVER, display_name(server, server=True)))
         self._event_received.set()
 
-    def _record_change(self, counted: str, subject: str) -> None:
+    def _record_change(self, counted: str, subject: Subject) -> None:
         if self._count(counted) >= MAX_CHANGES:
             why = Reason(Why.CHANGES_OFTEN, (str(MAX_CHANGES), f"{WINDOW_S:g} s"))
-            self.report(RaiseProblem(Kind.FLAPPING, subject, why, ask=f"relevo events {subject}", expires_after_s=1.5 * WINDOW_S))
+            command, lifetime_s = f"relevo events {subject}", 1.5 * WINDOW_S
+            self.report(
+                RaiseProblem(Kind.FLAPPING, str(subject), why, ask=command, expires_after_s=lifetime_s, owners=(subject,))
+            )
 
     def _count(self, key: str) -> int:
         """Count an occurrence, and return the total in the current window."""
@@ -150,8 +154,9 @@ class ProblemsComponent(Component):
         self._first_seen = dict.fromkeys(present, now) | self._first_seen
         for key, condition in present.items():
             if now - self._first_seen[key] >= MIN_DURATION_S:
+                why = condition.why or condition.reason
                 self.daemon.report(
-                    RaiseProblem(*key, condition.why or condition.reason, condition.level, condition.ask), SNAPSHOT_OWNER
+                    RaiseProblem(*key, why, condition.level, condition.ask, owners=condition.owners), SNAPSHOT_OWNER
                 )
         if self.daemon.configuration.directors.addresses:
             health = health_of(snapshot)
@@ -174,7 +179,9 @@ class ProblemsComponent(Component):
         changes = [change for change in registry.changes() if change.condition.kind not in REPORTED_AS_STATE_CHANGES]
         for condition, begun in _grouped(changes):
             state = condition.level.upper() if begun else "OVER"
-            self.daemon.history_store.add(EventKind.PROBLEM, condition.subject, state, condition.predicate)
+            self.daemon.history_store.add(
+                EventKind.PROBLEM, condition.subject, state, condition.predicate, owners=condition.owners
+            )
         for condition, begun in _grouped(self._debouncer.process(changes, now)):
             if self._count(condition.kind) <= MAX_PUBLISHED:
                 self._alert(condition, raised=begun)

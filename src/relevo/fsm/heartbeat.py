@@ -32,6 +32,7 @@ from relevo.fsm.reporting import RaiseProblem
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, Why
 from relevo.model.stored_names import PEER_LIVENESS_FIELDS
+from relevo.model.subject import Subject, SubjectKind
 from relevo.wire import heartbeat
 from relevo.wire.heartbeat import HeartbeatMessage, InstanceStatus
 
@@ -279,4 +280,5 @@ class HeartbeatMachine:
             why = Reason(Why.HEARTBEATS_LATE, (f"{ECHO_TOLERANCE_S:g} s",))
         else:
             why = Reason(Why.HEARTBEATS_MISSING)
-        return [RaiseProblem(Kind.HEARTBEATS_BLOCKED, f"director {address}", why, expires_after_s=BLOCKED_AFTER_S)]
+        owner = Subject(SubjectKind.PEER, address)
+        return [RaiseProblem(Kind.HEARTBEATS_BLOCKED, str(owner), why, expires_after_s=BLOCKED_AFTER_S, owners=(owner,))]

@@ -17,6 +17,7 @@ import msgspec
 from relevo.fsm.events import Log
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.reason import Reason
+from relevo.model.subject import Owners
 from relevo.severity import Severity
 
 
@@ -38,7 +39,8 @@ class RaiseProblem(msgspec.Struct, frozen=True, tag=True):
     """Raise or renew a problem. It lasts until its ``ClearProblem``, or until a restarted worker does not raise it again.
 
     Some problems have no observable end: their symptoms just stop. These expire ``expires_after_s`` seconds after the last
-    ``RaiseProblem``. ``ask`` is a command that gives the administrator more details.
+    ``RaiseProblem``. ``ask`` is a command that gives the administrator more details. ``owners`` are the objects whose status must
+    show the problem; only a problem of the whole node has none.
     """
 
     kind: Kind
@@ -47,6 +49,7 @@ class RaiseProblem(msgspec.Struct, frozen=True, tag=True):
     level: Level = Level.WARNING
     ask: str = ""
     expires_after_s: float | None = None
+    owners: Owners = ()
 
 
 class ClearProblem(msgspec.Struct, frozen=True, tag=True):
@@ -62,16 +65,21 @@ Reporter = Callable[[Reportable], None]
 
 
 def raise_or_clear(
-    kind: Kind, subject: str, why: Reason | str | None, level: Level = Level.WARNING, ask: str = ""
+    kind: Kind, subject: str, why: Reason | str | None, level: Level = Level.WARNING, ask: str = "", owners: Owners = ()
 ) -> RaiseProblem | ClearProblem:
     """Return the report for an attempt: raise the problem if ``why`` is set, and clear it otherwise."""
-    return RaiseProblem(kind, subject, why, level, ask) if why else ClearProblem(kind, subject)
+    return RaiseProblem(kind, subject, why, level, ask, owners=owners) if why else ClearProblem(kind, subject)
 
 
-def set_problems(kind: Kind, reasons: Mapping[str, Reason | str], ask: str = "") -> list[RaiseProblem | ClearProblem]:
-    """Raise a problem for each subject in ``reasons``, and clear it for every other subject."""
+def set_problems(
+    kind: Kind, reasons: Mapping[str, Reason | str], ask: str = "", owners: Mapping[str, Owners] | None = None
+) -> list[RaiseProblem | ClearProblem]:
+    """Raise a problem for each subject in ``reasons``, and clear it for every other subject. ``owners`` are by subject."""
     return [
-        *(RaiseProblem(kind, subject, why, ask=ask) for subject, why in reasons.items()),
+        *(
+            RaiseProblem(kind, subject, why, ask=ask, owners=owners[subject] if owners else ())
+            for subject, why in reasons.items()
+        ),
         ClearProblem(kind, keep=frozenset(reasons)),
     ]
 

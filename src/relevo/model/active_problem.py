@@ -19,6 +19,7 @@ from msgspec import UNSET, UnsetType
 
 from relevo.model.problem_kinds import SUBJECT_LABELS, Kind, Level
 from relevo.model.reason import Reason, Why, text_reason
+from relevo.model.subject import Owners
 
 
 class Condition(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,6 +43,8 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     """Suggested remedy; may be empty."""
     others: tuple[str, ...] = ()
     """Other subjects that have the same problem with the same cause. Only the first problem of such a group lists them."""
+    owners: Owners = ()
+    """The objects that have the problem; empty for a problem of the whole node. The health of each owner includes the problem."""
 
     @classmethod
     def of(
@@ -53,12 +56,21 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
         *,
         since_at: float | None = None,
         ask: str = "",
+        owners: Owners = (),
     ) -> Condition:
         """Create a problem with both forms of its reason. A string is wrapped as free text."""
         value = text_reason(why) if isinstance(why, str) else why or UNSET
         reason = str(why or "")
         return cls(
-            level=level, kind=kind, subject=subject, reason=reason, why=value, since_at=since_at, ask=ask, advice=kind.advice
+            level=level,
+            kind=kind,
+            subject=subject,
+            reason=reason,
+            why=value,
+            since_at=since_at,
+            ask=ask,
+            advice=kind.advice,
+            owners=owners,
         )
 
     @property

@@ -22,6 +22,7 @@ from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model.active_problem import Condition
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason
+from relevo.model.subject import Subject
 from relevo.non_utf8 import escape_line
 from relevo.severity import Severity
 
@@ -31,6 +32,8 @@ OVERFLOW: Final = "more than can be kept"
 """The subject that represents all subjects above the limit."""
 MAX_TEXT: Final = 400
 """Maximum length of untrusted text: a script or a mail server may return anything."""
+MAX_OWNERS: Final = 1000
+"""Maximum number of owners of a problem: as many instances may share a socket."""
 FLAP_WINDOW_S: Final = 10.0
 """A problem that recurs within this many seconds is flapping. It is cleared only after it has been absent for as long."""
 MAX_LIFETIME_S: Final = 900.0
@@ -163,7 +166,8 @@ def _condition(message: RaiseProblem, since_at: float | None) -> Condition:
     text = str(message.why)
     why = message.why if isinstance(message.why, Reason) and _one_line(text) == text else _one_line(text)
     ask = _one_line(message.ask) if message.ask.startswith("relevo ") else ""
-    return Condition.of(level, message.kind, message.subject, why, since_at=since_at, ask=ask)
+    owners = tuple(Subject(owner.kind, _one_line(owner.name), _one_line(owner.service)) for owner in message.owners[:MAX_OWNERS])
+    return Condition.of(level, message.kind, message.subject, why, since_at=since_at, ask=ask, owners=owners)
 
 
 def _one_line(text: str) -> str:

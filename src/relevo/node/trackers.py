@@ -23,6 +23,7 @@ from relevo.fsm.track_process import ProcessMachine
 from relevo.fsm.track_script import ScriptMachine
 from relevo.model import Configuration, Script, TrackerKind, TrackFile, TrackProcess, VrrpScript
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.subject import Subject, SubjectKind
 from relevo.node.vrrp.inputs import Observation
 from relevo.node.vrrp.tracker_values import SourceKey, declared_trackers, tracked_services
 
@@ -110,7 +111,8 @@ class Trackers:
                 machine.reconfigure(script, now)
         effects += [ClearProblem(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(self._unusable - unusable.keys())]
         for name, reason in unusable.items():
-            effects.append(RaiseProblem(Kind.CHECK_NOT_RUN, f"vrrp_script {name}", reason, ask="relevo check"))
+            owner = Subject(SubjectKind.SCRIPT, name)
+            effects.append(RaiseProblem(Kind.CHECK_NOT_RUN, str(owner), reason, ask="relevo check", owners=(owner,)))
             effects += self._observe(TrackerKind.SCRIPT, name, None)  # so that no instance waits for its first result
         self._unusable = set(unusable)
         return effects

@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 import heapq
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
@@ -17,11 +17,14 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from relevo.model.reason import Reason
-from relevo.observe.service_names import is_substring, server_and_service
+from relevo.model.subject import Owners, Subject, SubjectKind
+from relevo.observe.service_names import logged_subject
 
 MAX_SERVER_EVENTS: Final = 10_000
 """Maximum number of real server events. They have their own limit, so that a mass failure cannot evict other events."""
 MAX_OTHER_EVENTS: Final = 2_000
+MAX_EVENT_OWNERS: Final = 100
+"""Maximum number of owners in the event of a problem, which may stand for thousands of problems with one cause."""
 EXPLAINED: Final = "EXPLAINED"
 """Event state for a previous master whose failure cause has been found; the takeover reasons have been updated."""
 
@@ -45,6 +48,14 @@ class EventKind(enum.StrEnum):
     PROBLEM = "problem"
 
 
+_SUBJECT_KINDS: Final = {
+    EventKind.INSTANCE: SubjectKind.INSTANCE,
+    EventKind.GROUP: SubjectKind.GROUP,
+    EventKind.BFD: SubjectKind.BFD,
+    EventKind.ROUTE: SubjectKind.ROUTE,
+}
+
+
 class Event(msgspec.Struct, frozen=True, kw_only=True):
     """A state change or other occurrence on a node."""
 
@@ -64,19 +75,17 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     """The real server that changed, if any; ``name`` is then its virtual server."""
     why: Reason | UnsetType = UNSET
     """Machine-readable form of ``reason``; absent unless the daemon determined the reason itself."""
+    owners: Owners | UnsetType = UNSET
+    """For the event of a problem: up to 100 objects that have the problem; absent for a problem of the whole node."""
 
-
-def matches_filter(event: Event, names: Collection[str], kinds: Collection[str]) -> bool:
-    """Whether an event has one of the ``kinds`` and matches one of the ``names`` by substring. An empty filter matches all."""
-    if kinds and event.kind not in kinds:
-        return False
-    return not names or any(_matches_name(event, *server_and_service(name)) for name in names)
-
-
-def _matches_name(event: Event, name: str, of_service: str) -> bool:
-    if of_service:
-        return is_substring(name, event.server) and is_substring(of_service, event.name)
-    return is_substring(name, event.name) or is_substring(name, event.server)
+    @property
+    def subjects(self) -> Owners:
+        """The objects that the event concerns; none for an event of the whole node or of a peer."""
+        if self.server or self.kind in (EventKind.SERVICE, EventKind.SHIELD):
+            return (logged_subject(self.name, self.server),)
+        if self.kind in _SUBJECT_KINDS:
+            return (Subject(_SUBJECT_KINDS[self.kind], self.name),)
+        return self.owners or ()
 
 
 class History:
@@ -85,10 +94,22 @@ class History:
         self._servers: deque[Event] = deque(maxlen=MAX_SERVER_EVENTS)
         self._others: deque[Event] = deque(maxlen=MAX_OTHER_EVENTS)
 
-    def add(self, at: float, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "") -> Event:
+    def add(
+        self, at: float, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "", owners: Owners = ()
+    ) -> Event:
         self.last += 1
         why = reason if isinstance(reason, Reason) else UNSET
-        event = Event(number=self.last, at=at, kind=kind, name=name, state=state, reason=str(reason), server=server, why=why)
+        event = Event(
+            number=self.last,
+            at=at,
+            kind=kind,
+            name=name,
+            state=state,
+            reason=str(reason),
+            server=server,
+            why=why,
+            owners=owners[:MAX_EVENT_OWNERS] or UNSET,
+        )
         (self._servers if kind is EventKind.SERVER else self._others).append(event)
         return event
 

@@ -23,9 +23,11 @@ from relevo.model.active_problem import Condition
 from relevo.model.problem_kinds import MAILS, WEBHOOK_ALERTS, Kind, Level
 from relevo.model.reason import Reason, Why, join_reasons, text_reason
 from relevo.model.service_table import SyncRole, SyncState
+from relevo.model.subject import Owners, Subject, SubjectKind, owners
 from relevo.observe.certificates import to_replace
 from relevo.observe.problem_grouping import MIN_GROUP_SIZE, group_by_cause
-from relevo.observe.service_names import title
+from relevo.observe.resolve import SubjectNames
+from relevo.observe.service_names import labelled, logged_subject, server_label, title
 from relevo.observe.snapshot import InstanceSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.wire.hello import MAX_NAME, truncate
 
@@ -55,14 +57,20 @@ class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
     """Number of servers that receive traffic before their first health check. Their status is unknown, which is not a problem."""
 
 
-def health_of(snapshot: Snapshot, *, every_subject: bool = False) -> NodeHealth:
-    """Return the node's health. Problems with one cause share an entry, unless ``every_subject`` is set, as for the API."""
+def health_of(snapshot: Snapshot, *, every_subject: bool = False, with_names: bool = False) -> NodeHealth:
+    """Return the node's health. Problems with one cause share an entry, unless ``every_subject`` is set, as for the API.
+
+    ``with_names`` adds the optional names of services and servers to the subjects and reasons. It is for people, not for JSON.
+    """
     raised = {(condition.kind, condition.subject): condition for condition in snapshot.conditions}
     derived = []
-    for condition in derived_problems(snapshot):
+    for condition in derived_problems(snapshot, with_names=with_names):
         derived.append(_merge_raised(condition, raised.pop((condition.kind, condition.subject), None), snapshot))
     problems = group_by_cause([*derived, *raised.values()], every_subject=every_subject)
     problems.sort(key=lambda problem: (problem.level is not Level.CRITICAL, -(problem.since_at or 0.0)))
+    if with_names and problems:
+        names = SubjectNames(snapshot)
+        problems = [replace(problem, subject=problem_label(problem.subject, problem.owners, names)) for problem in problems]
     awaited = (
         (service.name, server.address, *(check.target for check in server.checks))
         for service in snapshot.balancer.services
@@ -73,10 +81,36 @@ def health_of(snapshot: Snapshot, *, every_subject: bool = False) -> NodeHealth:
     return NodeHealth(level=problems[0].level if problems else Level.OK, problems=tuple(problems), unchecked=unchecked)
 
 
-def derived_problems(snapshot: Snapshot) -> Iterator[Condition]:
+def derived_problems(snapshot: Snapshot, *, with_names: bool = False) -> Iterator[Condition]:
     """Yield the problems that can be derived from a snapshot, one per subject."""
-    for rule in (_node, _bgp, _starting, _cluster, _instances, _services, _checks_not_run, _denied, _attacked, _certificates):
+    for rule in (_node, _bgp, _starting, _cluster, _instances):
         yield from rule(snapshot)
+    yield from _services(snapshot, with_names)
+    for rule in (_checks_not_run, _denied, _attacked, _certificates):
+        yield from rule(snapshot)
+
+
+def problem_label(subject: str, owners: Owners, names: SubjectNames) -> str:
+    """Return the subject of a problem with the optional name of its owner."""
+    if owners and str(owners[0]) == subject:
+        return names.label(owners[0])
+    name = names.of(owners[0]) if len(owners) == 1 else ""
+    return f"{subject} ({name})" if name else subject
+
+
+def _problem_of(
+    owner: Subject, level: Level, kind: Kind, why: Reason | str | None = None, *, since_at: float | None = None, ask: str = ""
+) -> Condition:
+    """Return a problem whose subject is its only owner."""
+    return Condition.of(level, kind, str(owner), why, since_at=since_at, ask=ask, owners=(owner,))
+
+
+def _instance(router: InstanceSnapshot) -> Subject:
+    return Subject(SubjectKind.INSTANCE, router.name)
+
+
+def _service(service: ServiceSnapshot) -> Subject:
+    return Subject(SubjectKind.SERVICE, title(service))
 
 
 def _merge_raised(condition: Condition, raised: Condition | None, snapshot: Snapshot) -> Condition:
@@ -112,7 +146,8 @@ def _node(snapshot: Snapshot) -> Iterator[Condition]:
     yield from _alerts(WEBHOOK_ALERTS, snapshot.webhook)
     for source in snapshot.sources:
         if source.problem:
-            yield Condition.of(Level.WARNING, Kind.SOURCE_UNUSABLE, f"{source.source} of {source.service}", source.problem)
+            subject, service = f"{source.source} of {source.service}", logged_subject(source.service)
+            yield Condition.of(Level.WARNING, Kind.SOURCE_UNUSABLE, subject, source.problem, owners=(service,))
 
 
 def _alerts(subject: str, queue: MailSnapshot) -> Iterator[Condition]:
@@ -127,8 +162,13 @@ def _bgp(snapshot: Snapshot) -> Iterator[Condition]:
     for route in snapshot.bgp.routes:
         if route.reason in ("different", "flapping"):  # other reasons are intended, or raise their own problem
             command = f"relevo explain {route.prefix}"
-            yield Condition.of(
-                Level.WARNING, Kind.ROUTE_NOT_ANNOUNCED, route.prefix, route.detail, since_at=route.since_at, ask=command
+            yield _problem_of(
+                Subject(SubjectKind.ROUTE, route.prefix),
+                Level.WARNING,
+                Kind.ROUTE_NOT_ANNOUNCED,
+                route.detail,
+                since_at=route.since_at,
+                ask=command,
             )
 
 
@@ -140,12 +180,12 @@ def _starting(snapshot: Snapshot) -> Iterator[Condition]:
         if no_master_yet or (router.state == "INIT" and cause != Why.STOPPED):
             why = Reason(Why.NO_MASTER_DETECTED) if no_master_yet else router.why or router.reason
             command = f"relevo explain {router.name}"
-            yield Condition.of(Level.WARNING, Kind.STARTING, router.name, why, since_at=router.since_at, ask=command)
+            yield _problem_of(_instance(router), Level.WARNING, Kind.STARTING, why, since_at=router.since_at, ask=command)
     for service in snapshot.balancer.services:
         if service.waits:
             why = Reason(Why.AWAITS_CHECKS)
-            yield Condition.of(
-                Level.WARNING, Kind.STARTING, title(service), why, since_at=service.since_at, ask=_explain_command(service)
+            yield _problem_of(
+                _service(service), Level.WARNING, Kind.STARTING, why, since_at=service.since_at, ask=_explain_command(service)
             )
 
 
@@ -157,14 +197,14 @@ def _cluster(snapshot: Snapshot) -> Iterator[Condition]:
     if balancer.sync is not None:
         yield from _synchronisation(balancer.sync)
     for unreachable in balancer.silent_directors:
-        name = f"director {unreachable.name or unreachable.address}"
-        yield Condition.of(Level.WARNING, Kind.PEER_UNREACHABLE, name, since_at=unreachable.since_at, ask=command)
+        owner = Subject(SubjectKind.PEER, unreachable.name or unreachable.address)
+        yield _problem_of(owner, Level.WARNING, Kind.PEER_UNREACHABLE, since_at=unreachable.since_at, ask=command)
     for peer in snapshot.director.missing_peers:
-        name, why = f"director {peer.address}", peer.why or peer.reason
-        yield Condition.of(Level.WARNING, Kind.BACKUP_UNREACHABLE, name, why, since_at=peer.since_at)
+        owner, why = Subject(SubjectKind.PEER, peer.address), peer.why or peer.reason
+        yield _problem_of(owner, Level.WARNING, Kind.BACKUP_UNREACHABLE, why, since_at=peer.since_at)
     for node in balancer.directors[1:]:  # the first is this node
         if balancer.directors[0].services not in ("", node.services):  # empty until the balancer has started
-            yield Condition.of(Level.WARNING, Kind.DIRECTORS_DIFFER, f"director {node.name}", ask=command)
+            yield _problem_of(Subject(SubjectKind.PEER, node.name), Level.WARNING, Kind.DIRECTORS_DIFFER, ask=command)
 
 
 def _synchronisation(sync: SyncState) -> Iterator[Condition]:
@@ -187,16 +227,16 @@ def _instances(snapshot: Snapshot) -> Iterator[Condition]:
             # Clients are unaffected while another node holds the VIPs.
             level = Level.WARNING if router.master_address or _other_masters(router, snapshot) else Level.CRITICAL
             why = router.why or "; ".join(router.faults) or router.reason
-            yield Condition.of(level, Kind.INSTANCE_FAULT, router.name, why, since_at=router.since_at, ask=command)
+            yield _problem_of(_instance(router), level, Kind.INSTANCE_FAULT, why, since_at=router.since_at, ask=command)
         if split_brain := _split_brain_from_adverts(router, snapshot.taken_at) or _split_brain_from_hellos(router, snapshot):
-            yield Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, router.name, split_brain, ask=command)
+            yield _problem_of(_instance(router), Level.CRITICAL, Kind.TWO_MASTERS, split_brain, ask=command)
         # A weighted tracker causes a failover only if another node then has a higher priority and may preempt.
         down = [tracker for tracker in router.trackers if tracker.value == 0 and not tracker.reverse]
         failures = [
             Reason(_TRACKER_FAILURES[tracker.kind], (tracker.name,)) for tracker in down if tracker.kind in _TRACKER_FAILURES
         ]
         if failures and router.state != "FAULT":
-            yield Condition.of(Level.WARNING, Kind.TRACKER_FAILS, router.name, join_reasons(failures), ask=command)
+            yield _problem_of(_instance(router), Level.WARNING, Kind.TRACKER_FAILS, join_reasons(failures), ask=command)
 
 
 def _split_brain_from_adverts(router: InstanceSnapshot, now: float) -> Reason | None:
@@ -228,25 +268,26 @@ def _other_masters(router: InstanceSnapshot, snapshot: Snapshot) -> list[str]:
 # -- virtual servers --------------------------------------------------------------------------------------------------
 
 
-def _services(snapshot: Snapshot) -> Iterator[Condition]:
+def _services(snapshot: Snapshot, with_names: bool) -> Iterator[Condition]:
     """Yield the services with failed servers. Many services that share failed hosts get one reason, so they are grouped."""
     by_cause: dict[tuple[Kind, tuple[str, ...]], list[tuple[Condition, ServiceSnapshot]]] = {}
     for service in snapshot.balancer.services:
-        if condition := _service_condition(service):
+        if condition := _service_condition(service, with_names):
             hosts = set() if service.listening else {server.address for server in _failing(service)}
             by_cause.setdefault((condition.kind, tuple(sorted(hosts))), []).append((condition, service))
     for (_, addresses), affected in by_cause.items():
         if not addresses or len(affected) < MIN_GROUP_SIZE:
             yield from (condition for condition, _ in affected)
             continue
-        why = Reason(Why.HOSTS_FAIL, (_first_names(addresses),))
         _, first_service = affected[0]
+        names = {server.address: server.display_name for server in _failing(first_service) if with_names}
+        why = Reason(Why.HOSTS_FAIL, (_first_names([labelled(names.get(address, ""), address) for address in addresses]),))
         if check := worst_check(_failing(first_service)[0]):  # one failed check represents all
             why = Reason(Why.OF, (why, check))
         yield from (replace(condition, why=why, reason=str(why)) for condition, _ in affected)
 
 
-def _service_condition(service: ServiceSnapshot) -> Condition | None:
+def _service_condition(service: ServiceSnapshot, with_names: bool) -> Condition | None:
     if service.waits:  # its servers are down because they have not been checked yet
         return None
     failing = _failing(service)
@@ -260,16 +301,16 @@ def _service_condition(service: ServiceSnapshot) -> Condition | None:
     else:
         return None
     # Failed servers explain a service that is down. If the service is up but not listening, the data plane has the reason.
-    why = listen_error if listen_error and (service.up or not failing) else _why_failing(service, failing)
+    why = listen_error if listen_error and (service.up or not failing) else _why_failing(service, failing, with_names)
     since_at = max((server.since_at for server in failing), default=None) if service.up else service.since_at
-    return Condition.of(level, kind, title(service), why, since_at=since_at, ask=_explain_command(service))
+    return _problem_of(_service(service), level, kind, why, since_at=since_at, ask=_explain_command(service))
 
 
 def _failing(service: ServiceSnapshot) -> list[ServerSnapshot]:
     return [server for server in service.real_servers if not server.up and server.order not in DISABLED_MODES]
 
 
-def _why_failing(service: ServiceSnapshot, failing: list[ServerSnapshot]) -> Reason:
+def _why_failing(service: ServiceSnapshot, failing: list[ServerSnapshot], with_names: bool) -> Reason:
     """Count the unavailable servers and list the failed ones: ``1 of 2 servers down: 10.0.0.2:80 TCP_CHECK: …``."""
     total = len(service.real_servers)
     if not total:
@@ -284,7 +325,7 @@ def _why_failing(service: ServiceSnapshot, failing: list[ServerSnapshot]) -> Rea
     head = Reason(Why.AND, tuple(counts)) if len(counts) > 1 else counts[0]
     by_result: dict[Reason | None, list[str]] = {}  # a failed rack gets one reason, not hundreds
     for server in failing:
-        by_result.setdefault(worst_check(server), []).append(server.endpoint)
+        by_result.setdefault(worst_check(server), []).append(server_label(server) if with_names else server.endpoint)
     if len(failing) == total > 1 and len(by_result) == 1:  # all fail in the same way, so omit their names
         details = [result for result in by_result if result is not None]
     else:
@@ -297,7 +338,7 @@ def _checks_not_run(snapshot: Snapshot) -> Iterator[Condition]:
     """Yield the checks that cannot run on this node. A check shared by several services is reported once."""
     not_run = {f"{check.kind} {check.target}": check for check in snapshot.balancer.checks if check.cannot_run}
     for subject, check in not_run.items():
-        yield Condition.of(Level.WARNING, Kind.CHECK_NOT_RUN, subject, check.why or None)
+        yield _problem_of(Subject(SubjectKind.CHECK, subject), Level.WARNING, Kind.CHECK_NOT_RUN, check.why or None)
 
 
 def _denied(snapshot: Snapshot) -> Iterator[Condition]:
@@ -305,7 +346,7 @@ def _denied(snapshot: Snapshot) -> Iterator[Condition]:
         version = "IPv6" if ":" in service.address else "IPv4"
         if version in snapshot.balancer.everybody_denied:
             why = Reason(Why.ALL_DENIED, (version,))
-            yield Condition.of(Level.CRITICAL, Kind.ALL_CLIENTS_DENIED, title(service), why, ask="relevo access")
+            yield _problem_of(_service(service), Level.CRITICAL, Kind.ALL_CLIENTS_DENIED, why, ask="relevo access")
 
 
 def _attacked(snapshot: Snapshot) -> Iterator[Condition]:
@@ -316,12 +357,12 @@ def _attacked(snapshot: Snapshot) -> Iterator[Condition]:
         if protection.above and protection.up:  # an always-on challenge (0) is not a problem
             why = f"{protection.strangers_per_s} SYNs per second from unverified clients"
             since_at = protection.since_at
-            yield Condition.of(
-                Level.WARNING, Kind.UNDER_ATTACK, title(service), why, since_at=since_at, ask=_explain_command(service)
+            yield _problem_of(
+                _service(service), Level.WARNING, Kind.UNDER_ATTACK, why, since_at=since_at, ask=_explain_command(service)
             )
         if protection.offenders:
             why = _first_names([f"{offender.source} ({offender.refused} rejected)" for offender in protection.offenders])
-            yield Condition.of(Level.WARNING, Kind.SOURCES_LIMITED, title(service), why, ask=_explain_command(service))
+            yield _problem_of(_service(service), Level.WARNING, Kind.SOURCES_LIMITED, why, ask=_explain_command(service))
 
 
 def _certificates(snapshot: Snapshot) -> Iterator[Condition]:
@@ -334,6 +375,7 @@ def _certificates(snapshot: Snapshot) -> Iterator[Condition]:
             Reason(Why.PRESENTED_BY, (why, shown_by)) if shown_by else why,
             since_at=certificate.since_at,
             ask=certificate.command,
+            owners=owners(SubjectKind.SERVER, *certificate.presented_by),
         )
 
 

@@ -34,7 +34,8 @@ def group_by_cause(conditions: Iterable[Condition], *, every_subject: bool = Fal
             grouped += [first, *others]
             continue
         since_at = min((member.since_at for member in (first, *others) if member.since_at is not None), default=None)
-        grouped.append(replace(first, since_at=since_at, others=tuple(member.subject for member in others)))
+        owners = tuple(dict.fromkeys(owner for member in (first, *others) for owner in member.owners))
+        grouped.append(replace(first, since_at=since_at, others=tuple(member.subject for member in others), owners=owners))
         if every_subject:
             grouped += others
     return grouped

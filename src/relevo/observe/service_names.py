@@ -8,8 +8,9 @@
     [rtp]:udp:5000-5999     UDP 192.0.2.1:5000-5999            rtp; 192.0.2.1:5004, or any other of its ports (``NamedPort``)
     (VI_1), VRRP_Group(G)   VI_1, group G
     S of VS V               10.0.0.1:80 of TCP 192.0.2.1:80    S · V, as on the dashboard
+    -                       web1 (10.0.0.1:80)                 web1, if the server has that ``name``; a service likewise
 
-All name comparisons go through this module, so that a name copied from any output is accepted.
+This module defines the spellings, so that a name copied from any output is accepted. ``resolve`` finds the objects that have one.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from relevo.model.endpoint import Endpoint
+from relevo.model.subject import Subject, SubjectKind
 
 if TYPE_CHECKING:
     from relevo.observe.snapshot import BgpRouteSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
@@ -38,7 +40,7 @@ _SHORT: Final = re.compile(r"(?P<protocol>tcp|udp|sctp) +(?P<rest>.+)")
 _MARK: Final = re.compile(r"(?:fwm|fwmark|mark) +(?P<number>\d+)(?: ipv(?P<version>[46]))?")
 _IN_BRACKETS: Final = re.compile(r"\[(?P<inside>[^]]+)\](?P<port>:\d+(?:-\d+)?)?")
 _WITH_KIND: Final = re.compile(r"(?:vrrp_group)?\((?P<name>.+)\)|(?:vs|rs|group|bfd) +(?P<rest>.+)")
-_SERVER_OF: Final = re.compile(r"(?P<server>[\[\d]\S*[.:]\S+) +(?:of|·) +(?P<service>.+)")
+_SERVER_OF: Final = re.compile(r"(?P<server>[\[\d]\S*[.:]\S+|[^\W\d_][\w.-]*(?: \(\S+\))?) +(?:of|·) +(?P<service>.+)")
 
 
 @lru_cache(maxsize=16)  # one subject is compared with ten thousand names
@@ -93,6 +95,26 @@ def title(virtual: ServiceSnapshot) -> str:
         return f"{virtual.protocol} {virtual.endpoint}"
     # The name of a mark's second service includes its IP version. A group member is named after its group.
     return display_name(virtual.name) if virtual.name.startswith("FWM ") else f"mark {virtual.mark}"
+
+
+def labelled(name: str, address: str) -> str:
+    """Return an address with its optional ``name``: ``web1 (10.0.0.1:80)``."""
+    return f"{name} ({address})" if name else address
+
+
+def service_label(virtual: ServiceSnapshot) -> str:
+    return labelled(virtual.display_name, title(virtual))
+
+
+def server_label(real: ServerSnapshot) -> str:
+    return labelled(real.display_name, real.endpoint)
+
+
+def logged_subject(service: str, server: str = "") -> Subject:
+    """Return the subject for a service, or for one of its servers, whose names are in log format, as stored in events."""
+    if server:
+        return Subject(SubjectKind.SERVER, display_name(server, server=True), display_name(service))
+    return Subject(SubjectKind.SERVICE, display_name(service))
 
 
 def is_same(subject: str, name: str) -> bool:
@@ -154,7 +176,10 @@ class NamedPort:
 
 def at_named_port(snapshot: Snapshot, subject: str) -> Snapshot:
     """Return the snapshot in which each range that serves the subject's port, and each of its servers, has that port."""
-    named = NamedPort(subject, snapshot.balancer.services)
+    server, of_service = server_and_service(subject)
+    if of_service:
+        snapshot = at_named_port(snapshot, of_service)
+    named = NamedPort(server, snapshot.balancer.services)
 
     def at_port(virtual: ServiceSnapshot) -> ServiceSnapshot:
         servers = tuple(replace(real, port=real.port or virtual.port) for real in virtual.servers)
@@ -196,8 +221,8 @@ def served_ports(virtual: ServiceSnapshot, services: Iterable[ServiceSnapshot]) 
 
 def names_of_service(virtual: ServiceSnapshot) -> tuple[str, ...]:
     """Return the names of a virtual server. The address of a firewall mark service (0.0.0.0 or ::) is not a name."""
-    names = (title(virtual), virtual.group, "" if virtual.mark else virtual.address)
-    return (*names, _port_name(virtual)) if virtual.last_port else names
+    optional = (virtual.display_name, service_label(virtual)) if virtual.display_name else ()
+    return (title(virtual), virtual.group, "" if virtual.mark else virtual.address, _port_name(virtual), *optional)
 
 
 def names_of_unmanaged(name: str) -> tuple[str, ...]:
@@ -209,7 +234,8 @@ def names_of_unmanaged(name: str) -> tuple[str, ...]:
 def names_of_server(real: ServerSnapshot, virtual: ServiceSnapshot) -> tuple[str, ...]:
     """Return the names of a real server. Logs add its service's protocol, and port 0 if no port is configured."""
     endpoint = Endpoint(real.address, real.port or virtual.port)  # in a range, a server may have no port
-    return (real.address, f"{virtual.protocol} {endpoint}", f"{virtual.protocol} {Endpoint(real.address)}")
+    optional = (real.display_name, server_label(real)) if real.display_name else ()
+    return (real.address, f"{virtual.protocol} {endpoint}", f"{virtual.protocol} {Endpoint(real.address)}", *optional)
 
 
 def names_of_sorry_server(virtual: ServiceSnapshot) -> tuple[str, ...]:
@@ -244,4 +270,5 @@ def all_names(snapshot: Snapshot) -> Iterator[str]:
     for virtual in snapshot.balancer.services:
         yield from filter(None, names_of_service(virtual))
         yield from (real.endpoint for real in virtual.servers)
+        yield from (real.display_name for real in virtual.servers if real.display_name)
     yield from snapshot.balancer.other_services

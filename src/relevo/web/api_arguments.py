@@ -12,7 +12,7 @@ both allowed and forbidden values. Every validation in Python therefore needs an
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from ipaddress import ip_address, ip_network
 from typing import Annotated, Any, ClassVar, Final, Literal
 
@@ -23,7 +23,7 @@ from relevo.api import schema
 from relevo.model import Endpoint, Protocol, ServerMode
 from relevo.model.problem_kinds import Level
 from relevo.model.service_table import ConnectionFilter, Flow
-from relevo.observe.event_history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, Event, EventKind, matches_filter
+from relevo.observe.event_history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, EventKind
 from relevo.observe.health import NodeHealth
 from relevo.observe.parse_time import Period, period
 from relevo.web.snapshot_cache import ServerStatus, ServiceStatus
@@ -104,10 +104,6 @@ class EventFilterArguments(Arguments, frozen=True):
     @property
     def has_filter(self) -> bool:
         return bool(self.name or self.kind)
-
-    def matches(self, event: Event, other_names: Collection[str] = ()) -> bool:
-        """Whether an event matches the filter. ``other_names`` are the aliases of ``name`` in events."""
-        return matches_filter(event, [self.name, *other_names] if self.name else (), [self.kind] if self.kind else ())
 
 
 class EventPollArguments(EventFilterArguments, frozen=True):

@@ -14,7 +14,6 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from functools import partial
 from http import HTTPStatus
 from typing import Final
 
@@ -25,7 +24,7 @@ from starlette.responses import Response, StreamingResponse
 from relevo.api import schema
 from relevo.errors import ControlError
 from relevo.observe.event_history import Event
-from relevo.observe.snapshot_filter import names_in_events
+from relevo.observe.snapshot_filter import event_filter
 from relevo.web.api_arguments import MAX_EVENTS, EventFilterArguments, EventPollArguments
 from relevo.web.daemon_client import Daemon, SnapshotCache, send_request
 from relevo.web.event_cache import EventCache
@@ -64,12 +63,12 @@ class EventEndpoints:
         return msgspec.json.encode(selected)
 
     async def _filter_of(self, query: EventFilterArguments) -> Callable[[Event], bool]:
-        """Return the event filter for a query. Events of a group member carry the group's name, so that name matches too."""
-        other_names: list[str] = []
+        """Return the event filter for a query."""
+        snapshot = None
         if query.name:
             with suppress(ControlError):  # if a worker hangs, the events may show why
-                other_names = names_in_events(await self._cache.snapshot(), query.name)
-        return partial(query.matches, other_names=other_names)
+                snapshot = await self._cache.snapshot()
+        return event_filter(snapshot, [query.name] if query.name else (), [query.kind] if query.kind else ())
 
     async def _matching(self, query: EventPollArguments, matches: Callable[[Event], bool]) -> schema.EventList:
         """Fetch all events from the daemon and filter them here, because filtering would block the supervisor."""

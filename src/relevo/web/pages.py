@@ -17,14 +17,14 @@ from typing import Any, Final, NamedTuple
 
 from relevo.model import Endpoint, Protocol
 from relevo.observe import explain
-from relevo.observe.event_history import Event, matches_filter
+from relevo.observe.event_history import Event
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.parse_time import period
 from relevo.observe.problem_grouping import truncate_fairly
 from relevo.observe.rate_history import Sample
 from relevo.observe.service_names import title, titled
 from relevo.observe.snapshot import Snapshot
-from relevo.observe.snapshot_filter import names_in_events, select
+from relevo.observe.snapshot_filter import event_filter, select
 from relevo.web import view_models
 from relevo.web.event_cache import MAX_CACHED_EVENTS
 from relevo.web.i18n import translate
@@ -167,11 +167,11 @@ def _search(view: View, state: State) -> Content:
 
 def _search_events(text: str, state: State) -> list[Event]:
     """Return the events that contain a text, or concern an object that has it as an alias; the latest first."""
-    lower, names = text.lower(), [text, *(names_in_events(state.snapshot, text) if text else ())]
+    lower, matches = text.lower(), event_filter(state.snapshot, [text])
     return [
         event
         for event in reversed(state.events)
-        if lower in f"{event.name} {event.server} {event.state} {event.reason}".lower() or matches_filter(event, names, ())
+        if lower in f"{event.name} {event.server} {event.state} {event.reason}".lower() or matches(event)
     ]
 
 

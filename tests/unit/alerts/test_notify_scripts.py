@@ -307,7 +307,7 @@ def test_failure_for_removed_subject_is_an_incident_not_a_problem() -> None:
     reports = FakeReporter()
 
     async def work() -> None:
-        notifier = Notifier(reports, exists=lambda subject: False)
+        notifier = Notifier(reports, owners_of=lambda subject: None)
         notifier.configure(GlobalDefs(**SCRIPT_USER))
         notifier.run("VI_1", shell("exit 1"))
         await notifier.flush(5.0)

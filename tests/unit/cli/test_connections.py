@@ -9,6 +9,7 @@ import pytest
 from relevo.cli.connections import listing
 from relevo.model import Endpoint, Protocol
 from relevo.model.service_table import Connection
+from relevo.observe.resolve import SubjectNames
 from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, RunningDaemon, connection, real_server
 
 
@@ -44,7 +45,7 @@ def test_columns_fit_their_cells_and_a_mark_template_has_no_address() -> None:
         Connection(client=Endpoint("2001:db8::1", 40_000), state="ESTABLISHED", expires_s=None, **ends),
         Connection(client=Endpoint("10.1.0.0", 0), state="NONE", expires_s=125.9, mark=7, template=True, **ends),
     ]
-    assert listing(connections) == [
+    assert listing(connections, SubjectNames()) == [
         "Pro  Expires  State        Client               Virtual        Server",
         "TCP  -        ESTABLISHED  [2001:db8::1]:40000  192.0.2.80:80  10.0.0.1:8080",
         "-    2:05     NONE         10.1.0.0:0           mark 7         10.0.0.1:8080",

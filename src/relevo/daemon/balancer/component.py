@@ -43,6 +43,7 @@ from relevo.model import Configuration, GlobalDefs, ServerOverride, ServiceKey, 
 from relevo.model.access_lists import Access, AccessPart
 from relevo.model.checks import PingCheck
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.flood_protection import ShieldChanged
 from relevo.node.balancer.inputs import DrainRoutes, MasterInstances, PeerDigests, RestoredState, UseConfiguration, UseOverrides
 from relevo.node.balancer.resume_state import BalancerState
@@ -184,7 +185,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                     self.daemon.log(change, Severity.NOTICE)
         except HostError as error:
             problem = str(error)
-        self.report(raise_or_clear(Kind.CHECK_NOT_RUN, "PING_CHECK", problem))
+        self.report(raise_or_clear(Kind.CHECK_NOT_RUN, "PING_CHECK", problem, owners=owners(SubjectKind.CHECK, "PING_CHECK")))
 
     # -- events ------------------------------------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from relevo.model import Configuration, Script
 from relevo.model.checks import MiscCheck
 from relevo.model.problem_kinds import Kind
 from relevo.model.reload_diff import check_names
+from relevo.model.subject import SubjectKind, owners
 
 STARTS_AT_ONCE: Final = 4
 """Number of commands that are started before the supervisor yields to other work."""
@@ -113,7 +114,9 @@ class MiscCommands:
         if bool(problem) != (script in self._unusable):
             self._unusable ^= {script}
             why = problem and f"{problem}. Its real servers are treated as up, as in keepalived"
-            self._report(raise_or_clear(Kind.CHECK_NOT_RUN, script, why, ask="relevo check"))
+            self._report(
+                raise_or_clear(Kind.CHECK_NOT_RUN, script, why, ask="relevo check", owners=owners(SubjectKind.CHECK, script))
+            )
 
 
 def _name(script: Script) -> str:

@@ -30,6 +30,7 @@ from relevo.host.background_tasks import start_background_task
 from relevo.host.processes.landlock import OWN
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.subject import SubjectKind, owners
 from relevo.speakers.base import Speaker, SpeakerState
 
 RECONCILE_INTERVAL_S: Final = 2.0
@@ -191,7 +192,10 @@ class BgpWorker:
         for prefix, since in unexported.items():
             if now - since >= EXPORT_TIMEOUT_S:
                 command, lifetime_s = f"relevo explain {prefix}", 2.5 * RECONCILE_INTERVAL_S
-                self.channel.send(RaiseProblem(Kind.ROUTE_NOT_ANNOUNCED, prefix, why, ask=command, expires_after_s=lifetime_s))
+                route = owners(SubjectKind.ROUTE, prefix)
+                self.channel.send(
+                    RaiseProblem(Kind.ROUTE_NOT_ANNOUNCED, prefix, why, ask=command, expires_after_s=lifetime_s, owners=route)
+                )
 
 
 def _text_of(error: SpeakerError) -> str:

@@ -32,7 +32,9 @@ from relevo.model import Configuration, Endpoint, ServerMode, ServerOverride, Vi
 from relevo.model.cluster_commands import CommandStamp
 from relevo.model.problem_kinds import Kind
 from relevo.non_utf8 import escape_line
-from relevo.observe.service_names import is_named, is_same, normalise, server_and_service, split_port
+from relevo.observe.resolve import ServerIndex, declared_services, resolve_services
+from relevo.observe.service_names import normalise, server_and_service, split_port
+from relevo.observe.snapshot import ServiceSnapshot
 from relevo.severity import Severity
 
 MAX_LISTED: Final = 20
@@ -200,46 +202,37 @@ def _merged(before: ServerOverride | None, override: ServerOverride) -> ServerOv
 
 def _servers_of(request: schema.Server, configuration: Configuration) -> list[tuple[VirtualServer, Endpoint]]:
     """Return the servers in a request, each with its service. Raise ``UnknownName`` if a name matches none."""
-    services = _services_named(request.service, configuration)
-    servers = [(service, server.endpoint) for service in services for server in service.real_servers]
-    requested = {_bare(name) for name in request.server.split(",")}
-    ports = {split_port(name)[1] for name in requested}
-    names = [_names_of_server(endpoint, service, ports) for service, endpoint in servers]
+    members = _services_named(request.service, configuration)
+    index, pools = ServerIndex(members), {member.name for member in members}
+    found = {name: _servers_named(name, index) for name in map(_bare, request.server.split(","))}
+    services = (service for service in configuration.virtual_servers if service.name in pools)
+    servers = [(service, real) for service in services for real in service.real_servers]
     # All or nothing: otherwise a typo in the list would leave half a rack in service.
-    if missing := requested.difference(*names):
-        unchanged = "nothing was changed: " if missing != requested else ""
-        unknown = _listed(name or "''" for name in sorted(missing))
-        existing = _listed(endpoint for _, endpoint in servers)
+    if missing := sorted(name for name in found if not found[name]):
+        unchanged = "nothing was changed: " if len(missing) < len(found) else ""
+        unknown = _listed(name or "''" for name in missing)
+        existing = _listed(real.display_name or real.endpoint for _, real in servers)
         raise UnknownName(f"{unchanged}{request.service} has no real server {unknown}; available: {existing}")
-    return [server for server, its_names in zip(servers, names, strict=True) if its_names & requested]
+    chosen = {server for named in found.values() for server in named}
+    return [(service, real.endpoint) for service, real in servers if (service.name, str(real.endpoint)) in chosen]
 
 
-def _services_named(name: str, configuration: Configuration) -> list[VirtualServer]:
-    """Return the service with exactly this name, or else all that match it in another notation, or raise ``UnknownName``."""
-    declared = configuration.virtual_servers
-    services = [service for service in declared if service.name == name]
-    services = services or [service for service in declared if _matches(service, name)]
-    services += _ranges_with_port(name, declared, services)
-    if not services:
-        available = _listed(service.keys[0].socket_address for service in declared)
+def _services_named(name: str, configuration: Configuration) -> list[ServiceSnapshot]:
+    """Return all members of the named services, or raise ``UnknownName``. The exact name in the log selects only one service."""
+    declared = declared_services(configuration)
+    named = [member for member in declared if name in ("all", member.name)] or resolve_services(declared, name)
+    if not named:
+        available = _listed(service.display_name or service.keys[0].socket_address for service in configuration.virtual_servers)
         raise UnknownName(f"unknown virtual server {name}; available: {available}")
-    return services
+    pools = {member.name for member in named}
+    return [member for member in declared if member.name in pools]
 
 
-def _ranges_with_port(name: str, declared: Iterable[VirtualServer], matched: Iterable[VirtualServer]) -> list[VirtualServer]:
-    """Return the services with a range that contains the named port, unless a ``matched`` service of that protocol has it."""
-    (_, port), protocols = split_port(name), {service.protocol for service in matched}
-    return [
-        service
-        for service in declared
-        if service.protocol not in protocols
-        and any(key.last_port and port in key.ports and is_same(name, str(key.with_ports(port, port))) for key in service.members)
-    ]
-
-
-def _matches(service: VirtualServer, name: str) -> bool:
-    """Whether a name matches a service: its name in the log, its group, or an address and port."""
-    return name == "all" or is_named(is_same, name, service.name, service.group, *map(str, service.keys))
+def _servers_named(name: str, index: ServerIndex) -> list[tuple[str, str]]:
+    """Return the service name and the configured endpoint of each matching server."""
+    servers = [(member.name, real.endpoint) for member, real in index.resolve(name)]
+    # Elsewhere port 0 matches every port. An override must affect only a server without a port.
+    return [server for server in servers if server[1] == name] if name.endswith(":0") and split_port(name)[0] else servers
 
 
 def _bare(name: str) -> str:
@@ -247,12 +240,6 @@ def _bare(name: str) -> str:
     server, _service = server_and_service(name)
     _protocol, endpoint = normalise(server)
     return endpoint
-
-
-def _names_of_server(endpoint: Endpoint, service: VirtualServer, requested_ports: Iterable[int]) -> set[str]:
-    """Return a server's name in the file, its bare address, and its address with each requested port that it inherits."""
-    ports = () if endpoint.port else (port for port in requested_ports if any(port in key.ports for key in service.keys))
-    return {str(endpoint), endpoint.address, *(str(Endpoint(endpoint.address, port)) for port in ports)}
 
 
 def _listed(names: Iterable[object]) -> str:

@@ -16,6 +16,7 @@ from relevo.api import schema
 from relevo.daemon.clock import Clock
 from relevo.daemon.control.event_files import EventFiles
 from relevo.model.reason import Reason, Why
+from relevo.model.subject import Owners
 from relevo.observe.event_history import Event, EventKind, History
 from relevo.observe.rate_history import INTERVAL_S, Rates
 from relevo.observe.snapshot import Snapshot
@@ -42,10 +43,12 @@ class HistoryStore:
         self._clock = Clock()
         self._offset = self._clock.offset
 
-    def add(self, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "") -> None:
+    def add(
+        self, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "", owners: Owners = ()
+    ) -> None:
         """Record an event that happened now, and wake the waiting clients."""
         self._record_clock_step()
-        self.persist(self.history.add(time.time(), kind, name, state, reason, server))
+        self.persist(self.history.add(time.time(), kind, name, state, reason, server, owners))
         self._next.set()
         self._next = asyncio.Event()  # a new event for subsequent waiters, so that the old one never needs clearing
 

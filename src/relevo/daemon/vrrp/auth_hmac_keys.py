@@ -14,6 +14,7 @@ from relevo.host.files.key_files import Key
 from relevo.model import Configuration
 from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, hmac_secret
 from relevo.model.problem_kinds import Kind
+from relevo.model.subject import Owners, SubjectKind, owners
 
 
 def key_files(configuration: Configuration) -> tuple[str, ...]:
@@ -31,6 +32,7 @@ def advert_keys(
     heartbeat_only = {configuration.directors.key_file} - set(configuration.advert_key_files())
     usable: dict[str, bytes] = {}
     problems: dict[str, str] = {}
+    users: dict[str, Owners] = {}
     for file, as_read in keys.items():
         if file in heartbeat_only:
             continue
@@ -43,9 +45,15 @@ def advert_keys(
             usable[file] = previous[file]
             problem += "; the previous key stays in use"
         problems[f"key {file}"] = f"{problem} ({key.hint})" if key.hint else problem
-    for message in set_problems(Kind.NOT_IN_EFFECT, problems):
+        users[f"key {file}"] = _instances_with_key(configuration, file)
+    for message in set_problems(Kind.NOT_IN_EFFECT, problems, owners=users):
         report(message)
     return usable
+
+
+def _instances_with_key(configuration: Configuration, file: str) -> Owners:
+    signing = ((instance.name, instance.auth_hmac.keys) for instance in configuration.vrrp_instances if instance.auth_hmac)
+    return owners(SubjectKind.INSTANCE, *(name for name, keys in signing if any(key.file == file for key in keys)))
 
 
 def _checked(file: str, key: Key) -> Key:

@@ -50,6 +50,7 @@ from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY
 from relevo.model.reason import Reason, Why
+from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
 from relevo.node.recorder.record_vrrp import VrrpRecorder
@@ -399,6 +400,7 @@ class AddressLifetimes:
             except HostError as error:
                 subject = f"lifetime of {address.address}"
                 lifetime_s = lifetimes.get(address) or self._applied[address]
-                self._report(RaiseProblem(Kind.KERNEL_REJECTED, subject, str(error), expires_after_s=lifetime_s))
+                vip = owners(SubjectKind.ADDRESS, address.address)
+                self._report(RaiseProblem(Kind.KERNEL_REJECTED, subject, str(error), expires_after_s=lifetime_s, owners=vip))
         self._applied = lifetimes
         self.deadline = now + min(lifetimes.values()) / 2 if lifetimes else None

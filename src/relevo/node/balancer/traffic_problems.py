@@ -25,6 +25,7 @@ from relevo.model.checks import TrackerCheck
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, Why
 from relevo.model.service_table import Handshakes, ServerKey, ServerState, ServiceState
+from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.inputs import CountersRead, Input
 from relevo.node.balancer.service_pools import Services
@@ -226,9 +227,19 @@ def _problems(records: Mapping[ServiceKey, _ServiceRecord]) -> dict[tuple[Kind, 
         if record.refusal is not None:
             name = f"mark {key.mark}" if key.mark else str(key)
             command = f"relevo explain '{name}'" if key.mark else f"relevo explain {key.socket_address}"
-            problems.append(RaiseProblem(Kind.CLIENTS_REFUSED, name, record.refusal, Level.CRITICAL, command))
+            problems.append(
+                RaiseProblem(
+                    Kind.CLIENTS_REFUSED, name, record.refusal, Level.CRITICAL, command, owners=owners(SubjectKind.SERVICE, name)
+                )
+            )
         problems += [
-            RaiseProblem(Kind.HANDSHAKES_FAILING, _name(endpoint), server.cause, ask=f"relevo explain {_name(endpoint)}")
+            RaiseProblem(
+                Kind.HANDSHAKES_FAILING,
+                _name(endpoint),
+                server.cause,
+                ask=f"relevo explain {_name(endpoint)}",
+                owners=owners(SubjectKind.SERVER, str(endpoint)),
+            )
             for endpoint, server in record.failing.items()
             if server.is_problem
         ]

@@ -19,6 +19,7 @@ from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, Why
+from relevo.model.subject import Subject, SubjectKind
 from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.inputs import AddressClaimed
@@ -71,7 +72,8 @@ class AddressConflicts:
             return []
         conflict.reported = reason
         command = f"relevo explain {subject}" if kind is Kind.TWO_MASTERS else ""
-        return [RaiseProblem(kind, subject, reason, Level.CRITICAL, command)]
+        owner = Subject(SubjectKind.INSTANCE if kind is Kind.TWO_MASTERS else SubjectKind.ADDRESS, subject)
+        return [RaiseProblem(kind, subject, reason, Level.CRITICAL, command, owners=(owner,))]
 
     def drop_non_masters(self) -> list[Effect]:
         """Forget the conflicts of the virtual routers that are no longer master."""

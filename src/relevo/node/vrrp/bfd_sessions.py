@@ -18,6 +18,7 @@ from relevo.fsm.reporting import ProblemLog, RaiseProblem, set_problems
 from relevo.model import TrackerKind
 from relevo.model.bfd import BfdSession
 from relevo.model.problem_kinds import Kind
+from relevo.model.subject import SubjectKind, owners
 from relevo.node.vrrp.effects import BfdEndpoint, ConfigureBfd, Effect, SendBfd, SessionChanged
 from relevo.node.vrrp.inputs import BfdFailed, BfdReceived, Observation
 from relevo.node.vrrp.netlink_retry import FAILURE_LIFETIME_S, FailedOperations
@@ -87,7 +88,12 @@ class BfdSessions:
         if isinstance(observed, BfdReceived):
             return self._receive_packet(observed, now)
         self._sockets.add(self._endpoints, observed.reason, now)
-        return [RaiseProblem(Kind.KERNEL_REJECTED, "the socket of BFD", observed.reason, expires_after_s=FAILURE_LIFETIME_S)]
+        sessions = owners(SubjectKind.BFD, *(machine.session.name for machine in self.machines.values()))
+        return [
+            RaiseProblem(
+                Kind.KERNEL_REJECTED, "the socket of BFD", observed.reason, expires_after_s=FAILURE_LIFETIME_S, owners=sessions
+            )
+        ]
 
     def _receive_packet(self, received: BfdReceived, now: float) -> list[Effect]:
         packet = wire.decode(received.payload)
@@ -156,7 +162,8 @@ class BfdSessions:
             for machine in self.machines.values()
             if machine.suspended
         }
-        return [] if previous == self._suspended else [*set_problems(Kind.BFD_SHUT_DOWN, self._suspended)]
+        sessions = {_subject(machine): owners(SubjectKind.BFD, machine.session.name) for machine in self.machines.values()}
+        return [] if previous == self._suspended else [*set_problems(Kind.BFD_SHUT_DOWN, self._suspended, owners=sessions)]
 
 
 def _subject(machine: BfdMachine) -> str:

@@ -20,6 +20,7 @@ from relevo.fsm.base import earliest
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
 from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.subject import SubjectKind, owners
 from relevo.node.flood_guard import SAMPLE, FloodGuard
 from relevo.node.vrrp import inputs
 from relevo.node.vrrp.address_conflicts import AddressConflicts
@@ -112,7 +113,9 @@ class PacketReceiver:
         name, is_first = router.instance.name, router.count_rejected(refusal, source, now)
         if refusal is AdvertDropReason.OTHER_CLUSTER:  # a problem: it lasts until an operator changes a virtual router ID
             why = f"{source} advertises different addresses with this ID, and its adverts are ignored"
-            problem = RaiseProblem(Kind.ROUTER_ID_SHARED, name, why, expires_after_s=OTHER_CLUSTER_S)
+            problem = RaiseProblem(
+                Kind.ROUTER_ID_SHARED, name, why, expires_after_s=OTHER_CLUSTER_S, owners=owners(SubjectKind.INSTANCE, name)
+            )
             return self._context.raise_throttled(problem, now)
         if not is_first or refusal is AdvertDropReason.OWN:
             return []
@@ -128,7 +131,8 @@ class PacketReceiver:
         window_s = signing.time_window_s
         text = f"the clock of {source} differs by more than {window_s / 2:g} s; its adverts are dropped at {window_s} s"
         lasts_s = 3 + 3 * router.machine.master_interval_s  # adverts renew it, and a few may be lost
-        return self._context.raise_throttled(RaiseProblem(Kind.CLOCKS_DIFFER, name, text, expires_after_s=lasts_s), now)
+        problem = RaiseProblem(Kind.CLOCKS_DIFFER, name, text, expires_after_s=lasts_s, owners=owners(SubjectKind.INSTANCE, name))
+        return self._context.raise_throttled(problem, now)
 
     def _report_unknown(self, router_id: int, packet: inputs.PacketReceived) -> list[Effect]:
         if not self._context.configuration.global_defs.log_unknown_vrids or packet.envelope is None:
@@ -221,7 +225,9 @@ class AdvertFloodGuards:
         if not was_flooded:
             senders = ", ".join(guard.limited_to) or "none"
             why = f"last sender {source}; reading only known senders ({senders}) and 1 in {SAMPLE} other packets"
-            effects.append(RaiseProblem(Kind.ADVERTS_FLOOD, min(socket), why))
+            effects.append(
+                RaiseProblem(Kind.ADVERTS_FLOOD, min(socket), why, owners=owners(SubjectKind.INSTANCE, *sorted(socket)))
+            )
         return effects
 
     def deadline(self) -> float | None:

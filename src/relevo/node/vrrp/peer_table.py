@@ -23,6 +23,7 @@ from relevo.fsm.reporting import Incident, ProblemLog, RaiseProblem
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, Why
+from relevo.model.subject import Subject, SubjectKind
 from relevo.node.vrrp.effects import Effect, PeerChanged
 from relevo.node.vrrp.inputs import HelloReceived, HellosMissed, Input, PeersConfigured, PeersUnreachable
 from relevo.non_utf8 import escape_line
@@ -136,8 +137,8 @@ class PeerTable:
         peer, is_first = self.rows[address], why not in self._rejections
         self._rejections.add(why)
         if peer.down:
-            subject = f"director {peer.name or address}"
-            return [RaiseProblem(Kind.PEER_UNREACHABLE, subject, f"its hellos are rejected: {why}", expires_after_s=SILENT_S)]
+            owner, reason = Subject(SubjectKind.PEER, peer.name or address), f"its hellos are rejected: {why}"
+            return [RaiseProblem(Kind.PEER_UNREACHABLE, str(owner), reason, expires_after_s=SILENT_S, owners=(owner,))]
         return [Incident(f"Rejected a hello from peer {address}: {why}", kind=IncidentKind.IGNORED)] if is_first else []
 
     # -- unicast peers without hellos --------------------------------------------------------------------------

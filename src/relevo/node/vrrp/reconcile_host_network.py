@@ -10,7 +10,7 @@ failure reverts the update::
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import ClassVar
 
 from msgspec.structs import replace
@@ -22,6 +22,7 @@ from relevo.model import LinkDelay, VrrpInstance
 from relevo.model.link import Link
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.routes import Route, Rule
+from relevo.model.subject import Owners, Subject, SubjectKind, owners
 from relevo.node.vrrp import inputs, reconcile_routes
 from relevo.node.vrrp import reconcile_virtual_links as links
 from relevo.node.vrrp.effects import AddAddress, AddRoute, Effect, LocalAddresses, RemoveAddress, RemoveRoute, SetLinkDown
@@ -92,14 +93,16 @@ class NetworkReconciler:
         if failure.raising and link is not None:  # a failure to create or remove a link shows in the next ``NetworkObserved``
             context.network = links.expected_after(context.network, SetLinkDown(failure.name, link.index))
         context.links.record_failure(failure, now)
-        return self._report_failure(f"interface {failure.name}", failure.reason, now)
+        users = self._instances(lambda instance: any(virtual.name == failure.name for virtual in instance.virtual_links))
+        return self._report_failure(f"interface {failure.name}", users, failure.reason, now)
 
     def _route_failed(self, failure: inputs.RouteFailed, now: float) -> list[Effect]:
         entry = failure.entry
         undo = RemoveRoute(entry) if failure.adding else AddRoute(entry)
         self._context.network = reconcile_routes.expected_after(self._context.network, undo)
         self._routes.failures.add(entry, failure.reason, now)
-        return self._report_failure(f"{type(entry).__name__.lower()} {entry}", failure.reason, now)
+        users = self._instances(lambda instance: reconcile_routes.declares(instance, entry))
+        return self._report_failure(f"{type(entry).__name__.lower()} {entry}", users, failure.reason, now)
 
     def _address_failed(self, failure: inputs.AddressOperationFailed, now: float) -> list[Effect]:
         address = failure.address
@@ -108,10 +111,17 @@ class NetworkReconciler:
         self._context.addresses.record_failure(failure, now)
         if failure.adding:
             self._notify_routers(address, failure.reason, now)
-        return self._report_failure(f"address {address.address}", failure.reason, now)
+        owner = Subject(SubjectKind.ADDRESS, address.address)
+        return self._report_failure(str(owner), (owner,), failure.reason, now)
 
-    def _report_failure(self, subject: str, reason: str, now: float) -> list[Effect]:
-        problem = RaiseProblem(Kind.KERNEL_REJECTED, subject, reason, expires_after_s=FAILURE_LIFETIME_S)
+    def _instances(self, is_owner: Callable[[VrrpInstance], bool]) -> Owners:
+        """Return the instances that own a link, route or rule. A static route or rule has none."""
+        return owners(
+            SubjectKind.INSTANCE, *(name for name, router in self._context.routers.items() if is_owner(router.instance))
+        )
+
+    def _report_failure(self, subject: str, users: Owners, reason: str, now: float) -> list[Effect]:
+        problem = RaiseProblem(Kind.KERNEL_REJECTED, subject, reason, expires_after_s=FAILURE_LIFETIME_S, owners=users)
         return self._context.raise_throttled(problem, now)
 
     def _notify_routers(self, refused: InterfaceAddress, reason: str, now: float) -> None:

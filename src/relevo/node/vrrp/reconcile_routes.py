@@ -84,6 +84,12 @@ def entries_of(instances: Iterable[VrrpInstance]) -> list[Entry]:
     return routes + rules
 
 
+def declares(instance: VrrpInstance, entry: Entry) -> bool:
+    """Whether a route or rule, as configured or as the kernel lists it, belongs to an instance."""
+    entries = entries_of([instance])
+    return entry in entries or entry in _Index(entries)
+
+
 def has_routes(configuration: Configuration) -> bool:
     instances = (static_network(configuration), *configuration.vrrp_instances)
     return any(instance.routes or instance.rules for instance in instances)

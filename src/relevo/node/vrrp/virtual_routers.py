@@ -27,6 +27,7 @@ from relevo.fsm.vrrp import State
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.problem_kinds import Kind
 from relevo.model.reload_diff import changes
+from relevo.model.subject import Subject, SubjectKind
 from relevo.node.vrrp import inputs
 from relevo.node.vrrp.effects import (
     CloseSocket,
@@ -141,7 +142,8 @@ class VirtualRouters:
                 why = f"cannot send adverts to {destination}: {reason}"
                 lasts_s = 3 + 3 * router.instance.advert_interval_s
                 if router.machine.state is State.MASTER:  # not for a backup's final advert: its virtual link is down on purpose
-                    problem = RaiseProblem(Kind.CANNOT_SEND, router.instance.name, why, expires_after_s=lasts_s)
+                    owner = Subject(SubjectKind.INSTANCE, router.instance.name)
+                    problem = RaiseProblem(Kind.CANNOT_SEND, owner.name, why, expires_after_s=lasts_s, owners=(owner,))
                     effects = self._context.raise_throttled(problem, now)
         self.arm(router)
         return effects

@@ -19,6 +19,7 @@ from relevo.fsm.reporting import set_problems
 from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, Why
+from relevo.model.subject import SubjectKind, owners
 from relevo.node.vrrp.arp_prober import ArpProber
 from relevo.node.vrrp.effects import Effect, PublishInstanceStatus
 from relevo.node.vrrp.garp import GarpScheduler
@@ -278,7 +279,9 @@ class HeartbeatFailover:
             effects.append(PublishInstanceStatus(self._published))
         if problems != self._problems:
             self._problems = problems
-            effects += set_problems(Kind.ADVERTS_BLOCKED, problems)
+            effects += set_problems(
+                Kind.ADVERTS_BLOCKED, problems, owners={name: owners(SubjectKind.INSTANCE, name) for name in problems}
+            )
         return effects
 
 

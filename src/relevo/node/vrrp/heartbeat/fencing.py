@@ -20,6 +20,7 @@ from relevo.fsm.heartbeat import Liveness
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, Why
+from relevo.model.subject import Owners, Subject, SubjectKind, owners
 from relevo.node.vrrp.effects import Effect, Fence
 from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
 from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance
@@ -75,6 +76,7 @@ class Fencing:
             if peer.is_alive and peer.address in self._attempts and self._attempts[peer.address].ended_at is None:
                 del self._attempts[peer.address]
                 effects.append(Fence(peer.address, cancel=True))
+        affected: dict[str, Owners] = {}
         for address in dict.fromkeys(other.peer.address for other in waiting):
             its_instances = _of_peer(others, address)
             if not self._is_overdue(_of_peer(waiting, address), now):
@@ -85,10 +87,16 @@ class Fencing:
                 effects.append(Fence(address))
                 obstacle = self._obstacle(its_instances, now)
             if obstacle:
-                problems[f"director {address}"] = obstacle if isinstance(obstacle, Reason) else Reason(Why.TEXT, (obstacle,))
+                master = Subject(SubjectKind.PEER, address)
+                problems[str(master)] = obstacle if isinstance(obstacle, Reason) else Reason(Why.TEXT, (obstacle,))
+                blocked = (other.router.instance.name for other in _of_peer(waiting, address))
+                affected[str(master)] = (master, *owners(SubjectKind.INSTANCE, *blocked))
         if problems != self._problems:
             self._problems = problems
-            effects += (RaiseProblem(Kind.NOT_FENCED, subject, why, Level.CRITICAL) for subject, why in problems.items())
+            effects += (
+                RaiseProblem(Kind.NOT_FENCED, subject, why, Level.CRITICAL, owners=affected[subject])
+                for subject, why in problems.items()
+            )
             effects.append(ClearProblem(Kind.NOT_FENCED, keep=frozenset(problems)))
         return effects
 
