@@ -24,6 +24,7 @@ MECHANISMS: Final = {
     "set_problems": "problem, raised",
     "limited": "problem, raised",
     "Condition.of": "problem, derived from state",
+    "_problem_of": "problem, derived from state",
     "ProblemLog": "log line about a problem",
     "Incident": "incident",
     "internal_error": "incident",

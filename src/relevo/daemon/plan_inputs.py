@@ -9,6 +9,8 @@ import asyncio
 import contextlib
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.balancer.dry_run_checks import DRY_RUN_TIMEOUT_S
 from relevo.daemon.balancer.ipc_messages import DryRunChecks
@@ -22,6 +24,7 @@ from relevo.model.reload_plan import Consequence, Step
 from relevo.observe import reload_impact
 from relevo.observe.reload_impact.change import ReloadContext
 from relevo.observe.reload_impact.checks import changed_checks, select_trials, trial_impact
+from relevo.observe.resolve import SubjectNames, declared_services
 
 
 async def predict_impact(
@@ -69,3 +72,13 @@ async def _check_results(daemon: Daemon, new: Configuration, checks: tuple[Probe
             if (response := await asyncio.wait_for(pending, DRY_RUN_TIMEOUT_S + 2)) is not None:
                 return dict(zip(checks, response.results, strict=True))
     return {}
+
+
+def with_names(steps: list[Step], previous: Configuration, new: Configuration) -> list[Step]:
+    """Label the operations on services and servers that have a ``name``. One that the reload removes keeps its previous name."""
+    names = SubjectNames([*declared_services(new), *declared_services(previous)])
+    labels = ("" if step.subject is None else names.label(step.subject) for step in steps)
+    return [
+        replace(step, label=label) if label not in ("", str(step.subject)) else step
+        for step, label in zip(steps, labels, strict=True)
+    ]

@@ -7,6 +7,7 @@ import enum
 import msgspec
 
 from relevo.model.reason import Reason
+from relevo.model.subject import Subject
 
 
 class StepAction(enum.StrEnum):
@@ -51,6 +52,10 @@ class Step(msgspec.Struct, frozen=True):
     """Details of the change; may be empty."""
     breaks: str = ""
     """How the operation disrupts clients; empty if no disruption is known."""
+    subject: Subject | None = None
+    """The service or server of an operation on the data plane's table; otherwise ``None``."""
+    label: str = ""
+    """``name`` with the optional names of the service and server; empty if they have none."""
 
 
 class Certainty(enum.StrEnum):

@@ -19,7 +19,7 @@ MAX_LISTED: Final = 3
 
 def format_step(step: Step) -> str:
     """Format an operation as ``action name: detail (impact)``."""
-    text = f"{step.do.value} {step.name}" + (f": {step.detail}" if step.detail else "")
+    text = f"{step.do.value} {step.label or step.name}" + (f": {step.detail}" if step.detail else "")
     return f"{text} ({step.breaks})" if step.breaks else text
 
 

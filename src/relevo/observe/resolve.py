@@ -156,7 +156,7 @@ def _by_secondary_names(snapshot: Snapshot, matches: Matcher) -> Resolved:
 
 def declared_services(configuration: Configuration) -> list[ServiceSnapshot]:
     """Return the configured services with their names but no state, for resolving names without the balancer process."""
-    services = []
+    services: list[ServiceSnapshot] = []
     for service in configuration.virtual_servers:
         servers = tuple(
             ServerSnapshot(
@@ -263,8 +263,10 @@ class SubjectNames:
                 self._add(service_subjects(virtual), virtual.display_name)
             for real in virtual.servers:
                 if real.display_name:
-                    in_member = Subject(SubjectKind.SERVER, real.endpoint, names.title(virtual))
-                    self._add((in_member, *server_subjects(ServerOf(virtual, real))), real.display_name)
+                    # The data plane names a group member by its address, and gives its port to a server that has none.
+                    endpoints = (real.endpoint, str(Endpoint(real.address, real.port or virtual.port)))
+                    in_plane = (Subject(SubjectKind.SERVER, endpoint, names.title(virtual)) for endpoint in endpoints)
+                    self._add((*in_plane, *server_subjects(ServerOf(virtual, real))), real.display_name)
 
     def _add(self, subjects: Iterable[Subject], name: str) -> None:
         for subject in subjects:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from relevo.model import ServiceKey
+from relevo.model import Endpoint, ServiceKey
 from relevo.model.port_ranges import equivalent_endpoints
 from relevo.model.reload_plan import Step, StepAction
 from relevo.model.service_table import (
@@ -24,6 +24,7 @@ from relevo.model.service_table import (
     ServerState,
     ServiceState,
 )
+from relevo.model.subject import Subject, SubjectKind
 from relevo.node.plan.settings import changed_settings
 from relevo.schedulers.remap_estimate import HASHING, moved_share
 
@@ -40,27 +41,44 @@ def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) 
     for operation in operations:
         match operation:
             case AddService(service=service):
-                yield Step(StepAction.ADD_SERVICE, str(service.key), service.scheduler)
+                yield Step(StepAction.ADD_SERVICE, str(service.key), service.scheduler, subject=_subject(service.key))
             case EditService(service=service):
                 settings = changed_settings(observed[service.key].service, service)
-                yield Step(StepAction.EDIT_SERVICE, str(service.key), settings)
+                yield Step(StepAction.EDIT_SERVICE, str(service.key), settings, subject=_subject(service.key))
             case DeleteService(key=key, successors=successors) if successors:
                 broken = sum(
                     _connections(state) for state in observed[key].servers if not _is_inherited(state.server, operation, after)
                 )
-                yield Step(StepAction.DELETE_SERVICE, str(key), f"replaced by {successors[0]}", _breaks(broken))
+                yield Step(
+                    StepAction.DELETE_SERVICE, str(key), f"replaced by {successors[0]}", _breaks(broken), subject=_subject(key)
+                )
             case DeleteService(key=key):
                 broken = sum(map(_connections, observed[key].servers))
-                yield Step(StepAction.DELETE_SERVICE, str(key), "", _breaks(broken))
+                yield Step(StepAction.DELETE_SERVICE, str(key), "", _breaks(broken), subject=_subject(key))
             case AddServer(key=key, server=server):
-                yield Step(StepAction.ADD_SERVER, f"{server.endpoint} to {key}", f"weight {server.weight}")
+                yield Step(
+                    StepAction.ADD_SERVER,
+                    f"{server.endpoint} to {key}",
+                    f"weight {server.weight}",
+                    subject=_subject(key, server.endpoint),
+                )
             case EditServer(key=key, server=server):
                 previous = servers[key][server.endpoint].server
-                yield Step(StepAction.EDIT_SERVER, f"{server.endpoint} of {key}", changed_settings(previous, server))
+                yield Step(
+                    StepAction.EDIT_SERVER,
+                    f"{server.endpoint} of {key}",
+                    changed_settings(previous, server),
+                    subject=_subject(key, server.endpoint),
+                )
             case DeleteServer(key=key, endpoint=endpoint):
                 broken = _connections(servers[key][endpoint])
-                yield Step(StepAction.DELETE_SERVER, f"{endpoint} of {key}", "", _breaks(broken))
+                yield Step(StepAction.DELETE_SERVER, f"{endpoint} of {key}", "", _breaks(broken), subject=_subject(key, endpoint))
     yield from _rehash_steps(operations, observed)
+
+
+def _subject(key: ServiceKey, server: Endpoint | None = None) -> Subject:
+    service = f"mark {key.mark}" if key.mark else str(key)
+    return Subject(SubjectKind.SERVICE, service) if server is None else Subject(SubjectKind.SERVER, str(server), service)
 
 
 def _servers_of_successors(

@@ -1,0 +1,209 @@
+"""Whatever ``relevo status`` shows, ``relevo status OWNER`` shows too. Every kind of problem must be listed here."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.fsm.reporting import RaiseProblem
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import Kind, Level
+from relevo.model.service_table import ShieldState
+from relevo.model.subject import Subject, SubjectKind
+from relevo.node.problem_registry import ProblemRegistry
+from relevo.observe.event_history import EventKind, History
+from relevo.observe.health import health_of
+from relevo.observe.resolve import owned
+from relevo.observe.snapshot import (
+    BfdSnapshot,
+    BgpRouteSnapshot,
+    BgpSnapshot,
+    CheckSnapshot,
+    DroppedSnapshot,
+    GroupSnapshot,
+    MissingPeerSnapshot,
+    SilentDirectorSnapshot,
+    Snapshot,
+    SourceSnapshot,
+    TrackerSnapshot,
+    VrrpSnapshot,
+)
+from relevo.observe.snapshot_filter import event_filter, select
+from tests.list_warning_sites import SOURCE
+from tests.unit.observe.test_health import DOWN, NOW, OFFENDER, PEER, TLS, instance, node, server, service
+
+SCRIPT = TrackerSnapshot(kind="script", name="chk", weight=5, value=1)
+MISC = CheckSnapshot(kind="MISC_CHECK", target="/bin/probe", up=True, state="up")
+ROUTE = BgpRouteSnapshot(prefix="198.51.100.1/32", announced=True, since_at=NOW)
+LB2 = replace(PEER, name="lb2", address="192.0.2.2")
+BYSTANDERS = ("VI_3", "mail", "mx1")
+
+
+def cluster(*, vi_1: Any = (), shop: Any = (), web1: Any = (), balancer: Any = (), vrrp: Any = (), **changes: Any) -> Snapshot:
+    """Return a healthy node, with changes to some objects. The ``BYSTANDERS`` share nothing with them."""
+    session = TrackerSnapshot(kind="bfd", name="uplink", weight=5, value=1)
+    instances = (
+        replace(instance(trackers=(SCRIPT, session)), **dict(vi_1)),
+        instance(name="VI_2", addresses=("192.0.2.81/24",), trackers=(SCRIPT,)),
+        instance(name="VI_3", addresses=("203.0.113.80/24",), own_address="203.0.113.1"),
+    )
+    groups = (GroupSnapshot(name="G", state="MASTER", members=("VI_1", "VI_2")),)
+    sessions = (BfdSnapshot(name="uplink", neighbour="192.0.2.254", state="Up", reason="", since_at=NOW, detection_s=1.0),)
+    servers = replace(server(1, display_name="web1", checks=(MISC,)), **dict(web1)), server(2)
+    return node(
+        replace(service(*servers, display_name="shop"), **dict(shop)),
+        service(server(7, display_name="mx1"), name="[2001:db8::1]:tcp:80", address="2001:db8::1", display_name="mail"),
+        balancer={"directors": (PEER, LB2), **dict(balancer)},
+        director=VrrpSnapshot(instances=instances, groups=groups, sessions=sessions, **dict(vrrp)),
+        **{"bgp": BgpSnapshot(daemon="bird", routes=(ROUTE,)), **changes},
+    )
+
+
+def raised(kind: Kind, *owners: Subject) -> Snapshot:
+    """Return the node with a reported problem whose subject does not reveal its owners."""
+    registry = ProblemRegistry()
+    registry.receive("worker", RaiseProblem(kind, "something", "a cause", Level.CRITICAL, owners=owners), 0.0)
+    return cluster(conditions=tuple(registry.active()))
+
+
+VI_1, VIP = Subject(SubjectKind.INSTANCE, "VI_1"), Subject(SubjectKind.ADDRESS, "192.0.2.80")
+SHOP, WEB1 = Subject(SubjectKind.SERVICE, "TCP 192.0.2.80:80"), Subject(SubjectKind.SERVER, "10.0.0.1:80")
+PEER_2, UPLINK = Subject(SubjectKind.PEER, "192.0.2.2"), Subject(SubjectKind.BFD, "uplink")
+OF_INSTANCE = (Kind.ADVERTS_BLOCKED, Kind.ROUTER_ID_SHARED, Kind.CANNOT_SEND, Kind.ADVERTS_FLOOD, Kind.CLOCKS_DIFFER)
+SOURCE_FAILS = SourceSnapshot(service="[192.0.2.80]:tcp:80", source="dns web", servers=1, changed_at=NOW, problem="timeout")
+MISSING_PEER = MissingPeerSnapshot(address="192.0.2.9", reason="host unreachable", since_at=NOW)
+
+OWNED: list[tuple[Kind, Snapshot, str]] = [
+    *((kind, raised(kind, VI_1), "VI_1 G") for kind in (*OF_INSTANCE, Kind.FLAPPING, Kind.KERNEL_REJECTED, Kind.NOTIFY_FAILED)),
+    (Kind.KERNEL_REJECTED, raised(Kind.KERNEL_REJECTED, VIP), "VI_1 G"),
+    (Kind.NOT_IN_EFFECT, raised(Kind.NOT_IN_EFFECT, VIP), "VI_1"),
+    (Kind.ADDRESS_CONFLICT, raised(Kind.ADDRESS_CONFLICT, Subject(SubjectKind.ADDRESS, "192.0.2.1")), "VI_1 VI_2 192.0.2.1"),
+    (Kind.NOTIFY_FAILED, raised(Kind.NOTIFY_FAILED, Subject(SubjectKind.GROUP, "G")), "G VI_1 VI_2"),
+    (Kind.NOTIFY_FAILED, raised(Kind.NOTIFY_FAILED, replace(WEB1, service=SHOP.name)), "web1 shop"),
+    (Kind.CHECK_NOT_RUN, raised(Kind.CHECK_NOT_RUN, Subject(SubjectKind.SCRIPT, "chk")), "VI_1 VI_2 chk"),
+    (Kind.CHECK_NOT_RUN, raised(Kind.CHECK_NOT_RUN, Subject(SubjectKind.CHECK, "MISC_CHECK /bin/probe")), "web1 shop"),
+    (Kind.BFD_SHUT_DOWN, raised(Kind.BFD_SHUT_DOWN, UPLINK), "uplink VI_1 192.0.2.254"),
+    (Kind.HEARTBEATS_BLOCKED, raised(Kind.HEARTBEATS_BLOCKED, PEER_2), "lb2 192.0.2.2"),
+    (Kind.NOT_FENCED, raised(Kind.NOT_FENCED, PEER_2, VI_1), "lb2 VI_1"),
+    (Kind.FLAPPING, raised(Kind.FLAPPING, WEB1), "web1 shop 10.0.0.1"),
+    (Kind.HANDSHAKES_FAILING, raised(Kind.HANDSHAKES_FAILING, WEB1), "web1 shop"),
+    (Kind.CLIENTS_REFUSED, raised(Kind.CLIENTS_REFUSED, SHOP), "shop 192.0.2.80:80"),
+    (Kind.STARTING, cluster(vi_1={"state": "INIT"}), "VI_1 G"),
+    (Kind.STARTING, cluster(shop={"waits": True}), "shop"),
+    (Kind.INSTANCE_FAULT, cluster(vi_1={"state": "FAULT"}), "VI_1 G"),
+    (
+        Kind.INSTANCE_FAULT,
+        cluster(vi_1={"state": "FAULT"}, balancer={"directors": (PEER, replace(LB2, masters=("VI_1",)))}),
+        "VI_1",
+    ),
+    (Kind.TRACKER_FAILS, cluster(vi_1={"trackers": (replace(SCRIPT, value=0),)}), "VI_1 G chk"),
+    (Kind.TWO_MASTERS, cluster(vi_1={"dropped": DroppedSnapshot("192.0.2.2", "version", NOW)}), "VI_1 G"),
+    (Kind.TWO_MASTERS, cluster(balancer={"directors": (PEER, replace(LB2, masters=("VI_1",)))}), "VI_1 G"),
+    (Kind.DIRECTORS_DIFFER, cluster(balancer={"directors": (PEER, replace(LB2, services="b"))}), "lb2 192.0.2.2"),
+    (
+        Kind.PEER_UNREACHABLE,
+        cluster(balancer={"silent_directors": (SilentDirectorSnapshot(address="192.0.2.3", name="lb3", since_at=NOW),)}),
+        "lb3 192.0.2.3",
+    ),
+    (Kind.BACKUP_UNREACHABLE, cluster(vrrp={"missing_peers": (MISSING_PEER,)}), "192.0.2.9"),
+    (Kind.SERVICE_DOWN, cluster(shop={"up": False}), "shop web1"),
+    (Kind.SERVICE_ON_SORRY_SERVER, cluster(shop={"up": False, "uses_sorry_server": True}), "shop"),
+    (Kind.SERVERS_DOWN, cluster(web1=DOWN), "shop web1"),
+    (Kind.SOURCE_UNUSABLE, cluster(sources=(SOURCE_FAILS,)), "shop"),
+    (Kind.ALL_CLIENTS_DENIED, cluster(balancer={"everybody_denied": ("IPv4",)}), "shop"),
+    (Kind.UNDER_ATTACK, cluster(shop={"shield": ShieldState(up=True, above=1000)}), "shop"),
+    (Kind.SOURCES_LIMITED, cluster(shop={"shield": ShieldState(up=False, above=None, offenders=(OFFENDER,))}), "shop"),
+    (Kind.CERTIFICATE_EXPIRY, cluster(web1={"checks": (TLS,)}), "shop web1"),
+    (Kind.ROUTE_NOT_ANNOUNCED, cluster(bgp=BgpSnapshot(routes=(replace(ROUTE, reason="flapping"),))), "198.51.100.1"),
+]
+"""Problems with the names whose status must show them."""
+SHARED: list[tuple[Kind, Snapshot, str]] = [
+    (Kind.PLANE_FAILED, cluster(balancer={"plane_error": "no permission"}), "shop web1 mail"),
+    (Kind.PLANE_LIMITED, raised(Kind.PLANE_LIMITED), "shop web1 mail"),
+    (Kind.ROUTES_FAIL, raised(Kind.ROUTES_FAIL), "198.51.100.1/32"),
+]
+"""Problems of a component on which all services or all routes depend."""
+OF_THE_NODE = {
+    Kind.NOTHING_CONFIGURED, Kind.RELOAD_REJECTED, Kind.ROLLED_BACK, Kind.CONFIG_ERRORS, Kind.PROCESS_UNRESPONSIVE,
+    Kind.PROCESS_LIMITED, Kind.SUPERVISION_FAILED, Kind.STATE_NOT_SAVED, Kind.STATE_NOT_READ, Kind.OVERRIDES_LOST,
+    Kind.ACCESS_LIST_ERRORS, Kind.WEB_FAILS, Kind.DBUS_FAILS, Kind.SNMP_FAILS, Kind.WITNESS_UNREACHABLE, Kind.SYNC_FAILS,
+    Kind.SYNC_INCOMPLETE, Kind.ALERTS_STUCK, Kind.ALERTS_LOST, Kind.FIFO_FAILS,
+}  # fmt: skip
+
+
+def problems(snapshot: Snapshot, name: str = "") -> list[tuple[Kind, Level, str]]:
+    selected = select(snapshot, name) if name else snapshot
+    assert selected is not None, name
+    return [(problem.kind, problem.level, problem.subject) for problem in health_of(selected).problems]
+
+
+def test_every_kind_has_owners_or_belongs_to_the_node() -> None:
+    assert set(Kind) - OF_THE_NODE == {kind for kind, _, _ in (*OWNED, *SHARED)}
+
+
+@pytest.mark.parametrize(
+    ("kind", "snapshot", "names"), [*OWNED, *SHARED], ids=lambda value: value if isinstance(value, str) else ""
+)
+def test_status_of_an_owner_shows_the_problem_at_the_same_level(kind: Kind, snapshot: Snapshot, names: str) -> None:
+    expected = problems(snapshot)
+    assert [shown for shown, _, _ in expected] == [kind]
+    for name in names.split():
+        assert problems(snapshot, name) == expected, name
+
+
+def test_status_of_an_unrelated_object_shows_no_problem() -> None:
+    for kind, snapshot, _ in OWNED:
+        assert [problems(snapshot, name) for name in BYSTANDERS] == [[], [], []], kind
+
+
+def test_event_of_a_problem_is_found_by_its_owners() -> None:
+    for kind, snapshot, names in OWNED:
+        (problem,) = health_of(snapshot).problems
+        event = History().add(NOW, EventKind.PROBLEM, problem.subject, "WARNING", owners=problem.owners)
+        assert event_filter(snapshot, names.split()[:1])(event), kind
+        assert not event_filter(snapshot, BYSTANDERS)(event), kind
+
+
+def test_owners_lead_to_the_objects_that_use_a_script_or_check() -> None:
+    found = owned(cluster(), [Subject(SubjectKind.SCRIPT, "chk"), Subject(SubjectKind.CHECK, "MISC_CHECK")])
+    assert [router.name for router in found.instances] == ["VI_1", "VI_2"]
+    assert [(virtual.display_name, real.display_name) for virtual, real in found.servers] == [("shop", "web1")]
+
+
+@pytest.mark.parametrize(
+    ("subject", "name"),
+    [("vrrp_script chk", "VI_2"), ("address 192.0.2.80", "VI_1"), ("10.0.0.1:80 of TCP 192.0.2.80:80", "shop"), ("group G", "G")],
+)
+def test_problem_of_an_older_daemon_is_found_by_its_subject(subject: str, name: str) -> None:
+    snapshot = cluster(conditions=(Condition.of(Level.WARNING, Kind.NOTIFY_FAILED, subject),))
+    assert (problems(snapshot, name), problems(snapshot, "VI_3")) == (problems(snapshot), [])
+
+
+def reports_without_owners() -> Iterator[tuple[str, Kind]]:
+    """Yield the file and the kind of each call that raises a problem without ``owners``."""
+    for file in SOURCE.rglob("*.py"):
+        text = file.read_text(encoding="utf-8")
+        if "fsm.reporting import" not in text:
+            continue
+        for call in ast.walk(ast.parse(text)):
+            match call:
+                case ast.Call(
+                    ast.Name("RaiseProblem" | "raise_or_clear" | "set_problems"),
+                    [ast.Attribute(ast.Name("Kind"), kind), *_],
+                    keywords,
+                ):
+                    if all(keyword.arg != "owners" for keyword in keywords):
+                        yield str(file.relative_to(SOURCE)), Kind[kind]
+
+
+def test_every_report_of_an_owned_kind_names_its_owners() -> None:
+    # Most settings that are not in effect are global.
+    ownerless = OF_THE_NODE | {kind for kind, _, _ in SHARED} | {Kind.NOT_IN_EFFECT}
+    assert {(file, kind) for file, kind in reports_without_owners() if kind not in ownerless} == {
+        ("daemon/worker_component.py", Kind.FLAPPING),  # a worker process
+        ("daemon/vrrp/netlink_io.py", Kind.KERNEL_REJECTED),  # promote_secondaries, a setting of whole interfaces
+    }
