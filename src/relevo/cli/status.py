@@ -44,7 +44,7 @@ from relevo.observe.drop_reasons import DESCRIPTIONS
 from relevo.observe.explain import MAX_LISTED, explain, format_duration, format_milliseconds, remarks, state_of_server
 from relevo.observe.health import health_of
 from relevo.observe.plan_text import pluralise
-from relevo.observe.service_names import all_names, similar, title
+from relevo.observe.service_names import all_names, labelled, server_label, similar, title
 from relevo.observe.snapshot import (
     BalancerSnapshot,
     BgpSnapshot,
@@ -93,7 +93,8 @@ def status(
 ) -> None:
     """Show the node's health, VRRP instances and servers.
 
-    With NAME, which is all or part of the name of a VRRP instance, virtual server or real server, show only the matching objects.
+    With NAME, which is all or part of the name of a VRRP instance, virtual server or real server, show only the matching objects
+    and their problems.
 
     Exit 0 if all is well, 3 on warnings, 4 on critical problems that affect clients, and 1 if the daemon does not respond or NAME
     is unknown. With --json or --listing, exit 0 whenever the daemon responds; use --json for a liveness probe.
@@ -115,7 +116,7 @@ def status(
     if as_json:
         echo(json_of(snapshot))
         return  # --json always exits 0; the caller evaluates the health fields
-    health = health_of(snapshot)
+    health = health_of(snapshot, with_names=True)
     lines = health_lines(health, snapshot.taken_at, None if problems else MAX_PROBLEMS)
     if name and not health.problems and (others := len(health_of(whole).problems)):
         lines = [f"no problems with {subject}, but {others} elsewhere; see relevo status --problems"]
@@ -149,7 +150,9 @@ def _subject_lines(snapshot: Snapshot, subject: str) -> list[str]:
     """Format a selection. Objects without status lines, such as a peer, get the lines of ``relevo explain``."""
     if lines := _state_lines(snapshot):
         return lines
-    return [f"{heading}: {sentence}" for heading, sentences in explain(snapshot, subject) for sentence in sentences]
+    return [
+        f"{heading}: {sentence}" for heading, sentences in explain(snapshot, subject, with_names=True) for sentence in sentences
+    ]
 
 
 def _daemon_lines(snapshot: Snapshot) -> list[str]:
@@ -321,7 +324,7 @@ def _service_lines(service: ServiceSnapshot, last_port: int, now: float) -> list
     persistent = f" persistent {service.persistence_timeout_s} s" if service.persistence_timeout_s else ""
     group = f" [{service.group}]" if service.group else ""
     further = f"-{last_port}" if last_port != service.port else ""
-    head = f"{title(service)}{further}{group} {service.scheduler}{persistent}: "
+    head = f"{labelled(service.display_name, title(service) + further)}{group} {service.scheduler}{persistent}: "
     without_quorum = "SORRY SERVER" if service.uses_sorry_server else "DOWN"
     state = "UP" if service.up else without_quorum
     servers = f"{sum(server.up for server in service.real_servers)}/{len(service.real_servers)} servers up"
@@ -340,8 +343,9 @@ def _service_lines(service: ServiceSnapshot, last_port: int, now: float) -> list
     if service.shield is not None:
         lines += _flood_protection_lines(service.shield, now)
     counts = f"{'active':>7} {'half-open':>9} {'total':>9} {'new/s':>7} {'share/exp':>9}"
-    lines.append(f"  {'server':<24} {'state':<6} {'weight':>6} {counts}  last check")
-    return lines + [_server_line(server, now) for server in service.servers]
+    width = max([24, *(len(server_label(server)) for server in service.servers if server.display_name)])
+    lines.append(f"  {'server':<{width}} {'state':<6} {'weight':>6} {counts}  last check")
+    return lines + [_server_line(server, width, now) for server in service.servers]
 
 
 def _flood_protection_lines(protection: ShieldState, now: float) -> Iterator[str]:
@@ -360,7 +364,7 @@ def _flood_protection_lines(protection: ShieldState, now: float) -> Iterator[str
         yield f"  per-source limits: {refused}" + (f": {offenders}" if offenders else "")
 
 
-def _server_line(server: ServerSnapshot, now: float) -> str:
+def _server_line(server: ServerSnapshot, width: int, now: float) -> str:
     state = state_of_server(server)
     padded = state_text(state) + " " * (6 - len(state))  # padded manually: a format width would count the colour codes
     notes = [str(remark) for remark in remarks(server, now)]
@@ -381,7 +385,7 @@ def _server_line(server: ServerSnapshot, now: float) -> str:
     counts = f"{server.established:>7} {'-' if server.half_open is None else server.half_open:>9} {server.connections:>9}"
     new = "-" if server.rates is None else f"{server.rates.connections:.1f}"
     counts += f" {new:>7} {format_share(server):>9}"
-    return f"  {server.endpoint:<24} {padded} {server.weight:>6} {counts}  {'; '.join(notes)}"
+    return f"  {server_label(server):<{width}} {padded} {server.weight:>6} {counts}  {'; '.join(notes)}"
 
 
 def _check_text(check: CheckSnapshot, now: float) -> str:

@@ -115,7 +115,9 @@ def _service(service: ServiceSnapshot) -> Subject:
 
 def _merge_raised(condition: Condition, raised: Condition | None, snapshot: Snapshot) -> Condition:
     """Add the start time to a derived problem, and the reason of a raised problem with the same kind and subject."""
-    if raised is not None:
+    if raised is not None and raised.reason == condition.reason:  # a selection carries the level that the whole node derived
+        condition = replace(condition, level=raised.level, since_at=raised.since_at)
+    elif raised is not None:
         why = join_reasons(reason for reason in (condition.why, raised.why) if reason)
         condition = replace(condition, why=why, reason=str(why), since_at=raised.since_at)
     if condition.since_at is None:

@@ -112,13 +112,15 @@ def _by_problems(snapshot: Snapshot, matches: Matcher) -> Snapshot | None:
 
 def _conditions(whole: Snapshot, selected: Snapshot, resolved: Resolved, matches: Matcher) -> tuple[Condition, ...]:
     """Return the problems that affect the selection but that ``health_of`` cannot derive from it."""
-    derived = {(condition.kind, condition.subject) for condition in derived_problems(selected)}
-    # A service is evaluated on the selected servers only. Other problems may depend on state outside the selection.
-    hidden = [
-        condition
-        for condition in derived_problems(whole)
-        if condition.kind not in SERVER_KINDS and (condition.kind, condition.subject) not in derived
-    ]
+    derived = {(condition.kind, condition.subject): condition for condition in derived_problems(selected)}
+
+    def is_hidden(condition: Condition) -> bool:
+        """Whether a problem or its level depends on state outside the selection, such as a peer that has taken over."""
+        own = derived.get((condition.kind, condition.subject))
+        return own is None or (own.reason == condition.reason and own.level is not condition.level)
+
+    # A service is evaluated on the selected servers only.
+    hidden = [condition for condition in derived_problems(whole) if condition.kind not in SERVER_KINDS and is_hidden(condition)]
     subjects = subjects_of(whole, resolved)
     subjects.update(subject for virtual in selected.balancer.services for subject in service_subjects(virtual))
     # An older daemon or worker reports no owners. The subject of most of its problems is the text of their owner.

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import TypeVar
 
 import msgspec
@@ -21,7 +21,7 @@ from relevo.model.problem_kinds import Level
 from relevo.model.service_table import Handshakes
 from relevo.observe.explain import state_of_server, state_of_service, worst_check
 from relevo.observe.health import health_of
-from relevo.observe.service_names import NamedPort, is_named, is_same, is_substring, names_of_server, names_of_service
+from relevo.observe.resolve import ServerIndex, resolve_services
 from relevo.observe.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.web.api_arguments import PageArguments, ServerListArguments, ServiceListArguments, SummaryArguments
 from relevo.web.snapshot_cache import CachedSnapshot, Server, ServerStatus, Service, ServiceStatus, natural_key
@@ -77,6 +77,8 @@ class ServiceRow(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     """Protocol, address and port, or firewall mark."""
+    display_name: str
+    """The optional ``name`` of the virtual server; empty if it has none."""
     group: str
     """Name of its ``virtual_server_group``; empty if it has none."""
     state: ServiceStatus
@@ -98,6 +100,8 @@ class ServerRow(msgspec.Struct, frozen=True, kw_only=True):
     """Name of the virtual server."""
     name: str
     """Address and port of the real server."""
+    display_name: str
+    """The optional ``name`` of the real server; empty if it has none."""
     state: ServerStatus
     """State of the real server."""
     since_at: float
@@ -163,8 +167,10 @@ def servers(cached: CachedSnapshot, query: ServerListArguments) -> ServerList:
     if query.service:
         chosen = {service.name for service in _services_named(query.service, cached)}
         matching = [server for server in matching if server.service.name in chosen]
-    port = NamedPort(query.name, cached.snapshot.balancer.services)
-    matching = _filter_by_name(query.name, matching, lambda row: names_of_server(row.snapshot, port.apply(row.service.snapshot)))
+    if query.name:
+        services = [service.snapshot for service in _services_named(query.service, cached)]
+        named = {id(real) for _, real in ServerIndex(services).resolve(query.name, substrings=True)}
+        matching = [server for server in matching if id(server.snapshot) in named]
     matching = [server for server in matching if query.state in (None, server.state)]
     page, cursor = _page(matching, query)
     return ServerList(total=len(matching), next=cursor, servers=[_server_row(server, query) for server in page])
@@ -190,19 +196,12 @@ def _count(states: Iterable[str], always: Iterable[str]) -> dict[str, int]:
     return dict.fromkeys(always, 0) | Counter(states)
 
 
-def _services_named(subject: str, cached: CachedSnapshot) -> list[Service]:
-    port = NamedPort(subject, cached.snapshot.balancer.services)
-    return _filter_by_name(subject, cached.services, lambda service: names_of_service(port.apply(service.snapshot)))
-
-
-def _filter_by_name(subject: str, rows: list[Row], names: Callable[[Row], Iterable[str]]) -> list[Row]:
-    """Return the rows named ``subject``; if there are none, the rows whose name contains it."""
-    if not subject:
-        return rows
-    for match in is_same, is_substring:
-        if matching := [row for row in rows if is_named(match, subject, *names(row))]:
-            return matching
-    return []
+def _services_named(name: str, cached: CachedSnapshot) -> list[Service]:
+    """Return the services with this name; if there are none, those whose name contains it. An empty name matches all."""
+    if not name:
+        return cached.services
+    named = set(map(id, resolve_services(cached.snapshot.balancer.services, name, substrings=True)))
+    return [service for service in cached.services if id(service.snapshot) in named]
 
 
 def _page(rows: Sequence[Row], query: PageArguments) -> tuple[Sequence[Row], str]:
@@ -222,6 +221,7 @@ def _service_row(service: Service, query: SummaryArguments) -> ServiceRow:
     servers = service.snapshot.real_servers
     return ServiceRow(
         name=service.name,
+        display_name=service.snapshot.display_name,
         group=service.snapshot.group,
         state=service.state,
         since_at=service.snapshot.since_at,
@@ -255,6 +255,7 @@ def _server_row(server: Server, query: SummaryArguments) -> ServerRow:
     return ServerRow(
         service=server.service.name,
         name=real.endpoint,
+        display_name=real.display_name,
         state=server.state,
         since_at=real.since_at,
         weight=real.weight,

@@ -174,6 +174,6 @@ def test_rates_shares_and_limits_are_shown_and_unmeasured_values_are_not_zero(mo
 def test_server_line_shows_check_duration_and_totals() -> None:
     check = CheckSnapshot(kind="HTTP_GET", target="x", up=True, state="up", last_result="ok", last_at=NOW - 1, duration_s=2.502)
     flaky = server(1, checks=(check,), failed_checks=83, state_changes=2, downtime_s=9.5)
-    assert status._server_line(flaky, NOW).endswith(
+    assert status._server_line(flaky, 24, NOW).endswith(
         "ok, took 2502 ms, 1.0 s ago; 83 failed checks, 2 state changes, downtime 9.5 s"
     )

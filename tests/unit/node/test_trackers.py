@@ -19,6 +19,7 @@ from relevo.model import (
     VrrpScript,
 )
 from relevo.model.problem_kinds import Kind
+from relevo.model.subject import Subject, SubjectKind
 from relevo.node import trackers as node
 from relevo.node.trackers import MAX_NUMBER, RunScript, StopScript, WatchFiles, WatchProcesses
 from relevo.node.vrrp.inputs import Observation
@@ -93,7 +94,13 @@ def test_unusable_script_is_untracked_and_raises_a_problem():
     unusable = {"chk": "/bin/check: No such file or directory"}
     effects = trackers.configure(file(scripts=(CHK,)), unusable, 0.0)
     assert effects == [
-        RaiseProblem(Kind.CHECK_NOT_RUN, "vrrp_script chk", "/bin/check: No such file or directory", ask="relevo check"),
+        RaiseProblem(
+            Kind.CHECK_NOT_RUN,
+            "vrrp_script chk",
+            "/bin/check: No such file or directory",
+            ask="relevo check",
+            owners=(Subject(SubjectKind.SCRIPT, "chk"),),
+        ),
         Observation(TrackerKind.SCRIPT, None, "chk"),
     ]
     assert trackers.configure(file(scripts=(CHK,)), unusable, 1.0) == effects[:1]
