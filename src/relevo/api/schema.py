@@ -12,18 +12,20 @@ if it modifies state, to ``_SLOW_REQUESTS`` if it is slow, and to ``daemon.web.c
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final, Generic, TypeVar, get_args
 
 import msgspec
 
 from relevo.errors import ControlError, DaemonInternalError, NoResponse, RelevoError, UnknownName
-from relevo.model import PlaneTimeouts, ServerMode, ServerOverride, ServiceKey
+from relevo.model import Endpoint, PlaneTimeouts, ServerMode, ServerOverride, ServiceKey
 from relevo.model.access_lists import AccessListSummary
 from relevo.model.process import PlaneAtStop
 from relevo.model.reload_plan import Consequence, Step
 from relevo.model.server_activity import ServerActivity
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
 from relevo.model.service_table import Trace as PlaneTrace
+from relevo.observe.chart_history import ChartSamples, SeriesKey
 from relevo.observe.config_diff import Difference
 from relevo.observe.event_history import Event
 from relevo.observe.rate_history import Sample
@@ -423,11 +425,34 @@ class Rates(_Request[RateHistory], frozen=True, tag="rates"):
     """Return the counters of the last hour."""
 
 
+class Charts(_Request[ChartSamples], frozen=True, tag="charts"):
+    """Return the last ``range_s`` seconds of these series, and of the roles of the nodes, for the dashboard."""
+
+    range_s: float
+    keys: tuple[SeriesKey, ...] = ()
+
+
+class SettingsList(msgspec.Struct, frozen=True):
+    """Response to ``Settings``."""
+
+    blocks: Sequence[tuple[str, Sequence[tuple[str, str]]]] = ()
+    """The keyword of each block, with the keywords and values of its settings."""
+
+
+class Settings(_Request[SettingsList], frozen=True, tag="settings"):
+    """Return the effective settings of a virtual server, named as in the log, or of its real server at ``server``."""
+
+    service: str
+    server: Endpoint | None = None
+
+
 Request = (
     Status
     | Events
     | Record
     | Rates
+    | Charts
+    | Settings
     | Reload
     | ReloadPrevious
     | Plan

@@ -1,8 +1,8 @@
-"""Counter samples of the last hour for the dashboard's rate graphs: node totals, and the first virtual servers."""
+"""Counter samples of the last hour for ``GET /api/v1/rates``: node totals, and the first virtual servers."""
 
 from __future__ import annotations
 
-from collections import deque
+from array import array
 from typing import Final
 
 import msgspec
@@ -35,6 +35,9 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
     """Number of open connections."""
 
 
+_FIELDS: Final = len(Sample.__struct_fields__)
+
+
 def scaled(count: float) -> tuple[str, str]:
     """Return a count in about three digits, and its decimal prefix: ``("1.2", "k")``, ``("480", "M")``, ``("12", "")``."""
     for prefix in ("", "k", "M", "G"):
@@ -48,7 +51,7 @@ class Rates:
     """The samples by ``title`` of a virtual server, oldest first."""
 
     def __init__(self) -> None:
-        self._samples: dict[str, deque[Sample]] = {}
+        self._samples: dict[str, array[float]] = {}  # the fields of successive samples, in a fifth of the memory of objects
 
     def add(self, snapshot: Snapshot) -> None:
         """Add a sample from a snapshot, and discard the series of removed virtual servers."""
@@ -60,12 +63,16 @@ class Rates:
         counted = [_counters(service) for service in services]
         counters = {ALL: tuple(map(sum, zip(*counted, strict=True))) if counted else (0, 0, 0, 0)}
         counters |= {title(service): counts for service, counts in zip(services[:MAX_SERVICES], counted, strict=False)}
-        self._samples = {name: self._samples.get(name) or deque(maxlen=MAX_SAMPLES) for name in counters}
+        self._samples = {name: self._samples.get(name) or array("d") for name in counters}
         for name, sums in counters.items():
-            self._samples[name].append(Sample(snapshot.taken_at, *sums))
+            self._samples[name].extend((snapshot.taken_at, *sums))
+            del self._samples[name][: -MAX_SAMPLES * _FIELDS]
 
     def series(self) -> dict[str, list[Sample]]:
-        return {name: list(samples) for name, samples in self._samples.items()}
+        return {
+            name: [Sample(flat[at], *map(int, flat[at + 1 : at + _FIELDS])) for at in range(0, len(flat), _FIELDS)]
+            for name, flat in self._samples.items()
+        }
 
 
 def _counters(service: ServiceSnapshot) -> tuple[int, int, int, int]:

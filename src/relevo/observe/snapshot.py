@@ -685,6 +685,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Why the last reload was rejected; empty if it succeeded."""
     state_error: str = ""
     """Why the state directory cannot be written; empty if it can."""
+    cluster_commands: bool = False
+    """Whether overrides can be applied to all nodes, which requires ``directors`` and ``directors_key``."""
     workers: tuple[WorkerSnapshot, ...] = ()
     """Worker processes of the daemon."""
     director: VrrpSnapshot = VrrpSnapshot()

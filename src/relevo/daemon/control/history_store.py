@@ -1,4 +1,4 @@
-"""The history for ``relevo events`` and the dashboard: events, and one hour of counters.
+"""The history for ``relevo events`` and the dashboard: events, counters, and the values of the charts.
 
 It lives in the supervisor, so it survives worker restarts. Clients follow events by long polling: they request the events after
 the last number that they have, and the response waits until there is one. All code runs in the event loop, without locks.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -17,6 +18,7 @@ from relevo.daemon.clock import Clock
 from relevo.daemon.control.event_files import EventFiles
 from relevo.model.reason import Reason, Why
 from relevo.model.subject import Owners
+from relevo.observe.chart_history import ChartHistory, ChartSamples
 from relevo.observe.event_history import Event, EventKind, History
 from relevo.observe.rate_history import INTERVAL_S, Rates
 from relevo.observe.snapshot import Snapshot
@@ -36,6 +38,7 @@ class HistoryStore:
     def __init__(self) -> None:
         self.history = History()
         self.rates = Rates()
+        self._charts = ChartHistory()
         self.started_at = time.time()
         self.files: EventFiles | None = None
         self.persist: Callable[[Event], None] = lambda _: None
@@ -92,11 +95,18 @@ class HistoryStore:
             pass  # no new events: the response is an empty list
         return schema.EventList(self.started_at, self.history.after(after, limit))
 
+    def chart_samples(self, request: schema.Charts) -> ChartSamples:
+        return self._charts.query(request.keys, request.range_s, time.monotonic(), self._clock.offset)
+
     async def sample(self, snapshot: Callable[[], Awaitable[Snapshot]]) -> None:
         """Sample counters every ``INTERVAL_S``, or less often if that is too expensive, until cancelled."""
         await asyncio.sleep(INTERVAL_S)  # wait for the workers to start
+        durations_s: deque[float] = deque(maxlen=3)  # the shortest one counts, because one slow snapshot only shows a busy host
         while True:
             started = time.monotonic()
-            self.rates.add(await snapshot())
-            affordable_s = (time.monotonic() - started) / SAMPLING_SHARE
+            state = await snapshot()
+            self.rates.add(state)
+            self._charts.add(state, time.monotonic())
+            durations_s.append(time.monotonic() - started)
+            affordable_s = min(durations_s) / SAMPLING_SHARE
             await asyncio.sleep(min(max(INTERVAL_S, affordable_s), MAX_SAMPLE_INTERVAL_S))

@@ -33,6 +33,7 @@ from relevo.model.reason import Reason, Why
 from relevo.model.server_activity import ServerActivity
 from relevo.node.vrrp.command_exchange import CommandExecuted, CommandReceived
 from relevo.non_utf8 import escape_line
+from relevo.observe.chart_history import ChartSamples
 from relevo.observe.event_history import EventKind
 from relevo.observe.server_activity import ActivityReader
 from relevo.observe.service_names import is_same
@@ -121,6 +122,23 @@ async def _record(_: schema.Record, daemon: Daemon) -> schema.Recording:
 @dispatch.register
 async def _rates(_: schema.Rates, daemon: Daemon) -> schema.RateHistory:
     return schema.RateHistory(daemon.history_store.rates.series())
+
+
+@dispatch.register
+async def _charts(request: schema.Charts, daemon: Daemon) -> ChartSamples:
+    return daemon.history_store.chart_samples(request)
+
+
+@dispatch.register
+async def _settings(request: schema.Settings, daemon: Daemon) -> schema.SettingsList:
+    from relevo.observe import effective_settings  # imported lazily: only the dashboard needs it
+
+    service = next((service for service in daemon.configuration.virtual_servers if service.name == request.service), None)
+    if service is None:
+        return schema.SettingsList()
+    if request.server is None:
+        return schema.SettingsList(effective_settings.of_service(service))
+    return schema.SettingsList(effective_settings.of_server(service, request.server))
 
 
 @dispatch.register

@@ -38,7 +38,8 @@ from relevo.model.web import Web
 
 READ_OR_CHANGE: Final = (schema.Connections, schema.Access)
 """Requests that read or change state, depending on their arguments."""
-READ: Final = (*READ_OR_CHANGE, schema.Status, schema.Events, schema.Rates, schema.Trace, schema.Sync, schema.Plan)
+HISTORY: Final = (schema.Events, schema.Rates, schema.Charts)
+READ: Final = (*READ_OR_CHANGE, *HISTORY, schema.Status, schema.Settings, schema.Trace, schema.Sync, schema.Plan)
 CHANGE: Final = (*READ_OR_CHANGE, schema.Reload, schema.Failover, schema.Server, schema.TestAlert)
 MAX_CALLS: Final = 64
 

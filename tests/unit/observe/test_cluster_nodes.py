@@ -1,0 +1,63 @@
+"""The roles of the nodes, as one node knows them."""
+
+import pytest
+
+from relevo.model.problem_kinds import Kind
+from relevo.model.reason import Reason, Why
+from relevo.observe.cluster_nodes import cluster_nodes
+from relevo.observe.snapshot import (
+    BgpRouteSnapshot,
+    BgpSnapshot,
+    DirectorPeerSnapshot,
+    SilentDirectorSnapshot,
+    VrrpSnapshot,
+    WorkerSnapshot,
+)
+from tests.unit.observe.test_health import NOW, node, router, server, service
+
+PEER = "192.0.2.2"
+IN_FAULT = Reason(Why.SUBJECT, ("VI_1", Reason(Why.OF, (Reason(Kind.INSTANCE_FAULT.value), "eth0 is down"))))
+SILENT = {"silent_directors": (SilentDirectorSnapshot(address=PEER, name="lb2", since_at=0),)}
+NO_VRRP = {"director": VrrpSnapshot()}
+BACKUP_OF_PEER = router(state="BACKUP", master_address=PEER)
+
+
+def hellos(**changes):
+    own = DirectorPeerSnapshot(name="lb1", services="", table="", heard_at=0)
+    peer = {"name": "lb2", "address": PEER, "services": "", "table": "", "heard_at": NOW, "level": "ok"} | changes
+    return {"directors": (own, DirectorPeerSnapshot(**peer))}
+
+
+def with_route(*, announced):
+    return BgpSnapshot(routes=(BgpRouteSnapshot(prefix="192.0.2.80/32", announced=announced, since_at=0),))
+
+
+CASES = {
+    "healthy pair": (node(balancer=hellos(), **router()), "MASTER lb2:BACKUP"),
+    "peer in FAULT state": (node(balancer=hellos(why=IN_FAULT), **router()), "MASTER lb2:FAULT"),
+    "split brain": (node(balancer=hellos(masters=("VI_1",)), **router()), "MASTER lb2:MASTER"),
+    "hello from before the takeover": (
+        node(balancer=hellos(masters=("VI_1",)), **router(since_at=NOW + 1)),
+        "MASTER lb2:UNKNOWN",
+    ),
+    "crashed master": (node(balancer=hellos(masters=("VI_1",)) | SILENT, **router()), "MASTER lb2:UNREACHABLE"),
+    "peer of the first release": (node(balancer=hellos(level=""), **router()), "MASTER lb2:UNKNOWN"),
+    "adverts without hellos": (node(balancer=SILENT, **BACKUP_OF_PEER), "BACKUP lb2:MASTER"),
+    "no directors": (node(**BACKUP_OF_PEER), f"BACKUP {PEER}:MASTER"),
+    "hellos from another address": (
+        node(balancer=hellos(address="10.9.0.2", masters=("VI_1",)), **BACKUP_OF_PEER),
+        "BACKUP lb2:MASTER",
+    ),
+    "BGP": (node(balancer=hellos(routes=1), bgp=with_route(announced=False), **NO_VRRP), "STANDBY lb2:ACTIVE"),
+    "single node": (node(service(server(1)), **NO_VRRP), "ACTIVE"),
+    "unresponsive VRRP process": (
+        node(workers=(WorkerSnapshot(role="director", pid=1, restarts=0, since_at=0, answered=False),), **NO_VRRP),
+        "UNKNOWN",
+    ),
+}
+
+
+@pytest.mark.parametrize(("snapshot", "expected"), CASES.values(), ids=CASES)
+def test_each_known_node_is_listed_once_with_its_role(snapshot, expected):
+    local, *peers = cluster_nodes(snapshot)
+    assert " ".join([local.role, *(f"{peer.name}:{peer.role}" for peer in peers)]) == expected
