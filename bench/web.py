@@ -17,10 +17,9 @@ import tempfile
 import time
 import urllib.request
 from pathlib import Path
-from typing import Any
 
 from tests.interop.pair import Pair
-from tests.netns.browser import browser
+from tests.netns.browser import chromium
 
 from bench.checks import BASE, configuration, serve
 from bench.failover import _after_next_advert, ping_gap
@@ -43,17 +42,6 @@ def get(path: str) -> tuple[float, int]:
     with urllib.request.urlopen(f"http://{ADDRESS[0]}:{ADDRESS[1]}{path}", timeout=30) as response:
         size = len(response.read())
     return time.perf_counter() - started, size
-
-
-class _FakeCluster:
-    """The part of the cluster interface that ``browser`` uses."""
-
-    def __init__(self, namespaces: NetworkNamespaces) -> None:
-        self.backend = self
-        self._namespaces = namespaces
-
-    def inside(self, name: Any) -> Any:
-        return self._namespaces.inside(name)
 
 
 def pages() -> list[list[str]]:
@@ -84,7 +72,7 @@ def pages() -> list[list[str]]:
             before = {role: cpu_s(worker) for role, worker in workers.items()}
             time.sleep(MEASURED_S)
             idle = {role: (cpu_s(worker) - before[role]) / MEASURED_S for role, worker in workers.items()}
-            with browser(_FakeCluster(namespaces), "here") as driver:  # type: ignore[arg-type]
+            with namespaces.inside("here"), chromium() as driver:
                 driver.get(f"http://{ADDRESS[0]}:{ADDRESS[1]}/")
                 time.sleep(2)
                 painted = driver.execute_script("return performance.getEntriesByName('first-contentful-paint')[0].startTime")

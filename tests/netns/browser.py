@@ -1,4 +1,4 @@
-"""Run a real browser on a lab host."""
+"""Run a real browser."""
 
 from __future__ import annotations
 
@@ -26,17 +26,24 @@ FLAGS = (
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
+    "--hide-scrollbars",
     "--window-size=1400,900",
 )
 
 
 @contextmanager
-def browser(cluster: Cluster, host: Host, *, scripts: bool = True, dark: bool = False, language: str = "en") -> Iterator[Chrome]:
-    """Run Chromium on a lab host. Skip the test if Chromium is not installed."""
+def browser(cluster: Cluster, host: Host, **options: Any) -> Iterator[Chrome]:
+    """Run Chromium on a lab host."""
+    with cluster.backend.inside(host), chromium(**options) as session:
+        yield session
+
+
+@contextmanager
+def chromium(*, scripts: bool = True, dark: bool = False, language: str = "en") -> Iterator[Chrome]:
+    """Run Chromium in the current network namespace. Skip the test if Chromium is not installed."""
     webdriver: Any = pytest.importorskip("selenium.webdriver")
-    chromium, driver = program("chromium"), program("chromedriver")
     options = webdriver.ChromeOptions()
-    options.binary_location = chromium
+    options.binary_location, driver = program("chromium"), program("chromedriver")
     profile = tempfile.mkdtemp(prefix="browser-")
     for flag in (*FLAGS, f"--lang={language}", f"--user-data-dir={profile}"):
         options.add_argument(flag)
@@ -46,12 +53,20 @@ def browser(cluster: Cluster, host: Host, *, scripts: bool = True, dark: bool = 
         "prefs", {"intl.accept_languages": language, "profile.managed_default_content_settings.javascript": 1 if scripts else 2}
     )
     options.set_capability("goog:loggingPrefs", {"browser": "ALL", "performance": "ALL"})
-    with cluster.backend.inside(host):
-        session = webdriver.Chrome(options=options, service=webdriver.ChromeService(driver))
-        try:
-            scheme = [{"name": "prefers-color-scheme", "value": "dark" if dark else "light"}]
-            session.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": scheme})
-            yield session
-        finally:
-            session.quit()
-            shutil.rmtree(profile, ignore_errors=True)
+    session = webdriver.Chrome(options=options, service=webdriver.ChromeService(driver))
+    try:
+        emulate_colour_scheme(session, dark=dark)
+        yield session
+    finally:
+        session.quit()
+        shutil.rmtree(profile, ignore_errors=True)
+
+
+def emulate_colour_scheme(session: Chrome, *, dark: bool) -> None:
+    scheme = [{"name": "prefers-color-scheme", "value": "dark" if dark else "light"}]
+    session.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": scheme})
+
+
+def emulate_screen(session: Chrome, width: int, height: int) -> None:
+    metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
+    session.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)

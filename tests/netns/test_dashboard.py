@@ -19,7 +19,7 @@ from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.model import Endpoint
-from tests.netns.browser import browser
+from tests.netns.browser import browser, emulate_screen
 from tests.netns.conftest import FILES, build, run_all, wait_until
 from tests.scale import sized
 
@@ -29,11 +29,13 @@ WEB = Endpoint("192.168.6.240", 80)
 WEB_URL = "http://127.0.0.1:9165"
 PAGES = (
     "/",
-    "/wiring",
+    "/cluster",
+    "/problems",
     "/events",
     "/connections",
     "/search?find=192",
     "/change?do=reload",
+    "/change?do=server&service=192.168.6.240%3A80&server=192.168.6.4&mode=drain",
     "/service?name=TCP+192.168.6.240%3A80",
     "/login",
 )
@@ -44,6 +46,7 @@ getSelection().selectAllChildren(cell);
 """
 PREVIOUS = """
 window.isFormer = true;
+document.body.append(Object.assign(document.createElement("section"), {id: "latest"}));
 new EventSource("/live?of=/").onmessage = ({data}) => {
   for (const [name, html] of Object.entries(JSON.parse(data))) {
     const part = document.getElementById(name);
@@ -52,9 +55,9 @@ new EventSource("/live?of=/").onmessage = ({data}) => {
 };
 """
 SERVER = "/server?service=TCP+192.168.6.240%3A80&name=192.168.6.4%3A80"
-COLOUR = 'return getComputedStyle(document.querySelector("#service p")).color'
+COLOUR = 'return getComputedStyle(document.querySelector("h1 .badge")).color'
 EDGES = """
-const cells = [...document.querySelectorAll("td")].filter((cell) => cell.textContent.includes(arguments[0]));
+const cells = [...document.querySelectorAll("td, .banner p")].filter((cell) => cell.textContent.includes(arguments[0]));
 return cells.map((cell) => cell.getBoundingClientRect().right);
 """
 
@@ -81,7 +84,7 @@ def web_cluster(tmp_path_factory: pytest.TempPathFactory, namespace_refusal: str
 
 
 def text(session: Any) -> str:
-    return str(session.execute_script("return document.body ? document.body.innerText : ''")).replace("\t", " ")
+    return " ".join(session.execute_script("return document.body ? document.body.innerText : ''").split())
 
 
 def sign_in(session: Any) -> None:
@@ -94,13 +97,13 @@ def checkbox_of(session: Any, server: str) -> Any:
     return session.find_element("css selector", f"input[type=checkbox][value='{server}']")
 
 
-def press(session: Any, button: str) -> None:
+def press(session: Any, button: str, within: str = "") -> None:
     """Click a button; retry if a live update replaces it at the same moment."""
     gone = pytest.importorskip("selenium.common.exceptions").WebDriverException
 
     def pressed() -> bool:
         try:
-            session.find_element("xpath", f"//button[.='{button}']").click()
+            session.find_element("xpath", f"{within}//button[.='{button}']").click()
         except gone:
             return False
         return True
@@ -111,7 +114,8 @@ def press(session: Any, button: str) -> None:
 def test_page_updates_live_and_requests_no_other_host(web_cluster: Cluster) -> None:
     with browser(web_cluster, web_cluster.topology.directors[0]) as session:
         session.get(WEB_URL)
-        assert "VI_1 MASTER" in text(session)
+        assert "LVS_EXAMPLE_01 MASTER" in text(session)
+        session.find_element("css selector", "details summary").click()
         server = next(each for each in web_cluster.topology.servers if each.address == "192.168.6.4")
         web_cluster.stop_service(server, server.services[0])
         try:
@@ -119,6 +123,7 @@ def test_page_updates_live_and_requests_no_other_host(web_cluster: Cluster) -> N
         finally:
             web_cluster.start_service(server, server.services[0])
         wait_until(lambda: "1/2" not in text(session), 20, "the page shows that the server is up again")
+        assert session.find_elements("css selector", "details[open]"), "updates keep an incident expanded"
         log_entries = [json.loads(line["message"])["message"] for line in session.get_log("performance")]
         urls = [each["params"]["request"]["url"] for each in log_entries if each["method"] == "Network.requestWillBeSent"]
         assert {urlsplit(url).netloc for url in urls if url.startswith("http")} == {"127.0.0.1:9165"}
@@ -143,7 +148,7 @@ def test_live_updates_preserve_selection_focus_and_checkboxes(web_cluster: Clust
         assert session.execute_script("return String(getSelection())") == "192.168.6.4:80"
         assert session.execute_script("return document.activeElement.value") == "half a wo"
         assert mark.is_selected()
-        press(session, "Drain")
+        press(session, "Drain", within="//form[@id='selected']")
         assert "Drain 192.168.6.5:80 (no new connections)?" in text(session)
         session.back()
         assert checkbox_of(session, "192.168.6.5:80"), "going back shows no resubmission prompt"
@@ -156,7 +161,7 @@ def test_many_open_windows_all_load(web_cluster: Cluster) -> None:
             session.switch_to.new_window("window")
             session.set_page_load_timeout(10)
             session.get(WEB_URL)
-            wait_until(lambda: "VI_1" in text(session), 5, "the page has loaded")
+            wait_until(lambda: "MASTER" in text(session), 5, "the page has loaded")
 
 
 def test_page_from_a_previous_release_reloads_itself(web_cluster: Cluster) -> None:
@@ -172,24 +177,34 @@ def test_search_finds_a_server_and_links_to_its_page(web_cluster: Cluster) -> No
         session.get(WEB_URL)
         session.find_element("tag name", "body").send_keys("/")
         session.switch_to.active_element.send_keys("192.168.6.4\n")
-        wait_until(lambda: "UP 192.168.6.4:80 · TCP 192.168.6.240:80" in text(session), 10, "the server is found")
+        wait_until(lambda: " 192.168.6.4:80 TCP 192.168.6.240:80" in text(session), 10, "the server is found")
         session.find_element("link text", "192.168.6.4:80").click()
         assert session.current_url == WEB_URL + SERVER
 
 
 def test_drain_requires_the_token_and_a_confirmation(web_cluster: Cluster) -> None:
     with browser(web_cluster, web_cluster.topology.directors[0]) as session:
-        session.get(WEB_URL + SERVER)
+        session.get(WEB_URL + SERVICE)
         assert "Drain" not in text(session)
         sign_in(session)
-        for wanted, state in (("Drain", "DRAIN"), ("Ready", "UP")):
-            session.get(WEB_URL + SERVER)
-            press(session, wanted)
+        session.get(WEB_URL + SERVICE)
+        for wanted, confirmation, state in (("Drain", "Drain", "DRAIN"), ("Ready", "Return to service", "UP")):
+            press(session, wanted, within="//tr[@data-key='192.168.6.4:80']")
             wait_until(lambda: session.find_elements("name", "reason"), 10, "the confirmation page is shown")
             session.find_element("name", "reason").send_keys("disk swap")
-            press(session, "Yes")
-            wait_until(lambda state=state: f"{state} TCP" in text(session), 10, f"the page shows {state}")  # type: ignore[misc]
-        assert session.current_url == WEB_URL + SERVER
+            press(session, confirmation)
+            wait_until(lambda state=state: f"192.168.6.4:80 {state}" in text(session), 10, f"the page shows {state}")  # type: ignore[misc]
+        assert session.current_url == WEB_URL + SERVICE
+
+
+def test_chart_values_can_be_read_with_the_keyboard(web_cluster: Cluster) -> None:
+    keys = pytest.importorskip("selenium.webdriver").Keys
+    with browser(web_cluster, web_cluster.topology.directors[0]) as session:
+        session.get(WEB_URL)
+        chart = session.find_element("css selector", ".chart")
+        wait_until(lambda: bool(chart.get_attribute("data-times")), 30, "the chart has a sample")
+        chart.send_keys(keys.LEFT)
+        assert re.search(r"\d\d:\d\d:\d\d\sTCP 192.168.6.240:80: ", session.find_element("css selector", ".tooltip").text)
 
 
 def test_events_are_shown_and_filtered_in_the_browser_time_zone(web_cluster: Cluster) -> None:
@@ -209,7 +224,7 @@ def test_events_are_shown_and_filtered_in_the_browser_time_zone(web_cluster: Clu
 def test_pages_work_without_javascript_and_in_spanish(web_cluster: Cluster) -> None:
     with browser(web_cluster, web_cluster.topology.directors[0], scripts=False, language="es") as session:
         session.get(WEB_URL)
-        assert "VI_1 MASTER" in text(session)
+        assert "LVS_EXAMPLE_01 MASTER" in text(session)
         assert "Servidores virtuales" in text(session)
         session.find_element("link text", "TCP 192.168.6.240:80").click()
         assert "192.168.6.5:80 UP" in text(session)
@@ -228,13 +243,15 @@ def test_phone_layout_shows_failure_reasons_and_a_degraded_service(web_cluster: 
             wait_until(lambda: "192.168.6.4:80 DOWN" in text(session), 20, "the server is down")
             wait_until(lambda: session.execute_script(COLOUR) != colour, 5, "the service summary is no longer green")
             for width in (320, 400):
-                phone = {"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": False}
-                session.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone)
+                emulate_screen(session, width, 800)
                 for page in ("/", SERVICE, SERVER, "/events"):
                     session.get(WEB_URL + page)
                     edges = session.execute_script(EDGES, "connection refused")
                     assert edges, page
                     assert max(edges) <= width, page
+                for page in (*PAGES, SERVER):
+                    session.get(WEB_URL + page)
+                    assert session.execute_script("return document.documentElement.scrollWidth") <= width, page
         finally:
             web_cluster.start_service(server, server.services[0])
         wait_until(
@@ -247,6 +264,7 @@ def test_pages_have_no_accessibility_violations(web_cluster: Cluster, dark: bool
     axe = pytest.importorskip("axe_core_python")
     source = (Path(axe.__file__).parent / "axe.min.js").read_text(encoding="utf-8")
     with browser(web_cluster, web_cluster.topology.directors[0], dark=dark) as session:
+        sign_in(session)
         for page in (*PAGES, SERVER):
             session.get(WEB_URL + page)
             session.execute_cdp_cmd("Page.setBypassCSP", {"enabled": True})

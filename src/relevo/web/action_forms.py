@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+import re
+from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
@@ -11,46 +12,75 @@ from relevo.model import ServerMode
 from relevo.model.service_table import SyncState
 from relevo.observe.explain import Sentence
 from relevo.observe.remaining_capacity import has_peers, local_overrides
-from relevo.observe.service_names import is_same, split_port, title, titled
+from relevo.observe.resolve import ServerIndex, resolve_services
+from relevo.observe.service_names import server_label, service_label
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 PROMPTS: Final = {
     "drain": "Drain {server} (no new connections)?",
     "maint": "Take {server} out of service and drop its connections?",
     "ready": "Return {server} to service, subject to its health checks?",
+    "weight": "Set the weight of {server} to {weight}?",
 }
 """The confirmation prompt for a server override, by mode."""
+BUTTONS: Final = {
+    "drain": "Drain",
+    "maint": "Take out of service",
+    "ready": "Return to service",
+    "weight": "Set weight",
+    "failover": "Fail over",
+    "back": "Fail back",
+    "reload": "Reload",
+    "alert": "Send",
+}
+"""The label of the button that confirms a change, by mode or action."""
+MAX_WEIGHT: Final = 65_535
 
 Form = Mapping[str, Sequence[str]]
 """A submitted form: the values of each field."""
 
 
 class Change(NamedTuple):
-    """The request that a form describes, and its confirmation prompt."""
+    """The request that a form describes, and the label of its confirmation button."""
 
-    request: schema.Request
-    prompt: Sentence
+    request: schema.Server | schema.Failover | schema.Reload | schema.TestAlert
+    button: str
 
 
 def parse_form(form: Form) -> Change | None:
     """Return the change that a form describes, or ``None`` if the dashboard offers no such action."""
     match {name: values[0] for name, values in form.items()}:
-        case {"do": "server", "service": service, "server": _, "mode": "drain" | "maint" | "ready" as mode, **rest}:
-            servers = form["server"]
-            reason = str(rest.get("reason", ""))
+        case {"do": "server", "service": service, "server": _, "mode": mode, **rest} if mode in PROMPTS:
+            weight = str(rest.get("weight", "")) if mode == ServerMode.WEIGHT else "0"
+            if not (re.fullmatch("[0-9]{1,5}", weight) and int(weight) <= MAX_WEIGHT):
+                return None
             kind = schema.ClusterServer if rest.get("all_nodes") == "yes" else schema.Server
-            request = kind(service, ",".join(servers), ServerMode(mode), reason=reason)
-            return Change(request, Sentence(PROMPTS[mode], server=", ".join(servers)))
-        case {"do": "failover", "instance": instance}:
-            return Change(schema.Failover(instance), Sentence("Fail over {instance} to another node?", instance=instance))
-        case {"do": "back", "instance": instance}:
-            prompt = Sentence("Allow this node to become master of {instance} again?", instance=instance)
-            return Change(schema.Failover(instance, back=True), prompt)
+            servers, reason = ",".join(form["server"]), str(rest.get("reason", ""))
+            return Change(kind(service, servers, ServerMode(mode), int(weight), reason=reason), BUTTONS[mode])
+        case {"do": "failover" | "back" as action, "instance": instance}:
+            return Change(schema.Failover(instance, back=action == "back"), BUTTONS[action])
         case {"do": "reload"}:
-            return Change(schema.Reload(), Sentence("Reload the configuration?"))
+            return Change(schema.Reload(), BUTTONS["reload"])
         case {"do": "alert"}:
-            return Change(schema.TestAlert(), Sentence("Send a test alert?"))
+            return Change(schema.TestAlert(), BUTTONS["alert"])
     return None
+
+
+def prompt_for(change: Change, snapshot: Snapshot) -> Sentence:
+    """Return the question of the confirmation page, which names the target of the change."""
+    node = snapshot.router_id
+    match change.request:
+        case schema.Server(mode=mode, weight=weight) as request:
+            _, servers = _targets(request, snapshot)
+            names = list(dict.fromkeys(server_label(real) for real in servers)) or [request.server]
+            return Sentence(PROMPTS[mode], server=", ".join(names), weight=weight)
+        case schema.Failover(instance=instance, back=False):
+            return Sentence("Fail over {instance} from {node} to another node?", instance=instance, node=node)
+        case schema.Failover(instance=instance):
+            return Sentence("Allow {node} to become master of {instance} again?", instance=instance, node=node)
+        case schema.Reload():
+            return Sentence("Reload the configuration of {node}?", node=node)
+    return Sentence("Send a test alert from {node}?", node=node)
 
 
 class Impact(NamedTuple):
@@ -60,22 +90,43 @@ class Impact(NamedTuple):
     fingerprint: str
 
 
-def impact_of_form(form: Form, snapshot: Snapshot) -> Impact:
-    """Return the consequences of a server override or a planned failover."""
-    if form["do"][0] == "failover":
-        return _impact_of_failover(form["instance"][0], snapshot)
-    capacity = _remaining_capacity(form, snapshot)
-    return Impact([*capacity.sentences, *_scope_of_override(snapshot)], capacity.fingerprint)
+def impact_of(change: Change, snapshot: Snapshot) -> Impact:
+    """Return the consequences of a server override or a planned failover. Those of a reload are in its plan."""
+    match change.request:
+        case schema.Server() as request:
+            return _impact_of_override(request, snapshot)
+        case schema.Failover(instance=instance, back=False):
+            return _impact_of_failover(instance, snapshot)
+        case schema.Failover():
+            return Impact([Sentence("The VIPs move back if this node has the highest priority and may preempt.")], "")
+    return Impact([], "")
 
 
-def _scope_of_override(snapshot: Snapshot) -> Iterator[Sentence]:
-    node, balancer = snapshot.router_id, snapshot.balancer
-    if balancer.directors:
-        yield Sentence("Unless you select all nodes, the change applies only to {node}, and not after a failover.", node=node)
+def _targets(request: schema.Server, snapshot: Snapshot) -> tuple[list[ServiceSnapshot], list[ServerSnapshot]]:
+    """Return the service of an override, or the members of its group, and the named servers in each."""
+    services = resolve_services(snapshot.balancer.services, request.service)
+    index = ServerIndex(services)
+    return services, [found.server for name in request.server.split(",") for found in index.resolve(name)]
+
+
+def _impact_of_override(request: schema.Server, snapshot: Snapshot) -> Impact:
+    services, servers = _targets(request, snapshot)
+    sentences = [Sentence("Virtual server: {service}.", service=service_label(services[0]))] if services else []
+    capacity = Impact([], "")
+    if servers and request.mode is not ServerMode.READY:
+        capacity = impact_of_removal(services[0], servers, request.weight)
+    sentences += capacity.sentences
+    if request.mode is not ServerMode.READY:
+        sentences.append(Sentence("The change lasts until you select Ready or the daemon restarts."))
+    if snapshot.cluster_commands:
+        for peer in snapshot.balancer.silent_directors:
+            sentences.append(Sentence("{node} is unreachable and will not receive the change.", node=peer.name or peer.address))
     elif has_peers(snapshot):
-        yield Sentence("The change applies only to {node}, and not after a failover. Repeat it on the peers.", node=node)
-    for peer in balancer.silent_directors:
-        yield Sentence("{node} is unreachable and will not receive the change.", node=peer.name or peer.address)
+        node = snapshot.router_id
+        sentences.append(
+            Sentence("The change applies only to {node}, and not after a failover. Repeat it on the peers.", node=node)
+        )
+    return Impact(sentences, capacity.fingerprint)
 
 
 def _impact_of_failover(name: str, snapshot: Snapshot) -> Impact:
@@ -111,32 +162,18 @@ def _effect_on_connections(sync: SyncState | None) -> Sentence:
     return Sentence("Established connections are synchronised first.")
 
 
-def _remaining_capacity(form: Form, snapshot: Snapshot) -> Impact:
-    """Return the capacity of a virtual server after the selected servers are drained or taken out of service."""
-    name, mode = form.get("service", [""])[0], form.get("mode", [""])[0]
-    services = snapshot.balancer.services
-    # The buttons send the name used in logs, which all members of a group share.
-    members = [virtual for virtual in services if virtual.name == name]
-    members = members or titled(name, services)
-    if not members or mode not in ("drain", "maint"):
-        return Impact([], "")
-    return impact_of_removal(members[0], form["server"], members)
-
-
-def impact_of_removal(virtual: ServiceSnapshot, names: Sequence[str], members: Sequence[ServiceSnapshot] = ()) -> Impact:
-    """Return a virtual server's capacity without these real servers. Active connections are summed over ``members``."""
-
-    def is_selected(real: ServerSnapshot) -> bool:
-        return any(is_same(name, real.endpoint) or (not real.port and split_port(name)[0] == real.address) for name in names)
-
-    active = sum(real.active for member in members or [virtual] for real in member.servers if is_selected(real))
-    others = [real for real in virtual.real_servers if real.gets_connections and not is_selected(real)]
-    weight = sum(real.weight for real in others)
+def impact_of_removal(virtual: ServiceSnapshot, servers: Sequence[ServerSnapshot], new_weight: int = 0) -> Impact:
+    """Return a virtual server's capacity if these servers get ``new_weight``. They may belong to other members of its group."""
+    selected = {id(real) for real in servers}
+    weights = [
+        (new_weight if real.up else 0) if id(real) in selected else real.weight * real.in_plane for real in virtual.real_servers
+    ]
+    count, weight = sum(map(bool, weights)), sum(weights)
     sentences = [
-        Sentence("Active connections: {active}.", active=active),
-        Sentence("Remaining servers: {count} (total weight {weight}).", count=len(others), weight=weight),
+        Sentence("Active connections: {active}.", active=sum(real.active for real in servers)),
+        Sentence("Remaining servers: {count} (total weight {weight}).", count=count, weight=weight),
     ]
     goes_down = virtual.up and weight < virtual.quorum
     if goes_down:
-        sentences.append(Sentence("That is below the quorum, so {service} will go down.", service=title(virtual)))
-    return Impact(sentences, f"{len(others)} {goes_down}")  # a changed connection count does not repeat the prompt
+        sentences.append(Sentence("That is below the quorum, so {service} will go down.", service=service_label(virtual)))
+    return Impact(sentences, f"{count} {goes_down}")  # a changed connection count does not repeat the prompt

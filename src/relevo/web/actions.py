@@ -28,14 +28,15 @@ from relevo.api import schema
 from relevo.api.schema import ReloadPlan
 from relevo.errors import ControlError
 from relevo.model.reload_plan import Certainty
+from relevo.observe.cluster_nodes import cluster_nodes
 from relevo.observe.explain import Sentence
 from relevo.observe.plan_text import HEADINGS, MORE, format_step, format_subjects
 from relevo.web.access_control import Permission
-from relevo.web.action_forms import Form, Impact, impact_of_form, parse_form
+from relevo.web.action_forms import Change, Form, Impact, impact_of, parse_form, prompt_for
 from relevo.web.daemon_client import Daemon, SnapshotCache, send_request
 from relevo.web.i18n import translate, translate_message
 from relevo.web.middleware import client_description, has_permission
-from relevo.web.page_layout import Layout, language_of, local_url, require_login, translate_for
+from relevo.web.page_layout import Layout, language_of, local_url, require_login
 from relevo.web.request_body import read_body
 
 MAX_IDEMPOTENCY_KEYS: Final = 256
@@ -73,29 +74,32 @@ class Actions:
             return self._show_result(request, _field(form, "result"), back)
         change = parse_form(form)
         if change is None:
-            return self._layout.error_page(request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected.", back)
+            return self._layout.error_page(
+                request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected, or a value is invalid.", back
+            )
         try:
             # Trial checks run only for users who may reload, so a read-only user cannot cause traffic to a server.
-            plan = await self._plan(form, ask_checks=has_permission(request.scope, Permission.WRITE))
-            impact = await self._impact(form, plan)
-            nodes = await self._node_names() if form["do"] == ["server"] else ""
+            plan = await self._plan(change, ask_checks=has_permission(request.scope, Permission.WRITE))
+            snapshot = await self._cache.snapshot()
         except ControlError as error:
             return self._layout.unreachable(request, error)
-        sentences = [translate_message(sentence, language_of(request)) for sentence in (change.prompt, *impact.sentences)]
-        if _field(form, "known", impact.fingerprint) != impact.fingerprint:  # ``_apply`` has sent the browser back here
-            sentences.insert(0, translate_for(request, "The state has changed; please confirm again:"))
+        language, is_override = language_of(request), isinstance(change.request, schema.Server)
+        impact = impact_of(change, snapshot) if plan is None else impact_of_plan(plan)
         fields = [(name, value) for name, values in form.items() if name not in OWN_FIELDS for value in values]
         fields += [("back", back), ("once", secrets.token_urlsafe(9)), ("known", impact.fingerprint)]
-        why = _field(form, "reason") if form["do"] == ["server"] else None  # only a server override stores a reason
-        values: dict[str, Any] = {"plan": None} if plan is None else plan_values(plan, language_of(request))
-        values |= {"nodes": nodes, "all_nodes": isinstance(change.request, schema.ClusterServer)}
-        return self._layout.static_page(request, "Change", "confirm", said=sentences, fields=fields, back=back, why=why, **values)
-
-    async def _node_names(self) -> str:
-        """Return the names of all ``directors`` as text; empty if there are none."""
-        balancer = (await self._cache.snapshot()).balancer
-        names = [node.name for node in balancer.directors] + [node.name or node.address for node in balancer.silent_directors]
-        return ", ".join(dict.fromkeys(names))  # a peer is in both lists for a moment after its last hello
+        values: dict[str, Any] = {
+            "prompt": translate_message(prompt_for(change, snapshot), language),
+            "has_changed": _field(form, "known", impact.fingerprint) != impact.fingerprint,  # ``_apply`` has redirected here
+            "consequences": [translate_message(sentence, language) for sentence in impact.sentences],
+            "nodes": [node.name for node in cluster_nodes(snapshot)] if is_override and snapshot.cluster_commands else [],
+            "all_nodes": _field(form, "all_nodes", "yes") == "yes",
+            "reason": _field(form, "reason") if is_override else None,
+            "fields": fields,
+            "button": change.button,
+            "back": back,
+            **({"plan": None} if plan is None else plan_values(plan, language)),
+        }
+        return self._layout.static_page(request, "Change", "confirm", **values)
 
     async def _apply(self, request: Request) -> Response:
         """Apply a confirmed change. Show the prompt again if the impact has changed since it was confirmed."""
@@ -107,11 +111,13 @@ class Actions:
             )
         change = parse_form(form)
         if change is None:
-            return self._layout.error_page(request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected.", back)
+            return self._layout.error_page(
+                request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected, or a value is invalid.", back
+            )
         once = _field(form, "once")
         try:
             # A second click does not repeat the prompt, although the first click has changed the impact.
-            if once not in self._done and not await self._is_confirmed(form):
+            if once not in self._done and not await self._is_confirmed(change, form):
                 # The old ``known`` is passed on, so that the confirmation page can report that the state has changed.
                 again = [(name, value) for name, values in form.items() if name not in ("once", "sure") for value in values]
                 return RedirectResponse(f"/change?{urlencode([*again, ('back', back)])}", HTTPStatus.SEE_OTHER)
@@ -148,22 +154,18 @@ class Actions:
             return self._layout.static_page(request, "Change not confirmed on all nodes", "result", **values)
         return self._layout.static_page(request, "Change applied on all nodes", "result", **values)
 
-    async def _plan(self, form: Form, *, ask_checks: bool = False) -> schema.ReloadPlan | None:
-        return await send_request(self._daemon, schema.Plan(ask_checks=ask_checks)) if form["do"][0] == "reload" else None
+    async def _plan(self, change: Change, *, ask_checks: bool = False) -> schema.ReloadPlan | None:
+        is_reload = isinstance(change.request, schema.Reload)
+        return await send_request(self._daemon, schema.Plan(ask_checks=ask_checks)) if is_reload else None
 
-    async def _impact(self, form: Form, plan: schema.ReloadPlan | None) -> Impact:
-        """Return the impact of a reload, a server override or a planned failover. Other actions do not affect clients."""
-        if plan is not None:
-            return impact_of_plan(plan)
-        return impact_of_form(form, await self._cache.snapshot()) if form["do"][0] in ("server", "failover") else Impact([], "")
-
-    async def _is_confirmed(self, form: Form) -> bool:
+    async def _is_confirmed(self, change: Change, form: Form) -> bool:
         """Whether the user has confirmed, and the confirmed impact is still current."""
         if form.get("sure") != ["yes"]:
             return False
-        if "known" not in form:  # sent by a page of an older release
+        if "known" not in form:  # sent by a page of an older release, or empty
             return True
-        impact = await self._impact(form, await self._plan(form))
+        plan = await self._plan(change)
+        impact = impact_of(change, await self._cache.snapshot()) if plan is None else impact_of_plan(plan)
         return form["known"] == [impact.fingerprint]
 
     async def _send_once(self, key: str, request: schema.Request) -> None:
@@ -219,5 +221,6 @@ def plan_values(plan: ReloadPlan, language: str) -> dict[str, Any]:
     for consequence in plan.consequences or ():
         subjects = format_subjects(consequence, partial(translate, language=language))
         lines[consequence.certainty].append(f"{subjects}: {translate_message(consequence.why, language)}")
-    meanings = [(HEADINGS[kind], lines[kind], "" if kind is Certainty.HARMLESS else "problems") for kind in Certainty]
-    return {"plan": plan, "meanings": meanings, "operations": list(map(format_step, plan.steps)), "most": MAX_LINES, "more": MORE}
+    impact = [(HEADINGS[kind], lines[kind], "" if kind is Certainty.HARMLESS else "notable") for kind in Certainty]
+    operations = list(map(format_step, plan.steps))
+    return {"plan": plan, "impact": impact, "operations": operations, "max_lines": MAX_LINES, "more": MORE}

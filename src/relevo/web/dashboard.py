@@ -1,6 +1,6 @@
-"""The routes of the dashboard. Pages are rendered on the server; ``relevo.js`` only polls for changed sections.
+"""The routes of the dashboard. Pages are rendered on the server; ``relevo.js`` only polls for changes.
 
-    GET /                                  the whole page: ``pages`` defines its sections, ``page_layout`` assembles them
+    GET /                                  the whole page: a handler in ``pages`` provides its content, ``page_layout`` the frame
     GET /changes?of=/&seen=1800000000-7    the lines that have changed since that state (``live_updates``)
     GET /change?… POST /do                 a confirmation, and the change itself (``actions``)
 
@@ -9,10 +9,9 @@ Every page must work without JavaScript: it then reloads itself every ten second
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Final
 from urllib.parse import parse_qsl, urlencode
 
 import msgspec
@@ -21,27 +20,22 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from relevo.api import schema
 from relevo.errors import ControlError
-from relevo.model.service_table import ConnectionFilter
-from relevo.observe.rate_history import INTERVAL_S as RATES_S
-from relevo.observe.rate_history import Sample
 from relevo.web.access_control import COOKIE, AccessPolicy, Permission
 from relevo.web.actions import Actions
 from relevo.web.api_events import NO_BUFFER
 from relevo.web.compression import compress
-from relevo.web.daemon_client import Daemon, SnapshotCache, send_request
+from relevo.web.daemon_client import Daemon, SnapshotCache
 from relevo.web.event_cache import EventCache
 from relevo.web.i18n import LANGUAGES
 from relevo.web.live_updates import LiveUpdates
 from relevo.web.middleware import error_response, has_permission
+from relevo.web.page_context import Context, NotFound, ResponseCache, View
 from relevo.web.page_layout import LANGUAGE_COOKIE, Layout, local_url, path_and_query, require_login, translate_for, view_of
-from relevo.web.pages import PAGES, NotFound, State, View
+from relevo.web.pages import NOT_LIVE, PAGES
 from relevo.web.rendering import load_templates
 from relevo.web.request_body import read_body
 
-MAX_CONNECTIONS: Final = 200
-"""Maximum rows on the connections page."""
 MIN_GZIP_BYTES: Final = 500
 """Minimum size in bytes of a page or live update that is compressed."""
 GZIP_LEVEL: Final = 6
@@ -59,15 +53,15 @@ class Dashboard:
         self._event_cache = event_cache
         self._templates = load_templates()
         self._layout = Layout(self._templates, cache)
-        self._live = LiveUpdates(self._render, self._templates.version)
+        self._live = LiveUpdates(self._parts, self._templates.version)
         self._actions = Actions(daemon, cache, self._layout)
-        self._rates: tuple[float, dict[str, list[Sample]]] = (-RATES_S, {})  # the time of the last fetch, and its result
+        self._responses = ResponseCache(daemon)
 
     def routes(self) -> list[BaseRoute]:
         return [
             *(Route(path, self._page) for path in PAGES),
-            Route("/connections", self._connections),
             Route("/changes", self._changes),
+            Route("/wiring", self._legacy_topology),
             Route("/live", self._legacy_stream),
             *self._actions.routes(),
             Route("/login", self._login, methods=["GET", "POST"]),
@@ -76,23 +70,16 @@ class Dashboard:
             Route("/static/{name}", self._static),
         ]
 
-    async def _state(self) -> State:
-        snapshot = await self._cache.snapshot()
-        at, rates = self._rates
-        if time.monotonic() - at >= RATES_S:  # the daemon takes no new sample before then
-            rates = (await send_request(self._daemon, schema.Rates())).services
-            self._rates = (time.monotonic(), rates)
-        return State(snapshot, rates, await self._event_cache.latest())
+    async def _render(self, view: View) -> tuple[str, dict[str, Markup]]:
+        """Return the title of a page, and its parts by name: the nodes in the header, and the content."""
+        context = Context(view, await self._cache.snapshot(), await self._event_cache.latest(), self._daemon, self._responses)
+        page = await PAGES[view.path](context)
+        values = {"context": context, "snapshot": context.snapshot, "title": page.title, **page.values}
+        parts = {"nodes": "nodes", "content": page.template}
+        return page.title, {name: self._templates.render(template, view, values) for name, template in parts.items()}
 
-    async def _parts(self, view: View) -> tuple[str, dict[str, Markup]]:
-        """Return the heading of a page and its sections by name, for both whole pages and live updates."""
-        kind, state = PAGES[view.path], await self._state()
-        heading, values = kind.content(view, state)
-        values["snapshot"] = state.snapshot
-        return heading, {name: self._templates.render(name, view, values) for name in kind.parts}
-
-    async def _render(self, view: View) -> Mapping[str, str]:
-        _, parts = await self._parts(view)
+    async def _parts(self, view: View) -> Mapping[str, str]:
+        _, parts = await self._render(view)
         return {name: str(html) for name, html in parts.items()}
 
     async def _page(self, request: Request) -> Response:
@@ -100,21 +87,20 @@ class Dashboard:
             return redirect
         view = view_of(request, request.url.path, request.url.query)
         try:
-            heading, parts = await self._parts(view)
+            title, parts = await self._render(view)
         except NotFound as error:
             return self._layout.error_page(request, str(error), HTTPStatus.NOT_FOUND, "Not found. It may have been removed.")
         except ControlError as error:
             return self._layout.unreachable(request, error)
-        url = view.path + (f"?{request.url.query}" if request.url.query else "")
-        page = self._layout.page(request, heading, parts, live=f"/changes?{urlencode({'of': url})}")
-        return compress(request, page, MIN_GZIP_BYTES)
+        live = "" if view.path in NOT_LIVE else f"/changes?{urlencode({'of': view.url()})}"
+        return compress(request, self._layout.page(request, title, parts, live=live), MIN_GZIP_BYTES)
 
     async def _changes(self, request: Request) -> Response:
         """Return the changes to a page since the browser's last poll."""
         if not has_permission(request.scope, Permission.READ):
             return error_response(HTTPStatus.UNAUTHORIZED, "sign-in required")
         path, query = path_and_query(request.query_params.get("of", ""))
-        if path not in PAGES:
+        if path not in PAGES or path in NOT_LIVE:
             return error_response(HTTPStatus.NOT_FOUND, "page not found")
         try:
             changes = await self._live.changes(view_of(request, path, query), request.query_params.get("seen", ""))
@@ -132,32 +118,22 @@ class Dashboard:
         parts = dict.fromkeys(("node", "service", "server", "latest", "wiring"), RELOAD_PAGE)
         return Response(b"data: %s\n\n" % msgspec.json.encode(parts), media_type="text/event-stream", headers=NO_BUFFER)
 
-    async def _connections(self, request: Request) -> Response:
-        if redirect := require_login(request):
-            return redirect
-        query: dict[str, Any] = {name: request.query_params.get(name, "") for name in ("client", "virtual", "server")}
-        problem, answer = "", schema.ConnectionList()
-        try:
-            selection = ConnectionFilter(**query)
-            selection.predicate()  # raises ``ValueError`` for an invalid address, which the form then displays
-            await self._cache.snapshot()  # for the name of the node
-            answer = await send_request(self._daemon, schema.Connections(selection, limit=MAX_CONNECTIONS))
-        except (ValueError, ControlError) as error:
-            problem = str(error)
-        return self._layout.static_page(request, "Connections", "connections", asked=query, problem=problem, answer=answer)
+    async def _legacy_topology(self, _: Request) -> Response:
+        """Keep bookmarks of an older release working. The cluster page has the diagram."""
+        return RedirectResponse("/cluster", HTTPStatus.SEE_OTHER)
 
     # -- sign-in, language and static files ------------------------------------------------------------------------
 
     async def _login(self, request: Request) -> Response:
         if request.method == "GET":
             back = local_url(request.query_params.get("back") or request.headers.get("referer", ""))
-            return self._layout.static_page(request, "Sign in", "login", problem="", back=back)
+            return self._layout.static_page(request, "Sign in", "login", error="", back=back)
         form = dict(parse_qsl((await read_body(request)).decode("utf-8", "replace")))
         token, back = form.get("token", ""), local_url(form.get("back", ""))
         access: AccessPolicy = request.scope["access"]
         if not access.is_valid_token(token):
-            problem = translate_for(request, "Invalid token.")
-            return self._layout.static_page(request, "Sign in", "login", HTTPStatus.FORBIDDEN, problem=problem, back=back)
+            error = translate_for(request, "Invalid token.")
+            return self._layout.static_page(request, "Sign in", "login", HTTPStatus.FORBIDDEN, error=error, back=back)
         response = RedirectResponse("/" if back.startswith("/login") else back, HTTPStatus.SEE_OTHER)
         # The cookie is the token itself, so it is hidden from scripts and omitted from cross-site requests.
         response.set_cookie(COOKIE, token, httponly=True, samesite="strict", secure=request.url.scheme == "https")

@@ -1,7 +1,7 @@
 """Live updates of the dashboard: a browser polls with the state that it has, and gets the lines that have changed since.
 
-    GET /changes?of=/&seen=                {"at": "1800000000-1", "parts": {"verdict": "<p …", "services": "<table>…"}, …}
-    GET /changes?of=/&seen=1800000000-1    {"at": "1800000000-2", "edits": {"services": [[21, 1, ["<td>7</td>"]]]}, …}
+    GET /changes?of=/&seen=                {"at": "1800000000-1", "parts": {"nodes": "<ul …", "content": "<h1>…"}, …}
+    GET /changes?of=/&seen=1800000000-1    {"at": "1800000000-2", "edits": {"content": [[21, 1, ["<td>7</td>"]]]}, …}
 
 Polling is used rather than a stream. A browser opens at most six connections to a host, so a seventh tab would not load; and a
 dead node would look alive until its stream timed out. A page is rendered at most once a second, however many browsers show it.
@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.web.pages import View
+from relevo.web.page_context import View
 
 RENDER_INTERVAL_S: Final = 1.0
 """Seconds after which a page is rendered again."""

@@ -1,4 +1,4 @@
-"""Assembles whole pages from their sections, in the user's language."""
+"""Puts the content of a page into the common frame, in the user's language."""
 
 from __future__ import annotations
 
@@ -17,12 +17,15 @@ from relevo.web.access_control import COOKIE, AccessPolicy, Permission
 from relevo.web.daemon_client import SnapshotCache
 from relevo.web.i18n import LANGUAGES, preferred_language, translate
 from relevo.web.middleware import has_permission
-from relevo.web.pages import View
+from relevo.web.page_context import View
 from relevo.web.rendering import Templates
 
 LANGUAGE_COOKIE: Final = "relevo_language"
 """The cookie that stores the selected language."""
-QUERY_PARAMETERS: Final = ("name", "service", "find", "page", "since", "until", "zone")
+QUERY_PARAMETERS: Final = (
+    *("name", "service", "server", "virtual", "client", "find"),
+    *("since", "until", "zone", "range", "chart", "sort", "page"),
+)
 """Query parameters that pages use. Others are ignored, so arbitrary parameters cannot fill the ``live_updates`` cache."""
 
 
@@ -32,19 +35,16 @@ class Layout:
         self._cache = cache
 
     def page(
-        self, request: Request, heading: str, parts: Mapping[str, Markup], *, live: str = "", status: int = HTTPStatus.OK
+        self, request: Request, title: str, parts: Mapping[str, Markup], *, live: str = "", status: int = HTTPStatus.OK
     ) -> Response:
         """Return a page. If ``live`` is set, the page polls that URL for updates."""
         access: AccessPolicy = request.scope["access"]
         node = self._cache.name if self._cache.name and has_permission(request.scope, Permission.READ) else "Relevo"
         values = {
-            "heading": heading,
-            "title": f"{heading} · {node}",
+            "title": f"{title} · {node}",
             "parts": parts,
             "live": live,
             "now": f"{time.time():.1f}",
-            "here": request.url.path,
-            "node": node,
             "version": self._templates.version,
             "signed_in": COOKIE in request.cookies,
             "can_sign_in": bool(access.read_token or access.write_token),
@@ -53,12 +53,13 @@ class Layout:
         return HTMLResponse(str(html), status, {"Cache-Control": "no-store"})
 
     def static_page(self, request: Request, heading: str, template: str, status: int = HTTPStatus.OK, **values: Any) -> Response:
-        """Return a page with one section and no live updates. ``heading`` is in English and is translated here."""
-        part = self._templates.render(template, view_of(request, request.url.path, ""), values)
-        return self.page(request, translate_for(request, heading), {template: part}, status=status)
+        """Return a page without live updates. ``heading`` is in English and is translated here."""
+        title = translate_for(request, heading)
+        content = self._templates.render(template, view_of(request, request.url.path, ""), {"title": title, **values})
+        return self.page(request, title, {"content": content}, status=status)
 
-    def error_page(self, request: Request, heading: str, status: int, problem: str, back: str = "/") -> Response:
-        return self.static_page(request, heading, "problem", status, problem=translate_for(request, problem), back=back)
+    def error_page(self, request: Request, heading: str, status: int, error: str, back: str = "/") -> Response:
+        return self.static_page(request, heading, "error", status, error=translate_for(request, error), back=back)
 
     def unreachable(self, request: Request, error: ControlError) -> Response:
         """Return the error page for an unresponsive daemon."""

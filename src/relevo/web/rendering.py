@@ -1,6 +1,6 @@
 """Templates and static files. They are read once at startup, because the sandboxed web process cannot open files.
 
-In a template, ``_("State")`` translates a label, and ``say(…)`` translates a status message or reason. All other
+In a template, ``_("State")`` translates a label, and ``message(…)`` translates a status message or reason. All other
 values are escaped and shown unchanged.
 """
 
@@ -18,11 +18,12 @@ from jinja2 import DictLoader, Environment, StrictUndefined
 from markupsafe import Markup
 
 from relevo.host.files import release_archive
-from relevo.observe.explain import format_duration, format_milliseconds
-from relevo.observe.rate_history import scaled
-from relevo.observe.service_names import display_name
+from relevo.observe.explain import format_duration
+from relevo.web import units
+from relevo.web.charts import RANGES
 from relevo.web.i18n import translate, translate_message
-from relevo.web.pages import View
+from relevo.web.page_context import View
+from relevo.web.states import EVENT_LABELS, tone_of
 
 
 def _iso(at: float) -> str:
@@ -34,13 +35,13 @@ def _clock(at: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(at))
 
 
-def _number(value: float) -> str:
-    return f"{value:.0f}" if value >= 10 or value == int(value) else f"{value:.1f}"
+def _minute(at: float) -> str:
+    return time.strftime("%H:%M", time.localtime(at))
 
 
-def _bytes(value: float) -> str:
-    digits, prefix = scaled(value)
-    return f"{digits} {prefix}B"
+def _label(text: str, *, language: str, **values: object) -> str:
+    """Translate a label, and fill its placeholders if values are given."""
+    return translate(text, language).format(**values) if values else translate(text, language)
 
 
 def _printable(value: Any) -> Any:
@@ -71,9 +72,11 @@ class Templates:
             lstrip_blocks=True,
             auto_reload=False,
         )
-        self._environment.filters.update(iso=_iso, clock=_clock, number=_number, bytes=_bytes, spelled=display_name)
-        self._environment.filters.update(duration=format_duration, milliseconds=format_milliseconds)
-        self._environment.globals["static"] = self._static_url
+        self._environment.filters.update(iso=_iso, clock=_clock, minute=_minute, duration=format_duration, tone=tone_of)
+        self._environment.filters.update(
+            count=units.count, bandwidth=units.bandwidth, latency=units.latency, percent=units.percent
+        )
+        self._environment.globals.update(static=self._static_url, EVENT_LABELS=EVENT_LABELS, RANGES=RANGES)
         self.version = sha256(b"".join([*self.static.values(), *map(str.encode, sources.values())])).hexdigest()[:8]
         for name in sources:  # compiled while modules can still be imported
             self._environment.get_template(name)
@@ -83,13 +86,10 @@ class Templates:
         return f"/static/{name}?{sha256(self.static[name]).hexdigest()[:8]}"
 
     def render(self, name: str, view: View, values: Mapping[str, Any]) -> Markup:
-        """Render one template, which is a section of a page."""
         common = {
-            "language": view.language,
-            "may_change": view.may_change,
-            "find": view.parameter("find"),
-            "_": partial(translate, language=view.language),
-            "say": partial(translate_message, language=view.language),
+            "view": view,
+            "_": partial(_label, language=view.language),
+            "message": partial(translate_message, language=view.language),
         }
-        assert not values.keys() & {"_", "say"}, "a value would hide a function of the templates"
+        assert not values.keys() & common.keys(), "a value would hide one that all templates use"
         return Markup(self._environment.get_template(f"{name}.html").render({**common, **values}))  # noqa: S704 - it is escaped

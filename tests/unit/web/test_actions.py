@@ -74,7 +74,7 @@ def test_changed_impact_repeats_the_confirmation():
     daemon.snapshot = snapshot(3)
     again = FakeClient(daemon, ALL)("/do", "POST", f"{hidden(confirmation)}&sure=yes".encode())
     assert again.status == 303
-    assert "The state has changed; please confirm again:" in FakeClient(daemon, ALL)(again.headers["location"]).body
+    assert "The state has changed." in FakeClient(daemon, ALL)(again.headers["location"]).body
     assert {type(request) for request in daemon.requests} == {schema.Status}
 
 
@@ -106,8 +106,8 @@ def test_impact_on_a_group_sums_the_connections_of_all_members():
     servers = tuple(replace(real, active=3) for real in state.balancer.services[0].servers)
     members = tuple(replace(member, name="[shop]:0", group="shop", servers=servers) for member in state.balancer.services)
     daemon = FakeDaemon(replace(state, balancer=replace(state.balancer, services=members)))
-    button = hidden(FakeClient(daemon, ALL)("/service?name=TCP+192.0.2.1%3A80").body)
-    confirmation = FakeClient(daemon, ALL)(f"/change?{button}&server=10.0.0.1%3A80&mode=drain").body
+    row = FakeClient(daemon, ALL)("/service?name=TCP+192.0.2.1%3A80").body.partition('data-key="10.0.0.1:80"')[2]
+    confirmation = FakeClient(daemon, ALL)(f"/change?{hidden(row.partition('</tr>')[0])}").body
     assert "Active connections: 6." in confirmation
     assert "will go down." in confirmation
 
@@ -118,20 +118,22 @@ def in_a_pair(peer_table: str = "1") -> Snapshot:
     (service,) = state.balancer.services
     service = replace(service, servers=(replace(service.servers[1], order="drain"),))
     nodes = tuple(
-        DirectorPeerSnapshot(name=name, services="1", table=table, heard_at=0)
-        for name, table in (("lb1", "1"), ("lb2", peer_table))
+        DirectorPeerSnapshot(name=name, address=address, services="1", table=table, heard_at=0)
+        for name, address, table in (("lb1", "", "1"), ("lb2", "192.0.2.2", peer_table))
     )
-    return replace(state, router_id="lb1", balancer=replace(state.balancer, directors=nodes, services=(service,), sync=None))
+    balancer = replace(state.balancer, directors=nodes, services=(service,), sync=None)
+    return replace(state, router_id="lb1", cluster_commands=True, balancer=balancer)
 
 
-def test_override_for_all_nodes_is_offered_with_directors_and_ends_on_a_page_with_each_result():
-    assert "all_nodes" not in FakeClient(FakeDaemon(), ALL)(f"/change?{FORM}").body
+def test_override_for_all_nodes_is_the_default_with_a_key_and_ends_on_a_page_with_each_result():
+    without_key = FakeClient(FakeDaemon(replace(in_a_pair(), cluster_commands=False)), ALL)(f"/change?{FORM}").body
+    assert ("all_nodes" in without_key, "The change applies only to lb1" in without_key) == (False, True)
     daemon = FakeDaemon(in_a_pair())
     client = FakeClient(daemon, ALL)
     client.application = Application(daemon, keepalived_metrics=False).with_access(ALL)
     confirmation = client(f"/change?{FORM}").body
-    assert 'name="all_nodes" value="yes"> Apply to all nodes (lb1, lb2)' in confirmation
-    assert "the change applies only to lb1" in confirmation
+    assert 'name="all_nodes" value="yes" checked> All nodes (lb1, lb2)' in confirmation
+    assert 'value="no" checked> Only lb1' in client(f"/change?{FORM}&all_nodes=no").body
     page = client(client("/do", "POST", f"{hidden(confirmation)}&all_nodes=yes&sure=yes".encode()).headers["location"]).body
     assert [type(request) for request in daemon.requests if schema.changes(request)] == [schema.ClusterServer]
     assert all(text in page for text in ("Change not confirmed on all nodes", "lb1: applied.", "lb2: FAILED: &lt;script"))
@@ -151,3 +153,13 @@ def test_failover_confirmation_names_the_target_and_the_consequences(tables_diff
     assert " will move from lb1 to lb2." in page
     assert "Connections are not synchronised" in page
     assert ("may not be set on the new master: 10.0.0.1:80 drain." in page) == tables_differ
+
+
+def test_weight_confirmation_names_the_server_and_shows_the_resulting_total():
+    state = snapshot(3)
+    (virtual,) = state.balancer.services
+    named = replace(virtual, display_name="shop", servers=(replace(virtual.servers[1], display_name="web1"), virtual.servers[2]))
+    daemon = FakeDaemon(replace(state, balancer=replace(state.balancer, services=(named,))))
+    page = FakeClient(daemon, ALL)(f"/change?{FORM.replace('drain', 'weight')}&weight=5").body
+    expected = ("Set the weight of web1 (10.0.0.1:80) to 5?", "shop (TCP 192.0.2.0:80)", "2 (total weight 6)", ">Set weight<")
+    assert [text for text in expected if text not in page] == []

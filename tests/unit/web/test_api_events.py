@@ -16,8 +16,7 @@ from relevo.web.api_arguments import EventFilterArguments, EventPollArguments
 from relevo.web.api_events import EventEndpoints
 from relevo.web.daemon_client import SnapshotCache
 from relevo.web.event_cache import EventCache
-from relevo.web.pages import PAGES, State, View
-from tests.unit.web.fake_client import NOW, FakeClient, FakeDaemon, snapshot
+from tests.unit.web.fake_client import NOW, FakeClient, FakeDaemon
 from tests.unit.web.test_app import ALL
 
 
@@ -108,12 +107,11 @@ def test_invalid_time_is_rejected_with_examples() -> None:
 @pytest.mark.parametrize(("east", "shown"), [(0, True), (60, False)])
 def test_events_page_parses_times_in_the_browser_time_zone(east: int, shown: bool) -> None:
     minute = time.strftime("%Y-%m-%dT%H:%M", time.gmtime(NOW))
-    view = View("/events", (("since", minute), ("until", minute), ("zone", str(east))), "en", may_change=False)
-    _, values = PAGES["/events"].content(view, State(snapshot(), {}, DaemonWithEvents().history.latest(1)))
-    assert bool(values["events"]) is shown
+    page = FakeClient(FakeDaemon(), ALL)(f"/events?since={minute}&until={minute}&zone={east}").body
+    assert ("No events." not in page) is shown
 
 
 @pytest.mark.parametrize(("query", "shown"), [(f"since={NOW:.0f}", True), (f"since={NOW + 1:.0f}", False), ("until=2h", False)])
 def test_events_page_filters_by_period(query: str, shown: bool) -> None:
     for path in (f"/events?{query}", f"/changes?of=/events?{query}"):
-        assert ("MASTER" in FakeClient(FakeDaemon(), ALL)(path).body) is shown
+        assert ("No events." not in FakeClient(FakeDaemon(), ALL)(path).body) is shown

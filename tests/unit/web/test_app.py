@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 
 import msgspec
 import pytest
@@ -14,14 +13,12 @@ from relevo.errors import ControlError, DaemonInternalError, NoResponse, Unknown
 from relevo.model import ServerMode
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.health import NodeHealth
-from relevo.observe.rate_history import Sample
 from relevo.observe.snapshot import Snapshot
 from relevo.web.access_control import AccessPolicy
 from relevo.web.api_arguments import EventFilterArguments
 from relevo.web.api_events import EventEndpoints
 from relevo.web.api_routes import BASE
 from relevo.web.daemon_client import MAX_REUSE_AGE_S
-from relevo.web.pages import PAGES
 from relevo.web.request_body import MAX_BODY
 from tests.unit.observe.test_health import DOWN, node, server, service
 from tests.unit.web.fake_client import EVIL, NOW, FakeClient, FakeDaemon, snapshot
@@ -154,27 +151,6 @@ def test_daemon_errors_map_to_http_statuses(kind, status):
     assert FakeClient(daemon, ALL)("/").status == 503
 
 
-@pytest.mark.parametrize("path", [*PAGES, "/connections"])
-@pytest.mark.parametrize("language", ["en", "es"])
-def test_malicious_names_are_escaped_on_every_page(path, language):
-    name = {"/service": "?name=TCP+192.0.2.0:80", "/server": "?service=TCP+192.0.2.0:80&name=10.0.0.0:80"}.get(path, "")
-    response = FakeClient(FakeDaemon(), ALL)(path + name, accept_language=language)
-    assert response.status == 200
-    assert f'<html lang="{language}">' in response.body
-    assert "<script>alert" not in response.body
-    assert "\x1b" not in response.body
-    assert "&lt;script&gt;alert" in response.body
-
-
-@pytest.mark.parametrize(
-    "path", ["/service?name=gone", "/server?service=gone&name=x", "/server?service=TCP+192.0.2.0:80&name=gone"]
-)
-def test_page_of_a_missing_object_returns_404(path):
-    response = FakeClient(FakeDaemon(), ALL)(path)
-    assert response.status == 404
-    assert "Not found." in response.body
-
-
 def test_metrics_parse_as_prometheus_text():
     text = FakeClient(FakeDaemon(), ALL)("/metrics").body
     samples = {sample.name: sample for family in text_string_to_metric_families(text) for sample in family.samples}
@@ -188,15 +164,6 @@ def test_scrape_accepts_a_recently_collected_snapshot():
     daemon = FakeDaemon()
     assert FakeClient(daemon, ALL)("/metrics").status == 200
     assert daemon.requests == [schema.Status(age_s=MAX_REUSE_AGE_S)]
-
-
-def test_a_service_with_many_servers_has_pages_and_a_search():
-    client = FakeClient(FakeDaemon(snapshot(servers=1000)), ALL)
-    first = client("/service?name=TCP+192.0.2.0:80").body
-    assert first.count("/server?") == 100
-    assert "1/10" in first
-    assert "10/10" in client("/service?name=TCP+192.0.2.0:80&page=99999999").body
-    assert client("/service?name=TCP+192.0.2.0:80&find=DOWN").body.count("/server?") == 1
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
@@ -221,49 +188,6 @@ def test_stream_event_id_keeps_every_digit_of_the_start_time():
     )
     state, number = sent.partition(b"id: ")[2].partition(b"\n")[0].split(b":")
     assert (float(state), number) == (began, b"7")
-
-
-class DaemonWithCounters(FakeDaemon):
-    """A daemon that has counters for its first virtual server only."""
-
-    async def request(self, request: schema.Request) -> bytes:
-        if isinstance(request, schema.Rates):
-            samples = [Sample(NOW - 10, 100), Sample(NOW, 150)]
-            return msgspec.json.encode(schema.RateHistory({"TCP 192.0.2.0:80": samples}))
-        return await super().request(request)
-
-
-def test_pages_show_the_rates_of_those_virtual_servers_that_have_counters():
-    client = FakeClient(DaemonWithCounters(snapshot(services=2)), ALL)
-    before_wide = re.findall(r'<td class="number wide">(\d+)</td>\s*<td class="wide">', client("/").body)
-    assert before_wide == ["1", "5", "1"], "quorum and rate of the first service, only quorum of the second"
-    assert "New connections: 5/s, peak 5/s" in client("/service?name=TCP+192.0.2.0:80").body
-
-
-def test_ipv6_server_is_displayed_with_brackets():
-    state = snapshot()
-    (virtual,) = state.balancer.services
-    servers = (msgspec.structs.replace(virtual.servers[1], address="2001:db8::2"),)
-    balancer = msgspec.structs.replace(state.balancer, services=(msgspec.structs.replace(virtual, servers=servers),))
-    daemon = FakeDaemon(msgspec.structs.replace(state, balancer=balancer))
-    assert "[2001:db8::2]:80" in FakeClient(daemon, ALL)("/service?name=TCP+192.0.2.0:80").body
-
-
-class DaemonWithEvents(FakeDaemon):
-    """A daemon in which a server went down."""
-
-    async def request(self, request: schema.Request) -> bytes:
-        if isinstance(request, schema.Events) and not request.wait_s:
-            event = {"name": "[192.0.2.0]:tcp:80", "server": "[10.0.0.10]:tcp:80", "state": "DOWN", "reason": "no response"}
-            events = schema.EventList(NOW, [Event(number=1, at=NOW, kind=EventKind.SERVER, **event)])
-            return msgspec.json.encode(events)
-        return await super().request(request)
-
-
-def test_server_page_omits_events_of_a_server_with_a_longer_address():
-    client = FakeClient(DaemonWithEvents(snapshot(servers=11)), ALL)
-    pages = [client(f"/server?service=TCP+192.0.2.0:80&name=10.0.0.{number}:80").body for number in (1, 10)]
-    assert ["no response" in page for page in pages] == [False, True]
 
 
 def test_access_list_change_is_all_or_nothing():

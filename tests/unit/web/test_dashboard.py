@@ -5,18 +5,19 @@ from __future__ import annotations
 import json
 
 import pytest
-from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.errors import ControlError
+from relevo.model import ServerMode
 from relevo.web.access_control import AccessPolicy
 from relevo.web.action_forms import parse_form
-from tests.unit.web.fake_client import FakeClient, FakeDaemon, snapshot
+from tests.unit.web.fake_client import FakeClient, FakeDaemon
 
 LOCKED = AccessPolicy("read-token-read-token", "write-token-write-token")
+WEIGHT = {"do": ["server"], "service": ["a"], "server": ["b"], "mode": ["weight"]}
 
 
-def test_first_poll_returns_every_section() -> None:
+def test_first_poll_returns_every_part() -> None:
     response = FakeClient(FakeDaemon())("/changes?of=/")
     assert (response.status, response.headers["cache-control"], bool(json.loads(response.body)["parts"])) == (
         200,
@@ -63,6 +64,9 @@ def test_language_choice_sets_a_cookie_and_redirects_back(code: str, remembered:
         ({"do": ["back"], "instance": ["V"]}, schema.Failover("V", back=True)),
         ({"do": ["alert"]}, schema.TestAlert()),
         ({"do": ["failover"]}, None),
+        (WEIGHT | {"weight": ["7"], "all_nodes": ["yes"]}, schema.ClusterServer("a", "b", ServerMode.WEIGHT, 7)),
+        *((WEIGHT | {"weight": [text]}, None) for text in ("-1", "65536", "²", "1\n")),
+        (WEIGHT, None),
     ],
 )
 def test_form_maps_to_a_daemon_request(form: dict[str, list[str]], expected: object) -> None:
@@ -76,14 +80,5 @@ def test_invalid_url_parameter_is_handled(path: str, status: int) -> None:
 
 
 def test_connections_page_shows_an_error_instead_of_a_zero_count() -> None:
-    daemon = FakeDaemon()
-    daemon.error = ControlError("no answer")
-    page = FakeClient(daemon)("/connections").body
-    assert ("no answer" in page, "Connections: 0" in page) == (True, False)
-
-
-@pytest.mark.parametrize(("plane", "needs_gateway"), [("ipvs", True), ("proxy", False)])
-def test_servers_behind_the_proxy_need_no_gateway(plane: str, needs_gateway: bool) -> None:
-    state = snapshot()
-    daemon = FakeDaemon(replace(state, balancer=replace(state.balancer, plane=plane)))
-    assert ("their default gateway" in FakeClient(daemon)("/wiring").body) is needs_gateway
+    page = FakeClient(FakeDaemon())("/connections?client=10.0.0.999").body
+    assert ('role="alert"' in page, "No connections." in page) == (True, False)

@@ -14,9 +14,12 @@ from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES, Reason
 from relevo.observe import explain, plan_text
 from relevo.observe.snapshot import BalancerSnapshot
-from relevo.web import pages
+from relevo.observe.usage import RESOURCE_LABELS
+from relevo.web.action_forms import BUTTONS, PROMPTS
 from relevo.web.i18n import CATALOGUES, LOCALE, parse_catalogue, preferred_language, translate, translate_message
 from relevo.web.page_layout import Layout, translate_for
+from relevo.web.pages.overview import CHARTS
+from relevo.web.pages.service import SERVER_CHARTS
 from tests.unit.observe.test_health import NOW, REFUSED, server, service
 
 DIRECTORY = Path(web.__file__).parent
@@ -33,7 +36,9 @@ EVENT_STATES = {
     "restarted",
     "in sync",
     "not in sync",
-    "had died",
+    "had crashed",
+    "check up",
+    "check down",
     "set",
 }
 """The event states that are translated. States in capitals are not."""
@@ -51,20 +56,20 @@ def translatable_texts() -> set[str]:
     """Return every translatable text of the templates, the function calls and the tables in the code."""
     texts = set()
     for template in (DIRECTORY / "templates").iterdir():
-        texts |= {text for _, text in re.findall(r"""\b_\((["'])(.*?)\1\)""", template.read_text(encoding="utf-8"))}
-    for module in (*DIRECTORY.glob("*.py"), *Path(explain.__file__).parent.glob("*.py")):
+        texts |= {text for _, text in re.findall(r"""\b_\((["'])(.*?)\1[,)]""", template.read_text(encoding="utf-8"))}
+    for module in (*DIRECTORY.rglob("*.py"), *Path(explain.__file__).parent.glob("*.py")):
         for node in ast.walk(ast.parse(module.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Call):
                 positions = TRANSLATING_CALLS.get(getattr(node.func, "id", getattr(node.func, "attr", "")), ())
                 arguments = [node.args[position] for position in positions if position < len(node.args)]
                 texts |= {argument.value for argument in arguments if isinstance(argument, ast.Constant)}
-    prompts = ast.walk(ast.parse((DIRECTORY / "action_forms.py").read_text(encoding="utf-8")))
-    texts |= {constant.value for constant in prompts if isinstance(constant, ast.Constant) and str(constant.value).endswith("?")}
+    for labels in (PROMPTS, BUTTONS, CHARTS, SERVER_CHARTS, RESOURCE_LABELS, explain.WAITING):
+        texts |= set(labels.values())
     reasons = {
         text for text in (*SENTENCES.values(), *Failure, *(kind.advice for kind in Kind)) if re.search("[a-z]{2}", text)
     } - TERMS
     texts |= {*plan_text.HEADINGS.values(), plan_text.MORE}
-    return texts | reasons | EVENT_STATES | set(explain.WAITING.values()) | {label for label, _, _ in pages.PLOTS}
+    return texts | reasons | EVENT_STATES
 
 
 def test_spanish_has_no_missing_or_unused_translation():

@@ -11,7 +11,7 @@ import pytest
 from relevo.errors import ControlError
 from relevo.web import live_updates
 from relevo.web.live_updates import MAX_STATES, Changes, LiveUpdates
-from relevo.web.pages import View
+from relevo.web.page_context import View
 
 VIEW = View("/", (), "en", False)
 

@@ -261,7 +261,7 @@ def _prompt_lines(row: Row, mode: ServerMode) -> list[str]:
 
 
 def _removal_impact(row: Row) -> Impact:
-    return impact_of_removal(row.service, [row.server.endpoint])
+    return impact_of_removal(row.service, [row.server])
 
 
 def _paragraphs(texts: Iterable[str], width: int) -> list[Line]:

@@ -1,6 +1,6 @@
-// Polls for changes to a page, applies only those, and updates relative times.
+// Polls for changes to a page and applies only those, updates relative times, and shows the tooltips of charts.
 //
-// This script is independent of the content of a page. base.html documents the data attributes that it reads. A section is updated
+// This script is independent of the content of a page. base.html documents the data attributes that it reads. A part is updated
 // line by line (live_updates.py), and then element by element, so that the selection, the focus and a click in progress are
 // preserved.
 "use strict";
@@ -22,10 +22,13 @@ const day = (date) => `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(d
 const clock = (date) => [date.getHours(), date.getMinutes(), date.getSeconds()].map(two).join(":");
 const age = () => {
   const now = Date.now() / 1000 + skew, today = day(new Date(now * 1000));
-  for (const time of document.querySelectorAll("time[data-at]")) {
-    const date = new Date(time.dateTime), whole = `${day(date)} ${clock(date)}`, ago = span(now - time.dataset.at);
-    const text = time.dataset.form.replace("{}", ago).replace("{clock}", day(date) === today ? clock(date) : whole);
-    if (time.title !== whole) time.title = whole;
+  for (const time of document.querySelectorAll("[data-at]")) {
+    const date = new Date(time.dateTime ?? time.dataset.at * 1000), whole = `${day(date)} ${clock(date)}`;
+    const text = time.dataset.form
+      .replace("{}", span(now - time.dataset.at))
+      .replace("{clock}", day(date) === today ? clock(date) : whole)
+      .replace("{minute}", clock(date).slice(0, 5));
+    if (time.dateTime && time.title !== whole) time.title = whole;
     if (time.textContent !== text) time.textContent = text; // a selection ends where a text is set, even to the same
   }
 };
@@ -39,16 +42,19 @@ const match = (present, latest) => {
     if (present.data !== latest.data) present.data = latest.data;
     return;
   }
-  const counts = present.matches("time[data-at]") && present.dataset.at === latest.dataset.at;
-  for (const {name} of [...present.attributes]) if (!latest.hasAttribute(name)) present.removeAttribute(name);
+  const isSameTime = present.dataset.at && present.dataset.at === latest.dataset.at;
+  for (const {name} of [...present.attributes]) {
+    const isSetHere = name === "open" || (name === "title" && isSameTime); // by the user on <details>, or by age()
+    if (!latest.hasAttribute(name) && !isSetHere) present.removeAttribute(name);
+  }
   for (const {name, value} of latest.attributes) if (present.getAttribute(name) !== value) present.setAttribute(name, value);
-  if (counts) return; // its text is ours
+  if (isSameTime) return; // age() maintains its text
   if (latest.firstElementChild?.dataset.key) return arrange(present, [...latest.children]);
   const [before, after] = [[...present.childNodes], [...latest.childNodes]];
   after.forEach((child, place) => (place < before.length ? match(before[place], child) : present.append(child)));
   before.slice(after.length).forEach((child) => child.remove());
 };
-// Rows have keys: each stays the same row wherever it goes, and only those move that have to.
+// Match children by their keys, and move as few of them as possible.
 const arrange = (table, latest) => {
   const keys = new Set(latest.map((row) => row.dataset.key));
   for (const row of [...table.children]) if (!keys.has(row.dataset.key)) row.remove();
@@ -60,7 +66,7 @@ const arrange = (table, latest) => {
       table.insertBefore(newer, next);
       continue;
     }
-    if (next !== row && next?.nextElementSibling === row) { // the one before it has left
+    if (next !== row && next?.nextElementSibling === row) { // the preceding row has moved down
       table.append(next);
       next = row;
     }
@@ -90,6 +96,52 @@ const change = ({at, version, parts = {}, edits = {}}) => {
   seen = at;
   age();
 };
+
+// -- chart tooltips ---------------------------------------------------------------------------------------------------------
+
+// The tooltip is outside the updated parts, so that an update does not remove it.
+const element = (name, properties) => Object.assign(document.createElement(name), properties);
+const tooltip = element("div", {className: "tooltip", role: "status", hidden: true});
+const crosshair = element("div", {className: "crosshair", hidden: true});
+document.body.append(crosshair, tooltip);
+let point = -1;
+const numbers = (text) => text.split(" ").filter(Boolean).map(Number);
+const hideTooltip = () => {
+  tooltip.hidden = crosshair.hidden = true;
+  point = -1;
+};
+// choose(positions, plot) returns the index of the point. Positions are percentages of the width of the plot.
+const showTooltip = (chart, choose) => {
+  const positions = numbers(chart?.dataset.positions ?? "");
+  if (!positions.length) return hideTooltip();
+  const plot = chart.querySelector(".plot").getBoundingClientRect();
+  point = choose(positions, plot);
+  const rows = element("ul");
+  for (const entry of chart.querySelectorAll("[data-values]")) {
+    const value = entry.dataset.values.split("|")[point];
+    rows.append(element("li", {className: entry.className, textContent: `${entry.textContent}: ${value}`}));
+  }
+  tooltip.replaceChildren(element("b", {textContent: clock(new Date(numbers(chart.dataset.times)[point] * 1000))}), rows);
+  tooltip.hidden = crosshair.hidden = false;
+  const x = plot.left + (plot.width * positions[point]) / 100, top = `${plot.top + scrollY}px`;
+  const left = positions[point] < 50 ? x + 12 : Math.max(0, x - 12 - tooltip.offsetWidth);
+  Object.assign(crosshair.style, {left: `${x + scrollX}px`, top, height: `${plot.height}px`});
+  Object.assign(tooltip.style, {left: `${left + scrollX}px`, top});
+};
+const followPointer = ({target, clientX}) => showTooltip(target.closest?.(".chart"), (positions, plot) => {
+  const distances = positions.map((position) => Math.abs(plot.left + (plot.width * position) / 100 - clientX));
+  return distances.indexOf(Math.min(...distances));
+});
+addEventListener("pointermove", followPointer);
+addEventListener("pointerdown", followPointer);
+addEventListener("focusout", hideTooltip);
+addEventListener("keydown", (event) => {
+  const step = {ArrowLeft: -1, ArrowRight: 1}[event.key];
+  if (event.key === "Escape") hideTooltip();
+  if (!step || event.altKey || !event.target.matches(".chart")) return;
+  event.preventDefault();
+  showTooltip(event.target, ({length}) => (point < 0 ? length - 1 : Math.min(length - 1, Math.max(0, point + step))));
+});
 
 // -- polling ----------------------------------------------------------------------------------------------------------------
 
@@ -125,7 +177,7 @@ addEventListener("keydown", (event) => {
   document.getElementById("search").focus();
 });
 addEventListener("formdata", ({target, formData}) => { // times such as "3:12" are in the user's time zone
-  if (target.id === "when") formData.set("zone", -new Date().getTimezoneOffset());
+  if (target.id === "period") formData.set("zone", -new Date().getTimezoneOffset());
 }, true);
 setInterval(age, 1000);
 age();

@@ -1,0 +1,129 @@
+"""Finds the failovers in a node's events, and groups events that belong together into incidents."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from relevo.model.reason import Reason, Why
+from relevo.observe.cluster_nodes import Node
+from relevo.observe.event_history import EXPLAINED, Event, EventKind
+from relevo.observe.failover_cause import TAKEOVERS, master_of
+from relevo.observe.snapshot import Snapshot
+
+SIMULTANEOUS_S: Final = 2.0
+"""Instances that move in the same direction within this time are one failover."""
+QUIET_S: Final = 15.0
+"""Seconds without an event that end an incident."""
+_NAMES_NEW_MASTER: Final = (Why.MASTER_HIGHER, Why.HANDED_OVER, Why.HANDED_OVER_TO_BY)
+"""Reasons for leaving MASTER state whose first value is the address of the new master."""
+_SIGNIFICANCE: Final = (
+    (EventKind.DAEMON, "had died"),
+    (EventKind.INSTANCE, "CONTESTED"),
+    (EventKind.SERVICE, "DOWN"),
+    (EventKind.PROBLEM, "CRITICAL"),
+    (EventKind.INSTANCE, "FAULT"),
+    (EventKind.DIRECTOR, "SILENT"),
+    (EventKind.WORKER, "ended"),
+    (EventKind.SERVER, "DOWN"),
+    (EventKind.PROBLEM, "WARNING"),
+    (EventKind.DAEMON, "started"),
+    (EventKind.DAEMON, "stopping"),
+    (EventKind.RELOAD, "refused"),
+    (EventKind.RELOAD, "done"),
+    (EventKind.REQUEST, "done"),
+    (EventKind.SERVICE, "UP"),
+    (EventKind.DIRECTOR, "HEARD"),
+    (EventKind.SERVER, "UP"),
+)
+"""The events that can be the headline of an incident without a failover, the most significant first."""
+_RANKS: Final = {key: rank for rank, key in enumerate(_SIGNIFICANCE)}
+
+
+class Failover(NamedTuple):
+    """A move of VRRP instances to or from this node. ``target`` is empty if this node does not know the new master."""
+
+    at: float
+    source: str
+    target: str
+    instances: tuple[str, ...]
+    why: Reason | str
+
+
+class Incident(NamedTuple):
+    """Events in close succession, the oldest first."""
+
+    events: list[Event]
+    failover: Failover | None
+
+    @property
+    def headline(self) -> Event:
+        return min(self.events, key=lambda event: _RANKS.get((event.kind, event.state), len(_RANKS)))
+
+    @property
+    def similar(self) -> int:
+        """The number of further objects with the same change as the headline."""
+        first = self.headline
+        return len({(e.name, e.server) for e in self.events if (e.kind, e.state) == (first.kind, first.state)}) - 1
+
+
+def failovers(events: Sequence[Event], snapshot: Snapshot, nodes: Sequence[Node]) -> list[Failover]:
+    """Return the failovers that involve this node, the oldest first. The first election is not a failover."""
+    names = {node.address: node.name for node in nodes}  # the empty address is this node
+    moves = list(_moves(events))
+    for instance in snapshot.director.instances:  # its event may no longer be stored
+        at, why = instance.took_over_at, instance.took_over
+        if at is not None and why and why.kind in TAKEOVERS and not any(abs(at - move.at) <= SIMULTANEOUS_S for move in moves):
+            moves.append(_Move(at, instance.name, master_of(why), "", why))
+    merged: list[Failover] = []
+    for move in sorted(moves, key=lambda move: move.at):
+        source, target = names.get(move.source, move.source), "" if move.target is None else names.get(move.target, move.target)
+        last = merged[-1] if merged else None
+        if last and move.at - last.at <= SIMULTANEOUS_S and last.source == source and move.instance not in last.instances:
+            merged[-1] = last._replace(target=last.target or target, instances=(*last.instances, move.instance))
+        else:
+            merged.append(Failover(move.at, source, target, (move.instance,), move.why))
+    return merged
+
+
+class _Move(NamedTuple):
+    """The failover of one instance between two addresses. The empty address is this node, and ``None`` an unknown one."""
+
+    at: float
+    instance: str
+    source: str
+    target: str | None
+    why: Reason | str
+
+
+def _moves(events: Sequence[Event]) -> Iterator[_Move]:
+    states: dict[str, str] = {}
+    for event in events:
+        if event.kind is EventKind.DAEMON and event.state == "started":
+            states.clear()  # the time at which a crashed daemon lost its VIPs is unknown
+        if event.kind is not EventKind.INSTANCE or event.state == "CONTESTED":
+            continue
+        previous, states[event.name], why = states.get(event.name), event.state, event.why
+        if event.state == "MASTER" and why and why.kind in TAKEOVERS:
+            yield _Move(event.at, event.name, master_of(why), "", why)
+        elif why and why.kind in _NAMES_NEW_MASTER and previous != "BACKUP":
+            yield _Move(event.at, event.name, "", str(why.values[0]), why)
+        elif previous == "MASTER" and event.state in ("BACKUP", "FAULT", "STOP") and not (why and why.kind == Why.WITH_GROUP):
+            yield _Move(event.at, event.name, "", None, why or event.reason)
+
+
+def incidents(events: Sequence[Event], known_failovers: Sequence[Failover]) -> list[Incident]:
+    """Group events into incidents, the latest first. Each failover has an incident of its own."""
+    starts = {failover.at: failover for failover in known_failovers}
+    grouped: list[Incident] = []
+    for event in events:
+        failover = starts.pop(event.at, None)
+        current = grouped[-1] if grouped else None
+        # The cause of a failover can become known much later, when the previous master returns.
+        continues = current is not None and (abs(event.at - current.events[-1].at) <= QUIET_S or event.state == EXPLAINED)
+        if current is None or not continues or (failover and current.failover):
+            grouped.append(Incident([event], failover))
+        else:
+            current.events.append(event)
+            grouped[-1] = current._replace(failover=current.failover or failover)
+    return grouped[::-1]

@@ -1,0 +1,172 @@
+"""Virtual and real servers as the dashboard presents them: each with one state, a name and a link."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from functools import cached_property
+from statistics import median_low
+from typing import Final, NamedTuple
+from urllib.parse import urlencode
+
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import Kind
+from relevo.model.reason import Reason, Why
+from relevo.model.subject import Subject
+from relevo.observe import explain
+from relevo.observe.health import DISABLED_MODES
+from relevo.observe.resolve import owned
+from relevo.observe.service_names import title
+from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
+from relevo.web.flow_diagram import Box
+from relevo.web.states import Tone, tone_of
+
+SLOW_S: Final = 1.0
+"""Duration of a health check from which a server is slow."""
+SLOWER_FACTOR, SLOWER_S = 5.0, 0.2
+"""A server is also slow if its check takes this many times the median of its service, and at least this long."""
+UNSTABLE_FAILURES: Final = 3
+"""Number of separate failures among the recent checks from which a server is unstable. One outage is not instability."""
+MAX_MARKS: Final = 20
+"""Maximum number of server marks in the row of a service. If there are more servers, those with the worst state are shown."""
+
+
+class ServerRow(NamedTuple):
+    of: ServerSnapshot
+    service: ServiceRow
+    state: str
+    """The state that ``relevo status`` shows or, for a server that is up, the most serious symptom."""
+
+    @property
+    def name(self) -> str:
+        return self.of.display_name or self.of.endpoint
+
+    @property
+    def tone(self) -> Tone:
+        return tone_of(self.state)
+
+    @property
+    def link(self) -> str:
+        return f"/server?{urlencode({'service': self.service.title, 'name': self.of.endpoint})}"
+
+    @property
+    def failed_handshakes(self) -> int | None:
+        return None if self.of.handshakes is None else self.of.handshakes.failed + self.of.handshakes.refused
+
+    def reason(self, now: float) -> Reason | str:
+        """Return the override and why the server is unused, or else the result of a check that is not passing."""
+        if remarks := tuple(explain.remarks(self.of, now)):
+            return Reason(Why.EACH, remarks)
+        if self.state == "FAILING":
+            return Reason(Kind.HANDSHAKES_FAILING.value)
+        failing = [check for check in self.of.checks if check.last_result and (check.failures or not check.up)]
+        return Reason(Why.OF, (failing[0].kind, failing[0].why or failing[0].last_result)) if failing else ""
+
+    def box(self) -> Box:
+        server = self.of
+        detail = server.endpoint if server.display_name else ""
+        return Box(self.name, detail, self.state, self.tone, self.link, server.share, server.gets_connections)
+
+
+class ServiceRow:
+    """``failing`` contains the endpoints of servers with which the handshakes of clients fail."""
+
+    def __init__(self, service: ServiceSnapshot, failing: Collection[str] = (), *, refuses: bool = False) -> None:
+        self.of = service
+        self.title = title(service)
+        self.name = service.display_name or self.title
+        self.link = f"/service?{urlencode({'name': self.title})}"
+        self._failing = failing
+        self._refuses = refuses
+
+    @cached_property
+    def servers(self) -> list[ServerRow]:
+        durations = [server.check_duration_s for server in self.of.servers]
+        known = [duration for duration, server in zip(durations, self.of.servers, strict=True) if server.up and duration]
+        slow_s = min(SLOW_S, max(SLOWER_S, SLOWER_FACTOR * median_low(known))) if known else SLOW_S
+        return [
+            ServerRow(server, self, self._state_of(server, is_slow=(duration or 0.0) >= slow_s))
+            for server, duration in zip(self.of.servers, durations, strict=True)
+        ]
+
+    def _state_of(self, server: ServerSnapshot, *, is_slow: bool) -> str:
+        state = explain.state_of_server(server)
+        if state == "SORRY" and not server.gets_connections:
+            return "STANDBY"
+        if state != "UP":
+            return state
+        if self._failing and server.endpoint in self._failing:
+            return "FAILING"
+        if server.unused and server.unused.kind == Why.OVERLOADED:
+            return "FULL"
+        for check in server.checks:
+            if check.awaited or check.suspended or check.cannot_run:
+                return "UNCHECKED"
+            if check.failures:
+                return "RETRYING"
+        if is_slow:
+            return "SLOW"
+        return "UNSTABLE" if server.recent_checks.count("-+") >= UNSTABLE_FAILURES else "UP"
+
+    @cached_property
+    def state(self) -> str:
+        service = self.of
+        if service.waits:
+            return "STARTING"
+        if service.listening:
+            return "DOWN"
+        if not service.up:
+            return explain.state_of_service(service)
+        if self._refuses:
+            return "REFUSING"
+        has_failures = any(not server.up and server.order not in DISABLED_MODES for server in service.real_servers)
+        return "DEGRADED" if has_failures or any(row.state == "FAILING" for row in self.servers) else "UP"
+
+    @property
+    def tone(self) -> Tone:
+        return tone_of(self.state)
+
+    @property
+    def up(self) -> int:
+        """The number of real servers that pass their checks and are not disabled."""
+        return sum(server.up and server.order not in DISABLED_MODES for server in self.of.real_servers)
+
+    @property
+    def open(self) -> int:
+        return sum(server.established for server in self.of.servers)
+
+    @property
+    def marks(self) -> list[ServerRow]:
+        rows = self.servers
+        return rows if len(rows) <= MAX_MARKS else sorted(rows, key=lambda row: row.tone.rank)[:MAX_MARKS]
+
+    def box(self) -> Box:
+        return Box(self.name, self.title if self.of.display_name else "", self.state, self.tone, self.link)
+
+
+def service_rows(snapshot: Snapshot, services: Sequence[ServiceSnapshot] | None = None) -> list[ServiceRow]:
+    """Return the rows of some services, by default of all, with the symptoms that only the node's problems show."""
+
+    def owners(kind: Kind) -> list[Subject]:
+        return [owner for problem in snapshot.conditions if problem.kind is kind for owner in problem.owners]
+
+    failing: dict[int, set[str]] = {}
+    if subjects := owners(Kind.HANDSHAKES_FAILING):
+        for service, server in owned(snapshot, subjects).servers:
+            failing.setdefault(id(service), set()).add(server.endpoint)
+    subjects = owners(Kind.CLIENTS_REFUSED)
+    refusing = {id(service) for service in owned(snapshot, subjects).services} if subjects else set()
+    return [
+        ServiceRow(service, failing.get(id(service), ()), refuses=id(service) in refusing)
+        for service in (snapshot.balancer.services if services is None else services)
+    ]
+
+
+def link_to(problem: Condition, snapshot: Snapshot) -> str:
+    """Return the URL of the page for a problem's owner; empty for a problem of the whole node."""
+    owners = owned(snapshot, problem.owners)
+    if owners.services:
+        return ServiceRow(owners.services[0]).link
+    if owners.servers:
+        service, server = owners.servers[0]
+        return ServerRow(server, ServiceRow(service), "").link
+    return "/cluster" if problem.owners else ""

@@ -1,0 +1,62 @@
+"""Failovers and incidents, derived from the events of one node."""
+
+from relevo.model.reason import Reason, Why
+from relevo.observe.cluster_nodes import Node, Role
+from relevo.observe.event_history import Event, EventKind
+from relevo.web.incidents import Failover, failovers, incidents
+from tests.unit.observe.test_health import node, router
+
+NODES = [Node(name="lb1", role=Role.MASTER), Node(name="lb2", address="192.0.2.2", role=Role.BACKUP)]
+ELECTED = Reason(Why.NO_ADVERT, ("3.6 s",))
+TIMED_OUT = Reason(Why.MASTER_TIMED_OUT, ("192.0.2.2", "0.4 s", Reason(Why.HOST_DOWN)))
+PREEMPTED = Reason(Why.MASTER_HIGHER, ("192.0.2.2", "150"))
+LINK_DOWN = Reason("interface_down", ("eth0",))
+
+
+def transition(at, state, why, name="VI_1"):
+    return Event(number=1, at=at, kind=EventKind.INSTANCE, name=name, state=state, why=why)
+
+
+def server_event(at, state, server="10.0.0.1"):
+    return Event(number=1, at=at, kind=EventKind.SERVER, name="shop", state=state, server=server)
+
+
+def test_failovers_in_both_directions_are_found_but_the_first_election_is_not():
+    events = [transition(1, "MASTER", ELECTED), transition(10, "BACKUP", PREEMPTED), transition(20, "MASTER", TIMED_OUT)]
+    events += [transition(30, "FAULT", LINK_DOWN), transition(40, "BACKUP", Reason(Why.RECOVERED))]
+    assert failovers(events, node(), NODES) == [
+        Failover(10, "lb1", "lb2", ("VI_1",), PREEMPTED),
+        Failover(20, "lb2", "lb1", ("VI_1",), TIMED_OUT),
+        Failover(30, "lb1", "", ("VI_1",), LINK_DOWN),
+    ]
+
+
+def test_instances_that_move_together_are_one_failover():
+    events = [transition(20, "MASTER", TIMED_OUT), transition(20.1, "MASTER", TIMED_OUT, "VI_2")]
+    assert [failover.instances for failover in failovers(events, node(), NODES)] == [("VI_1", "VI_2")]
+
+
+def test_last_takeover_is_known_after_its_event_was_discarded_and_is_not_counted_twice():
+    snapshot = node(**router(took_over_at=20.01, took_over=TIMED_OUT))
+    for events in ([], [transition(20, "MASTER", TIMED_OUT)]):
+        assert [(each.source, each.target) for each in failovers(events, snapshot, NODES)] == [("lb2", "lb1")]
+
+
+def test_start_after_a_crash_is_not_shown_as_a_failover_at_that_time():
+    started = Event(number=1, at=500, kind=EventKind.DAEMON, name="relevo", state="started")
+    assert (
+        failovers([transition(1, "MASTER", ELECTED), started, transition(501, "BACKUP", Reason(Why.STARTED))], node(), NODES)
+        == []
+    )
+
+
+def test_events_in_close_succession_are_one_incident_with_the_most_significant_as_its_headline():
+    events = [server_event(1, "UP"), server_event(5, "DOWN", "10.0.0.2"), server_event(9, "DOWN"), server_event(100, "UP")]
+    latest, first = incidents(events, [])
+    assert (latest.events, first.headline, first.similar) == (events[3:], events[1], 1)
+
+
+def test_each_failover_has_its_own_incident():
+    events = [server_event(18, "DOWN"), transition(20, "MASTER", TIMED_OUT), transition(25, "BACKUP", PREEMPTED)]
+    found = incidents(events, failovers(events, node(), NODES))
+    assert [(incident.failover.target, len(incident.events)) for incident in found] == [("lb2", 1), ("lb1", 2)]

@@ -1,0 +1,194 @@
+"""The content of the dashboard's pages."""
+
+import html
+import re
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from relevo.api import schema
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import Kind, Level
+from relevo.model.reason import Reason, Why
+from relevo.model.subject import Subject, SubjectKind
+from relevo.observe.chart_history import ChartSamples, Series
+from relevo.observe.event_history import Event, EventKind
+from relevo.observe.snapshot import CheckSnapshot, DirectorPeerSnapshot, TrafficRates, Usage
+from relevo.web.access_control import AccessPolicy
+from relevo.web.pages import PAGES
+from relevo.web.rows import service_rows
+from relevo.web.units import UNKNOWN
+from tests.unit.observe.test_health import node, router, server, service
+from tests.unit.web.fake_client import EVIL, NOW, FakeClient, FakeDaemon, snapshot
+
+ALL = AccessPolicy(trusted=True)
+SERVICE = "/service?name=TCP+192.0.2.0:80"
+SHOP = "/service?name=shop"
+QUERIES = {"/service": "?name=TCP+192.0.2.0:80", "/server": "?service=TCP+192.0.2.0:80&name=10.0.0.0:80", "/search": "?find=10"}
+
+
+def text_of(page):
+    return " ".join(html.unescape(re.sub("<[^>]*>", " ", page)).split())
+
+
+def page(state, path="/"):
+    return FakeClient(FakeDaemon(state), ALL)(path).body
+
+
+def row_keys(body):
+    return re.findall(r'<tr data-key="(10\.[^"]*|TCP[^"]*)"', body)
+
+
+def checked(number, duration_s=0.002, failures=0, **changes):
+    check = CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="up", duration_s=duration_s, failures=failures)
+    return server(number, **{"checks": (check,), "display_name": f"web{number}"} | changes)
+
+
+def shop(*servers, **changes):
+    return service(*servers, display_name="shop", **changes)
+
+
+class DaemonWithText(FakeDaemon):
+    """A daemon that also has malicious text in its settings, and values for every chart."""
+
+    async def request(self, request):
+        if isinstance(request, schema.Settings):
+            return msgspec.json.encode(schema.SettingsList([("virtual_server", []), ("HTTP_GET", [("path", EVIL)])]))
+        if isinstance(request, schema.Charts):
+            return msgspec.json.encode(ChartSamples([NOW], [Series(key, [1.0]) for key in request.keys]))
+        return await super().request(request)
+
+
+@pytest.mark.parametrize("path", PAGES)
+@pytest.mark.parametrize("language", ["en", "es"])
+def test_malicious_text_is_escaped_on_every_page(path, language):
+    state = snapshot()
+    (virtual,) = state.balancer.services
+    virtual = replace(virtual, display_name=EVIL, servers=tuple(replace(real, display_name=EVIL) for real in virtual.servers))
+    daemon = DaemonWithText(replace(state, balancer=replace(state.balancer, services=(virtual,))))
+    response = FakeClient(daemon, ALL)(path + QUERIES.get(path, ""), accept_language=language)
+    assert (response.status, f'<html lang="{language}">' in response.body) == (200, True)
+    assert ["<script>alert" in response.body, "\x1b" in response.body, "&\"'" in response.body] == [False] * 3
+    assert "&lt;script&gt;alert" in response.body
+
+
+@pytest.mark.parametrize(
+    "path", ["/service?name=gone", "/service", "/server?service=gone&name=x", f"/server?service={SERVICE[14:]}"]
+)
+def test_page_of_a_missing_object_returns_404(path):
+    response = FakeClient(FakeDaemon(), ALL)(path)
+    assert (response.status, "Not found." in response.body) == (404, True)
+
+
+@pytest.mark.parametrize("query", ["sort=-", "sort=nonesuch", "page=-1", "page=" + "9" * 5000, "range=1y", "chart=master"])
+def test_invalid_parameter_selects_the_default(query):
+    client = FakeClient(FakeDaemon(), ALL)
+    assert [client(f"{path}&{query}").status for path in ("/?", SERVICE)] == [200, 200]
+
+
+def test_many_servers_are_paginated_and_can_be_filtered():
+    client = FakeClient(FakeDaemon(snapshot(servers=1000)), ALL)
+    first = client(SERVICE).body
+    assert (len(row_keys(first)), row_keys(first)[0], "Page 1 of 20" in first) == (50, "10.0.0.0:80", True)
+    assert "Page 20 of 20" in client(f"{SERVICE}&page=99999999").body
+    assert row_keys(client(f"{SERVICE}&find=DOWN").body) == ["10.0.0.0:80"]
+
+
+@pytest.mark.parametrize("path", ["/", "/cluster", "/problems", SERVICE, "/search?find=10.0"])
+def test_page_size_does_not_grow_with_the_number_of_servers(path):
+    small, large = (len(page(snapshot(servers=count, services=count), path)) for count in (51, 70))
+    assert large < 1.05 * small
+
+
+@pytest.mark.parametrize(("sort", "order"), [("duration", "2 1 3"), ("-duration", "1 2 3"), ("-name", "3 2 1")])
+def test_table_is_sorted_with_unknown_values_last(sort, order):
+    body = page(node(shop(checked(1, 0.02), checked(2, 0.01), checked(3, None))), f"{SHOP}&sort={sort}")
+    assert row_keys(body) == [f"10.0.0.{number}:80" for number in order.split()]
+
+
+@pytest.mark.parametrize(
+    ("real", "state"),
+    [
+        (checked(1), "UP"),
+        (checked(1, 0.05), "UP"),
+        (checked(1, 0.3), "SLOW"),
+        (checked(1, failures=1), "RETRYING"),
+        (checked(1, recent_checks="+-++-+-+"), "UNSTABLE"),
+        (checked(1, recent_checks="+-----++"), "UP"),
+        (checked(1, unused=Reason(Why.OVERLOADED, ("8",))), "FULL"),
+        (checked(1, checks=(CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="", awaited=True),)), "UNCHECKED"),
+        (checked(1, 5.0, up=False), "DOWN"),
+        (checked(1, 5.0, order="drain"), "DRAIN"),
+    ],
+)
+def test_server_state_names_its_most_serious_symptom(real, state):
+    assert service_rows(node(shop(real, checked(2))))[0].servers[0].state == state
+
+
+def test_problems_that_checks_do_not_detect_colour_their_server_and_service():
+    def problem(kind, owner):
+        return Condition(level=Level.WARNING, kind=kind, subject=str(owner), owners=(owner,))
+
+    failing = problem(Kind.HANDSHAKES_FAILING, Subject(SubjectKind.SERVER, "10.0.0.2:80"))
+    refusing = problem(Kind.CLIENTS_REFUSED, Subject(SubjectKind.SERVICE, "TCP 192.0.2.80:80"))
+    (row,) = service_rows(node(shop(checked(1), checked(2)), conditions=(failing,)))
+    assert [row.state, *(each.state for each in row.servers)] == ["DEGRADED", "UP", "FAILING"]
+    assert service_rows(node(shop(checked(1)), conditions=(refusing,)))[0].state == "REFUSING"
+    banner = (
+        page(node(shop(checked(1), checked(2)), conditions=(failing,))).partition('class="problems"')[2].partition("</ul>")[0]
+    )
+    assert 'href="/server?service=TCP+192.0.2.80%3A80&amp;name=10.0.0.2%3A80"' in banner
+
+
+def test_overview_shows_the_master_the_slowest_server_the_last_failover_and_the_nearest_limit():
+    own, peer = (DirectorPeerSnapshot(name=name, services="", table="", heard_at=0, level="ok") for name in ("lb1", "lb2"))
+    balancer = {"directors": (own, replace(peer, address="192.0.2.2")), "usage": {"connections": Usage(used=1, peak=1, limit=10)}}
+    why = Reason(Why.MASTER_TIMED_OUT, ("192.0.2.2", "0.4 s", Reason(Why.DAEMON_DIED)))
+    virtual = shop(checked(1), checked(2, 2.5), usage=Usage(used=85, peak=90, limit=100))
+    text = text_of(page(node(virtual, balancer=balancer, router_id="lb1", **router(took_over_at=NOW, took_over=why))))
+    assert "lb1 MASTER lb2 BACKUP" in text
+    assert "Slowest health checks web2 shop SLOW 2500 ms web1 shop 2 ms" in text
+    assert re.search(r"Last failover lb2 → lb1 .* timed out after 0.4 s: its daemon crashed or was killed", text)
+    assert "Capacity used 85 % Open and recently closed connections of shop: 85 of 100" in text
+
+
+def test_unknown_and_unmeasured_figures_are_not_shown_as_zero():
+    assert f"New connections/s {UNKNOWN}" in text_of(page(node(shop(checked(1))), SHOP))
+    direct = shop(checked(1, forwarding="DR"), rates=TrafficRates(connections=20, refused=0, bytes_in=1000))
+    assert "Traffic in 8 kbit/s Out: not measured" in text_of(page(node(direct), SHOP))
+
+
+def test_ipv6_server_is_displayed_with_brackets():
+    assert row_keys(page(node(shop(server(1, address="2001:db8::2"))), "/")) == ["TCP 192.0.2.80:80"]
+    assert ">[2001:db8::2]:80</a>" in page(node(shop(server(1, address="2001:db8::2"))), SHOP)
+
+
+class DaemonWithEvents(FakeDaemon):
+    """A daemon in which a server went down."""
+
+    async def request(self, request):
+        if isinstance(request, schema.Events) and not request.wait_s:
+            event = {"name": "[192.0.2.0]:tcp:80", "server": "[10.0.0.10]:tcp:80", "state": "DOWN", "reason": "no response"}
+            return msgspec.json.encode(schema.EventList(NOW, [Event(number=1, at=NOW, kind=EventKind.SERVER, **event)]))
+        return await super().request(request)
+
+
+def test_server_page_omits_events_of_a_server_with_a_longer_address():
+    client = FakeClient(DaemonWithEvents(snapshot(servers=11)), ALL)
+    pages = [client(f"/server?service=TCP+192.0.2.0:80&name=10.0.0.{number}:80").body for number in (1, 10)]
+    assert ["no response" in each for each in pages] == [False, True]
+
+
+def test_topology_url_of_earlier_releases_leads_to_the_diagram_with_the_health_of_each_host():
+    location = FakeClient(FakeDaemon(), ALL)("/wiring").headers["location"]
+    boxes = re.findall(r'class="box (\w+)[^>]*><b>(10[^<]*)', page(snapshot(), location))
+    assert boxes == [("bad", "10.0.0.0"), ("good", "10.0.0.1")]
+
+
+@pytest.mark.parametrize(("plane", "needs_gateway"), [("ipvs", True), ("proxy", False)])
+def test_servers_behind_the_proxy_need_no_gateway(plane, needs_gateway):
+    state = snapshot()
+    assert (
+        "their default gateway" in page(replace(state, balancer=replace(state.balancer, plane=plane)), SERVICE)
+    ) is needs_gateway
