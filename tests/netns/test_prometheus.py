@@ -42,9 +42,8 @@ def promtool(*words: str, stdin: bytes = b"") -> None:
     assert (done.returncode, done.stderr) == (0, b""), done.stdout.decode()
 
 
-def get(cluster: Cluster, host: Host, url: str, token: str = "") -> bytes:
-    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"} if token else {})
-    with cluster.backend.inside(host), urllib.request.urlopen(request, timeout=10) as answer:
+def get(cluster: Cluster, host: Host, url: str) -> bytes:
+    with cluster.backend.inside(host), urllib.request.urlopen(url, timeout=10) as answer:
         return bytes(answer.read())
 
 
