@@ -7,9 +7,9 @@ from scapy.layers.inet import IP, TCP
 from scapy.layers.inet6 import IPv6
 from scapy.packet import Packet
 
-from relevo.model import Forwarding, Protocol
+from relevo.model import Forwarding, Protocol, ServiceKey
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.layout import ConnectionFlag, TcpState, port_from_network
+from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, port_from_network
 from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,
@@ -140,3 +140,37 @@ def test_replaced_port_sets_the_fullnat_and_own_address_flags(director: Director
         forward(director, to_port(4, port))
     both = ConnectionFlag.FULLNAT | ConnectionFlag.OWN_ADDRESS
     assert sorted(entry.flags & both for entry in director.connections()) == [0, both]
+
+
+def half_close(director: Director, forwarding: Forwarding) -> ServiceKey:
+    """Add a service with two servers, open a connection, and close the client's side."""
+    servers = (server(address, PORT, forwarding=forwarding) for address in (SERVER[4], SECOND[4]))
+    key = director.serve(4, Protocol.TCP, *servers, scheduler="rr")
+    for flags in ("S", "A", "FA"):
+        assert director.run(syn(flags=flags))[0] == REDIRECT
+    assert director.connection().state in (TcpState.FIN_WAIT, TcpState.CLOSE_WAIT)
+    return key
+
+
+methods = pytest.mark.parametrize("forwarding", [Forwarding.DR, Forwarding.TUN, Forwarding.NAT], ids=lambda method: method.name)
+
+
+@methods
+@pytest.mark.parametrize("secure_tcp", [0, SettingFlag.SECURE_TCP], ids=["default", "secure_tcp"])
+def test_connection_that_reuses_a_half_closed_entry_is_counted_once(
+    director: Director, forwarding: Forwarding, secure_tcp: int
+) -> None:
+    key = half_close(director, forwarding)
+    director.settings.flags |= secure_tcp
+    assert director.traffic(key).connections == 1
+    for flags in ("S", "S", "A", "FA"):  # the second SYN is a retransmission
+        assert director.run(syn(flags=flags))[0] == REDIRECT
+        assert director.traffic(key).connections == 2
+
+
+@methods
+def test_forged_syn_does_not_move_or_end_a_half_closed_connection(director: Director, forwarding: Forwarding) -> None:
+    half_close(director, forwarding)
+    acknowledgement = director.run(syn(flags="A"))
+    director.run(syn())
+    assert director.run(syn(flags="A")) == acknowledgement

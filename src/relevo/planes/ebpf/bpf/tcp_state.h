@@ -164,6 +164,12 @@ GLOBAL int change_state(__u32 number, __u32 previous, __u32 state)
 	else if (is_closed_state(state))
 		release_template(e, master);
 	bucket = e->server;
+	/*
+	 * A client's SYN has reopened a half-closed entry, which is the usual case of port reuse with DR and TUN. It is counted but not
+	 * scheduled, because a forged SYN would then move a connection that is still receiving data.
+	 */
+	if (is_half_open(state) && !is_half_open(previous))
+		count_connection(bucket);
 	server = bpf_map_lookup_elem(&servers, &bucket);
 	if (server && counts_generation(server, e->generation) && ((was ^ is) & CONNECTION_ACTIVE)) {
 		int step = is & CONNECTION_ACTIVE ? 1 : -1;
