@@ -18,6 +18,7 @@ from relevo.web.access_control import AccessPolicy
 from relevo.web.api_arguments import EventFilterArguments
 from relevo.web.api_events import EventEndpoints
 from relevo.web.api_routes import BASE
+from relevo.web.app import Application
 from relevo.web.daemon_client import MAX_REUSE_AGE_S
 from relevo.web.request_body import MAX_BODY
 from tests.unit.observe.test_health import DOWN, node, server, service
@@ -164,6 +165,14 @@ def test_scrape_accepts_a_recently_collected_snapshot():
     daemon = FakeDaemon()
     assert FakeClient(daemon, ALL)("/metrics").status == 200
     assert daemon.requests == [schema.Status(age_s=MAX_REUSE_AGE_S)]
+
+
+def test_scrapes_share_a_snapshot_only_with_each_other():
+    daemon = FakeDaemon()
+    client = FakeClient(daemon, ALL)
+    client.application = Application(daemon).with_access(ALL)
+    assert [client(path).status for path in (f"{BASE}/status", "/metrics", "/metrics")] == [200] * 3
+    assert daemon.requests == [schema.Status(age_s=MAX_REUSE_AGE_S)] * 2
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
