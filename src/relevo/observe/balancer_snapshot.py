@@ -118,13 +118,15 @@ class ServiceView(msgspec.Struct, frozen=True):
             yield self._server(service, key, endpoint, placeholder, in_plane[endpoint], unused, shares=shares, sorry=True)
 
     def _shares(self, key: ServiceKey, scheduler: str, in_plane: Mapping[Endpoint, ServerState]) -> _Shares:
-        rates = {endpoint: each for endpoint, each in self.rates.servers(key, self.now).items() if endpoint in in_plane}
-        weights = {endpoint: state.server.weight for endpoint, state in in_plane.items()}
-        if scheduler in EQUAL_SCHEDULERS:
-            weights = {endpoint: min(weight, 1) for endpoint, weight in weights.items()}
-        elif scheduler not in WEIGHTED_SCHEDULERS:
-            weights = {}
-        return _Shares(rates, _fractions({endpoint: each.connections for endpoint, each in rates.items()}), _fractions(weights))
+        measured, rates, connections, weights = self.rates.servers(key, self.now), {}, {}, {}
+        for endpoint, state in in_plane.items():
+            if (each := measured.get(endpoint)) is not None:
+                rates[endpoint], connections[endpoint] = each, each.connections
+            if scheduler in WEIGHTED_SCHEDULERS:
+                weights[endpoint] = state.server.weight
+            elif scheduler in EQUAL_SCHEDULERS:
+                weights[endpoint] = min(state.server.weight, 1)
+        return _Shares(rates, _fractions(connections), _fractions(weights))
 
     def _server(
         self,

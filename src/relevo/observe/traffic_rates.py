@@ -123,11 +123,7 @@ def _rates(readings: Sequence[tuple[float, _Counters | None]]) -> TrafficRates |
     """Return the rates over the newest run of readings without a gap or a reset; ``None`` if it has only one reading."""
     start = None
     for (_, newer), (at, older) in pairwise(readings):
-        if (
-            newer is None
-            or older is None
-            or any(new < old for new, old in zip(newer, older, strict=True) if old and new is not None)
-        ):
+        if newer is None or older is None or _has_decreased(newer, older):
             break
         start = at, older
     end_at, last = readings[0]
@@ -136,8 +132,12 @@ def _rates(readings: Sequence[tuple[float, _Counters | None]]) -> TrafficRates |
     seconds = end_at - start[0]
     return TrafficRates(
         **{
-            name: round((new - old) / seconds, 3)
+            name: 0.0 if new == old else round((new - old) / seconds, 3)  # ``round`` is slow, and many counters are constant
             for name, new, old in zip(TrafficRates.__struct_fields__, last, start[1], strict=True)
             if new is not None and old is not None
         }
     )
+
+
+def _has_decreased(newer: _Counters, older: _Counters) -> bool:
+    return newer != older and any(new < old for new, old in zip(newer, older, strict=True) if old and new is not None)

@@ -38,13 +38,15 @@ class UsageMeter:
         services, servers = {}, {}
         for state in observed:
             key = state.service.key
-            held = {server.server.endpoint: _held(server) for server in state.servers}
-            services[key] = max(sum(held.values()), self._services.get(key, 0))
-            previous = self._servers.get(key, {})
-            servers[key] = {endpoint: max(count, previous.get(endpoint, 0)) for endpoint, count in held.items()}
-            if absent := previous.keys() - held.keys():
+            previous, current, total = self._servers.get(key, {}), {}, 0
+            for server in state.servers:
+                held, endpoint = _held(server), server.server.endpoint
+                current[endpoint] = max(held, previous.get(endpoint, 0))
+                total += held
+            if not previous.keys() <= current.keys():
                 kept = configured(key)
-                servers[key] |= {endpoint: previous[endpoint] for endpoint in absent if endpoint in kept}
+                current |= {endpoint: peak for endpoint, peak in previous.items() if endpoint not in current and endpoint in kept}
+            services[key], servers[key] = max(total, self._services.get(key, 0)), current
         self._services, self._servers = services, servers
         peaks = {name: usage.peak for name, usage in self.node.items()}
         self.node = {name: _usage(used, peaks.get(name, 0), limit) for name, (used, limit) in resources.items()}
@@ -55,10 +57,16 @@ class UsageMeter:
 
     def service(self, state: ServiceState) -> Usage:
         """Return the total of the servers. A server with weight 0 adds no free capacity, so its limit is its current use."""
-        thresholds = [server.server.upper_threshold for server in state.servers if server.server.weight]
-        draining = sum(_held(server) for server in state.servers if not server.server.weight)
+        used, draining, thresholds = 0, 0, []
+        for server in state.servers:
+            held = _held(server)
+            used += held
+            if server.server.weight:
+                thresholds.append(server.server.upper_threshold)
+            else:
+                draining += held
         limit = sum(thresholds) + draining if thresholds and all(thresholds) else None
-        return _usage(sum(map(_held, state.servers)), self._services.get(state.service.key, 0), limit)
+        return _usage(used, self._services.get(state.service.key, 0), limit)
 
 
 def _held(state: ServerState) -> int:

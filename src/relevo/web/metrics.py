@@ -19,7 +19,7 @@ from relevo.observe.certificates import server_certificates
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.keepalived_dumps import NAMES, STATES, dropped, short_address
 from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
-from relevo.web.prometheus import MetricsWriter, Subjects, labels, unlabelled
+from relevo.web.prometheus import MetricsWriter, Subjects, escape, labels, unlabelled
 
 MAX_PROBLEM_SERIES: Final = 100
 """Maximum number of ``relevo_problem`` series per kind and level. One outage can affect thousands of subjects."""
@@ -267,12 +267,12 @@ def _names(writer: MetricsWriter, services: list[tuple[str, ServiceSnapshot]], s
     writer.gauge(
         "relevo_service_info",
         "1 for each virtual server that has a name, which is the label service_name.",
-        [(f"{series},{labels(service_name=each.display_name)}", 1) for series, each in services if each.display_name],
+        [(f'{series},service_name="{escape(each.display_name)}"', 1) for series, each in services if each.display_name],
     )
     writer.gauge(
         "relevo_server_info",
         "1 for each real server that has a name, which is the label server_name.",
-        [(f"{series},{labels(server_name=each.display_name)}", 1) for series, each in servers if each.display_name],
+        [(f'{series},server_name="{escape(each.display_name)}"', 1) for series, each in servers if each.display_name],
     )
 
 

@@ -21,10 +21,11 @@ Series = Iterable[tuple[str, float]]
 
 
 def labels(**values: object) -> str:
-    return ",".join(f'{name}="{_escape(str(value))}"' for name, value in values.items())
+    return ",".join(f'{name}="{escape(str(value))}"' for name, value in values.items())
 
 
-def _escape(value: str) -> str:
+def escape(value: str) -> str:
+    """Escape the value of a label."""
     return value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
 
 
@@ -37,7 +38,7 @@ class MetricsWriter:
     """The response to one scrape. Metrics appear in the order in which they are added."""
 
     def __init__(self) -> None:
-        self._lines: list[str] = []
+        self._metrics: list[bytes] = []  # encoded one by one, so that the lines of only one metric are in memory at a time
 
     def gauge(self, name: str, description: str, series: Series) -> None:
         self._add(name, description, "gauge", series)
@@ -51,12 +52,12 @@ class MetricsWriter:
         return Subjects(self, list(subjects))
 
     def encode(self) -> bytes:
-        return "\n".join([*self._lines, ""]).encode()
+        return b"".join(self._metrics)
 
     def _add(self, name: str, description: str, kind: str, series: Series) -> None:
-        self._lines += (f"# HELP {name} {description}", f"# TYPE {name} {kind}")
-        # ``int`` turns True and False into 1 and 0.
-        self._lines += [f"{name}{{{labelled}}} {value if type(value) is float else int(value)}" for labelled, value in series]
+        # The unary plus turns True and False into 1 and 0.
+        lines = [f"{name}{{{labelled}}} {+value}\n" for labelled, value in series]
+        self._metrics += (f"# HELP {name} {description}\n# TYPE {name} {kind}\n".encode(), "".join(lines).encode())
 
 
 class Subjects(Generic[Subject]):
@@ -64,7 +65,8 @@ class Subjects(Generic[Subject]):
 
     def __init__(self, writer: MetricsWriter, subjects: list[tuple[str, Subject]]) -> None:
         self._writer = writer
-        self._subjects = subjects
+        self._labels = [labelled for labelled, _ in subjects]
+        self._subjects = [subject for _, subject in subjects]
 
     def gauge(self, name: str, description: str, read: Callable[[Subject], float]) -> None:
         self._writer.gauge(name, description, self._series(read))
@@ -73,4 +75,4 @@ class Subjects(Generic[Subject]):
         self._writer.counter(name, description, self._series(read))
 
     def _series(self, read: Callable[[Subject], float]) -> Series:
-        return [(labelled, read(subject)) for labelled, subject in self._subjects]
+        return zip(self._labels, map(read, self._subjects), strict=True)

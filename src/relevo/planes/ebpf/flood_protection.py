@@ -34,6 +34,10 @@ MAX_OFFENDERS: Final = 5
 BATCH: Final = 4096
 """Entries of the map ``sources`` that one system call reads."""
 
+# Every snapshot tests these flags for every service, and an operation on an enum takes about a microsecond.
+_LIMITED: Final = int(ServiceFlag.LIMITED)
+_PROTECTED: Final = int(ServiceFlag.SYN_PROOF | ServiceFlag.LIMITED)
+
 
 class FloodProtection:
     """The flood protection of all services. ``number`` is always the index of a service in the maps."""
@@ -99,7 +103,7 @@ class FloodProtection:
 
     def state(self, number: int, flags: int) -> ShieldState | None:
         """Return the state and counters of a service's flood protection, or ``None`` if it has none."""
-        if not flags & (ServiceFlag.SYN_PROOF | ServiceFlag.LIMITED):
+        if not flags & _PROTECTED:
             return None
         challenge, limit = self._challenges[number], self._limits[number]
         until, now = challenge.until, self._instance.jiffies()  # read in this order, because a flood advances ``until``
@@ -123,7 +127,7 @@ class FloodProtection:
         )
 
     def refused_recently(self, number: int, flags: int) -> bool:
-        if not flags & ServiceFlag.LIMITED:
+        if not flags & _LIMITED:
             return False
         limit = self._limits[number]
         return bool(limit.refused) and self._age_s(limit.refused_at, self._instance.jiffies()) < RECENT_S

@@ -57,12 +57,11 @@ class HandshakeCounters:
     def refused(self, service: Service) -> dict[str, int]:
         """Return the counters of refused connections that are not 0, by reason."""
         value = self._refusals[service.number]
-        counts = {
-            RejectReason.NO_DESTINATION: service.value.refused,
-            RejectReason.TABLE_FULL: value.table_full,
-            RejectReason.NO_PORT: value.no_port,
-        }
-        return {reason.value: count for reason, count in counts.items() if count}
+        counts = (service.value.refused, value.table_full, value.no_port)
+        if not any(counts):
+            return {}
+        reasons = (RejectReason.NO_DESTINATION, RejectReason.TABLE_FULL, RejectReason.NO_PORT)
+        return {reason.value: count for reason, count in zip(reasons, counts, strict=True) if count}
 
     async def failing_servers(self) -> list[ServerKey]:
         """Wait for notifications from the programs, and return their servers."""

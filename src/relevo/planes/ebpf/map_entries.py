@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import struct
 from collections import Counter
+from collections.abc import Iterable
 from ipaddress import IPv4Address
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -16,6 +18,7 @@ import msgspec
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield, Tunnel
 from relevo.model.service_table import ServerEntry, ServiceEntry, Traffic
 from relevo.planes.ebpf.layout import (
+    Counters,
     SchedulerNumber,
     ServerValue,
     ServiceFlag,
@@ -42,6 +45,7 @@ HASH_SCHEDULERS: Final = frozenset((SchedulerNumber.SH, SchedulerNumber.DH, Sche
 
 _COUNTERS: Final = struct.Struct("<5Q")
 COUNTER_NAMES: Final = ("connections", "packets_in", "packets_out", "bytes_in", "bytes_out")
+_counter_values: Final = attrgetter(*COUNTER_NAMES)
 
 
 def known_scheduler(name: str) -> SchedulerNumber:
@@ -118,8 +122,19 @@ def counter_value(value: int) -> int:
 
 def traffic_of(per_cpu_values: bytes) -> Traffic:
     """Return the sum of the ``Counters`` of every CPU."""
-    sums = map(sum, zip(*_COUNTERS.iter_unpack(per_cpu_values), strict=True))
-    return Traffic(**dict(zip(COUNTER_NAMES, sums, strict=True)))
+    return _sum_counters(_COUNTERS.iter_unpack(per_cpu_values))
+
+
+def total_traffic(parts: Iterable[Traffic | Counters]) -> Traffic:
+    """Return the sum of one or more parts."""
+    return _sum_counters(map(_counter_values, parts))
+
+
+def _sum_counters(rows: Iterable[tuple[int, ...]]) -> Traffic:
+    connections, packets_in, packets_out, bytes_in, bytes_out = map(sum, zip(*rows, strict=True))
+    return Traffic(
+        connections=connections, packets_in=packets_in, packets_out=packets_out, bytes_in=bytes_in, bytes_out=bytes_out
+    )
 
 
 def family_of(key: ServiceKey) -> int:

@@ -69,6 +69,7 @@ from relevo.planes.ebpf.map_entries import (
     server_entry,
     service_entry,
     template_key,
+    total_traffic,
     traffic_of,
 )
 from relevo.planes.ebpf.mmap_array import MmapArray
@@ -602,11 +603,11 @@ class Table:
         ]
         unlisted = [*service.retained.values(), *(slot for server in service.all_servers() for slot in server.inherited)]
         # Removed servers are included, so that the totals never decrease.
-        parts = [*traffic, *(self._traffic(slot.number) for slot in unlisted), service.value.former]
+        parts: list[Traffic | Counters] = [*traffic, *(self._traffic(slot.number) for slot in unlisted), service.value.former]
         return ServiceState(
             service=service.entry,
             servers=tuple(reversed(servers)),
-            traffic=Traffic(**{name: sum(getattr(part, name) for part in parts) for name in COUNTER_NAMES}),
+            traffic=total_traffic(parts),
             refused=self.handshakes.refused(service),
             listening=NO_SPACE if service.dirty else "",
             shield=self._flood_protection.state(service.number, service.value.flags),
