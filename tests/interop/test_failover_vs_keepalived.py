@@ -52,10 +52,12 @@ def test_script_timing_expired_arp_entry_and_address_flush_are_no_worse_than_wit
 
 
 @pytest.mark.full
+@pytest.mark.alone  # its parallel clusters use both CPUs, which makes other tests time out
 def test_random_actions_are_no_worse_than_with_keepalived() -> None:
     assert_no_worse([scenario_of(seed) for seed in seeds(0, 40)])
 
 
 @pytest.mark.full
+@pytest.mark.alone  # its parallel clusters use both CPUs, which makes other tests time out
 def test_random_scenarios_match_the_simulator() -> None:
     assert_agree([trial_of(seed, keepalived) for seed in seeds(0, 30) for keepalived in ("", program("keepalived"))])

@@ -32,5 +32,6 @@ def test_partition_with_dedicated_heartbeat_network_is_not_worse() -> None:
 
 
 @pytest.mark.full
+@pytest.mark.alone  # its parallel clusters use both CPUs, which makes other tests time out
 def test_random_scenarios_are_not_worse_with_heartbeats() -> None:
     assert_not_worse(seeds(0, 40))

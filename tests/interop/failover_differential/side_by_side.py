@@ -17,8 +17,9 @@ from multiprocessing import get_context
 from random import Random
 
 from relevo.api import schema
+from relevo.api.client import send_request
 from relevo.sim.fault_events import Event, Fault
-from tests.interop.failover_differential.real_cluster import TOLERANCE_S, RealCluster, run_in_real_time
+from tests.interop.failover_differential.real_cluster import TIMEOUT_S, TOLERANCE_S, RealCluster, run_in_real_time
 from tests.interop.failover_differential.run_seeds import STAGGER_S
 
 FIRST, SECOND = "lb1", "lb2"
@@ -195,10 +196,20 @@ class _Pair(RealCluster):
         scripts = [self._record.scripts[node, name] for name in self._names]
         await self._wait_until(node, lambda: all(ran and ran[-1][1] in states for ran in scripts))
 
+    async def _wait_for_successor(self) -> None:
+        """The master rejects a planned failover until the ICMP errors from before the start of its peer have expired."""
+        async with asyncio.timeout(TIMEOUT_S):
+            while True:
+                snapshot = await asyncio.to_thread(send_request, self._directory / f"{FIRST}.run", schema.Status())
+                if not any(instance.no_successor for instance in snapshot.director.instances):
+                    return
+                await asyncio.sleep(0.2)
+
     async def _hand_over(self) -> dict[str, float]:
         if self._keepalived or self._scenario.action is Action.STOP:
             self._daemons[FIRST].terminate()
         else:
+            await self._wait_for_successor()
             await self._loop.run_in_executor(None, self._planned_failover, FIRST, schema.Failover("VI_1"))
         await self._wait_for(FIRST, "STOP", "BACKUP")
         await self._wait_for(SECOND, "MASTER")
