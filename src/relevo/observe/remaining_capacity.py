@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from relevo.model import Endpoint, ServerOverride
 from relevo.observe.health import DISABLED_MODES, MAX_LISTED
+from relevo.observe.service_names import labelled
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 
@@ -42,7 +43,7 @@ def remaining(snapshot: Snapshot, overrides: Iterable[ServerOverride]) -> list[R
     for virtual, real in overridden_servers(snapshot, overrides):
         active = real.active + (left[virtual.name].active if virtual.name in left else 0)
         left[virtual.name] = RemainingCapacity(
-            virtual.name, virtual.live_weight, virtual.quorum, active, virtual.uses_sorry_server
+            labelled(virtual.display_name, virtual.name), virtual.live_weight, virtual.quorum, active, virtual.uses_sorry_server
         )
     return list(left.values())
 

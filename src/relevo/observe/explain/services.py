@@ -15,6 +15,7 @@ from relevo.model.service_table import ShieldState
 from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
 from relevo.observe.explain.servers import why_idle
 from relevo.observe.health import MAX_LISTED
+from relevo.observe.service_names import server_label
 from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
 
 
@@ -60,7 +61,7 @@ def _idle_servers(virtual: ServiceSnapshot, now: float) -> Iterator[Sentence]:
     idle = [real for real in servers if real.unused or not real.gets_connections]
     if not idle:
         return
-    named = [Reason(Why.SUBJECT, (real.endpoint, why_idle(real, now))) for real in idle[:MAX_LISTED]]
+    named = [Reason(Why.SUBJECT, (server_label(real), why_idle(real, now))) for real in idle[:MAX_LISTED]]
     if len(idle) > MAX_LISTED:
         named.append(text_reason("…"))
     yield Sentence(
