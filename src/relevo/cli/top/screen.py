@@ -224,7 +224,7 @@ def _node_line(snapshot: Snapshot) -> Line:
 
 def _problem_lines(snapshot: Snapshot, width: int) -> Iterator[Line]:
     """Yield the worst problems, in at most two lines each."""
-    problems = health_of(snapshot).problems
+    problems = health_of(snapshot, with_names=True).problems
     for problem in truncate_fairly(problems, MAX_PROBLEMS):
         level = f"{problem.level.upper()} "
         first, *further = wrap(str(problem), max(MIN_TEXT_WIDTH, width - len(level))) or [""]
