@@ -164,7 +164,7 @@ def drill(
     if keep_logs:
         _make_log_directory(keep_logs)
     try:
-        with _plan_cluster(files, config_ids, backend, speed_up, console) as cluster:
+        with _plan_cluster(files, config_ids, backend, speed_up, console, keeps_limits=False) as cluster:
             outcomes = list(_drill(cluster, console))
             if keep_logs:
                 _keep_logs(cluster, keep_logs)
@@ -233,7 +233,14 @@ def _json_fields(outcome: StepResult) -> dict[str, Any]:
 
 
 def _plan_cluster(
-    files: tuple[str, ...], config_ids: tuple[str, ...], backend: str, speed_up: float, console: Console, *, web: bool = False
+    files: tuple[str, ...],
+    config_ids: tuple[str, ...],
+    backend: str,
+    speed_up: float,
+    console: Console,
+    *,
+    web: bool = False,
+    keeps_limits: bool = True,
 ) -> Cluster:
     """Return the cluster for these files without starting it, and print how it differs from a real deployment."""
     if len(config_ids) > len(files):
@@ -250,7 +257,9 @@ def _plan_cluster(
     if speed_up != 1.0:
         console.print(f"Speed-up: check intervals and persistence timeouts are divided by {speed_up:g}.", highlight=False)
     own_network = chosen.name != "loopback"
-    sanitised = [sanitise(flat_text(file, config_id), has_namespace=own_network) for file, config_id in nodes]
+    sanitised = [
+        sanitise(flat_text(file, config_id), has_namespace=own_network, keeps_limits=keeps_limits) for file, config_id in nodes
+    ]
     if ignored := sorted({keyword for copy in sanitised for keyword in copy.removed}):
         console.print(f"Keywords ignored to keep the lab isolated: {', '.join(ignored)}.", highlight=False)
     topology = plan_topology(

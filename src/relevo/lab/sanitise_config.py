@@ -48,6 +48,8 @@ NAMESPACE_ONLY_KEYWORDS: Final = {
     "vrrp_instance": "virtual_routes virtual_rules use_vmac use_vmac_addr use_ipvlan vrf no_accept strict_mode",
 }
 """Keywords, by block, that need a namespace: they change routes, interfaces, the firewall or IPVS, or name local addresses."""
+LIMIT_KEYWORDS: Final = {"virtual_server": "src_conn_rate src_conn_cur src_ipmask", "real_server": "uthreshold lthreshold"}
+"""Keywords, by block, that would refuse the drill's probes: one client opens 200 connections per second to time a failover."""
 
 
 class SanitisedConfig(msgspec.Struct, frozen=True):
@@ -57,23 +59,25 @@ class SanitisedConfig(msgspec.Struct, frozen=True):
     removed: frozenset[str]
 
 
-def sanitise(text: str, *, has_namespace: bool) -> SanitisedConfig:
+def sanitise(text: str, *, has_namespace: bool, keeps_limits: bool = True) -> SanitisedConfig:
     """Sanitise a text that has no includes. ``has_namespace`` is true if the director has its own network namespace."""
     tree = parse(text, "", lambda pattern, including: [], Diagnostics())
-    sanitiser = _Sanitiser(Edits(tree.sources[""]), has_namespace)
+    sanitiser = _Sanitiser(Edits(tree.sources[""]), has_namespace, keeps_limits)
     for statement in tree.statements:
         sanitiser.visit(statement, "", tcp=False)
     return SanitisedConfig(sanitiser.edits.apply(), frozenset(sanitiser.removed))
 
 
 class _Sanitiser:
-    def __init__(self, edits: Edits, has_namespace: bool) -> None:
+    def __init__(self, edits: Edits, has_namespace: bool, keeps_limits: bool) -> None:
         self.edits = edits
         self.removed: set[str] = set()
         self._has_namespace = has_namespace
         self._tables: list[Mapping[str, str]] = [EXTERNAL_KEYWORDS, SITE_KEYWORDS]
         if not has_namespace:
             self._tables.append(NAMESPACE_ONLY_KEYWORDS)
+        if not keeps_limits:
+            self._tables.append(LIMIT_KEYWORDS)
 
     def visit(self, statement: Statement, block: str, *, tcp: bool) -> None:
         if self._has_external_effect(statement, block):

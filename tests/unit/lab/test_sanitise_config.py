@@ -80,6 +80,12 @@ def test_misc_check_is_replaced_by_tcp_check() -> None:
     assert model(sanitised.text) == model(SERVICE % "TCP_CHECK { retry 4 }")
 
 
+@pytest.mark.parametrize(("keeps_limits", "removed"), [(True, set()), (False, {"src_conn_rate", "uthreshold"})])
+def test_connection_limits_are_removed_only_for_the_drill(keeps_limits: bool, removed: set[str]) -> None:
+    text = "virtual_server 192.0.2.80 80 {\n src_conn_rate 5\n real_server 192.0.2.11 80 {\n uthreshold 100\n }\n}\n"
+    assert sanitise(text, has_namespace=True, keeps_limits=keeps_limits).removed == removed
+
+
 def test_network_settings_are_removed_without_namespace() -> None:
     text = "global_defs {\nlvs_flush\nlvs_sync_daemon eth7 V\n}\nstatic_routes {\n10.1.0.0/16 via 10.9.0.1\n}\n"
     text += "vrrp_instance V {\ninterface eth7\nvirtual_router_id 1\nuse_vmac\nvirtual_ipaddress { 10.9.0.125 dev eth7 }\n}\n"
