@@ -203,6 +203,45 @@ def api(pair: Pair) -> Iterator[Figure]:
         yield from ((subject, "total", counters["connections"]), (subject, "entries", counters["usage"]["used"]))
 
 
+WEB_LABELS = {
+    "New connections/s": "connections",
+    "New conn/s": "connections",
+    "Open connections": "active",
+    "Open": "active",
+    "Traffic in": "bytes_in",
+    "Out": "bytes_out",
+    "Refused connections/s": "refused",
+    "Refused/s": "refused",
+    "Total": "total",
+    "Share": "share",
+    "expected": "expected_share",
+    "Connection limit": "limit_use",
+    "Limit used": "limit_use",
+}
+"""The quantity that follows each label in the tiles and table rows of the dashboard."""
+
+
+def figures_in_html(subject: str, fragment: str) -> Iterator[Figure]:
+    text = " ".join(re.sub("<[^>]*>", " ", re.sub(r'data-label="([^"]*)">', r">\1 ", fragment)).split())
+    figures = re.findall(rf"({'|'.join(WEB_LABELS)}):? ([\d.]+|\N{{EN DASH}}|not measured) ?([kM%]?)(bit/s)?", text)
+    assert len(figures) >= 4, text
+    for label, digits, prefix, bits in figures:
+        value = number(digits + prefix) if digits[0].isdigit() else None
+        yield subject, WEB_LABELS[label], value / 8 if bits else value
+    for count_in, count_out in re.findall(r"(\S+) packets/s in(?:, (\S+) out)?", text):
+        yield from ((subject, "packets_in", number(count_in)), (subject, "packets_out", number(count_out or None)))
+
+
+def dashboard(pair: Pair) -> Iterator[Figure]:
+    pages = {NODE: "/"} | {service: f"/service?name={service}" for service in SERVICES}
+    pages |= {server: f"/server?service={service}&name={server}" for server, service in SERVICE_OF.items()}
+    for subject, path in pages.items():
+        page = pair.page(path).decode()
+        yield from figures_in_html(subject, page.partition('<dl class="tiles"')[2].partition("</dl>")[0])
+        for name, row in re.findall(r'<th scope="row">.*?<a [^>]*>(\w+)</a>(.*?)</tr>', page, re.DOTALL):
+            yield from figures_in_html(name, row)
+
+
 GRAFANA = {
     "Clusters": ("nodes", "", "up", "up", "connections", "refused", "active", "bits_in", "limit_use"),
     "New connections": ("connections",),
@@ -247,7 +286,7 @@ def grafana(pair: Pair) -> Iterator[Figure]:
                 yield subject, quantity.replace("bits", "bytes"), None if value != value else value
 
 
-VIEWS: tuple[Callable[[Pair], Iterator[Figure]], ...] = (status, cluster_status, top, api, grafana)
+VIEWS: tuple[Callable[[Pair], Iterator[Figure]], ...] = (status, cluster_status, top, api, dashboard, grafana)
 
 
 # -- the reference ---------------------------------------------------------------------------------------------------------

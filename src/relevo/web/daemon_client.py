@@ -1,9 +1,9 @@
 """The web process's interface to the daemon, and its cache of the daemon's state.
 
-    browsers, Prometheus, scripts ─▶ cache ── Status, at most once a second ──▶ daemon
+    browsers, scripts ─▶ cache ── Status, at most once a second ──▶ daemon
 
-All clients share one ``SnapshotCache``, so the load on the daemon does not grow with their number. ``event_cache`` does the same
-for events.
+Pages and the API share one ``SnapshotCache``, and scrapes another, so the load on the daemon does not grow with the number of
+clients. ``event_cache`` does the same for events.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from relevo.web.snapshot_cache import CachedSnapshot
 A = TypeVar("A")
 
 MAX_AGE_S: Final = 1.0
-"""Maximum age of the cached snapshot. The daemon is queried at most once a second, regardless of the number of clients."""
+"""Maximum age of the cached snapshot. A cache queries the daemon at most once a second, regardless of the number of clients."""
 MAX_REUSE_AGE_S: Final = 0.5
 """Maximum age of a snapshot that the daemon may reuse from another request. It equals the pause between two collections."""
 

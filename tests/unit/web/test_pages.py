@@ -145,12 +145,13 @@ def test_overview_shows_the_master_the_slowest_server_the_last_failover_and_the_
     own, peer = (DirectorPeerSnapshot(name=name, services="", table="", heard_at=0, level="ok") for name in ("lb1", "lb2"))
     balancer = {"directors": (own, replace(peer, address="192.0.2.2")), "usage": {"connections": Usage(used=1, peak=1, limit=10)}}
     why = Reason(Why.MASTER_TIMED_OUT, ("192.0.2.2", "0.4 s", Reason(Why.DAEMON_DIED)))
-    virtual = shop(checked(1), checked(2, 2.5), usage=Usage(used=85, peak=90, limit=100))
+    virtual = shop(checked(1, usage=Usage(used=85, peak=90, limit=100)), checked(2, 2.5))
     text = text_of(page(node(virtual, balancer=balancer, router_id="lb1", **router(took_over_at=NOW, took_over=why))))
     assert "lb1 MASTER lb2 BACKUP" in text
+    assert "SLOW web2 (shop, 2500 ms)" in text
     assert "Slowest health checks web2 shop SLOW 2500 ms web1 shop 2 ms" in text
     assert re.search(r"Last failover lb2 → lb1 .* timed out after 0.4 s: its daemon crashed or was killed", text)
-    assert "Capacity used 85 % Open and recently closed connections of shop: 85 of 100" in text
+    assert "Capacity used 85 % Open and recently closed connections of web1: 85 of 100" in text
 
 
 def test_unknown_and_unmeasured_figures_are_not_shown_as_zero():

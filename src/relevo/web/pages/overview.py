@@ -67,7 +67,7 @@ async def overview(context: Context) -> Page:
         "timeline": timeline,
         "traffic": _traffic_chart(metric, timeline, services, context),
         "bands": timeline.role_bands(context.nodes),
-        "slow": sum(row.state == "SLOW" for service in services for row in service.servers),
+        "slow": [row for service in services for row in service.servers if row.state == "SLOW"],
         "slowest": heapq.nlargest(MAX_SLOWEST, timed, key=lambda row: row.of.check_duration_s or 0.0),
         "services": table(services, context.view, SORT_KEYS),
         "incidents": incidents(context.events, context.failovers)[:MAX_INCIDENTS],
@@ -85,13 +85,16 @@ def _with_links(listed: list[Condition], context: Context) -> list[tuple[Conditi
 
 
 def _nearest_limit(services: list[ServiceRow], context: Context) -> Capacity | None:
-    """Return the limit that is nearest to exhaustion: a resource of the data plane, or the ``uthreshold`` of a service."""
+    """Return the limit that is nearest to exhaustion: a resource of the data plane, or the ``uthreshold`` of a server."""
     limits = [
         Capacity(context.translate(RESOURCE_LABELS.get(name, name)), usage, "/cluster#limits")
         for name, usage in context.snapshot.balancer.usage.items()
     ]
-    label = context.translate("Open and recently closed connections of {service}")
-    limits += (Capacity(label.format(service=row.name), row.of.usage, row.link) for row in services if row.of.usage)
+    servers = ((row, usage) for service in services for row in service.servers if (usage := row.of.usage) and usage.limit)
+    if fullest := max(servers, key=lambda pair: pair[1].fraction or 0.0, default=None):
+        row, usage = fullest
+        label = context.translate("Open and recently closed connections of {server}").format(server=row.name)
+        limits.append(Capacity(label, usage, row.link))
     return max((each for each in limits if each.usage.limit), key=lambda each: each.usage.fraction or 0.0, default=None)
 
 
