@@ -149,7 +149,7 @@ def test_live_updates_preserve_selection_focus_and_checkboxes(web_cluster: Clust
         assert session.execute_script("return document.activeElement.value") == "half a wo"
         assert mark.is_selected()
         press(session, "Drain", within="//form[@id='selected']")
-        assert "Drain 192.168.6.5:80 (no new connections)?" in text(session)
+        assert "Drain 192.168.6.5:80, so that it receives no new connections?" in text(session)
         session.back()
         assert checkbox_of(session, "192.168.6.5:80"), "going back shows no resubmission prompt"
 

@@ -78,7 +78,7 @@ def test_top_shows_a_thousand_servers_and_keeps_the_last_state_when_the_daemon_d
         terminal.press("Enter", "/", "2.17", "Enter")
         wait_until(lambda: terminal.shows("127.0.2.17:9") and not terminal.shows("127.0.0.1:9 "), 10, "the search filters")
         terminal.press("d")
-        wait_until(lambda: terminal.shows("(no new connections)?"), 10, "the confirmation prompt is shown")
+        wait_until(lambda: terminal.shows("Remaining servers"), 10, "the confirmation prompt is shown")
         terminal.press("y")
         wait_until(lambda: terminal.shows("drained by"), 10, "the override is shown")
         terminal.press("u", "y")

@@ -17,7 +17,7 @@ from relevo.observe.service_names import server_label, service_label
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 PROMPTS: Final = {
-    "drain": "Drain {server} (no new connections)?",
+    "drain": "Drain {server}, so that it receives no new connections?",
     "maint": "Take {server} out of service and drop its connections?",
     "ready": "Return {server} to service, subject to its health checks?",
     "weight": "Set the weight of {server} to {weight}?",

@@ -1,7 +1,7 @@
 """Actions behind the dashboard's buttons: a confirmation page that shows the impact, then the change itself.
 
     GET /change?do=server&service=…&server=10.0.0.1:80&mode=drain
-        Drain 10.0.0.1:80 (no new connections)?  Active connections: 7.  Remaining servers: 1 (total weight 1).
+        Drain 10.0.0.1:80, so that it receives no new connections?  Active connections: 7.  Remaining servers: 1 …
     POST /do    …&mode=drain&once=Xy7…&known=1+False&sure=yes
         303, back to the page with the button; after a planned failover or a change on all nodes, to a page with the results
 

@@ -174,9 +174,10 @@ class Timeline:
             upper = " ".join(point(*pair) for pair in run)
             line += f"M{upper}h0"  # with round caps, a single point is drawn as a dot
             if stacked:
-                # The area ends on the curves below it, so that a peer that has become unreachable leaves no false dip.
-                first, after = run[0][0], run[-1][0] + 1
-                last = after if after < len(floor) and floor[after] else after - 1
+                # After a failover, the peer's rate is unknown up to one sample before this node's average rises. The area ends on
+                # the curves below it, because a gap there would look like an outage.
+                first, end = run[0][0], run[-1][0]
+                last = next((index for index in range(end + 1, min(end + 3, len(floor))) if floor[index]), end)
                 area += f"M{upper} {' '.join(point(index, floor[index]) for index in range(last, first - 1, -1))}z"
         return line, area
 

@@ -8,13 +8,15 @@ from statistics import median_low
 from typing import Final, NamedTuple
 from urllib.parse import urlencode
 
+from msgspec.structs import replace
+
 from relevo.model.active_problem import Condition
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, Why
 from relevo.model.subject import Subject
 from relevo.observe import explain
 from relevo.observe.health import DISABLED_MODES
-from relevo.observe.resolve import owned
+from relevo.observe.resolve import Resolved, owned
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 from relevo.web.flow_diagram import Box
@@ -161,12 +163,19 @@ def service_rows(snapshot: Snapshot, services: Sequence[ServiceSnapshot] | None 
     ]
 
 
-def link_to(problem: Condition, snapshot: Snapshot) -> str:
-    """Return the URL of the page for a problem's owner; empty for a problem of the whole node."""
-    owners = owned(snapshot, problem.owners)
+def with_links(problems: Sequence[Condition], snapshot: Snapshot) -> list[tuple[Condition, str]]:
+    """Return each problem with the URL of its owner's page; the URL is empty for a problem of the whole node."""
+    # One search of all services finds the few that each problem then has to search.
+    found = owned(snapshot, [owner for problem in problems for owner in problem.owners]) if problems else Resolved()
+    services = {id(service): service for service in (*found.services, *(server.service for server in found.servers))}
+    narrowed = replace(snapshot, balancer=replace(snapshot.balancer, services=tuple(services.values())))
+    return [(problem, _link_to(owned(narrowed, problem.owners)) if problem.owners else "") for problem in problems]
+
+
+def _link_to(owners: Resolved) -> str:
     if owners.services:
         return ServiceRow(owners.services[0]).link
     if owners.servers:
         service, server = owners.servers[0]
         return ServerRow(server, ServiceRow(service), "").link
-    return "/cluster" if problem.owners else ""
+    return "/cluster"

@@ -158,7 +158,8 @@ def with_servers(*servers) -> Screen:
 def test_drain_prompts_with_the_remaining_capacity():
     screen = press(with_servers(server(1, active=7), server(2)), "d")
     shown = "\n".join(text(screen, 79, 24))
-    assert "Drain 10.0.0.1:80 of TCP 192.0.2.80:80 (no new connections)?\nActive connections: 7.\nRemaining servers: 1" in shown
+    prompt = "Drain 10.0.0.1:80 of TCP 192.0.2.80:80, so that it receives no new connections?"
+    assert f"{prompt}\nActive connections: 7.\nRemaining servers: 1" in shown
     assert screen.pending_overrides == []
     assert press(screen, "y").pending_overrides == [schema.Server(service().name, "10.0.0.1:80", ServerMode.DRAIN)]
 

@@ -38,7 +38,7 @@ def test_action_requires_confirmation():
     daemon = FakeDaemon()
     client = FakeClient(daemon, ALL, referer="http://127.0.0.1:9165/service?name=x")
     confirmation = client(f"/change?{FORM}")
-    assert "Drain 10.0.0.1:80 (no new connections)?" in confirmation.body
+    assert "Drain 10.0.0.1:80, so that it receives no new connections?" in confirmation.body
     assert 'name="reason" value=""' in confirmation.body
     assert "Remaining servers: 0 (total weight 0)." in confirmation.body
     assert "TCP 192.0.2.0:80 will go down." in confirmation.body
@@ -62,7 +62,7 @@ def test_form_of_an_older_release_is_accepted():
 def test_several_servers_are_changed_at_once():
     daemon = FakeDaemon(snapshot(4))
     confirmation = FakeClient(daemon, ALL)(f"/change?{FORM}&server=10.0.0.2%3A80").body
-    assert "Drain 10.0.0.1:80, 10.0.0.2:80 (no new connections)?" in confirmation
+    assert "Drain 10.0.0.1:80, 10.0.0.2:80, so that it receives no new connections?" in confirmation
     assert "Remaining servers: 1 (total weight 1)." in confirmation
     FakeClient(daemon, ALL)("/do", "POST", f"{hidden(confirmation)}&sure=yes".encode())
     assert daemon.requests[-1] == replace(DRAIN, server="10.0.0.1:80,10.0.0.2:80")

@@ -31,6 +31,12 @@ def test_stacked_curve_starts_at_the_one_below_and_is_interrupted_by_an_unknown_
     assert chart.curves[1].texts == ["10", units.UNKNOWN, "5"]
 
 
+def test_area_of_a_lost_peer_ends_on_the_traffic_that_this_node_has_taken_over():
+    curves = [Curve("local", "", [0, 0, 20]), Curve("peer", "", [20, None, None])]
+    peer = timeline(Series(RATE, [0, 0, 20])).chart(Metric.CONNECTIONS, curves, stacked=True).curves[1]
+    assert (peer.line, peer.area) == ("M0,0h0", "M0,0 400,0 200,200 0,200z")
+
+
 def test_byte_rates_are_drawn_in_bits():
     chart = timeline(Series(RATE, [1])).chart(Metric.BYTES_IN, [Curve("a", "", [1_000_000])])
     assert (chart.grid[-1][1], chart.curves[0].texts) == ("8 Mbit/s", ["8 Mbit/s"])

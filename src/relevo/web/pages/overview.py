@@ -5,7 +5,6 @@ from __future__ import annotations
 import heapq
 from typing import Final, NamedTuple
 
-from relevo.model.active_problem import Condition
 from relevo.observe.chart_history import Metric, SeriesKey
 from relevo.observe.problem_grouping import truncate_fairly
 from relevo.observe.rate_history import MAX_SERVICES
@@ -14,7 +13,7 @@ from relevo.observe.usage import RESOURCE_LABELS
 from relevo.web.charts import COLOURS, Chart, Curve, Timeline, named_curves, remainder
 from relevo.web.incidents import incidents
 from relevo.web.page_context import Context, Page
-from relevo.web.rows import ServiceRow, link_to, service_rows
+from relevo.web.rows import ServiceRow, service_rows, with_links
 from relevo.web.snapshot_cache import natural_key
 from relevo.web.tables import SortKeys, table
 
@@ -56,7 +55,7 @@ async def overview(context: Context) -> Page:
     timed = (row for service in services for row in service.servers if row.of.up and row.of.check_duration_s is not None)
     rates = [node.rate for node in context.nodes if node.is_local or node.report]
     values = {
-        "problems": _with_links(truncate_fairly(context.health.problems, MAX_PROBLEMS), context),
+        "problems": with_links(truncate_fairly(context.health.problems, MAX_PROBLEMS), context.snapshot),
         "cluster_rate": sum(filter(None, rates)) if len(rates) > 1 and None not in rates else None,
         "open": sum(row.open for row in services),
         "servers_up": sum(row.up for row in services),
@@ -77,11 +76,7 @@ async def overview(context: Context) -> Page:
 
 async def problems(context: Context) -> Page:
     page = table(context.health.problems, context.view)
-    return Page("problems", context.translate("Problems"), {"page": page, "problems": _with_links(page.rows, context)})
-
-
-def _with_links(listed: list[Condition], context: Context) -> list[tuple[Condition, str]]:
-    return [(problem, link_to(problem, context.snapshot)) for problem in listed]
+    return Page("problems", context.translate("Problems"), {"page": page, "problems": with_links(page.rows, context.snapshot)})
 
 
 def _nearest_limit(services: list[ServiceRow], context: Context) -> Capacity | None:
