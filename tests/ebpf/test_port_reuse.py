@@ -170,7 +170,12 @@ def test_connection_that_reuses_a_half_closed_entry_is_counted_once(
 
 @methods
 def test_forged_syn_does_not_move_or_end_a_half_closed_connection(director: Director, forwarding: Forwarding) -> None:
+    def acknowledge() -> tuple[int, bytes, bytes]:
+        """Return the forwarded ACK without the bytes from the IP ID to the checksum, which vary in a tunnel header."""
+        verdict, frame = director.run(syn(flags="A"))
+        return verdict, frame[: ETHERNET + 4], frame[ETHERNET + 12 :]
+
     half_close(director, forwarding)
-    acknowledgement = director.run(syn(flags="A"))
+    acknowledgement = acknowledge()
     director.run(syn())
-    assert director.run(syn(flags="A")) == acknowledgement
+    assert acknowledge() == acknowledgement
