@@ -230,6 +230,7 @@ def test_pages_work_without_javascript_and_in_spanish(web_cluster: Cluster) -> N
         assert "192.168.6.5:80 UP" in text(session)
         session.find_element("link text", "English").click()
         assert "Real servers" in text(session)
+        assert "lb_algo wrr lb_kind NAT" in text(session), "the effective configuration is shown"
 
 
 def test_phone_layout_shows_failure_reasons_and_a_degraded_service(web_cluster: Cluster) -> None:
