@@ -13,6 +13,13 @@ def with_legacy_keys(configuration: dict[str, Any]) -> dict[str, Any]:
         interfaces = (tracker for tracker in instance["tracked"] if tracker["kind"] == "interface")
         instance["track_interfaces"] = [{name: tracker[name] for name in ("name", "weight", "reverse")} for tracker in interfaces]
     for service in configuration["virtual_servers"]:
+        service["members"] = [each for member in service["members"] for each in _for_each_port(member)]
         for check in (check for server in service["real_servers"] for check in server["checks"] if check["type"] == "HTTP_GET"):
             check["fast_recovery"] = False  # each check always requests all of its URLs
     return configuration
+
+
+def _for_each_port(member: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return a member for each port of a range, as earlier releases listed them. ``port_ranges`` has the ranges."""
+    ports = range(member["endpoint"]["port"], member["last_port"] + 1)
+    return [member | {"endpoint": member["endpoint"] | {"port": port}, "last_port": 0} for port in ports] or [member]
