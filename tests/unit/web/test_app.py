@@ -152,6 +152,11 @@ def test_daemon_errors_map_to_http_statuses(kind, status):
     assert FakeClient(daemon, ALL)("/").status == 503
 
 
+@pytest.mark.parametrize(("path", "allowed"), [("/access", "GET, HEAD, POST"), ("/reload", "POST")])
+def test_wrong_method_response_lists_all_methods_of_the_path(path, allowed):
+    assert FakeClient(FakeDaemon(), ALL)(BASE + path, "OPTIONS").headers["allow"] == allowed
+
+
 def test_metrics_parse_as_prometheus_text():
     text = FakeClient(FakeDaemon(), ALL)("/metrics").body
     samples = {sample.name: sample for family in text_string_to_metric_families(text) for sample in family.samples}
