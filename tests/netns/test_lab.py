@@ -175,6 +175,7 @@ def test_drill_passes_with_bgp_ecmp() -> None:
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("lone_host")  # a shared cluster on the loopback backend may have the same addresses
 def test_drill_passes_with_client_server_and_heartbeat_networks(stage_name: str, tmp_path: Path) -> None:
     for priority in ("150", "100"):
         (tmp_path / priority).write_text(THREE_NETWORKS.replace("PRIORITY", priority))
