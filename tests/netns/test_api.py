@@ -36,6 +36,11 @@ expected-statuses = ["400", "401", "403", "404", "405", "406", "409", "413", "41
 [[operations]]
 include-path = "/api/v1/trace"
 checks.positive_data_acceptance.expected-statuses = ["2xx", "400", "409"]
+
+# A schema cannot limit the size of a body, and the longest valid lists of prefixes exceed the limit.
+[[operations]]
+include-path = "/api/v1/access"
+checks.positive_data_acceptance.expected-statuses = ["2xx", "409", "413"]
 """
 """The statuses that Schemathesis accepts as a rejection, plus 413: an oversized list is rejected by length before it is parsed.
 
