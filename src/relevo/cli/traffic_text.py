@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from relevo.observe.rate_history import scaled
 from relevo.observe.snapshot import BalancerSnapshot, ServerSnapshot, TrafficRates, Usage
 from relevo.observe.usage import RESOURCE_LABELS
 
 
 def format_size(count: float) -> str:
     """Return a number in about three digits, such as ``1.2k``."""
-    return "".join(scaled(count))
+    for prefix in ("", "k", "M", "G"):
+        if count < 1000:
+            return f"{count:.1f}{prefix}" if prefix and count < 100 else f"{count:.0f}{prefix}"
+        count /= 1000
+    return f"{count:.1f}T"
 
 
 def format_share(server: ServerSnapshot) -> str:

@@ -38,15 +38,6 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
 _FIELDS: Final = len(Sample.__struct_fields__)
 
 
-def scaled(count: float) -> tuple[str, str]:
-    """Return a count in about three digits, and its decimal prefix: ``("1.2", "k")``, ``("480", "M")``, ``("12", "")``."""
-    for prefix in ("", "k", "M", "G"):
-        if count < 1000:
-            return (f"{count:.1f}" if prefix and count < 100 else f"{count:.0f}"), prefix
-        count /= 1000
-    return f"{count:.1f}", "T"
-
-
 class Rates:
     """The samples by ``title`` of a virtual server, oldest first."""
 

@@ -8,6 +8,7 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from relevo.api import schema
+from relevo.fsm.server_health import MAX_WEIGHT
 from relevo.model import ServerMode
 from relevo.model.service_table import SyncState
 from relevo.observe.explain import Sentence
@@ -34,7 +35,6 @@ BUTTONS: Final = {
     "alert": "Send",
 }
 """The label of the button that confirms a change, by mode or action."""
-MAX_WEIGHT: Final = 65_535
 
 Form = Mapping[str, Sequence[str]]
 """A submitted form: the values of each field."""

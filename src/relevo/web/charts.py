@@ -129,8 +129,9 @@ class Timeline:
         step_s = self._range.tick_s
         return range(math.ceil(self._start / step_s) * step_s, int(self._end) + 1, step_s)
 
-    def has(self, key: SeriesKey) -> bool:
-        return key in self._series
+    def lacks(self, keys: Iterable[SeriesKey]) -> bool:
+        """Whether there are samples, but not of all of these series."""
+        return bool(self.times) and not all(key in self._series for key in keys)
 
     def values(self, key: SeriesKey) -> list[float | None]:
         """Return the value of a series at each point."""

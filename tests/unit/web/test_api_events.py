@@ -108,10 +108,10 @@ def test_invalid_time_is_rejected_with_examples() -> None:
 def test_events_page_parses_times_in_the_browser_time_zone(east: int, shown: bool) -> None:
     minute = time.strftime("%Y-%m-%dT%H:%M", time.gmtime(NOW))
     page = FakeClient(FakeDaemon(), ALL)(f"/events?since={minute}&until={minute}&zone={east}").body
-    assert ("No events." not in page) is shown
+    assert (">MASTER</span></td>" in page) is shown
 
 
 @pytest.mark.parametrize(("query", "shown"), [(f"since={NOW:.0f}", True), (f"since={NOW + 1:.0f}", False), ("until=2h", False)])
 def test_events_page_filters_by_period(query: str, shown: bool) -> None:
     for path in (f"/events?{query}", f"/changes?of=/events?{query}"):
-        assert ("No events." not in FakeClient(FakeDaemon(), ALL)(path).body) is shown
+        assert (">MASTER</span></td>" in FakeClient(FakeDaemon(), ALL)(path).body) is shown

@@ -79,6 +79,15 @@ def test_invalid_url_parameter_is_handled(path: str, status: int) -> None:
     assert FakeClient(FakeDaemon())(path).status == status
 
 
-def test_connections_page_shows_an_error_instead_of_a_zero_count() -> None:
-    page = FakeClient(FakeDaemon())("/connections?client=10.0.0.999").body
-    assert ('role="alert"' in page, "No connections." in page) == (True, False)
+class DaemonWithoutConnections(FakeDaemon):
+    async def request(self, request: schema.Request) -> bytes:
+        if isinstance(request, schema.Connections):
+            raise ControlError("the balancer does not respond")
+        return await super().request(request)
+
+
+@pytest.mark.parametrize(("query", "error"), [("", "the balancer does not respond"), ("?client=10.0.0.999", "10.0.0.999")])
+def test_connections_page_shows_an_error_instead_of_a_zero_count(query: str, error: str) -> None:
+    page = FakeClient(DaemonWithoutConnections())(f"/connections{query}").body
+    assert error in page.partition('role="alert"')[2]
+    assert ("<h1>Connections</h1>" in page, "No connections." in page) == (True, False)

@@ -160,6 +160,11 @@ def test_unknown_and_unmeasured_figures_are_not_shown_as_zero():
     assert "Traffic in 8 kbit/s Out: not measured" in text_of(page(node(direct), SHOP))
 
 
+def test_overview_shows_the_rate_of_each_service_that_has_one():
+    state = node(shop(checked(1), rates=TrafficRates(connections=5)), service(server(1), port=81))
+    assert re.findall(r'data-label="New conn/s">([^<]*)', page(state)) == ["5", UNKNOWN]
+
+
 def test_ipv6_server_is_displayed_with_brackets():
     assert row_keys(page(node(shop(server(1, address="2001:db8::2"))), "/")) == ["TCP 192.0.2.80:80"]
     assert ">[2001:db8::2]:80</a>" in page(node(shop(server(1, address="2001:db8::2"))), SHOP)

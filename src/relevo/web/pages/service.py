@@ -64,7 +64,7 @@ async def service(context: Context) -> Page:
         "methods": ["proxy"] if snapshot.balancer.plane == "proxy" else sorted({real.forwarding for real in row.of.servers}),
         "timeline": timeline,
         "charts": charts,
-        "lacks_history": bool(timeline.times) and not all(map(timeline.has, _series_of(drawn))),
+        "lacks_history": timeline.lacks(_series_of(drawn)),
         "servers": table(matching, context.view, SORT_KEYS),
         "settings": (await context.settings(schema.Settings(row.of.name))).blocks,
         "events": _events(row.title, context),
@@ -89,7 +89,7 @@ async def server(context: Context) -> Page:
             (label, timeline.chart(metric, _curves(metric, timeline, [row]), stacked=True))
             for metric, label in SERVER_CHARTS.items()
         ],
-        "lacks_history": bool(timeline.times) and not all(map(timeline.has, _series_of([row]))),
+        "lacks_history": timeline.lacks(_series_of([row])),
         "settings": () if row.of.sorry else (await context.settings(schema.Settings(parent.of.name, endpoint))).blocks,
         "events": _events(subject, context),
     }
@@ -130,6 +130,6 @@ def _chart_by_server(metric: Metric, timeline: Timeline, row: ServiceRow, drawn:
     curves = _curves(metric, timeline, drawn)
     if metric is Metric.CHECK_DURATION:
         return timeline.chart(metric, curves)
-    if len(drawn) < len(row.servers) or not all(map(timeline.has, _series_of(drawn))):
+    if len(drawn) < len(row.servers) or timeline.lacks(_series_of(drawn)):
         curves.append(remainder(context.translate("Other servers"), timeline.values(SeriesKey(metric, row.title)), curves))
     return timeline.chart(metric, curves, stacked=True)
