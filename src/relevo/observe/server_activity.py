@@ -14,7 +14,7 @@ from relevo.model import Forwarding, ServerOverride
 from relevo.model.server_activity import ServerActivity
 from relevo.model.service_table import ConnectionFilter
 from relevo.observe.remaining_capacity import overridden_servers
-from relevo.observe.service_names import served_ports
+from relevo.observe.service_names import served_ports, server_label, service_label
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 AWAITS_SERVER_FIN: Final = "CLOSE_WAIT"
@@ -74,7 +74,7 @@ class ActivityReader:
         # The results of suspended checks cannot change until the node becomes master.
         checked = [(service, real) for service, real in self._standby if not any(check.suspended for check in real.checks)]
         not_serving = (
-            f"{server.endpoint} of {service.name}: {why}"
+            f"{_label(service, server)}: {why}"
             for service, server in (*self._active, *checked)
             if (why := _why_not_serving(server))
         )
@@ -82,9 +82,13 @@ class ActivityReader:
             open=sum(server.established for _, server in self._active) + awaiting_fin,
             unconfirmed=sum(counts.values()) - awaiting_fin + half_open + one_way + copies,
             traffic=sum(real.packets_in + real.packets_out + real.bytes_in + real.bytes_out for _, real in servers),
-            accepting=next((f"{real.endpoint} of {service.name}" for service, real in servers if real.gets_connections), ""),
+            accepting=next((_label(service, real) for service, real in servers if real.gets_connections), ""),
             not_serving=next(not_serving, "") if servers else "the server is no longer configured",
         )
+
+
+def _label(service: ServiceSnapshot, server: ServerSnapshot) -> str:
+    return f"{server_label(server)} of {service_label(service)}"
 
 
 def _why_unknown(snapshot: Snapshot) -> str:

@@ -176,7 +176,7 @@ def test_duration_of_a_slow_reading_does_not_count_as_idle():
         ("TIME_WAIT", {"active": 0, "inactive": 3}, "0 connections left"),
         ("", {"active": 0, "inactive": 3, "forwarding": "DR"}, UNCONFIRMED),
         ("", {"active": 3, "half_open": 3}, UNCONFIRMED),
-        ("", {"active": 0, "weight": 1}, f"{SERVER} of {NAME} still receives new connections"),
+        ("", {"active": 0, "weight": 1}, f"{SERVER} of TCP {SERVICE} still receives new connections"),
     ],
 )
 def test_wait_depends_on_the_connection_state(state, changes, left, monkeypatch):
@@ -185,7 +185,7 @@ def test_wait_depends_on_the_connection_state(state, changes, left, monkeypatch)
     assert done.stdout.splitlines()[-1] == left
 
 
-FAILED_CHECK = f"not in service: {SERVER} of {NAME}: {REFUSED.kind}: {REFUSED.last_result}"
+FAILED_CHECK = f"not in service: {SERVER} of TCP {SERVICE}: {REFUSED.kind}: {REFUSED.last_result}"
 
 
 @pytest.mark.parametrize(
@@ -195,7 +195,8 @@ FAILED_CHECK = f"not in service: {SERVER} of {NAME}: {REFUSED.kind}: {REFUSED.la
         (real(1, weight=0, declared_weight=0), 0, "in service"),
         (real(1, **DOWN), 1, FAILED_CHECK),
         (real(1, checks=(replace(REFUSED, up=True, failures=1),)), 1, FAILED_CHECK),
-        (DRAINED, 1, f"not in service: {SERVER} of {NAME}: it is set to drain"),
+        (DRAINED, 1, f"not in service: {SERVER} of TCP {SERVICE}: it is set to drain"),
+        (replace(DRAINED, display_name="web1"), 1, f"not in service: web1 ({SERVER}) of TCP {SERVICE}: it is set to drain"),
         (real(2), 1, "not in service: the server is no longer configured"),
     ],
 )
