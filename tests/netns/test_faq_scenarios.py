@@ -46,7 +46,7 @@ QUESTIONS = (
         on_backup=True,
     ),
     Question("When would it take over?", "explain VI_1", "If the master stops advertising, this node takes over", on_backup=True),
-    Question("Who drained this server?", "explain 192.168.6.5", "Drained by anna", lambda scenario: scenario.drain()),
+    Question("Who drained this server?", "explain 192.168.6.5", "drained by anna", lambda scenario: scenario.drain()),
     Question("Why is it out of the pool?", "explain 192.168.6.4", "TCP_CHECK", lambda scenario: scenario.stop_servers(1)),
     Question(
         "Why do clients see the sorry server?",

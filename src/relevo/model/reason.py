@@ -154,6 +154,9 @@ class Why(enum.StrEnum):
     """The values are the last response of an agent, and the reason why there is no newer one."""
     # -- why a server that is up receives no new connections
     OVERRIDDEN = "ordered", "administrative override: {}"
+    DRAINED_BY = "drained_by", "drained by {}, {} ago"
+    DISABLED_BY = "disabled_by", "taken out of service by {}, {} ago"
+    SET_BY = "set_by", "set to {} by {}, {} ago"
     DECLARED_WITHOUT_WEIGHT = "declared_without_weight", "its configured weight is 0"
     CHECKED_WITHOUT_WEIGHT = "checked_without_weight", "{} has set its weight to 0"
     AWAITS_CHECKS = "awaits_checks", "waiting for the first health check results"

@@ -5,7 +5,7 @@ import pytest
 
 from relevo.model.reason import Reason, Why
 from relevo.model.service_table import ShieldState
-from relevo.observe.explain import explain, override_text
+from relevo.observe.explain import explain, remarks
 from relevo.observe.explain import server as explain_server
 from relevo.observe.explain import service as explain_service
 from relevo.observe.snapshot import (
@@ -44,17 +44,18 @@ def test_sender_of_dropped_adverts_is_shown_while_recent():
 
 
 @pytest.mark.parametrize(
-    ("order", "said"),
-    [("drain", "Drained by anna"), ("maint", "Taken out of service by anna"), ("weight 7", "Set to weight 7 by anna")],
+    ("order", "phrase"),
+    [("drain", "drained by anna"), ("maint", "taken out of service by anna"), ("weight 7", "set to weight 7 by anna")],
 )
-def test_override_is_explained_with_user_time_and_reason(order, said):
+def test_override_is_explained_with_user_time_and_reason(order, phrase):
     real = server(1, order=order, ordered_by="anna", ordered_at=NOW - 720, order_reason="disk swap", weight=0)
     sentences = [str(sentence) for sentence in explain_server(real, NOW)]
-    assert sentences[1] == f"{said}, 12 min 0 s ago: disk swap."
+    override = f"{phrase}, 12 min 0 s ago: disk swap"
+    assert sentences[1] == f"It was {override}."
     assert sentences[2].endswith("until you run relevo server … ready.")
-    assert override_text(real, NOW) == f"{said[0].lower()}{said[1:]}, 12 min 0 s ago: disk swap"
+    assert list(map(str, remarks(real, NOW))) == [override]
     ((_, sentences),) = explain(node(service(real, server(2))), "192.0.2.80:80")
-    assert str(sentences[-1]) == f"1 of 2 servers receive no new connections: 10.0.0.1:80 {override_text(real, NOW)}."
+    assert str(sentences[-1]) == f"1 of 2 servers receive no new connections: 10.0.0.1:80 {override}."
 
 
 def test_sorry_server_is_not_counted_among_idle_servers():
@@ -65,9 +66,9 @@ def test_sorry_server_is_not_counted_among_idle_servers():
 
 def test_override_without_reason_or_user_is_explained():
     real = server(1, order="drain", ordered_by="anna", ordered_at=NOW - 5)
-    assert override_text(real, NOW) == "drained by anna, 5.0 s ago"
+    assert list(map(str, remarks(real, NOW))) == ["drained by anna, 5.0 s ago"]
     previous = server(1, order="drain")
-    assert override_text(previous, NOW) == "drain"
+    assert remarks(previous, NOW) == ["drain"]
     assert "It is set to drain by relevo server, which overrides its health checks." in map(str, explain_server(previous, NOW))
 
 

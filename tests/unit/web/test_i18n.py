@@ -118,6 +118,12 @@ def test_sentence_and_nested_reasons_are_translated_but_names_are_not():
     ]
 
 
+def test_override_is_translated_but_its_reason_is_not():
+    drained = server(1, order="drain", ordered_by="anna", ordered_at=NOW - 5, order_reason="disk swap")
+    (remark,) = explain.remarks(drained, NOW)
+    assert translate_message(remark, "es") == "drenado por anna, hace 5.0 s: disk swap"
+
+
 @pytest.mark.parametrize("text", SPANISH)
 def test_translation_has_the_same_placeholders(text):
     assert set(re.findall(r"{\w*}", text)) == set(re.findall(r"{\w*}", SPANISH[text]))

@@ -11,7 +11,7 @@ sentence may be reworded, together with its translation in ``web/locale``: progr
 
 from relevo.observe.explain.routers import WAITING, instance, recently_dropped, route
 from relevo.observe.explain.sentence import Sentence, format_duration, format_milliseconds
-from relevo.observe.explain.servers import override_text, remarks, server, state_of_server
+from relevo.observe.explain.servers import remarks, server, state_of_server
 from relevo.observe.explain.services import (
     firewall,
     inactive_instance,
@@ -35,7 +35,6 @@ __all__ = [
     "instance",
     "is_filtering",
     "not_master_here",
-    "override_text",
     "recently_dropped",
     "remarks",
     "route",

@@ -2,7 +2,7 @@
 
 Three things determine whether a server receives connections. The sentences follow this order:
 
-    override      Drained by anna, 12 min 0 s ago: disk swap.
+    override      It was drained by anna, 12 min 0 s ago: disk swap.
     data plane    Its weight in the data plane is 0 (configured: 2). Active connections: 14.
     checks        TCP_CHECK 10.0.0.4:80 succeeded 1.2 s ago: ok.
 """
@@ -23,10 +23,11 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
         yield Sentence("It was discovered through {source}.", source=real.source)
     if real.sorry:
         yield Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")
-    if real.order:
-        yield _override(real, now)
     if real.ordered_at is not None:
+        yield Sentence("It was {override}.", override=describe_override(real, now))
         yield Sentence("This overrides its health checks until you run relevo server … ready.")
+    elif real.order:
+        yield Sentence("It is set to {order} by relevo server, which overrides its health checks.", order=real.order)
     if real.kept:
         yield Sentence("Its checks fail, but it stays in service because too many other servers are down (max_unavailable).")
     if real.grows:
@@ -77,20 +78,6 @@ def _certificates(real: ServerSnapshot) -> Iterator[Sentence]:
         )
 
 
-def _override(real: ServerSnapshot, now: float) -> Sentence:
-    """Describe an override with its author, time and reason. Older releases stored only the mode."""
-    if real.ordered_at is None:
-        return Sentence("It is set to {order} by relevo server, which overrides its health checks.", order=real.order)
-    reason = f": {real.order_reason}" if real.order_reason else ""
-    values = {"who": real.ordered_by, "time": format_duration(now - real.ordered_at), "reason": reason}
-    match real.order:
-        case "drain":
-            return Sentence("Drained by {who}, {time} ago{reason}.", **values)
-        case "maint":
-            return Sentence("Taken out of service by {who}, {time} ago{reason}.", **values)
-    return Sentence("Set to {order} by {who}, {time} ago{reason}.", order=real.order, **values)
-
-
 def _check(check: CheckSnapshot, now: float) -> Sentence:
     if check.cannot_run:
         return Sentence(
@@ -124,28 +111,35 @@ def state_of_server(real: ServerSnapshot) -> str:
 
 def remarks(real: ServerSnapshot, now: float) -> list[Reason | str]:
     """Return the remarks for a server's table row: its override, and why it is unused."""
-    candidates = (override_text(real, now), "" if is_disabled(real) else real.unused)
+    candidates = (describe_override(real, now), "" if is_disabled(real) else real.unused)
     return [remark for remark in candidates if remark]
 
 
 def why_idle(real: ServerSnapshot, now: float) -> Reason | str:
     """Return a phrase that explains why a server receives no new connections."""
     if is_disabled(real):
-        return override_text(real, now)
+        return describe_override(real, now)
     if real.unused:
         return real.unused
     failed = next((check for check in real.checks if not check.up), None)
     if failed is None:  # an older daemon reports no reason
-        return override_text(real, now) or "weight 0"
+        return describe_override(real, now) or "weight 0"
     return Reason(Why.OF, (failed.kind, failed.why or failed.last_result or "-"))
 
 
-def override_text(real: ServerSnapshot, now: float) -> str:
-    """Return a phrase that describes the override: ``drained by anna, 12 min ago: disk swap``."""
+def describe_override(real: ServerSnapshot, now: float) -> Reason | str:
+    """Return a phrase such as ``drained by anna, 12 min ago: disk swap``. Older releases stored only the mode."""
     if real.ordered_at is None:
         return real.order
-    text = str(_override(real, now)).removesuffix(".")
-    return text[:1].lower() + text[1:]
+    values = (real.ordered_by, format_duration(now - real.ordered_at))
+    match real.order:
+        case "drain":
+            phrase = Reason(Why.DRAINED_BY, values)
+        case "maint":
+            phrase = Reason(Why.DISABLED_BY, values)
+        case _:
+            phrase = Reason(Why.SET_BY, (real.order, *values))
+    return Reason(Why.OF, (phrase, real.order_reason)) if real.order_reason else phrase
 
 
 def is_disabled(real: ServerSnapshot) -> bool:
