@@ -147,6 +147,9 @@ class Services:
         service, endpoint, name = runner.key
         pool = self.pools[service]
         was_up = name not in pool.servers[endpoint].failing
+        if statuses and not runner.machine.up and pool.servers[endpoint].awaits_first_result:
+            # Report the server's first failure even if the check was already down: a check that a reload adds starts so.
+            statuses = [checking.CheckStatus(up=False, reason=runner.down_reason)]
         for status in statuses:
             match status:
                 case checking.CheckStatus(up=up, reason=reason):

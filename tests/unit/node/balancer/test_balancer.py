@@ -322,6 +322,13 @@ def test_first_check_failure_with_alpha_is_reported_after_a_reload(before):
     ]
 
 
+def test_first_check_failure_with_alpha_is_reported_if_a_reload_has_replaced_the_check():
+    scenario = Scenario(service(server(1, tcp(1, alpha=True))), dead=[at(1)])
+    scenario.reload(service(server(1, http(1))))
+    scenario.wait(30.0)
+    assert scenario.events() == [ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "HTTP_GET", because("connection refused"))]
+
+
 def test_shutdown_notifies_live_servers_of_omega_services():
     scenario = Scenario(service(server(1), server(2), omega=True), dead=[at(2)]).wait(8.0)
     assert scenario.host.balancer.services.shutdown_notice() == {NAME: ("[10.0.0.1]:tcp:80",)}
