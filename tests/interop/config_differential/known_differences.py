@@ -67,7 +67,7 @@ def _server(lines: str, service_lines: str = "", head: str = "10.0.0.1 80", serv
 
 _MISSING_SCRIPT: Final = (
     r"^\s*\"?(script|notify(?!_fifo|_priority)\w*|misc_path|quorum_(up|down))\"? +"
-    rf"(?![\"']?({DIRECTORY}/(check|notify|scripts/[\w.-]+)|/bin/(true|echo|sleep)|sleep)([\s\"']|$))"
+    rf"(?![\"']?({DIRECTORY}/(check|notify|scripts/[\w.-]+)|/bin/(true|echo|sleep)|sleep)[\"']*(\s|$))"
 )
 VALUE_REQUIRED: Final = (
     *("script_user", "user", "net_namespace", "instance", "ca", "certificate", "key", "password"),
@@ -323,6 +323,30 @@ KNOWN_DIFFERENCES: Final = (
         "",
         line=r"^\s*vrrp_strict +(?!(on|true|yes)\b)[^\s#!]",
         reported_as="invalid boolean value",
+    ),
+    KnownDifference(
+        "`misc_path COMMAND USER [GROUP]`",
+        _server("MISC_CHECK {; misc_path /bin/true daemon; }"),
+        "check .*script",
+        diagnostic="if that user exists; keepalived ignores the word",
+    ),
+    KnownDifference(
+        "`persistence_granularity` with a non-contiguous netmask",
+        _server("", "persistence_granularity 255.0.255.0"),
+        "persistence granularity",
+        diagnostic="is not contiguous",
+    ),
+    KnownDifference(
+        "`persistence_granularity 24` with IPv4",
+        _server("", "persistence_granularity 24"),
+        "persistence granularity",
+        diagnostic="is treated as a prefix length",
+    ),
+    KnownDifference(
+        "Rule with more than one action or table",
+        _instance("virtual_rules {; from 10.2.0.0/16 table 2 blackhole; }"),
+        "Rules",
+        diagnostic="the rule has more than one action",
     ),
     KnownDifference(
         "`lvs_id`",

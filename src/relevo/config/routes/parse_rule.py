@@ -116,6 +116,7 @@ _FLAGS: Final[dict[str, tuple[str, Any]]] = {
     **{action: ("action", action) for action in ("nop", "blackhole", "prohibit", "unreachable")},
 }
 """Options without a value, each with its field of ``Rule`` and the value that it sets."""
+_ACTIONS: Final = frozenset({"table", "lookup", "l3mdev", "goto", "nop", "blackhole", "prohibit", "unreachable"})
 
 
 def read_rule(cursor: Cursor) -> RuleLine:
@@ -140,8 +141,10 @@ def read_rule(cursor: Cursor) -> RuleLine:
 
 def _values(cursor: Cursor) -> dict[str, Any]:
     values: dict[str, Any] = {}
+    actions = 0
     while cursor.has_more():
         word = cursor.word()
+        actions += word in _ACTIONS
         if word in _OPTIONS:
             field, read = _OPTIONS[word]
             values[field] = read(cursor, word)
@@ -152,6 +155,9 @@ def _values(cursor: Cursor) -> dict[str, Any]:
             skip_option(cursor, word)
         elif word != "type":  # "type" may precede an action
             raise reject_option(cursor, word, "rule")
+    if actions > 1:
+        with cursor.diagnostics.advisory():
+            cursor.warn("the rule has more than one action or table; keepalived ignores such a rule", "write only one of them")
     return values
 
 

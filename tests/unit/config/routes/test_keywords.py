@@ -102,6 +102,13 @@ def test_invalid_line_is_ignored_with_reason(block, line, why):
     assert any(message.startswith(f"error: {why}") for message in messages(result))
 
 
+@pytest.mark.parametrize("line", ["to 10.1.0.0/16 table 5 from 10.0.0.0/8 lookup 7", "from 10.0.0.0/8 lookup 7 blackhole"])
+def test_rule_with_two_actions_is_used_with_a_warning(line):
+    result = with_instance(f"virtual_rules {{\n{line}\n}}")
+    assert len(result.configuration.vrrp_instances[0].rules) == 1
+    assert any(message.startswith("warning: the rule has more than one action") for message in messages(result))
+
+
 def test_rules_without_priority_are_numbered_downwards():
     assert [rule.priority for rule in rules("from 10.0.0.1 lookup 5\nfrom 10.0.0.2 lookup 5\nfrom 10.0.0.3 lookup 5 pref 9")] == [
         16384,
