@@ -109,8 +109,10 @@ def _reassembled_by_bridge(difference: Difference) -> bool:
 
 def _reply_bypasses_null_route(difference: Difference) -> bool:
     """The kernel routes a reply before IPVS rewrites its source to the VIP, so a routing rule for the VIP does not apply."""
-    to_banned = all(seen.at == "second router" and seen.destination.startswith("10.7.0.66") for seen in difference.ours)
-    return not difference.theirs and to_banned and "null route" in difference.host
+    # A reply whose TTL expires on that route causes an ICMP error.
+    replies = [seen for seen in difference.ours if not (seen.what == "error 11/0" and seen.source == "10.7.0.66")]
+    to_banned = all(seen.at == "second router" and seen.destination.startswith("10.7.0.66") for seen in replies)
+    return not difference.theirs and bool(replies) and to_banned and "null route" in difference.host
 
 
 def _uses_removed_server(difference: Difference) -> bool:
