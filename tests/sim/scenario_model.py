@@ -184,7 +184,12 @@ class Run:
         if interface is not None and (link, LOCAL_ADDRESSES[link]) not in self.local_addresses:
             self.host.kernel.add(InterfaceAddress(interface.index, LOCAL_ADDRESSES[link], 24))
             self.local_addresses.add((link, LOCAL_ADDRESSES[link]))
+            is_after_vip = any(
+                each.secondary and each.set.address == LOCAL_ADDRESSES[link] for each in self.host.kernel.addresses
+            )
             self.host.observe()
+            if is_after_vip:  # the VIPs are removed and added on purpose, to make the local address the primary one
+                self.host.operations.clear()
 
     def remove_vip(self, rng: random.Random) -> None:
         """Remove a VIP as another program would. It is a secondary address, so no other address is removed with it."""
