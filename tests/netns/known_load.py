@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import socket
 import struct
 import time
@@ -22,6 +23,8 @@ HEADER_BYTES = 52
 SEGMENTS = struct.Struct("136x2I")
 """``tcpi_segs_out`` and ``tcpi_segs_in`` of ``struct tcp_info``."""
 TIMEOUT_S = 20.0
+PORTS = range(10_000, 32_000)
+"""Client ports, used in turn. The kernel reuses ports early, and such a connection replaces an entry instead of adding one."""
 
 
 class Record(NamedTuple):
@@ -35,7 +38,8 @@ class KnownLoad:
 
     def __init__(self, cluster: Cluster, server_names: dict[str, str]) -> None:
         self._cluster = cluster
-        self._source = (cluster.backend.client_address(0), 0)  # NAT servers route this address through the VIP
+        address = cluster.backend.client_address(0)  # NAT servers route this address through the VIP
+        self._sources = itertools.cycle([(address, port) for port in PORTS])
         self._server_names = server_names  # by the host name with which a lab server responds
         self._records: list[Record] = []
         self._held: dict[str, deque[tuple[socket.socket, str, int]]] = {}
@@ -81,7 +85,7 @@ class KnownLoad:
     def request(self, service: str, address: tuple[str, int], hold: int) -> None:
         """Open an HTTP connection, and finish the oldest one if more than ``hold`` are open."""
         held = self._held.setdefault(service, deque())
-        sock = socket.create_connection(address, TIMEOUT_S, self._source)
+        sock = socket.create_connection(address, TIMEOUT_S, next(self._sources))
         sock.sendall(REQUEST % b"keep-alive")
         response = sock.recv(4096)
         server = self._server_names[response.split()[-1].decode()]
@@ -107,11 +111,11 @@ class KnownLoad:
         """Open an idle connection; if ``limit`` are open, send one SYN, which the node must refuse."""
         held = self._held.setdefault(service, deque())
         if len(held) < limit:
-            held.append((socket.create_connection(address, TIMEOUT_S, self._source), server, 0))
+            held.append((socket.create_connection(address, TIMEOUT_S, next(self._sources)), server, 0))
             self._record(service, server, connections=1, active=1)
             return
         with socket.socket() as sock:
-            sock.bind(self._source)
+            sock.bind(next(self._sources))
             sock.setblocking(False)
             sock.connect_ex(address)
         self._record(service, refused=1)
