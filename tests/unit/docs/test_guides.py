@@ -134,6 +134,12 @@ def test_spanish_guide_has_the_same_structure_code_and_numbers(page: Path) -> No
     assert _numbers(other) == _numbers(page)
 
 
+def test_every_page_is_in_the_table_of_contents() -> None:
+    listed = (ROOT / "docs" / "index.md").read_text(encoding="utf-8").splitlines()
+    pages = [f"{page.parent.name}/{page.stem}" for page in (ROOT / "docs").glob("*/*.md")]
+    assert pages and [page for page in pages if page not in listed] == []
+
+
 @pytest.mark.full
 def test_the_site_is_built_without_a_warning(tmp_path: Path) -> None:
     done = subprocess.run(
