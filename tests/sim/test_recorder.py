@@ -45,7 +45,7 @@ def test_vrrp_replay_gives_same_decisions(seed: int) -> None:
         assert replayed[len(replayed) - len(host.events) :] == host.events
 
 
-@pytest.mark.parametrize("seed", LATER_SEEDS)
+@pytest.mark.parametrize("seed", sorted({*LATER_SEEDS, 1013}))  # 1013: sending failed before the segment began
 def test_vrrp_replay_of_later_segment_gives_same_decisions(seed: int) -> None:
     rng = random.Random(seed)
     run = Run(configuration(rng))

@@ -131,9 +131,7 @@ def snapshot(engine: VrrpEngine, network: NetworkState, now: float) -> VrrpStart
         resumed=True,
         directors=tuple(context.peers.heartbeats()),
         silent=tuple(see.HellosMissed(address, peer.name) for address, peer in context.peers.silent().items()),
-        fails=any(
-            router.socket_backoff.fault or router.send_backoff.fault or router.address_failures.rejected for router in routers
-        ),
+        fails=any(router.socket_backoff.fault or router.failed_to_send or router.address_failures.rejected for router in routers),
         sessions=tuple(
             BfdSnapshot(name, machine.discriminator, machine.remote_discriminator, machine.state is SessionState.UP)
             for name, machine in engine.sessions.machines.items()

@@ -313,6 +313,11 @@ class Router:
         if self.send_backoff.fault is None and (had_fault or self._failed_adverts >= MAX_FAILED_ADVERTS):
             self.send_backoff.record_failure(reason, now)
 
+    @property
+    def failed_to_send(self) -> bool:
+        """Whether adverts have failed, so that the next failure causes a fault sooner. Only a sent advert clears this."""
+        return self._failed_adverts > 0 or self.send_backoff.attempts > 0
+
     def _reached_any(self) -> bool:
         """Whether the last advert has gone out to at least one destination."""
         return self.send_errors.keys() < set(self.adverts.destinations)
