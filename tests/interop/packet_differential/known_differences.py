@@ -94,7 +94,8 @@ def _mtu_limited_by_next_hop(difference: Difference) -> bool:
 
 
 def _above_mtu_of_route(difference: Difference) -> bool:
-    too_big = difference.produced("error 3/4", "segment", "datagram") or difference.produced("error 2/0", "segment", "datagram")
+    forwarded = ("segment", "datagram", "") if difference.scenario.narrow_paths else ("segment", "datagram")  # "": lost there
+    too_big = difference.produced("error 3/4", *forwarded) or difference.produced("error 2/0", *forwarded)
     return too_big and "low client MTU" in difference.host
 
 
