@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.conftest import PATH
-from tests.scale import FRESH, FULL
+from tests.scale import FRESH, FULL, sized
 
 BOOT: Final = """#!/bin/sh
 export PATH={path} HOME=/root TMPDIR=/run/tmp {size}
@@ -46,8 +46,8 @@ CONTAINED: Final = ("setpriv", "--pdeathsig", "KILL", "unshare", "--pid", "--for
 """Run in a PID namespace that is killed with the tests. A user-mode kernel consists of many processes in separate sessions, which
 would otherwise survive their parent.
 """
-LIMIT_S: Final = 1200.0
-"""Timeout for one command. The longest takes a quarter of it on a slow host."""
+LIMIT_S: Final = sized(1200.0, 3600.0)
+"""Timeout for one command. At full size, the longest takes about 25 minutes on two CPUs that the other tests also use."""
 
 
 @dataclass(frozen=True)
