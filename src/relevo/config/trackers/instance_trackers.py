@@ -70,7 +70,7 @@ def with_trackers(
     tracking = []
     for instance in instances:
         name, fields = instance.name, blocks[instance.name]
-        lines = _without_own_interface(instance, resolver.lines(fields), fields)
+        lines = written = _without_own_interface(instance, resolver.lines(fields), fields)
         if instance.priority == PRIORITY_OWNER or name in without_weights:
             lines = _drop_weighted(instance, lines, fields, in_group=name in without_weights)
         # A virtual link is down on a backup, so an instance that tracked it would stay in FAULT.
@@ -79,7 +79,10 @@ def with_trackers(
         positions.record(_positions([*lines, *routed], "vrrp_instance", name))
         own = _unweight_needed_interfaces(instance, lines, routed, fields)
         from_group = _unweight_needed_interfaces(instance, group_lines.get(name, []), routed, fields)
-        tracking.append(msgspec.structs.replace(instance, tracked=_merged([*own, *routed], from_group, fields)))
+        # keepalived keeps the ``reverse`` of a process line even if it ignores that line otherwise.
+        processes = [line for line in written if line.tracked.kind is TrackerKind.PROCESS]
+        _note_mixed_reverse([*processes, *own, *routed], from_group, fields)
+        tracking.append(msgspec.structs.replace(instance, tracked=_merged([*own, *routed], from_group)))
     return tuple(tracking)
 
 
@@ -165,21 +168,27 @@ def _group_lines(members: Sequence[VrrpInstance], lines: list[TrackLine], fields
     return [line.with_weight(0) for line in lines]
 
 
-def _merged(own: Iterable[TrackLine], from_group: Iterable[TrackLine], fields: Fields) -> tuple[Tracked, ...]:
+def _merged(own: Iterable[TrackLine], from_group: Iterable[TrackLine]) -> tuple[Tracked, ...]:
     """Merge an instance's trackers with its group's. For one in both, the group's weight wins unless the instance's is 0."""
     sources = {(line.tracked.kind, line.tracked.name): line.tracked for line in own}
     for line in from_group:
         key = (line.tracked.kind, line.tracked.name)
-        if key in sources and sources[key].reverse != line.tracked.reverse:
-            name = name_of(fields)
-            message = (
-                f"'{name}' also tracks {line.tracked.name}, and only one of the lines has 'reverse': keepalived may combine "
-                "the two"
-            )
-            fields.diagnostics.add(Severity.NOTE, line.at.position(1), message, "remove one of the lines", line.keyword)
         if key not in sources or sources[key].weight:
             sources[key] = line.tracked
     return tuple(sources.values())
+
+
+def _note_mixed_reverse(own: Iterable[TrackLine], from_group: Iterable[TrackLine], fields: Fields) -> None:
+    """Report each tracker that the instance and its group both list, if only one of the lines has ``reverse``."""
+    reverse = {(line.tracked.kind, line.tracked.name): line.tracked.reverse for line in own}
+    for line in from_group:
+        tracked = line.tracked
+        if reverse.get((tracked.kind, tracked.name), tracked.reverse) != tracked.reverse:
+            message = (
+                f"'{name_of(fields)}' also tracks {tracked.name}, and only one of the lines has 'reverse': keepalived may "
+                "combine the two"
+            )
+            fields.diagnostics.add(Severity.NOTE, line.at.position(1), message, "remove one of the lines", line.keyword)
 
 
 def _positions(lines: Iterable[TrackLine], *block: str) -> list[DeclarationSite]:

@@ -209,6 +209,13 @@ def test_weights_are_dropped_without_sync_group_tracking_weight():
     ]
 
 
+@pytest.mark.parametrize("priority", [100, 255])
+def test_reverse_in_only_the_instance_or_its_group_is_reported(priority):
+    body = f"priority {priority}\ntrack_process {{\nweb weight 5 reverse\n}}"
+    result = tracking(body, SOURCES, "track_process {\nweb\n}")
+    assert any("only one of the lines has 'reverse'" in message for message in messages(result))
+
+
 def test_address_owner_has_no_weights():
     found = tracked(f"priority 255\n{WEIGHTED}", SOURCES + PLAIN_FILE)
     assert {each.name: each.weight for each in found} == {"plain": 0}
