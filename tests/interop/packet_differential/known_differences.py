@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from relevo.model import Forwarding, Protocol
-from tests.interop.packet_differential.generate import Action, Form, Host, Scenario, Step
+from tests.interop.packet_differential.generate import HASH_SCHEDULERS, Action, Form, Host, Scenario, Step
 from tests.interop.packet_differential.packets import ReceivedPacket
 from tests.interop.packet_differential.player import Transcript
 
@@ -131,7 +131,8 @@ def _port_reused(difference: Difference) -> bool:
     syns = Counter(step.client for step in scenario.steps[: difference.at + 1] if step.act is Action.SYN)
     stays = scenario.forwarding is Forwarding.FULLNAT and acts[Action.RESET] + acts[Action.SERVER_RESET] > 0
     picked = "at" in difference.fields and ("lc" in scenario.scheduler or stays)
-    refused = acts[Action.DRAIN] > 1 and difference.produced("segment", "reset")
+    candidates = 1 if scenario.scheduler in HASH_SCHEDULERS else 2  # a hash allows only one of the two servers
+    refused = acts[Action.DRAIN] >= candidates and difference.produced("segment", "reset")
     return max(syns.values(), default=0) > 1 and (picked or refused)
 
 
