@@ -60,11 +60,12 @@ class Soak:
     def run(self, chosen: Iterator[Round], until: float) -> Report:
         """Run rounds until the deadline."""
         try:
+            previous = None
             for each in chosen:
                 if time.monotonic() > until:
                     break
                 self._log_progress(str(each))
-                found = self._round(each)
+                found, previous = self._round(each, previous), each
                 self.report.rounds += 1
                 self.report.faults.update(fault.kind.name for fault in each.faults)
                 for violation in found:
@@ -113,7 +114,7 @@ class Soak:
         self.report.settled_s = max(self.report.settled_s, healthy_since - begun)
         return []
 
-    def _round(self, current: Round) -> list[str]:
+    def _round(self, current: Round, previous: Round | None) -> list[str]:
         rig, found = self._cluster()
         if found:
             return [f"at the start: {each}" for each in found]
@@ -144,7 +145,9 @@ class Soak:
             found += [f"peer event although both directors are up: {each}" for each in rig.peer_events(begun)]
         for event in rig.problems(begun):
             self.report.conditions[invariants.kind_of(event)] += 1
-            found += [f"spurious problem: {event.name} {event.reason}"] if invariants.is_spurious(event, current) else []
+            found += (
+                [f"spurious problem: {event.name} {event.reason}"] if invariants.is_spurious(event, current, previous) else []
+            )
         logs = rig.logs()
         found += [f"{word} in the log" for word in ("Traceback", "exception was never retrieved") if word in logs]
         return found + self._measure(rig, current)

@@ -54,8 +54,11 @@ CAUSES: Final = {
     Kind.TRACKER_FAILS: {"gate"},
     Kind.SYNC_INCOMPLETE: {*_PARTITION, *_LINK},
     Kind.PROCESS_UNRESPONSIVE: {"stall", "stall-worker"},
+    Kind.CLIENTS_REFUSED: {"servers"},  # until the checks notice it, the proxy's connection attempts fail
 }
 """The faults that can cause each problem. A problem is spurious if its kind is not listed or the round has none of its causes."""
+DELAYED: Final = {Kind.CLIENTS_REFUSED}
+"""Problems that are derived from counters every few seconds, so that their cause may be in the previous round."""
 
 
 def kind_of(event: Event) -> Kind:
@@ -66,9 +69,11 @@ def kind_of(event: Event) -> Kind:
     return Kind(why.kind)
 
 
-def is_spurious(event: Event, now: Round) -> bool:
-    """Return whether no fault in the round can have caused the event's problem."""
-    return CAUSES.get(kind_of(event), set()).isdisjoint(fault.kind.name for fault in now.faults)
+def is_spurious(event: Event, now: Round, previous: Round | None) -> bool:
+    """Return whether no recent fault can have caused the event's problem."""
+    kind = kind_of(event)
+    faults = [*now.faults, *(previous.faults if previous and kind in DELAYED else ())]
+    return CAUSES.get(kind, set()).isdisjoint(fault.kind.name for fault in faults)
 
 
 def deviations(rig: Rig) -> list[str]:
