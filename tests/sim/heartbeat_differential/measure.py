@@ -215,9 +215,15 @@ class _Run:
     def _on_takeover(self, node: str, previous: str, instance: str) -> None:
         now, faults = self.simulation.now, self.network.active_faults
         self.result.moves[instance] += 1
-        is_silent = self._silence_s(previous, node, with_arp=True) >= self.scenario.detection_s - 0.01
+        silence_s = self._silence_s(previous, node, with_arp=True)
+        is_silent = silence_s >= self.scenario.detection_s - 0.01
         queues = [event for event in faults if event.trouble in (MoreFaults.QUEUE_OUT, MoreFaults.QUEUE_IN)]
-        is_short_queue = bool(faults) and faults == queues and len({event.at for event in queues}) == 1
+        # Behind a queue, the silence of an outage continues after its end.
+        had_outage = any(
+            event.trouble is Fault.CUT and 0 <= now - self.start_at - event.at - event.lasts_s < silence_s
+            for event in self.scenario.events
+        )
+        is_short_queue = bool(faults) and faults == queues and len({event.at for event in queues}) == 1 and not had_outage
         if (is_silent and not is_short_queue) or self.network.hosts[previous].engine is None:
             self.result.silent_takeovers += 1
             return
