@@ -40,7 +40,7 @@ format: $(DEV) ## format the code
 test: $(ALL) bpf ## run the tests, in up to 15 minutes
 	@scripts/test "$(BIN)"
 
-proof: $(ALL) bpf ## run every test at full size, then 30 minutes of fault injection
+proof: $(ALL) bpf ## run every test at full size, then inject faults; about 3 hours on two CPUs
 	@RELEVO_FULL=1 scripts/test "$(BIN)"
 	@$(BIN)/python -m tests.soak --seeds 1-3 --minutes 10
 
