@@ -226,7 +226,9 @@ def _costs(record: Record, key: tuple[str, str], ticks: range, common: int) -> d
     """Return the times of each cost of a client and a VIP. Time without service counts for the first ``common`` ticks."""
     client, holders = record.clients[key], [sample.holders[key[1]] for sample in record.samples]
     changes = [tick for tick, (before, after) in enumerate(pairwise(holders), 1) if before != after]
-    replies = pairwise(sorted(client.responders.items()))
+    # When one of two masters steps down, a race decides whether it answers one last request. That is not a move.
+    stray = {tick for tick, node in client.responders.items() if _is_stray_reply(client.responders, tick, node, holders)}
+    replies = pairwise(sorted((tick, node) for tick, node in client.responders.items() if tick not in stray))
     costs = {
         UNSERVED: [tick for tick in ticks[:common] if tick not in client.responders],
         MOVES: [tick for (_, before), (tick, node) in replies if node != before],
@@ -234,6 +236,12 @@ def _costs(record: Record, key: tuple[str, str], ticks: range, common: int) -> d
         LOST: [max((tick for tick in changes if tick <= reset), default=reset) for reset in client.resets],
     }
     return {cost: [tick - ticks.start for tick in times if tick in ticks] for cost, times in costs.items()}
+
+
+def _is_stray_reply(responders: dict[int, str], tick: int, node: str, holders: list[str]) -> bool:
+    """Whether a node has answered only this request, after both nodes have held the VIP for the previous two ticks."""
+    is_single = node not in (responders.get(tick - 1), responders.get(tick + 1))
+    return is_single and [len(each) for each in holders[tick - 2 : tick]] == [2, 2]
 
 
 def _timeline(title: str, record: Record) -> list[str]:
