@@ -67,7 +67,8 @@ def inside(lone_host: None) -> None:
 def compiled(routes: str = "", rules: str = "") -> Configuration:
     text = f"static_routes {{{routes}}}\nstatic_rules {{{rules}}}\n"
     result = compile_text(text, "test.conf")
-    messages = {each.message for each in result.diagnostics.in_order() if "Relevo monitors it" not in each.message}
+    accepted = ("Relevo monitors it", "more than one action")  # the line is used despite these
+    messages = {each.message for each in result.diagnostics.in_order() if not any(text in each.message for text in accepted)}
     assert messages == {"nothing to run yet: no vrrp_instance and no virtual_server"}, "every line is understood"
     return result.configuration
 
