@@ -188,8 +188,8 @@ class Run:
                 each.secondary and each.set.address == LOCAL_ADDRESSES[link] for each in self.host.kernel.addresses
             )
             self.host.observe()
-            if is_after_vip:  # the VIPs are removed and added on purpose, to make the local address the primary one
-                self.host.operations.clear()
+            if is_after_vip:  # the link's VIPs are removed and added on purpose, to make the local address the primary one
+                self.host.operations[:] = [each for each in self.host.operations if each[1].address.index != interface.index]
 
     def remove_vip(self, rng: random.Random) -> None:
         """Remove a VIP as another program would. It is a secondary address, so no other address is removed with it."""

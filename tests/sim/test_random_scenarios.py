@@ -5,6 +5,8 @@ To repeat a counterexample, run ``RELEVO_SEED=n pytest tests/sim/test_random_sce
 
 import math
 import os
+import random
+from collections import defaultdict
 
 import pytest
 from msgspec.structs import replace
@@ -88,6 +90,18 @@ def binary(number):
     return round(number * 1024) / 1024
 
 
+def with_own_random_numbers(method):
+    """Wrap a method of ``Simulation``, so that it uses a separate random number generator in each simulation."""
+    generators = defaultdict(lambda: random.Random(0))
+
+    def wrapper(simulation, *arguments):
+        shared, simulation.random = simulation.random, generators[simulation]
+        method(simulation, *arguments)
+        simulation.random = shared
+
+    return wrapper
+
+
 def comparable(timeline):
     return [replace(entry, at=round(entry.at, 6), text="") for entry in timeline]
 
@@ -99,13 +113,12 @@ def test_skipping_idle_time_does_not_change_the_result(part, monkeypatch):
     # Known exception: a master's record of address conflicts expires after minutes, which are skipped.
     monkeypatch.setattr(AddressDefence, "MAX_COUNTER_ANNOUNCEMENTS", math.inf)
     monkeypatch.setattr(AddressDefence, "MAX_DELAY_S", AddressDefence.MIN_DELAY_S)
+    # The ARP probes of unicast peers have their own period. They must not change which adverts are lost.
+    monkeypatch.setattr(lan.Simulation, "send_advert", with_own_random_numbers(lan.Simulation.send_advert))
     skipped_s = 0.0
     for seed in range(10 * part, 10 * part + 10):
         cluster = random_cluster(seed, extensions=True)
         drawn = random_events(cluster, seed, seconds=300.0)
-        if any(instance.unicast_peers for instance in cluster.instances()):
-            # Known exception: the ARP probes of unicast peers have their own period, which changes the packets that are lost.
-            drawn = [event for event in drawn if event.trouble is not Fault.LOSS]
         events = [
             replace(event, at=binary(event.at), lasts_s=binary(event.lasts_s), amount=binary(event.amount)) for event in drawn
         ]

@@ -47,7 +47,7 @@ CONTAINED: Final = ("setpriv", "--pdeathsig", "KILL", "unshare", "--pid", "--for
 would otherwise survive their parent.
 """
 LIMIT_S: Final = sized(1200.0, 3600.0)
-"""Timeout for one command. At full size, the longest takes about 25 minutes on two CPUs that the other tests also use."""
+"""Timeout for one command. At full size, the longest takes just over 20 minutes on two CPUs that the other tests also use."""
 
 
 @dataclass(frozen=True)

@@ -148,7 +148,7 @@ class Services:
         pool = self.pools[service]
         was_up = name not in pool.servers[endpoint].failing
         if statuses and not runner.machine.up and pool.servers[endpoint].awaits_first_result:
-            # Report the server's first failure even if the check was already down: a check that a reload adds starts so.
+            # A check that a reload adds to this server starts as down, so its first failure is not a change. Report it anyway.
             statuses = [checking.CheckStatus(up=False, reason=runner.down_reason)]
         for status in statuses:
             match status:

@@ -64,12 +64,11 @@ def inside(lone_host: None) -> None:
     table.close()
 
 
-def compiled(routes: str = "", rules: str = "") -> Configuration:
+def compiled(routes: str = "", rules: str = "", warnings: tuple[str, ...] = ()) -> Configuration:
     text = f"static_routes {{{routes}}}\nstatic_rules {{{rules}}}\n"
     result = compile_text(text, "test.conf")
-    accepted = ("Relevo monitors it", "more than one action")  # the line is used despite these
-    messages = {each.message for each in result.diagnostics.in_order() if not any(text in each.message for text in accepted)}
-    assert messages == {"nothing to run yet: no vrrp_instance and no virtual_server"}, "every line is understood"
+    messages = {each.message for each in result.diagnostics.in_order() if "Relevo monitors it" not in each.message}
+    assert messages == {"nothing to run yet: no vrrp_instance and no virtual_server", *warnings}, "every line is understood"
     return result.configuration
 
 
@@ -93,7 +92,8 @@ def test_routes_are_listed_as_requested_and_removed_individually() -> None:
 
 @pytest.mark.usefixtures("inside")
 def test_rules_are_listed_as_requested() -> None:
-    wanted = compiled(rules=RULES).static.rules
+    warning = "the rule has more than one action or table; keepalived ignores such a rule"  # about priority 1012
+    wanted = compiled(rules=RULES, warnings=(warning,)).static.rules
     assert len(wanted) == len(RULES.split("\n")) - 2
     table = RouteTable()
     for rule in wanted:
