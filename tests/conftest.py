@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import groupby
 from pathlib import Path
 
@@ -17,6 +17,7 @@ from hypothesis import settings
 
 from relevo.host import libc
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink, unavailable_reason
+from tests.difference_usage import DifferenceUsage
 
 settings.register_profile("any-pace", deadline=None)  # a loaded host must not fail a test
 settings.load_profile("any-pace")
@@ -107,6 +108,17 @@ def free_ports(count: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> list
     for sock in socks:
         sock.close()
     return ports
+
+
+@pytest.fixture
+def check_usage(record_property: Callable[[str, object], None]) -> Callable[[DifferenceUsage], None]:
+    """Return a function that asserts the limits of the known differences, and reports their counts to ``make proof``."""
+
+    def check(usage: DifferenceUsage) -> None:
+        record_property("known_differences", {"comparison": usage.comparison, "cases": usage.cases, "counts": usage.counts()})
+        assert not usage.excesses(), f"\n{usage}"
+
+    return check
 
 
 @pytest.fixture(scope="session")
