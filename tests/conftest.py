@@ -1,8 +1,9 @@
 """Fixtures for the host features that tests need. A skipped test reports the missing feature."""
 
 import gc
+import json
 import os
-import random
+import shlex
 import shutil
 import socket
 import subprocess
@@ -13,22 +14,29 @@ from itertools import groupby
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from relevo.host import libc
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink, unavailable_reason
 from tests.difference_usage import DifferenceUsage
+from tests.scale import FRESH, FULL
 
-settings.register_profile("any-pace", deadline=None)  # a loaded host must not fail a test
+# A loaded host must not fail a test. Hypothesis would ignore the seed of the run if it detected CI.
+settings.register_profile("any-pace", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False)
 settings.load_profile("any-pace")
 gc.disable()  # until collection ends: the thousands of test items are never freed, so scanning them repeatedly wastes time
 
 PATH = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
 
 
-def pytest_configure() -> None:
-    """Choose new random seeds, and give each xdist worker its own network namespace: all use the same addresses and ports."""
-    os.environ.setdefault("RELEVO_FRESH", str(random.SystemRandom().randrange(10**6, 10**9)))
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--part", default="1/1", metavar="K/N", help="run every Nth test, beginning with the Kth")
+
+
+@pytest.hookimpl(tryfirst=True)  # before the plug-in of Hypothesis reads its seed
+def pytest_configure(config: pytest.Config) -> None:
+    """Seed Hypothesis, and give each xdist worker its own network namespace: all use the same addresses and ports."""
+    config.option.hypothesis_seed = FRESH
     for variable in ("http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"):  # a proxy cannot reach the test servers
         os.environ.pop(variable, None)
     if "PYTEST_XDIST_WORKER" in os.environ:
@@ -44,16 +52,17 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_report_header() -> str:
-    return f"fresh seeds: RELEVO_FRESH={os.environ['RELEVO_FRESH']}"
+    return f"seed: RELEVO_FRESH={FRESH}"
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect tests marked ``full``, except under ``make proof`` or if tests are selected by name."""
-    if os.environ.get("RELEVO_FULL") != "1" and not any("::" in argument for argument in config.args):
-        deselected = [item for item in items if item.get_closest_marker("full")]
-        items[:] = [item for item in items if not item.get_closest_marker("full")]
-        if deselected:
-            config.hook.pytest_deselected(items=deselected)
+    """Select the ``--part``. Deselect tests marked ``full``, except under ``make proof`` or if tests are selected by name."""
+    with_full = FULL or any("::" in argument for argument in config.args)
+    part, parts = map(int, config.getoption("part").split("/"))
+    selected = [item for item in items if with_full or not item.get_closest_marker("full")][part - 1 :: parts]
+    if deselected := set(items) - set(selected):
+        config.hook.pytest_deselected(items=list(deselected))
+    items[:] = selected
     if "PYTEST_XDIST_WORKER_COUNT" in os.environ:
         items[:] = distribute_tests(items, int(os.environ["PYTEST_XDIST_WORKER_COUNT"]))
 
@@ -79,10 +88,14 @@ def is_real_time(item: pytest.Item) -> bool:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Print the number of passed tests for each directory."""
+    """Print the number of passed tests for each directory, and the command that replays each failed test."""
     ran = Counter(report.nodeid.partition("::")[0].split("/")[1] for report in terminalreporter.stats.get("passed", []))
     if ran:
         terminalreporter.write_line("ran: " + ", ".join(f"{name} {count}" for name, count in sorted(ran.items())))
+    pytest_command = f"{'RELEVO_FULL=1 ' if FULL else ''}RELEVO_FRESH={FRESH} {os.path.relpath(sys.executable)} -m pytest"
+    failures = [*terminalreporter.stats.get("failed", []), *terminalreporter.stats.get("error", [])]
+    for test in dict.fromkeys(report.nodeid for report in failures):
+        terminalreporter.write_line(f"replay: {pytest_command} {shlex.quote(test)}")
 
 
 def program(name: str) -> str:
@@ -111,11 +124,12 @@ def free_ports(count: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> list
 
 
 @pytest.fixture
-def check_usage(record_property: Callable[[str, object], None]) -> Callable[[DifferenceUsage], None]:
+def check_usage(request: pytest.FixtureRequest) -> Callable[[DifferenceUsage], None]:
     """Return a function that asserts the limits of the known differences, and reports their counts to ``make proof``."""
 
     def check(usage: DifferenceUsage) -> None:
-        record_property("known_differences", {"comparison": usage.comparison, "cases": usage.cases, "counts": usage.counts()})
+        counts = {"comparison": usage.comparison, "cases": usage.cases, "counts": usage.counts()}
+        request.node.user_properties.append(("known_differences", json.dumps(counts)))
         assert not usage.excesses(), f"\n{usage}"
 
     return check

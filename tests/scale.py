@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 from typing import Final, TypeVar
 
 import pytest
@@ -10,8 +11,9 @@ import pytest
 T = TypeVar("T")
 
 FULL: Final = os.environ.get("RELEVO_FULL") == "1"
-FRESH: Final = int(os.environ.get("RELEVO_FRESH", "0"))
-"""The first of this run's new random seeds. The pytest header prints it."""
+FRESH: Final = int(os.environ.get("RELEVO_FRESH") or random.SystemRandom().randrange(10**6, 10**9))
+"""The seed of this run, from which all random test input derives. The first process draws it, and the others inherit it."""
+os.environ["RELEVO_FRESH"] = str(FRESH)
 
 
 def sized(small: T, full: T) -> T:
