@@ -40,14 +40,14 @@ format: $(DEV) ## format the code
 test: $(ALL) bpf ## run the tests, in up to 15 minutes
 	@scripts/test "$(BIN)"
 
-proof: $(ALL) bpf ## run every test at full size, then inject faults; about 3 hours on two CPUs
-	@RELEVO_FULL=1 scripts/test "$(BIN)"
-	@$(BIN)/python -m tests.soak --seeds 1-3 --minutes 10
+proof: $(ALL) bpf check ## run every test at full size, in stages of up to 30 minutes; one stage: make proof STAGE=name
+	@$(BIN)/python -m tests.proof $(STAGE)
 
 CLUSTER := examples/two-node-nat/master.conf examples/two-node-nat/backup.conf
 
 demo: $(LAB) ## build the two-node NAT example on this host and test its failover
-	@$(BUILD_BPF)
+	@$(BIN)/python -m relevo.planes.ebpf.build || echo "setup: the eBPF programs were not built, so the ebpf data plane is unavailable" >&2
+	@$(BIN)/python -m relevo.planes.proxy.build || echo "setup: the compiled relay was not built, so the proxy data plane uses Python" >&2
 	@$(BIN)/relevo lab drill --details --speed-up 10 $(DRILL) $(CLUSTER)
 	@echo "To keep the cluster running and open its dashboards, run: $(BIN)/relevo lab up --web $(CLUSTER)" >&2
 
@@ -63,11 +63,10 @@ fuzz: $(DEV) ## fuzz every parser: make fuzz FUZZ=1000000
 coverage: $(DEV) ## measure the unit test coverage of the core packages
 	@$(BIN)/coverage run -m pytest -q tests/unit && $(BIN)/coverage report --include 'src/relevo/model/*,src/relevo/config/*,src/relevo/wire/*,src/relevo/fsm/*,src/relevo/schedulers/*'
 
-BUILD_BPF = $(BIN)/python -m relevo.planes.ebpf.build || echo "setup: the eBPF programs were not built, so the ebpf data plane is unavailable" >&2; \
-	$(BIN)/python -m relevo.planes.proxy.build || echo "setup: the compiled relay was not built, so the proxy data plane uses Python" >&2
-
+# A compiler error is fatal: the tests would otherwise use outdated objects, or be skipped.
 bpf: $(DEV) ## build the eBPF programs and the compiled relay if a source has changed
-	@$(BUILD_BPF)
+	@$(BIN)/python -m relevo.planes.ebpf.build
+	@$(BIN)/python -m relevo.planes.proxy.build
 
 docs: $(DEV) ## regenerate the reference pages
 	@$(BIN)/python scripts/reference

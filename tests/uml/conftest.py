@@ -1,8 +1,9 @@
-"""Start the user-mode kernels in the background when the session begins: they take minutes, but use only one CPU."""
+"""Start the user-mode kernels in the background when the session begins: they take minutes, but each uses only one CPU."""
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 
 import pytest
@@ -55,4 +56,7 @@ def ran(request: pytest.FixtureRequest) -> CommandResult:
     program("linux.uml")
     if os.geteuid() != 0:
         pytest.skip("not root: user-mode Linux would have only this user's access to the files")
-    return request.config.stash[STARTED].wait(request.node.name)
+    result = request.config.stash[STARTED].wait(request.node.name)
+    for count, file, reason in re.findall(r"^SKIPPED \[(\d+)\] (\S+?)(?::\d+)?: (.*)", result.output, re.MULTILINE):
+        request.node.user_properties += [("skipped", f"{file}, in User-Mode Linux: {reason}")] * int(count)  # for ``make proof``
+    return result

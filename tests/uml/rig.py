@@ -46,8 +46,10 @@ CONTAINED: Final = ("setpriv", "--pdeathsig", "KILL", "unshare", "--pid", "--for
 """Run in a PID namespace that is killed with the tests. A user-mode kernel consists of many processes in separate sessions, which
 would otherwise survive their parent.
 """
-LIMIT_S: Final = sized(1200.0, 3600.0)
-"""Timeout for one command. At full size, the longest takes just over 20 minutes on two CPUs that the other tests also use."""
+LIMIT_S: Final = 1200.0
+"""Timeout for one command."""
+AT_ONCE: Final = sized(1, 2)
+"""The number of kernels that run at the same time. Under ``make proof``, no other tests need the second CPU."""
 
 
 @dataclass(frozen=True)
@@ -59,7 +61,7 @@ class CommandResult:
 
 
 class Kernels:
-    """Runs commands sequentially in the background, each in a new kernel."""
+    """Runs commands in the background, each in a new kernel."""
 
     def __init__(self, kernel: str, commands: dict[str, list[str]]) -> None:
         """Start ``commands``, which are keyed by name, with the project root as the working directory."""
@@ -74,10 +76,12 @@ class Kernels:
             boot.write_text(BOOT.format(path=path, size=size, directory=directory, command=shlex.join(command)))
             boot.chmod(0o755)
             arguments = f"mem=2G root=/dev/root rootfstype=hostfs rootflags=/ rw init={boot} con=null con0=fd:0,fd:1 quiet"
-            output = self._output(name)
+            output = shlex.quote(str(self._output(name)))
             limited = shlex.join(["timeout", "--signal=KILL", str(LIMIT_S), "env", *registers, kernel, *arguments.split()])
             steps.append(f"{limited} </dev/null >{output}.part 2>&1; mv {output}.part {output}")
-        self._process = subprocess.Popen([*CONTAINED, "sh", "-c", "\n".join(steps)])
+        listing = self._directory / "steps"
+        listing.write_text("\0".join(steps))
+        self._process = subprocess.Popen([*CONTAINED, "xargs", "-0", "-a", listing, "-n1", f"-P{AT_ONCE}", "sh", "-c"])
 
     def _output(self, name: str) -> Path:
         return self._directory / f"{name}.out"
@@ -90,7 +94,7 @@ class Kernels:
         """Wait until a command has finished; return its result."""
         output = self._output(name)
         while not output.exists():
-            assert self._process.poll() is None, "the shell that runs the kernels died"
+            assert self._process.poll() is None or output.exists(), "the process that runs the kernels died"
             time.sleep(0.2)
         text = output.read_text(errors="replace")
         found = re.search(r"^BEGIN\r?\n(.*)^END (\d+)\r?$", text, re.DOTALL | re.MULTILINE)
@@ -98,7 +102,7 @@ class Kernels:
         return CommandResult(int(found[2]), found[1].replace("\r\n", "\n"))
 
     def close(self) -> None:
-        """Kill the running kernel; the others are not started."""
+        """Kill the running kernels; the others are not started."""
         self._process.kill()
         self._process.wait()
         self._temporary.cleanup()

@@ -11,6 +11,8 @@ from tests.uml.rig import CommandResult
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ebpf")]
 
 PYTEST = (sys.executable, "-m", "pytest", "-q", "-rs", "--color=no", "-p", "no:cacheprovider")
+TESTS = ("tests/ebpf", "tests/conformance/test_ebpf.py")
+PARTS = 2
 
 
 @pytest.mark.uml(sys.executable, "-m", "relevo", "doctor", "--load")
@@ -21,8 +23,11 @@ def test_the_verifier_accepts_the_programs(ran: CommandResult) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.uml(*PYTEST, "tests/ebpf", "tests/conformance/test_ebpf.py")
-def test_ebpf_and_conformance_tests_pass(ran: CommandResult) -> None:
+@pytest.mark.parametrize(
+    "part",
+    [pytest.param(part, marks=pytest.mark.uml(*PYTEST, f"--part={part}/{PARTS}", *TESTS)) for part in range(1, PARTS + 1)],
+)
+def test_ebpf_and_conformance_tests_pass(ran: CommandResult, part: int) -> None:
     """None of the tests may be skipped because the data plane is unavailable."""
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output

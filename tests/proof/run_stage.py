@@ -1,0 +1,93 @@
+"""Runs one stage within its time limit, and derives its result from the exit statuses and the JUnit reports of pytest."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+from xml.etree import ElementTree
+
+import msgspec
+from pytest import ExitCode
+
+from tests.proof import record
+from tests.proof.record import KnownDifferences, Outcome, Result
+from tests.proof.stages import Stage
+
+LIMIT_S: Final = 30 * 60
+CLEANUP_S: Final = 30
+"""The time that an interrupted pytest gets to stop its daemons and remove their namespaces."""
+
+
+def run_stage(stage: Stage, result: Result, limit_s: float = LIMIT_S) -> None:
+    """Complete and store ``result``. It is first stored as failed, which remains true if this process is killed."""
+    record.store(stage.name, result)
+    begun = time.monotonic()
+    statuses = []
+    try:
+        for number, arguments in enumerate(stage.runs, 1):
+            report = record.DIRECTORY / f"{stage.name}.{number}.xml"
+            report.unlink(missing_ok=True)
+            try:
+                statuses.append(run_pytest([f"--junitxml={report}", *arguments], result.seed, begun + limit_s))
+            finally:
+                add_report(result, report)
+        result.outcome, result.reason = evaluate(result, statuses)
+    except subprocess.TimeoutExpired:
+        result.reason = f"not finished after {limit_s / 60:.0f} minutes"
+    finally:
+        result.seconds = time.monotonic() - begun
+        record.store(stage.name, result)
+
+
+def run_pytest(arguments: Sequence[str], seed: int, deadline: float) -> int:
+    environment = {**os.environ, "RELEVO_FULL": "1", "RELEVO_FRESH": str(seed), "PATH": f"{os.environ['PATH']}:/usr/sbin:/sbin"}
+    environment.pop("PYTEST_ADDOPTS", None)  # it could deselect tests
+    command = [sys.executable, "-m", "pytest", "-q", "--durations=8", "-o", "junit_family=xunit1", *arguments]
+    process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
+    try:
+        return process.wait(deadline - time.monotonic())
+    finally:
+        with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
+            os.killpg(process.pid, signal.SIGINT)
+            process.wait(CLEANUP_S)
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+def add_report(result: Result, report: Path) -> None:
+    if not report.exists():
+        return
+    for case in ElementTree.parse(report).iterfind(".//testcase[@name]"):
+        file, skip = case.get("file"), case.find("skipped")
+        reasons = [each.attrib["value"] for each in case.iterfind(".//property[@name='skipped']")]  # of a nested pytest run
+        if case.find("failure") is not None or case.find("error") is not None:
+            result.failed.append(f"{file}::{case.get('name')}")
+        elif skip is None:
+            result.passed += 1
+        else:  # for a skipped module, only the text has the reason
+            reasons.append(f"{file}: {skip.get('message') if skip.get('type') else skip.text}")
+        for reason in reasons:
+            result.skipped[reason] = result.skipped.get(reason, 0) + 1
+        for each in case.iterfind(".//property[@name='known_differences']"):
+            result.known_differences.append(msgspec.json.decode(each.attrib["value"], type=KnownDifferences))
+
+
+def evaluate(result: Result, statuses: Sequence[int]) -> tuple[Outcome, str]:
+    if result.failed:
+        return Outcome.FAILED, f"{len(result.failed)} of {len(result.failed) + result.passed} tests"
+    # One run of a stage may be empty: a part need not contain a test that is marked "alone".
+    if errors := [status for status in statuses if status not in (ExitCode.OK, ExitCode.NO_TESTS_COLLECTED)]:
+        return Outcome.FAILED, f"pytest exited with status {errors[0]}"
+    if record.current_tree() != result.tree:
+        return Outcome.FAILED, "the working tree changed during the stage"
+    if result.passed:
+        return Outcome.PASSED, f"{result.passed} tests"
+    return (Outcome.SKIPPED, "no test ran") if result.skipped else (Outcome.FAILED, "no test was collected")

@@ -1,0 +1,72 @@
+"""The stages of ``make proof``. Each test file belongs to the group with the longest matching path, so none is left out."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+
+@dataclass(frozen=True)
+class Group:
+    """Test files that run in the same way."""
+
+    name: str
+    paths: tuple[str, ...]
+    processes: int = 1
+    """With more than one, each has its own network namespace, and the tests marked ``alone`` run afterwards."""
+    parts: int = 1
+    """The number of stages among which the tests are distributed."""
+
+
+GROUPS: Final = (
+    Group("unit", ("tests",), processes=3),
+    Group("simulation", ("tests/sim",), processes=2, parts=2),
+    Group("netns", ("tests/netns",), processes=4),
+    Group("interop", ("tests/interop",), processes=4),
+    Group("configurations", ("tests/interop/test_config_vs_keepalived.py",), processes=2),
+    Group("failover", ("tests/interop/test_failover_vs_keepalived.py",)),
+    Group("heartbeats", ("tests/interop/test_heartbeats_vs_vrrp.py",)),
+    Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2),
+    Group("ipvs", ("tests/uml",)),
+    Group("oldest-kernel", ("tests/uml/test_oldest_kernel.py",)),
+    Group("system", ("tests/system", "tests/test_package.py", "tests/interop/test_track_process_vs_keepalived.py")),
+    Group("soak", ("tests/soak",), processes=3),
+)
+
+
+@dataclass(frozen=True)
+class Stage:
+    """A name, and the arguments of the pytest runs that belong to it."""
+
+    name: str
+    runs: tuple[tuple[str, ...], ...]
+
+
+def group_of(file: Path, groups: Sequence[Group]) -> Group:
+    matches = {path: group for group in groups for path in group.paths if file.is_relative_to(path)}
+    return matches[max(matches, key=len)]
+
+
+def pytest_runs(group: Group, files: Sequence[Path]) -> list[tuple[str, ...]]:
+    if not files:  # pytest would run all tests
+        return []
+    if group.processes == 1 or os.geteuid() != 0:  # only root can give each process a network namespace
+        return [tuple(map(str, files))]
+    parallel = ("-n", str(group.processes), "--dist", "worksteal", "-m", "not alone", *map(str, files))
+    timed = [str(file) for file in files if "mark.alone" in file.read_text()]
+    return [parallel, ("-m", "alone", *timed)] if timed else [parallel]
+
+
+def list_stages(groups: Sequence[Group] = GROUPS) -> list[Stage]:
+    """Return the stages for the test files below the working directory."""
+    files = sorted(Path("tests").rglob("test_*.py"))
+    stages = []
+    for group in groups:
+        runs = pytest_runs(group, [file for file in files if group_of(file, groups) is group])
+        for part in range(1, group.parts + 1):
+            name = group.name if group.parts == 1 else f"{group.name}-{part}"
+            stages.append(Stage(name, tuple((f"--part={part}/{group.parts}", *run) for run in runs)))
+    return stages

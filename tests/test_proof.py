@@ -1,0 +1,148 @@
+"""``make test`` and ``make proof`` report success only if nothing failed. They run here on a project with a few tiny tests."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.proof import record
+from tests.proof.__main__ import main
+from tests.proof.record import Outcome, Result
+from tests.proof.run_stage import run_stage
+from tests.proof.stages import GROUPS, Group, list_stages
+
+ROOT = Path(__file__).parents[1]
+PASSES = "def test_passes(): pass\n"
+ALONE = "import pytest\n@pytest.mark." + "alone\ndef test_alone(): pass\n"  # this file must not look as if it had the marker
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    """Return a function that adds test files to a git clone, and returns a stage for each."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("PYTEST_XDIST_WORKER", raising=False)
+    monkeypatch.delenv("PYTEST_XDIST_WORKER_COUNT", raising=False)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")  # for speed
+    Path("tests").mkdir()
+    Path("tests/conftest.py").write_text("def pytest_addoption(parser): parser.addoption('--part')")
+    Path(".gitignore").write_text("build\n__pycache__\n")
+    record.git("init", "-q")
+    record.git("-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "-q", "--allow-empty", "-m", "Begin")
+
+    def add(**files):
+        for name, text in files.items():
+            Path(f"tests/test_{name}.py").write_text(text)
+        return list_stages([Group(name, (f"tests/test_{name}.py",)) for name in files])
+
+    return add
+
+
+def test_every_test_file_is_in_the_stages_of_exactly_one_group(monkeypatch):
+    monkeypatch.chdir(ROOT)
+    first_parts = [stage.runs[0] for stage in list_stages() if stage.runs[0][0].startswith("--part=1/")]
+    files = [Path(argument) for run in first_parts for argument in run if argument.endswith(".py")]
+    assert sorted(files) == sorted(Path("tests").rglob("test_*.py"))
+    assert [path for group in GROUPS for path in group.paths if not Path(path).exists()] == []
+
+
+def test_proof_repeats_a_stage_only_if_it_has_not_passed_and_keeps_the_seed_of_a_failure(project, capsys, monkeypatch):
+    stages = project(good=f"import pytest\n{PASSES}def test_skips(): pytest.skip('no IPVS')", bad="def test_fails(): assert 0")
+    monkeypatch.setattr("tests.proof.__main__.FRESH", 11)
+    assert main(stages, []) == 1
+    capsys.readouterr()
+    monkeypatch.setattr("tests.proof.__main__.FRESH", 22)
+    assert main(stages, []) == 1
+    assert re.sub(r" +\d+:\d\d ", "", capsys.readouterr().out).splitlines() == [
+        "proof: stage bad with seed 11",
+        "good: skipped 1: tests/test_good.py: no IPVS",
+        "bad: failed: tests/test_bad.py::test_fails",
+        "",
+        f"proof of commit {record.current_tree()}",
+        "stage                   seed  duration  result",
+        "good                      11 passed: 1 tests, 1 skipped",
+        "bad                       11 failed: 1 of 1 tests (earlier failed runs: 1)",
+    ]
+    Path("tests/test_bad.py").write_text(PASSES)
+    assert main(stages, ["bad"]) == 0
+    assert re.search(r"good +- +- +not run\nbad +22 .* passed: 1 tests\n", capsys.readouterr().out)
+
+
+@pytest.mark.parametrize(
+    ("text", "limit_s", "outcome", "reason"),
+    [
+        ("", 60, Outcome.FAILED, "no test was collected"),
+        ("import pytest\npytest.skip('no IPVS', allow_module_level=True)", 60, Outcome.SKIPPED, "no test ran"),
+        (f"{PASSES}def test_crashes(): import os; os.abort()", 60, Outcome.FAILED, "pytest exited with status -6"),
+        ("def test_hangs(): import signal; signal.pause()", 0.5, Outcome.FAILED, "not finished after 0 minutes"),
+        ("def test_edits(): open('new', 'w').close()", 60, Outcome.FAILED, "the working tree changed during the stage"),
+    ],
+)
+def test_incomplete_stage_is_not_recorded_as_passed(project, text, limit_s, outcome, reason):
+    (stage,) = project(one=text)
+    tree = record.current_tree()
+    run_stage(stage, Result(tree, 1), limit_s)
+    result = record.load("one", tree)
+    assert (result.outcome, result.reason) == (outcome, reason)
+
+
+def test_interrupted_stage_is_recorded_as_failed_and_ends_the_proof(project, capsys, monkeypatch):
+    def interrupt(*_):
+        assert record.load("one", record.current_tree()).outcome is Outcome.FAILED, "SIGKILL must leave a failure too"
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("tests.proof.run_stage.run_pytest", interrupt)
+    assert main(project(one=PASSES, two=PASSES), []) == 1
+    assert re.search(r"one .* failed: interrupted\ntwo .* not run\n", capsys.readouterr().out)
+
+
+def test_proof_fails_if_a_known_difference_never_applied(project, capsys):
+    counts = '{"comparison": "packets", "cases": 5, "counts": {"used": 2, "unused": 0}}'
+    assert main(project(one=f"def test_it(record_property): record_property('known_differences', '{counts}')"), []) == 1
+    output = capsys.readouterr().out
+    assert "known difference in 2 of 5 cases: packets: used\n" in output
+    assert output.endswith(
+        "passed: 1 tests\nfailed: a known difference never applied, so remove it or add a case for it: packets: unused\n"
+    )
+
+
+def test_unknown_stage_gets_the_list_of_stages(project, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        main(project(one=PASSES, two=PASSES), ["three"])
+    assert "invalid choice: three (choose from one, two)" in capsys.readouterr().err.replace("'", "")
+
+
+@pytest.mark.usefixtures("project")
+def test_make_test_uses_one_seed_and_fails_if_a_test_fails_only_once(monkeypatch):
+    fails_once = "import os\ndef test_once():\n    if not os.path.exists('ran'):\n        os.mkdir('ran')\n        assert 0\n"
+    files = {
+        "uml/test_uml": PASSES,
+        "test_package": "",
+        "interop/test_track_process_vs_keepalived": "",
+        "test_a": fails_once + ALONE,
+    }
+    for directory in ("bin", "scripts", "tests/uml", "tests/interop"):
+        Path(directory).mkdir()
+    for name, text in files.items():
+        Path(f"tests/{name}.py").write_text(text)
+    for name in ("scripts/test", "tests/__init__.py", "tests/conftest.py", "tests/scale.py", "tests/difference_usage.py"):
+        shutil.copy(ROOT / name, name)
+    # As a user other than root, the script runs the tests without xdist, which is faster here.
+    programs = {"python": f'exec {sys.executable} "$@"', "id": "echo 1000", "ruff": "", "mypy": "", "lint-imports": ""}
+    for name, line in programs.items():
+        Path("bin", name).write_text(f"#!/bin/sh\n{line}\n")
+        Path("bin", name).chmod(0o755)
+    monkeypatch.delenv("RELEVO_FRESH")
+    monkeypatch.delenv("RELEVO_FULL", raising=False)
+    monkeypatch.setenv("PATH", f"{Path('bin').absolute()}:{os.environ['PATH']}")
+    done = subprocess.run(["scripts/test", "bin"], capture_output=True, text=True, check=False)
+    seed, *others = re.findall(r"^seed: (.*)", done.stdout, re.MULTILINE)
+    assert (done.returncode, others) == (1, [seed] * 3), done.stdout + done.stderr
+    assert done.stdout.splitlines()[-3:] == [
+        "failed: parallel",
+        f"replay: {seed} {os.path.relpath(sys.executable)} -m pytest tests/test_a.py::test_once",
+        f"replay all tests: {seed} make test",
+    ]
