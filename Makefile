@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE # compiling a program takes longer than running
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # a virtual environment may need a package of the system first
-.PHONY: help setup quick check format test proof demo bench coverage fuzz soak bpf release docs site clean
+.PHONY: help setup quick check format test proof demo bench coverage mutate fuzz soak bpf release docs site clean
 
 help: ## show this help
 	@awk -F ':.*## ' '/^[a-z]+:.*## / {printf "  make %-9s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -62,6 +62,9 @@ fuzz: $(DEV) ## fuzz every parser: make fuzz FUZZ=1000000
 
 coverage: $(DEV) ## measure the unit test coverage of the core packages
 	@$(BIN)/coverage run -m pytest -q tests/unit && $(BIN)/coverage report --include 'src/relevo/model/*,src/relevo/config/*,src/relevo/wire/*,src/relevo/fsm/*,src/relevo/schedulers/*'
+
+mutate: $(VENV)/.python-mutate bpf ## list injected faults that no test detects: make mutate MUTATE="-n 50 src/relevo/fsm"
+	@$(BIN)/python -m tests.mutation $(MUTATE)
 
 # A compiler error is fatal: the tests would otherwise use outdated objects, or be skipped.
 bpf: $(DEV) ## build the eBPF programs and the compiled relay if a source has changed
