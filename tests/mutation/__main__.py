@@ -26,7 +26,7 @@ from tests.run_changed import git
 
 PACKAGES = {  # the sources below src/relevo, and the related tests below tests; the nearest tests are first
     "fsm": ("fsm node/balancer/service_pools.py", "unit/fsm unit/node"),
-    "schedulers": ("schedulers", "unit/schedulers unit/node unit/planes/memory unit/planes/test_user_space_table.py"),
+    "schedulers": ("schedulers", "unit/schedulers unit/node unit/planes/test_user_space_table.py conformance/test_memory.py"),
     "observe": ("observe", "unit/observe unit/web unit/cli unit/node"),
     "cli": ("cli/status.py cli/status_summary.py cli/nagios_plugin.py", "unit/cli unit/observe"),
     "web": ("web/metrics.py web/rows.py web/api_lists.py", "unit/web unit/observe"),

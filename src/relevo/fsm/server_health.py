@@ -121,9 +121,7 @@ class ServerHealth(msgspec.Struct):
             return None
         return self.since + self.server.slow_start_s * self.step / SLOW_START_STEPS
 
-    def advance_slow_start(self, now: float) -> bool:
-        """Apply the slow start steps that are due; return whether there were any."""
-        previous = self.step
+    def advance_slow_start(self, now: float) -> None:
+        """Apply the slow start steps that are due."""
         while (due := self.next_step_at()) is not None and due <= now:
             self.step += 1
-        return self.step != previous

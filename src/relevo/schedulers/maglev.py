@@ -26,17 +26,13 @@ MAX_TURNS_BITS: Final = 6
 _MASK: Final = (1 << 64) - 1
 
 
-def siphash13(key0: int, key1: int, data: bytes) -> int:
-    """Return SipHash-1-3, 64 bits."""
-    v0, v1 = key0 ^ 0x736F6D6570736575, key1 ^ 0x646F72616E646F6D
-    v2, v3 = key0 ^ 0x6C7967656E657261, key1 ^ 0x7465646279746573
-    whole = len(data) // 8 * 8
-    words = [int.from_bytes(data[i : i + 8], "little") for i in range(0, whole, 8)]
-    words.append(int.from_bytes(data[whole:], "little") | (len(data) & 0xFF) << 56)
-    for word in words:
-        v3 ^= word
-        v0, v1, v2, v3 = _round(v0, v1, v2, v3)
-        v0 ^= word
+def siphash13(key: int, value: int) -> int:
+    """Return the 64-bit SipHash-1-3 of a 32-bit number, with ``key`` as both halves of the key."""
+    v0, v1 = key ^ 0x736F6D6570736575, key ^ 0x646F72616E646F6D
+    v2, v3 = key ^ 0x6C7967656E657261, key ^ 0x7465646279746573
+    word = 4 << 56 | value  # the top byte is the length of the message
+    v0, v1, v2, v3 = _round(v0, v1, v2, v3 ^ word)
+    v0 ^= word
     v2 ^= 0xFF
     for _ in range(3):
         v0, v1, v2, v3 = _round(v0, v1, v2, v3)
@@ -63,7 +59,7 @@ def _round(v0: int, v1: int, v2: int, v3: int) -> tuple[int, int, int, int]:
 
 def kernel_hash(key: int, value: int) -> int:
     """Return the kernel's hash of a 32-bit number."""
-    return siphash13(key, key, (value & 0xFFFFFFFF).to_bytes(4, "little")) & 0xFFFFFFFF
+    return siphash13(key, value & 0xFFFFFFFF) & 0xFFFFFFFF
 
 
 def slots_per_turn(weights: Sequence[int]) -> list[int]:

@@ -31,7 +31,7 @@ class WeightedRoundRobin(Scheduler):
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
         """Recompute the step and the ceiling, and restart the walk at the head of the list."""
-        weights = [server.weight for server in servers if server is not removed and server.weight > 0]
+        weights = [server.weight for server in servers if server is not removed]
         self._cursor = -1
         self._step = gcd(*weights) or 1
         self._ceiling = max(weights, default=0) - (self._step - 1)  # so that the last threshold is 1

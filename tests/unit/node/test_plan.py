@@ -248,16 +248,21 @@ def test_all_clients_move_when_the_first_server_is_added_or_the_last_removed(sch
     assert moved_share(scheduler, [], []) == 0.0
 
 
+def test_source_hash_remaps_the_buckets_that_change_their_server():
+    assert moved_share("sh", entries(1, 2), [*entries(1, weight=3), *entries(2)]) == 0.25  # ABAB becomes AAAB
+
+
 def test_maglev_remaps_little_more_than_the_clients_of_the_removed_server():
     assert 0.1 < moved_share("mh", entries(*range(1, 11)), entries(*range(1, 10))) < 0.15
 
 
 def test_maglev_remaps_all_clients_when_all_weights_were_0():
     assert moved_share("mh", entries(1, 2, weight=0), entries(1, 2)) == 1.0
+    assert moved_share("mh", entries(1), entries(2, weight=0)) == 1.0
 
 
 def test_a_server_that_maglev_drains_keeps_its_slots():
-    assert moved_share("mh", entries(1, 2), [*entries(1, weight=0), *entries(2)]) == 0.0
+    assert moved_share("mh", entries(1, 2), [*entries(1, 3, weight=0), *entries(2)]) == 0.0
 
 
 @pytest.mark.parametrize("scheduler", ["rr", "wlc", "fo"])

@@ -12,10 +12,7 @@ class Backend:
     active: int = 0
     inactive: int = 0
     overloaded: bool = False
-
-    @property
-    def hash_key(self):
-        return ord(self.name), 80
+    hash_key: tuple[int, int] = (0, 80)
 
 
 class Pool:
@@ -31,7 +28,7 @@ class Pool:
         return next(server for server in self.servers if server.name == name)
 
     def add(self, name, weight=1):
-        self.servers.insert(0, Backend(name, weight))
+        self.servers.insert(0, Backend(name, weight, hash_key=(ord(name), 80)))
         self.scheduler.changed(self.servers)
 
     def edit(self, name, weight):

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.schedulers import SCHEDULERS
-from relevo.schedulers.base import eligible
+from relevo.schedulers.base import eligible, fold
 from relevo.schedulers.maglev_hash import MaglevHash
 from tests.unit.schedulers.fake_servers import Backend, Pool
 
@@ -48,12 +48,9 @@ def test_a_single_server_gets_everything(scheduler):
     assert Pool(scheduler, 3).picks(4) == "AAAA"
 
 
-@pytest.mark.parametrize("scheduler", SCHEDULERS)
-def test_a_removed_server_is_never_picked_again(scheduler):
-    pool = Pool(scheduler, 1, 2, 3)
-    pool.picks(5)
-    pool.remove("C")
-    assert set(pool.picks(12)) <= {"A", "B"}
+@pytest.mark.parametrize(("address", "folded"), [(0xC0000201, 0xC0000201), (0x80000000_04000000_00200000_00010002, 0x84210002)])
+def test_address_is_folded_to_the_xor_of_its_words(address, folded):
+    assert fold(address) == folded
 
 
 STEPS = st.lists(
@@ -82,8 +79,9 @@ def test_only_an_eligible_server_is_picked_after_any_changes(scheduler, steps):
             assert picked == "-" or eligible(pool[picked])
 
 
-@pytest.mark.parametrize("scheduler", [name for name, kind in SCHEDULERS.items() if not kind.counts_connections])
+@pytest.mark.parametrize("scheduler", ["rr", "wrr", "sh", "mh"])
 def test_scheduler_without_counts_connections_does_not_read_the_counters(scheduler):
+    assert {name for name, kind in SCHEDULERS.items() if not kind.counts_connections} == {"rr", "wrr", "sh", "mh"}
     pool = Pool(scheduler, 1, 2, 3)
     for server in pool.servers:
         server.active = server.inactive = None

@@ -1,4 +1,4 @@
-"""lc and wlc, compared with sequences recorded from a kernel and with their definition."""
+"""The schedulers that compare loads or weights, compared with sequences recorded from a kernel and with their definition."""
 
 from fractions import Fraction
 
@@ -41,14 +41,6 @@ def test_the_least_loaded_is_picked_and_ties_go_to_the_first_in_the_list(schedul
     assert pool.pick() == "C"
 
 
-@pytest.mark.parametrize("scheduler", ["lc", "wlc"])
-def test_ineligible_servers_are_skipped_even_if_idle(scheduler):
-    pool = Pool(scheduler, 1, 0, 1)
-    pool["A"].active = 1000
-    pool["C"].overloaded = True
-    assert pool.pick() == "A"
-
-
 def test_wlc_compares_huge_loads_exactly():
     pool = Pool("wlc", 65535, 65534)
     pool["A"].active, pool["B"].active = 65535 * 10**9, 65534 * 10**9
@@ -57,18 +49,21 @@ def test_wlc_compares_huge_loads_exactly():
     assert pool.pick() == "A"
 
 
-LOADS = st.lists(st.tuples(st.integers(0, 5), st.integers(0, 9), st.integers(0, 600), st.booleans()), min_size=1, max_size=8)
+COSTS = {
+    "lc": lambda s: 256 * s.active + s.inactive,
+    "wlc": lambda s: Fraction(256 * s.active + s.inactive, s.weight),
+    "sed": lambda s: Fraction(s.active + 1, s.weight),
+    "nq": lambda s: s.active and Fraction(s.active + 1, s.weight),
+    "fo": lambda s: -s.weight,
+    "ovf": lambda s: -s.weight if s.active <= s.weight else None,
+}
+LOADS = st.lists(st.tuples(st.integers(0, 5), st.integers(0, 6), st.integers(0, 600), st.booleans()), min_size=1, max_size=8)
 
 
 @given(LOADS)
-def test_lc_and_wlc_match_their_definition(loads):
-    for scheduler in ("lc", "wlc"):
-        pool = Pool(scheduler, *(weight for weight, *_ in loads))
-        for server, (_, active, inactive, overloaded) in zip(reversed(pool.servers), loads, strict=True):
-            server.active, server.inactive, server.overloaded = active, inactive, overloaded
-        cost = {
-            s.name: Fraction(256 * s.active + s.inactive, s.weight if scheduler == "wlc" else 1)
-            for s in pool.servers
-            if s.weight and not s.overloaded
-        }
-        assert pool.pick() == (min(cost, key=cost.__getitem__) if cost else "-")
+def test_the_first_eligible_server_with_the_lowest_cost_is_picked(loads):
+    for scheduler, cost in COSTS.items():
+        pool = Pool(scheduler)
+        pool.servers = [Backend(name, *load) for name, load in zip("ABCDEFGH", loads, strict=False)]
+        usable = [server for server in pool.servers if server.weight and not server.overloaded and cost(server) is not None]
+        assert pool.pick() == (min(usable, key=cost).name if usable else "-"), scheduler
