@@ -14,8 +14,10 @@ import time
 from collections import Counter, defaultdict
 from functools import partial
 from pathlib import Path
+from statistics import fmean
 
 import click
+import pytest
 from hypothesis import Phase, settings
 
 from tests.forked import in_child
@@ -120,11 +122,12 @@ class Campaign:
             if tests:
                 break
         limit_s, spent, by_file = self._limit_s * (1 if mutant.path.endswith(".py") else 10), 0, defaultdict(dict)
-        for test in sorted(tests, key=lambda test: tests[test] * (0.1 if Path(mutant.path).stem in file_of(test) else 1)):
+        topic = Path(mutant.path).stem.split("_")[0]  # test files with this word in their name are preferred
+        for test in sorted(tests, key=lambda test: tests[test] * (0.1 if topic in file_of(test) else 1)):
             if (spent := spent + tests[test]) <= limit_s or not by_file:
                 by_file[file_of(test)][test] = tests[test]
         # The tests of one file run together, because they share fixtures.
-        ordered = sorted(by_file.items(), key=lambda pair: (Path(mutant.path).stem not in pair[0], mean(pair[1].values())))
+        ordered = sorted(by_file.items(), key=lambda pair: (topic not in pair[0], fmean(pair[1].values())))
         selected = {test: seconds for _, of_file in ordered for test, seconds in of_file.items()}
         return selected, len(tests) - len(selected)
 
@@ -149,10 +152,6 @@ class Campaign:
         if not failed:
             diff = difflib.unified_diff(Path(mutant.path).read_text().splitlines(), mutant.source().splitlines(), n=0)
             report(*(f"    {line[0]} {line[1:].strip()}" for line in list(diff)[3:]), sep="\n")
-
-
-def mean(values):
-    return sum(values) / len(values)
 
 
 def select(targets):
@@ -205,12 +204,12 @@ def main(targets, count, seed, skip, limit):
 
         needed = {file_of(test) for mutant in sample for test in campaign.tests_for(mutant)[0]}
         status = run_pytest(sorted(needed), Runner(test_sample)) if needed else "no related test can run"
-    if status not in (0, 1, 5):
-        raise click.ClickException(f"the tests did not run ({status}): see {COPY.parent / 'pytest.log'}")
     campaign.caught["total"], campaign.total["total"] = campaign.caught.total(), campaign.total.total()
     for package in (*PACKAGES, "total"):
         if total := campaign.total[package]:
             report(f"{package:10} {campaign.caught[package]:4} of {total:4} caught, {campaign.caught[package] / total:.0%}")
+    if status not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):
+        raise click.ClickException(f"the run is incomplete (pytest status: {status}); see {COPY.parent / 'pytest.log'}")
 
 
 if __name__ == "__main__":
