@@ -3,7 +3,7 @@ import enum
 import pytest
 
 from relevo.errors import ImpossibleTransition
-from relevo.fsm.base import Rule, Timers, diagram, find_rule
+from relevo.fsm.base import NextUpdate, Rule, Timers, diagram, find_rule
 
 
 class Light(enum.Enum):
@@ -55,8 +55,15 @@ def test_cancelled_timers_do_not_fire_and_cancelling_an_unset_one_is_allowed():
     timers.set("b", 2.0)
     timers.cancel("a", "never set")
     assert timers.deadline() == 2.0
+    clone = timers.copy()
     timers.clear()
-    assert timers.pop_due(100.0) is None
+    assert (timers.pop_due(100.0), clone.pop_due(100.0)) == (None, "b")
+
+
+def test_next_update_is_the_earliest_time_that_has_not_passed():
+    update = NextUpdate()
+    seen = [(update.has_passed(time, 5.0), update.at) for time in (4.0, 5.0, 8.0, 9.0, 7.0)]
+    assert seen == [(True, None), (True, None), (False, 8.0), (False, 8.0), (False, 7.0)]
 
 
 def test_missing_transition_raises_with_name_state_and_symbol():

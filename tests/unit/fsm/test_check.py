@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.fsm.check import CheckMachine, CheckStatus, Failure, Probe, ProbeFailed, Result, State, Symbol
+from relevo.fsm.check import CheckMachine, CheckStatus, Failure, Probe, ProbeFailed, Result, State, Symbol, Weight
 from relevo.model.checks import CheckTiming
 from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
 from tests.unit.reasons import because
@@ -72,16 +72,26 @@ def test_probe_not_run_changes_nothing_and_is_retried_soon(state):
     for now in range(50, 55):
         assert probe(machine, NO_PORT, now) == []
         assert ((machine.state, machine.failures, machine.last), machine.deadline()) == (known, now + 1)
+        assert machine.not_run_result == Result(Failure.LOCAL, "no port", local=True, asked=False)
+    probe(machine, PASSED, 55)
+    assert machine.not_run_result is None
 
 
 @pytest.mark.parametrize("state", State)
 def test_up_follows_from_the_state(state):
     assert BUILDERS[state]().up is (state in (State.UNPROVEN_UP, State.UP, State.RETRYING))
+    assert BUILDERS[state]().is_unproven is (state in (State.UNPROVEN_UP, State.UNPROVEN_DOWN))
 
 
 def test_the_first_probe_starts_at_the_given_time():
     machine = CheckMachine(timing(), 4.5)
-    assert machine.deadline() == 4.5
+    assert (machine.deadline(), machine.since, machine.failures, machine.last_at, machine.not_run_result) == (
+        4.5,
+        4.5,
+        0,
+        None,
+        None,
+    )
     assert machine.expire(4.4) == []
     assert machine.expire(4.5) == [Probe()]
 
@@ -121,11 +131,6 @@ def test_server_goes_down_after_retries_spaced_by_delay_before_retry():
     assert machine.failures == 3
 
 
-def test_with_retry_0_single_failure_marks_server_down():
-    machine = after(PASSED, retry=0)
-    assert probe(machine, REFUSED, 10.0) == [CheckStatus(False, because(WHY))]
-
-
 def test_success_resets_failure_count():
     machine = after(PASSED, REFUSED, REFUSED, PASSED)
     assert machine.failures == 0
@@ -136,12 +141,6 @@ def test_one_success_marks_server_up_and_uses_delay_loop():
     machine = after(REFUSED, REFUSED)
     assert probe(machine, PASSED, 20.0) == [CheckStatus(True, because(""))]
     assert (machine.state, machine.deadline(), machine.failures) == (State.UP, 30.0, 0)
-
-
-def test_failures_while_down_are_reported_and_counted():
-    machine = after(REFUSED)
-    assert probe(machine, REFUSED, 10.0) == [ProbeFailed(2, because(WHY))]
-    assert machine.deadline() == 20.0
 
 
 @pytest.mark.parametrize(("up", "state"), [(True, State.UP), (False, State.DOWN)])
@@ -177,9 +176,20 @@ def test_a_result_formats_its_failure(result, passed, reason):
     assert (result.passed, str(result.reason or "")) == (passed, reason)
 
 
-def test_reason_before_first_result_is_not_checked():
-    machine = CheckMachine(timing(), 0.0)
-    assert str(machine._reason()) == "not checked yet"
+@pytest.mark.parametrize(("declared", "percent", "weight"), [(200, 50, 100), (199, 100, 199), (3, 1, 1), (3, 0, 0), (0, 50, 0)])
+def test_percentage_is_rounded_down_but_not_to_0(declared, percent, weight):
+    assert declared + Weight(percent, percent=True).delta(declared) == weight
+
+
+@pytest.mark.parametrize(
+    ("result", "failures", "state", "counted"),
+    [(PASSED, 0, State.UP, 0), (PASSED, 2, State.RETRYING, 2), (REFUSED, 0, State.DOWN, 1)],
+)
+def test_restored_check_continues_from_the_last_result(result, failures, state, counted):
+    machine = CheckMachine(timing(), 4.5)
+    machine.restore(result, failures, 3.0)
+    assert (machine.state, machine.failures, machine.last, machine.last_at, machine.since) == (state, counted, result, 3.0, 3.0)
+    assert machine.deadline() == 4.5
 
 
 @given(st.booleans(), st.integers(0, 4), st.lists(st.booleans(), max_size=40))

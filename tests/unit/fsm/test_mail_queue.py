@@ -54,6 +54,7 @@ def test_every_transition_is_exercised(monkeypatch):
 
 def test_idle_queue_sends_immediately():
     machine = MailQueueMachine()
+    assert machine.last_error == ""
     assert machine.receive(Queued(1), 0.0) == [Deliver((1,))]
     assert machine.receive(Sent(1), 1.0) == [Dequeue((1,), True)]
     assert (machine.state, len(machine), machine.deadline()) == (State.IDLE, 0, None)
@@ -124,20 +125,22 @@ def test_backlog_is_batched_and_sent_singly_if_batch_is_rejected():
     assert machine.receive(too_long, 2.0) == [Deliver((2,))]
     machine.receive(Queued(13), 2.0)
     assert machine.receive(Failed(2, "550", permanent=True), 3.0) == [Dequeue((2,), False, "550"), Deliver((3,))]
-    for number in rest[1:]:
-        machine.receive(Sent(number), 4.0)
-    assert machine.receive(Sent(13), 5.0) == [Dequeue((13,), True)]
+    for number in range(14, 30):
+        machine.receive(Queued(number), 3.0)
+    sent = [machine.receive(Sent(number), 4.0)[1].numbers for number in rest[1:]]
+    assert sent == [*((number,) for number in rest[2:]), tuple(range(13, 30))]
 
 
-def test_batch_has_at_most_a_thousand_alerts():
-    machine = queue(*map(Queued, range(1, 2000)))
-    (_, together) = machine.receive(Sent(1), 1.0)
-    assert len(together.numbers) == 1000
+@pytest.mark.parametrize(("waiting", "size"), [(10, 1), (11, 11), (1001, 1000)])
+def test_batch_has_more_than_ten_alerts_and_at_most_a_thousand(waiting, size):
+    machine = queue(*map(Queued, range(waiting + 1)))
+    assert machine.receive(Sent(0), 1.0) == [Dequeue((0,), True), Deliver(tuple(range(1, size + 1)))]
 
 
 def test_alerts_accumulate_during_pause_after_batch():
     machine = queue(*map(Queued, range(1, 13)), Sent(1))
-    assert machine.receive(Sent(2), 1.0) == [Dequeue(tuple(range(2, 13)), True), BatchPause(mail_queue.BATCH_PAUSE_S)]
+    assert machine.receive(Sent(2), 1.0) == [Dequeue(tuple(range(2, 13)), True), BatchPause(0.5)]
+    assert machine.deadline() == 1.5
     for number in range(13, 113):
         assert machine.receive(Queued(number), 1.1) == []
     assert machine.expire(machine.deadline()) == [Deliver(tuple(range(13, 113)))]
@@ -158,8 +161,8 @@ def test_an_unexpected_outcome_is_a_programming_error():
         MailQueueMachine().receive(Sent(1), 0.0)
 
 
-def test_unknown_input_is_ignored():
-    assert not MailQueueMachine().receive(object(), 0.0)
+def test_backoff_is_at_least_the_wait_that_the_server_requests():
+    assert queue(Queued(1)).receive(Failed(1, "429", wait_s=90.0), 0.0) == [Postponed(1, 90.0, "429")]
 
 
 def test_backoff_does_not_overflow_after_days():

@@ -4,17 +4,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from relevo.fsm.check import Weight
 from relevo.fsm.events import Log, QuorumChanged, ServerChanged
-from relevo.fsm.pool import CheckUpdate, PoolMachine, State, Symbol, WeightsRaised
+from relevo.fsm.pool import CheckUpdate, CheckWeight, PoolMachine, State, Symbol, WeightsRaised
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOverride, ServiceKey, VirtualServer
 from relevo.model.reload_diff import CheckName
 from relevo.model.service_table import ServerEntry, ServiceEntry
+from relevo.model.services import Shield, Tunnel, TunnelKind
 from relevo.planes.ipvs import convert
 from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
 from tests.unit.reasons import because
 
 VIP = Endpoint("192.0.2.1", 80)
 SORRY = Endpoint("127.0.0.1", 8080)
+GRE = Tunnel(TunnelKind.GRE)
 TCP, OTHER = CheckName("TCP_CHECK", 0), CheckName("TCP_CHECK", 1)
 """Names of two checks of a server."""
 
@@ -66,6 +69,10 @@ def sorry(endpoint, used):
     return Log(f"{verb} sorry server {endpoint.formatted(Protocol.TCP)} {word} VS [192.0.2.1]:tcp:80")
 
 
+def weight_line(before, after):
+    return Log(f"Changing weight from {before} to {after} for active service [10.0.0.1]:tcp:80 of VS [192.0.2.1]:tcp:80")
+
+
 def weights(machine):
     return {entry.endpoint: entry.weight for entry in machine.desired()[0].servers}
 
@@ -109,6 +116,7 @@ def test_pool_has_no_timers_without_slow_start():
         ((1, 2, 3, 4), 1, 0, State.DOWN),
         ((), 3, 1, State.UP),
         ((), 4, 1, State.DOWN),
+        ((1, 2, 3, 4), 0, 0, State.DOWN),
     ],
 )
 def test_hysteresis_applies_at_startup(down, quorum, hysteresis, state):
@@ -171,17 +179,44 @@ def test_a_server_with_several_checks_is_up_when_all_are():
     assert set_check(machine, 1, True, check=OTHER) == [transitioned(1, True, OTHER, because(""))]
 
 
-def test_second_failing_check_does_not_change_quorum():
-    machine = PoolMachine(service(server(1)), 0.0)
-    set_check(machine, 1, False, check=TCP)
-    assert set_check(machine, 1, False, check=OTHER) == [changed(1, False, OTHER, because("timeout"))]
-
-
-def test_second_failing_check_is_not_a_transition():
+def test_failing_check_is_not_a_transition_if_the_server_is_already_down():
     machine = four_servers(down=(1,))
-    set_check(machine, 1, True)
+    assert set_check(machine, 1, True, check=OTHER) == [changed(1, True, OTHER)]
+    assert set_check(machine, 1, False) == [transitioned(1, False, TCP, "timeout")], "the first result with alpha is reported"
+    assert set_check(machine, 1, False, check=OTHER) == [changed(1, False, OTHER, "timeout")]
+
+
+@pytest.mark.parametrize("mode", ServerMode)
+def test_check_event_shows_whether_the_server_is_in_maintenance(mode):
+    machine = four_servers()
+    machine.set_override(at(1), ServerOverride("", "", mode), 0.5)
+    assert [event.in_maintenance for event in set_check(machine, 1, True)] == [mode is ServerMode.MAINT]
+
+
+def test_outages_and_results_are_counted_across_reloads():
+    machine = four_servers(down=(1,))
+    assert machine.servers[at(1)].downtime_s(2.0) == 0.0, "the wait for the first result is not an outage"
+    for now, passes in ((2.0, True), (10.0, False), (13.0, True), (20.0, False), (25.0, True), (40.0, False)):
+        set_check(machine, 1, passes, now=now)
+        for _ in range(6):
+            machine.servers[at(1)].record_result(passed=passes)
+        reconfigure(machine, server(1), server(2), down=() if passes else (1,), now=now + 0.5)
+    counters = [(h.state_changes, h.failed_checks, h.recent_checks, h.downtime_s(40.25)) for h in machine.servers.values()]
+    assert counters == [(5, 18, "------++++++------++++++------", 3.0 + 5.0 + 0.25), (0, 0, "", 0.0)]
+
+
+def test_reported_weight_changes_the_quorum_only_while_the_server_is_up():
+    machine = PoolMachine(service(server(1, 4), server(2), quorum=4), 0.0, weights={at(1): {OTHER: Weight(1)}})
+
+    def report(weight):
+        return without_duplicate_logs(machine.receive(CheckWeight(at(1), TCP, weight), 1.0)), machine.live_weight()
+
+    assert report(None) == report(Weight(0)) == ([], 6)
+    assert report(Weight(-3)) == ([weight_line(5, 2), quorum(False, 3)], 3)
+    assert report(None) == ([weight_line(2, 5), quorum(True, 6)], 6)
     set_check(machine, 1, False)
-    assert set_check(machine, 1, False, check=OTHER) == [changed(1, False, OTHER, because("timeout"))]
+    assert report(Weight(2)) == ([], 1)
+    assert machine.set_override(at(1), ServerOverride("", "", ServerMode.WEIGHT, 9), 2.0) == []
 
 
 def test_since_is_kept_while_server_state_is_unchanged():
@@ -194,17 +229,25 @@ def test_since_is_kept_while_server_state_is_unchanged():
 # -- data plane entries -----------------------------------------------------------------------------------------------
 
 
-def test_service_entry_matches_configuration():
-    declared = service(
-        server(1), scheduler="sh", scheduler_flags=("sh-port",), persistence_timeout_s=50, persistence_granularity=24
+@pytest.mark.parametrize(
+    "setting",
+    [
+        {"scheduler": "sh", "scheduler_flags": ("sh-port",), "one_packet": True, "persistence_engine": "sip"},
+        {"refuses_by_reset": True, "shield": Shield(src_conn_cur=7), "persistence_timeout_s": 50, "persistence_granularity": 24},
+    ],
+)
+def test_service_entry_matches_configuration(setting):
+    setting = {"scheduler": "rr", **setting}
+    assert PoolMachine(service(server(1), **setting), 0.0).desired()[0].service == ServiceEntry(
+        key=ServiceKey(Protocol.TCP, VIP), **setting
     )
-    assert PoolMachine(declared, 0.0).desired()[0].service == ServiceEntry(
-        key=ServiceKey(Protocol.TCP, VIP),
-        scheduler="sh",
-        scheduler_flags=("sh-port",),
-        persistence_timeout_s=50,
-        persistence_granularity=24,
-    )
+
+
+@pytest.mark.parametrize(("versions", "prefixes"), [((False, True), [24, 128]), ((True, False), [24, 32])])
+def test_granularity_of_a_mixed_group_applies_to_the_ip_version_of_its_first_member(versions, prefixes):
+    keys = tuple(ServiceKey.of_mark(4, ipv6=ipv6) for ipv6 in versions)
+    machine = PoolMachine(service(group="G", members=keys, persistence_granularity=24), 0.0)
+    assert [item.service.persistence_granularity for item in machine.desired()] == prefixes
 
 
 @pytest.mark.parametrize(
@@ -222,9 +265,9 @@ def test_scheduler_flags_are_normalised_as_data_plane_reads_them(scheduler, decl
 
 
 def test_server_entry_matches_configuration():
-    declared = server(1, 3, forwarding=Forwarding.DR, upper_threshold=9, lower_threshold=4, proxy_protocol=2)
-    assert PoolMachine(service(declared), 0.0).desired()[0].servers == (
-        ServerEntry(endpoint=at(1), weight=3, forwarding=Forwarding.DR, upper_threshold=9, lower_threshold=4, proxy_protocol=2),
+    setting = {"forwarding": Forwarding.TUN, "tunnel": GRE, "upper_threshold": 9, "lower_threshold": 4, "proxy_protocol": 2}
+    assert PoolMachine(service(server(1, 3, **setting)), 0.0).desired()[0].servers == (
+        ServerEntry(endpoint=at(1), weight=3, **setting),
     )
 
 
@@ -233,12 +276,6 @@ def test_servers_keep_configured_order():
     set_check(machine, 2, False)
     set_check(machine, 2, True)
     assert list(weights(machine)) == [at(2), at(1), at(3)]
-
-
-def test_failing_server_is_removed():
-    machine = PoolMachine(service(server(1), server(2)), 0.0)
-    set_check(machine, 1, False)
-    assert weights(machine) == {at(2): 1}
 
 
 def test_inhibit_on_failure_keeps_server_at_weight_0():
@@ -257,9 +294,9 @@ def test_losing_the_quorum_without_a_sorry_server_leaves_the_remaining_servers()
 
 
 def test_sorry_server_replaces_live_servers_when_quorum_is_lost():
-    machine = PoolMachine(service(server(1), server(2), quorum=2, sorry_server=SORRY, forwarding=Forwarding.DR), 0.0)
+    machine = PoolMachine(service(server(1), server(2), quorum=2, sorry_server=SORRY, forwarding=Forwarding.TUN, tunnel=GRE), 0.0)
     assert set_check(machine, 1, False)[1:] == [quorum(False, 1), sorry(SORRY, True)]
-    assert machine.desired()[0].servers == (ServerEntry(endpoint=SORRY, weight=1, forwarding=Forwarding.DR),)
+    assert machine.desired()[0].servers == (ServerEntry(endpoint=SORRY, weight=1, forwarding=Forwarding.TUN, tunnel=GRE),)
     assert set_check(machine, 1, True)[1:] == [quorum(True, 2), sorry(SORRY, False)]
     assert weights(machine) == {at(1): 1, at(2): 1}
 
@@ -287,10 +324,10 @@ def test_sorry_server_inhibit_keeps_it_at_weight_0():
 def test_a_sorry_server_that_is_also_a_real_server_is_listed_once(inhibit):
     declared = server(1, inhibit_on_failure=True)
     machine = PoolMachine(service(declared, server(2), sorry_server=at(1), sorry_server_inhibit=inhibit, quorum=2), 0.0)
-    for number in (1, 2):
-        set_check(machine, number, False)
-        endpoints = [entry.endpoint for entry in machine.desired()[0].servers]
-        assert len(endpoints) == len(set(endpoints))
+    set_check(machine, 2, False)
+    assert [(entry.endpoint, entry.weight) for entry in machine.desired()[0].servers] == [(at(1), 1)]
+    assert reconfigure(machine, declared, server(2, inhibit_on_failure=True), down=(2,), sorry_server=at(1), quorum=2) == []
+    assert [(entry.endpoint, entry.weight) for entry in machine.desired()[0].servers] == [(at(2), 0), (at(1), 1)]
 
 
 @given(st.lists(st.tuples(st.integers(1, 4), st.integers(0, 1), st.booleans()), max_size=30), st.integers(1, 4), st.booleans())
@@ -335,6 +372,12 @@ def test_local_addresses_apply_only_to_fullnat_servers():
     both = (server(1, forwarding=Forwarding.FULLNAT), server(2))
     entries = PoolMachine(service(*both, local_addresses=("10.0.0.7", "fd00::7")), 0.0).desired()[0].servers
     assert [entry.local_addresses for entry in entries] == [("10.0.0.7",), ()]
+
+
+def test_server_without_a_port_keeps_the_port_of_the_client_in_a_port_range():
+    keys = (ServiceKey(Protocol.TCP, VIP, last_port=90),)
+    machine = PoolMachine(service(RealServer(endpoint=Endpoint("10.0.0.9")), group="G", members=keys), 0.0)
+    assert weights(machine) == {Endpoint("10.0.0.9"): 1}
 
 
 # -- reloads ----------------------------------------------------------------------------------------------------------
@@ -386,9 +429,7 @@ def test_raising_quorum_above_live_weight_loses_it():
 def test_a_changed_weight_of_a_server_in_service_is_reported():
     machine = PoolMachine(service(server(1), server(2)), 0.0)
     set_check(machine, 2, False)
-    assert reconfigure(machine, server(1, 3), server(2, 3), down=(2,)) == [
-        Log("Changing weight from 1 to 3 for active service [10.0.0.1]:tcp:80 of VS [192.0.2.1]:tcp:80")
-    ]
+    assert reconfigure(machine, server(1, 3), server(2, 3), down=(2,)) == [weight_line(1, 3)]
 
 
 def test_a_server_whose_failed_check_is_removed_returns():
@@ -456,15 +497,26 @@ def test_kept_server_is_removed_when_another_returns():
     assert up(machine) == [1, 4]
 
 
-def test_max_unavailable_allows_at_least_one_removal_and_0_disables_it():
-    assert [
-        len(up(machine))
-        for machine in (with_max_unavailable(4, 1), with_max_unavailable(4, 0))
-        if [set_check(machine, n, False) for n in range(1, 5)]
-    ] == [
-        3,
-        0,
-    ]
+@pytest.mark.parametrize(("percent", "removed"), [(1, 1), (0, 4), (49, 1), (50, 2), (100, 4)])
+def test_max_unavailable_allows_at_least_one_removal_and_0_disables_it(percent, removed):
+    machine = with_max_unavailable(4, percent)
+    for number in range(1, 5):
+        set_check(machine, number, False)
+    assert up(machine) == list(range(removed + 1, 5))
+
+
+@pytest.mark.parametrize("had_quorum", [False, True])
+@pytest.mark.parametrize(("quorum", "is_up"), [(1, True), (2, None), (4, False)])
+def test_restored_pool_keeps_servers_up_to_the_limit_and_its_quorum_within_the_hysteresis(had_quorum, quorum, is_up):
+    declared = with_max_unavailable(quorum=quorum, hysteresis=1).service
+    machine = PoolMachine(declared, 0.0, [(at(number), TCP, "timeout") for number in (1, 2, 3)])
+    assert weights(machine) == {at(4): 1}
+    machine.restore([at(1)], [at(3), at(2)], 5.0, had_quorum=had_quorum)
+    assert (weights(machine), machine.live_weight()) == ({at(3): 1, at(4): 1}, 2)
+    assert (machine.state is State.UP) is (had_quorum if is_up is None else is_up)
+    assert [set_check(machine, number, False)[0].transition for number in (1, 2)] == [False, True]
+    set_check(machine, 1, True)
+    assert up(machine) == [1, 4]
 
 
 def test_reload_that_removes_max_unavailable_removes_all_failed_servers():

@@ -2,6 +2,7 @@ import pytest
 
 from relevo.fsm.track_process import ProcessMachine
 from relevo.model import TrackProcess
+from relevo.model.trackers import ParameterMatch
 
 
 def new_machine(**changes):
@@ -23,7 +24,7 @@ def new_machine(**changes):
 )
 def test_up_if_count_is_between_quorum_and_quorum_max(limits, count, up):
     machine = new_machine(**limits)
-    assert machine.up is None
+    assert (machine.up, machine.count, machine.deadline()) == (None, 0, None)
     assert machine.receive(count, 0.0)
     assert machine.up is up
 
@@ -61,15 +62,21 @@ def test_exceeding_quorum_max_uses_fork_delay():
     machine = new_machine(quorum_max=1, fork_delay_s=2.0, terminate_delay_s=5.0)
     machine.receive(1, 0.0)
     machine.receive(2, 10.0)
-    assert machine.deadline() == 12.0
+    assert not machine.receive(3, 11.0)
+    assert machine.deadline() == 12.0, "a further change does not extend the delay"
+    machine.reconfigure(machine.process)
+    assert machine.deadline() is None
+    machine.receive(3, 11.0)
+    assert machine.deadline() == 16.0, "no process has started since the reload"
 
 
-def test_reload_resets_status_only_if_process_changes():
+@pytest.mark.parametrize("change", [{"process": "haproxy"}, {"parameters": ("-g",)}, {"match": ParameterMatch.EXACT}])
+def test_reload_resets_status_only_if_process_changes(change):
     machine = new_machine()
     machine.receive(2, 0.0)
-    machine.reconfigure(TrackProcess(name="web", process="nginx", quorum=5))
+    machine.reconfigure(new_machine(quorum=5).process)
     assert machine.up is True
     assert machine.receive(2, 1.0)
     assert machine.up is False
-    machine.reconfigure(TrackProcess(name="web", process="haproxy", quorum=5))
+    machine.reconfigure(new_machine(quorum=5, **change).process)
     assert machine.up is None

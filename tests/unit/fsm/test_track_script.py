@@ -47,11 +47,12 @@ def test_first_result_applies_immediately():
 
 def test_status_changes_after_rise_successes_or_fall_failures():
     assert statuses(GOOD, BAD, BAD, BAD, BAD) == [True, None, None, False, None]
-    assert statuses(BAD, GOOD, GOOD, GOOD) == [False, None, True, None]
+    assert statuses(BAD, GOOD, GOOD, BAD, BAD, BAD, GOOD, GOOD) == [False, None, True, None, None, False, None, True]
 
 
 def test_opposite_result_resets_the_count():
     assert statuses(GOOD, BAD, BAD, GOOD, BAD, BAD) == [True, None, None, None, None, None]
+    assert statuses(GOOD, BAD, GOOD, BAD, BAD, BAD) == [True, None, None, None, None, False]
     assert statuses(BAD, GOOD, BAD, GOOD) == [False, None, None, None]
 
 
@@ -63,20 +64,20 @@ def test_init_fail_is_down_until_rise_successes():
 
 def test_runs_start_every_interval_and_never_overlap():
     machine = new_machine(interval_s=5.0)
-    assert machine.deadline() == 0.0
+    assert (machine.deadline(), machine.last_at, machine.reason) == (0.0, None, "")
     machine.start(0.0)
     assert machine.deadline() is None
     machine.receive(GOOD, 0.2)
     assert machine.deadline() == 5.0
     machine.start(5.0)
     machine.receive(BAD, 17.0)  # longer than the interval
-    assert machine.deadline() == 10.0
+    assert (machine.deadline(), machine.last_at, machine.reason) == (10.0, 17.0, BAD)
 
 
 def test_changed_settings_keep_status():
     machine = after(GOOD)
-    machine.reconfigure(script(fall=1), 3.0)
-    assert machine.up is True
+    machine.reconfigure(script(fall=2), 3.0)
+    assert (machine.up, machine.receive(BAD, 3.0)) == (True, None)
     assert machine.receive(BAD, 3.0) == ScriptStatus(False, BAD)
 
 

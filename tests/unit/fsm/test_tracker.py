@@ -31,6 +31,7 @@ def test_without_trackers_priority_is_as_configured():
         (SCRIPT, FaultKind.SCRIPT_FAILED, FaultKind.SCRIPT_SUCCEEDED),
         (PROCESS, FaultKind.PROCESS_MISSING, FaultKind.PROCESS_RUNNING),
         (SERVICE, FaultKind.SERVICE_DOWN, FaultKind.SERVICE_UP),
+        (BFD, FaultKind.SESSION_DOWN, FaultKind.SESSION_UP),
     ],
 )
 def test_unweighted_tracker_faults_when_down_or_when_up_if_reversed(kind, down, up):
@@ -67,7 +68,7 @@ def test_positive_weight_applies_while_up_and_negative_while_down(weight, revers
 @pytest.mark.parametrize("weight", [0, 20, -20])
 def test_unknown_value_changes_nothing(kind, weight):
     found = tracker_effect(Tracked(kind, "x", weight), None)
-    assert (found.weight, found.fault) == (0, None)
+    assert (found.weight, found.fault, found.fails) == (0, None, False)
 
 
 @pytest.mark.parametrize(

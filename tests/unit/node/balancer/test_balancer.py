@@ -22,6 +22,7 @@ from relevo.model import (
     SyncDaemon,
     Sysctl,
     TcpCheck,
+    Tracked,
     TrackerKind,
     Tunnel,
     TunnelKind,
@@ -46,7 +47,7 @@ from relevo.model.service_table import (
 )
 from relevo.model.sysctls import EXPIRE_QUIESCENT
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.effects import CancelProbe, ReconcileTable, ServerFound, StartProbe
+from relevo.node.balancer.effects import CancelProbe, ReconcileTable, ServerFound, ServiceFound, StartProbe
 from relevo.node.balancer.inputs import (
     MasterInstances,
     PlaneFailed,
@@ -504,6 +505,18 @@ def test_rs_init_notifies_reports_initial_servers_once(wanted, found):
     assert [each.server for each in scenario.effects if isinstance(each, ServerFound)] == found
     reloaded = scenario.reload(service(server(1), alpha), global_defs=GlobalDefs(rs_init_notifies=wanted))
     assert not [each for each in reloaded if isinstance(each, ServerFound)]
+
+
+def test_state_of_a_service_is_reported_when_it_or_its_tracking_is_new():
+    instance = VrrpInstance(name="V", interface="eth0", virtual_router_id=1, tracked=(Tracked(TrackerKind.SERVICE, NAME),))
+
+    def found(*services):
+        return [each for each in scenario.reload(*services, vrrp_instances=(instance,)) if isinstance(each, ServiceFound)]
+
+    scenario = Scenario(service(server(1)))
+    assert found(service(server(1))) == [ServiceFound(NAME, True)]
+    assert found(service(server(2))) == found() == []
+    assert found(service()) == [ServiceFound(NAME, False)]
 
 
 # -- weights reported by checks ---------------------------------------------------------------------------------------
