@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner
 
 from relevo.cli import status
 from relevo.cli.status import status as command
-from relevo.model.service_table import Handshakes, ShieldState
+from relevo.model.service_table import ShieldState
 from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
@@ -25,6 +26,11 @@ from relevo.observe.snapshot import (
     WorkerSnapshot,
 )
 from tests.unit.observe.test_health import NOW, OFFENDER, instance, node, server, service
+
+
+def status_of(snapshot: Snapshot, *arguments: str) -> str:
+    with patch.object(status, "request_daemon", return_value=snapshot):
+        return CliRunner().invoke(command, arguments, catch_exceptions=False).stdout
 
 
 def test_server_line_shows_the_drain_user_and_reason(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -139,14 +145,6 @@ def test_optional_detail_is_shown_only_when_it_applies(monkeypatch: pytest.Monke
     assert (text in usual, len(usual.splitlines())) == (False, 15), usual
 
 
-def test_half_open_connections_and_failures_are_shown_apart(monkeypatch: pytest.MonkeyPatch) -> None:
-    broken = server(1, active=126, half_open=120, handshakes=Handshakes(succeeded=6, failed=110, refused=2))
-    monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(broken, refused={"no_destination": 7})))
-    lines = [" ".join(line.split()) for line in CliRunner().invoke(command, []).stdout.splitlines()]
-    assert "10.0.0.1:80 UP 1 6 120 0 - -/- handshakes: 110 failed, 2 refused; none" in lines
-    assert "connections refused: 7 no_destination" in lines
-
-
 def test_port_range_is_merged_except_for_a_differing_port(monkeypatch: pytest.MonkeyPatch) -> None:
     ports = [
         service(server(1, port=port, active=2), name="[g]:0", group="g", port=port, listening="taken" * (port == 8005))
@@ -169,11 +167,3 @@ def test_rates_shares_and_limits_are_shown_and_unmeasured_values_are_not_zero(mo
         "server state weight active half-open total new/s share/exp last check",
         "10.0.0.1:80 UP 1 0 - 0 20.0 31%/25% connection limit: 6 of 8 (75%), peak 8; none",
     ]
-
-
-def test_server_line_shows_check_duration_and_totals() -> None:
-    check = CheckSnapshot(kind="HTTP_GET", target="x", up=True, state="up", last_result="ok", last_at=NOW - 1, duration_s=2.502)
-    flaky = server(1, checks=(check,), failed_checks=83, state_changes=2, downtime_s=9.5)
-    assert status._server_line(flaky, 24, NOW).endswith(
-        "ok, took 2502 ms, 1.0 s ago; 83 failed checks, 2 state changes, downtime 9.5 s"
-    )

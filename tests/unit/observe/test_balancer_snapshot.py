@@ -2,18 +2,22 @@
 
 import pytest
 from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from relevo.fsm.check import Failure, Result
+from relevo.fsm.server_health import SLOW_START_STEPS
 from relevo.model import Endpoint, Forwarding, Protocol, ServerMode, ServerOverride, ServiceKey
 from relevo.model.reason import Reason, Why
-from relevo.model.service_table import Traffic
+from relevo.model.service_table import Handshakes, ShieldState, Traffic
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.inputs import CountersRead, ProbeFinished, UseConfiguration, UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.health import health_of
+from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.observe.traffic_rates import RateMeter
-from tests.unit.node.balancer.test_balancer import Scenario, at, configuration_of, server, service, tcp
+from tests.sim.service_host import PROBE_S
+from tests.unit.node.balancer.test_balancer import NAME, Scenario, at, configuration_of, server, service, tcp
+from tests.unit.observe.distinct_values import DistinctValues
 from tests.unit.observe.test_health import node
 
 
@@ -63,18 +67,42 @@ def test_check_that_cannot_run_keeps_server_up_and_raises_problem():
     assert health_of(node(*service_snapshots(story.wait(2.0)))).problems == ()
 
 
-def test_service_counters_come_from_data_plane():
-    """The sum over its servers can be lower, because some were removed."""
-    story = Scenario(service(server(1))).wait(12.0)
-    states = {
-        state.service.key: replace(
-            state, traffic=Traffic(connections=3, bytes_in=500, bytes_out=900, packets_in=5, packets_out=9)
-        )
-        for state in story.host.table.values()
-    }
-    (virtual,) = ServiceView(story.host.balancer, states, 0.0).services()
-    assert (virtual.connections, virtual.bytes_in, virtual.bytes_out) == (3, 500, 900)
-    assert (virtual.packets_in, virtual.packets_out) == (5, 9)
+def test_every_field_of_a_service_and_its_server_has_the_value_of_its_source():
+    values, now, offset = DistinctValues(), 2000.0, 70_000.0
+    fill, declared = values.fill, server(1, weight=6, display_name="web1", source="dns", forwarding=Forwarding.FULLNAT)
+    settings = {"scheduler": "sh", "scheduler_flags": ("sh-port",), "display_name": "shop", "one_packet": True, "quorum": 4}
+    settings |= {"persistence_timeout_s": 50, "persistence_granularity": 24}
+    story = Scenario(service(declared, sorry_server=at(9), **settings)).wait(12.0)
+    ((key, idle),), (pool,) = story.host.table.items(), story.host.balancer.pools.values()
+    health = pool.servers[at(1)] = fill(pool.servers[at(1)], step=SLOW_START_STEPS, kept_since=None)
+    pool.since, shield = 3.0, fill(ShieldState(up=True, above=0))
+    real = fill(idle.servers[0], server=fill(idle.servers[0].server), handshakes=fill(Handshakes()), traffic=fill(Traffic()))
+    state = replace(idle, servers=(real,), traffic=fill(Traffic()), refused=values.counters(["table_full"]), shield=shield)
+    meter, held = RateMeter(), real.active + real.inactive - real.answered
+    meter.sample(CountersRead((idle,)), now - 4)
+    meter.sample(CountersRead((state,)), now)
+    usage = Usage(used=held, peak=held, limit=real.server.upper_threshold)
+
+    def counted(traffic, **refused):
+        rates = TrafficRates(**{name: count / 4 for name, count in (asdict(traffic) | refused).items()})
+        return asdict(traffic) | {"rates": rates, "usage": usage}
+
+    times = {"last_at": pytest.approx(offset + 11, abs=0.1), "duration_s": pytest.approx(PROBE_S)}
+    check = CheckSnapshot(kind="TCP_CHECK", target="10.0.0.1:80", up=True, state="up", last_result="ok", **times)
+    expected = ServerSnapshot(
+        address="10.0.0.1", port=80, display_name="web1", up=True, in_plane=True, weight=real.server.weight, declared_weight=6,
+        forwarding="FULLNAT", source="dns", share=1, expected_share=1, since_at=health.since + offset, checks=(check,),
+        failed_checks=health.failed_checks, state_changes=health.state_changes, downtime_s=health.past_downtime_s,
+        recent_checks="+++", **counted(real.traffic),
+        **{name: value for name, value in asdict(real).items() if name in ServerSnapshot.__struct_fields__},
+    )  # fmt: skip
+    assert ServiceView(story.host.balancer, {key: state}, offset, now, meter).services() == (
+        ServiceSnapshot(
+            name=NAME, protocol="TCP", address="192.0.2.1", port=80, up=True, since_at=offset + 3, live_weight=6,
+            uses_sorry_server=False, sorry_server="10.0.0.9:80", refused=state.refused, shield=shield, servers=(expected,),
+            **settings, **counted(state.traffic, refused=state.refused["table_full"]),
+        ),
+    )  # fmt: skip
 
 
 def test_server_snapshot_has_override_user_time_and_reason():

@@ -20,15 +20,6 @@ def test_series_per_service_survive_unresponsive_balancer():
     assert connections == {ALL: [30], "TCP 192.0.2.0:80": [10], "TCP 192.0.2.1:80": [20]}
 
 
-def test_bytes_of_removed_servers_stay_counted():
-    rates, shown = Rates(), snapshot()
-    (service,) = shown.balancer.services
-    service = msgspec.structs.replace(service, bytes_in=500, bytes_out=900, servers=())
-    rates.add(msgspec.structs.replace(shown, balancer=msgspec.structs.replace(shown.balancer, services=(service,))))
-    ((sample,), _) = rates.series().values()
-    assert (sample.bytes_in, sample.bytes_out) == (500, 900)
-
-
 def test_number_of_service_series_is_limited(monkeypatch):
     monkeypatch.setattr("relevo.observe.rate_history.MAX_SERVICES", 1)
     rates = Rates()

@@ -14,10 +14,12 @@ from relevo.observe.snapshot import (
     InstanceSnapshot,
     ServerSnapshot,
     ServiceSnapshot,
+    Snapshot,
     TrackerSnapshot,
     VrrpSnapshot,
 )
-from relevo.snmp.node_state import CachedSnapshot, NodeState
+from relevo.snmp.mibs import SUBTREES
+from relevo.snmp.node_state import CachedSnapshot, NodeState, Sample
 
 FILE = """
 global_defs {
@@ -98,6 +100,13 @@ class SampleNode(NodeState):
                 servers = tuple(replace(service.servers[0], address=each.address, port=each.port or port) for each in endpoints)
                 services.append(replace(service, name=virtual.name, group=virtual.group, port=port, servers=servers))
         self.next_vrrp, self.next_balancer = VrrpSnapshot(instances=tuple(instances)), BalancerSnapshot(services=tuple(services))
+
+    def columns(self, snapshot: Snapshot, earlier: Snapshot | None = None) -> dict[str, list[Any]]:
+        """Return the values of each column by its name. The ``earlier`` snapshot is one second older."""
+        self.vrrp.latest, self.balancer.latest = Sample(snapshot.director, 1.0), Sample(snapshot.balancer, 1.0)
+        self.balancer.baseline = Sample((earlier or snapshot).balancer, 0.0)
+        tables = [(table.columns, table.rows(self).values()) for subtree in SUBTREES for table in subtree.tables]
+        return {column.name: [column.read(row) for row in rows] for columns, rows in tables for column in columns}
 
     async def _vrrp(self) -> VrrpSnapshot:
         self.fetched.append("vrrp")

@@ -82,10 +82,13 @@ def test_row_gives_the_reason_why_a_server_is_out_of_service() -> None:
     assert [row["reason"] for row in rows] == ["drain by anna: disk swap", "TCP_CHECK: connection refused", ""]
 
 
-def test_service_row_counts_all_of_its_servers() -> None:
-    (row,) = get_json("/services?name=192.0.2.80&state=UP")["services"]
-    assert (row["name"], row["servers"], row["servers_up"]) == ("TCP 192.0.2.80:80", 3, 2)
-    assert get_json("/services?state=DOWN")["total"] == 0
+def test_filters_of_services() -> None:
+    pages = [get_json(f"/services?{query}")["services"] for query in ("name=192.0.2.80&state=UP", "name=we", "state=DOWN")]
+    assert [[(row["name"], row["group"]) for row in rows] for rows in pages] == [
+        [("TCP 192.0.2.80:80", "")],
+        [("TCP 192.0.2.81:80", "web")],
+        [],
+    ]
 
 
 def test_summary_counts_match_the_lists() -> None:

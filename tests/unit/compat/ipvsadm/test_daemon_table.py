@@ -5,10 +5,12 @@ from __future__ import annotations
 import io
 import json
 from collections.abc import Callable, Iterator
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import asdict, replace
 
 from relevo.api.schema import TableAnswer, TableView
 from relevo.compat.ipvsadm import daemon_table
@@ -20,19 +22,13 @@ from relevo.wire.ipvs_netlink import Daemon, DaemonState, Timeouts
 from relevo.wire.ipvs_proc import ConnectionLine
 from tests.unit.complexity import grows_linearly
 from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, RunningDaemon, connection, relevo
-
-RATES = """\
-Prot LocalAddress:Port                 CPS    InPPS   OutPPS    InBPS   OutBPS
-  -> RemoteAddress:Port
-TCP  192.0.2.0:80                       10        0        0     4000        0
-  -> 10.0.0.1:80                        10        0        0     4000        0
-"""
+from tests.unit.observe.distinct_values import DistinctValues
 
 
-def states(count: int, traffic: Traffic | None = None) -> list[ServiceState]:
-    server = ServerState(server=ServerEntry(endpoint=Endpoint("10.0.0.1", 80)), traffic=traffic or Traffic())
+def states(count: int) -> list[ServiceState]:
+    server = ServerState(server=ServerEntry(endpoint=Endpoint("10.0.0.1", 80)))
     keys = [ServiceKey(Protocol.TCP, Endpoint(f"192.0.2.{number}", 80)) for number in range(count)]
-    return [ServiceState(service=ServiceEntry(key=key), servers=(server,), traffic=server.traffic) for key in keys]
+    return [ServiceState(service=ServiceEntry(key=key), servers=(server,)) for key in keys]
 
 
 def listed(*options: str) -> str:
@@ -48,13 +44,23 @@ def mock_daemon_tables(monkeypatch: pytest.MonkeyPatch, tables: Iterator[list[Se
     monkeypatch.setattr(daemon_table, "send_request", ask)
 
 
-def test_rates_are_computed_from_two_samples(monkeypatch: pytest.MonkeyPatch) -> None:
-    times = iter((100.0, 102.0))
+@pytest.mark.parametrize("option", ["--stats", "--rate", "--persistent-conn"])
+def test_every_column_has_the_value_of_its_source(monkeypatch: pytest.MonkeyPatch, option: str) -> None:
+    times, fill = iter((100.0, 102.0)), DistinctValues().fill
     monkeypatch.setattr(daemon_table.time, "monotonic", lambda: next(times))
     monkeypatch.setattr(daemon_table.time, "sleep", lambda seconds: None)
-    readings = (Traffic(connections=5, bytes_in=1000), Traffic(connections=25, bytes_in=9000))
-    mock_daemon_tables(monkeypatch, iter([states(1, traffic) for traffic in readings]))
-    assert listed("--rate").partition("\n")[2] == RATES
+    real = fill(ServerState(server=ServerEntry(endpoint=Endpoint("10.0.0.1", 80), weight=7)), traffic=fill(Traffic()))
+    first = replace(states(1)[0], servers=(real,), traffic=fill(Traffic()))
+    # Each counter triples in two seconds, so its rate equals its first value.
+    service, server = (
+        replace(each, traffic=Traffic(**{k: 3 * n for k, n in asdict(each.traffic).items()})) for each in (first, real)
+    )
+    mock_daemon_tables(monkeypatch, iter([[first], [replace(service, servers=(server,))]]))
+    columns = attrgetter("connections", "packets_in", "packets_out", "bytes_in", "bytes_out")
+    expected = [columns(first.traffic), columns(real.traffic)]
+    if option == "--persistent-conn":
+        expected = [("wlc",), (7, real.persistent, real.active, real.inactive)]
+    assert [line.split()[2:] for line in listed(option).splitlines()[3:]] == [[*map(str, row)] for row in expected]
 
 
 def test_listing_reports_that_no_daemon_is_running(tmp_path: Path) -> None:

@@ -1,0 +1,143 @@
+"""The state of a service and of its servers in every view, from a simulated balancer. ``view_states.txt`` is the expected table.
+
+Slashes separate the values of a service or a server, such as state, servers up and all servers; spaces separate the servers.
+After an intended change, ``python -m tests.unit.observe.test_view_states`` prints the new table; review the diff.
+"""
+
+import json
+import re
+import sys
+from pathlib import Path
+
+import pytest
+from msgspec.structs import astuple, replace
+
+from relevo.cli.status_summary import summary_lines
+from relevo.cli.top.columns import rows_of
+from relevo.model import ServerMode, ServerOverride
+from relevo.model.service_table import Handshakes
+from relevo.node.balancer.inputs import CountersRead, UseOverrides
+from relevo.node.problem_registry import ProblemRegistry
+from relevo.observe.balancer_snapshot import ServiceView
+from relevo.observe.health import health_of
+from relevo.observe.keepalived_dumps import state_dumps
+from relevo.web.metrics import exposition
+from tests.sim.service_host import ServiceHost
+from tests.unit.cli.test_status import status_of
+from tests.unit.node.balancer.test_balancer import NAME, at
+from tests.unit.node.balancer.test_traffic_problems import REFUSES, WORKS
+from tests.unit.observe.test_health import node
+from tests.unit.snmp.sample_node import SampleNode
+from tests.unit.web.test_api_lists import get_json
+from tests.unit.web.test_pages import page, text_of
+
+DRAIN, MAINT, SORRY = (ServerMode.DRAIN,), (ServerMode.MAINT,), "sorry_server 10.0.0.9 80"
+STATES = {
+    "healthy": {},
+    "one check fails": {"dead": [2]},
+    "both checks fail": {"dead": [1, 2]},
+    "one fails, inhibited": {"dead": [2], "lines": "inhibit_on_failure"},
+    "one has weight 0": {"weights": [2, 0]},
+    "one set to weight 7": {"overrides": [(ServerMode.WEIGHT, 7)]},
+    "one drained": {"overrides": [DRAIN]},
+    "one drained and fails": {"overrides": [DRAIN], "dead": [1]},
+    "one in maintenance": {"overrides": [MAINT]},
+    "both drained": {"overrides": [DRAIN, DRAIN]},
+    "quorum not met": {"dead": [2], "lines": "quorum 4"},
+    "sorry, both fail": {"dead": [1, 2], "lines": SORRY},
+    "sorry, one passes": {"dead": [2], "lines": f"quorum 4\n{SORRY}"},
+    "sorry, inhibited": {"lines": f"{SORRY}\nsorry_server_inhibit"},
+    "kept in service": {"dead": [1, 2], "lines": "max_unavailable 50%"},
+    "handshakes fail": {"refuses": [1]},
+    "one threshold reached": {"full": [1]},
+    "thresholds reached": {"full": [1, 2]},
+    "port taken": {"listening": "Address already in use"},
+    "before the first check": {"readings": 1},
+    "waits for checks": {"readings": 1, "lines": "alpha\nwait_for_checks"},
+}
+
+
+def simulate(lines="", weights=(2, 3), dead=(), overrides=(), refuses=(), full=(), listening="", readings=5):
+    """Return the SNMP agent's node and the snapshot. ``dead``, ``refuses`` and ``full`` list servers by their number."""
+    servers = "".join(f"real_server 10.0.0.{n} 80 {{\nweight {w}\nTCP_CHECK {{\n}}\n}}\n" for n, w in enumerate(weights, 1))
+    service = f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\ndelay_loop 2\n{lines}\n{servers}}}"
+    agent = SampleNode(f"global_defs {{\nenable_snmp_checker\n}}\n{service}")
+    host, registry = ServiceHost(lambda check: check.connect not in map(at, dead)), ProblemRegistry()
+    host.balancer.receive(UseOverrides([ServerOverride(NAME, str(at(n)), *mode) for n, mode in enumerate(overrides, 1)]), 0.0)
+    host.configure(agent.configuration)
+
+    def counted(state, reading):
+        handshakes = astuple(REFUSES if state.server.endpoint in map(at, refuses) else WORKS)
+        overloaded = state.server.endpoint in map(at, full)
+        return replace(state, handshakes=Handshakes(*(reading * count for count in handshakes)), overloaded=overloaded)
+
+    for reading in range(readings):
+        host.run(5.0 * reading)
+        refused = {"no_destination": reading} if len(full) == len(weights) else {}
+        table = {
+            key: replace(state, servers=tuple(counted(s, reading) for s in state.servers), refused=refused, listening=listening)
+            for key, state in host.table.items()
+        }
+        for report in host.balancer.receive(CountersRead(tuple(table.values())), host.now):
+            registry.receive("balancer", report, host.now)
+    services = ServiceView(host.balancer, table, 0.0, host.now).services()
+    return agent, node(*services, conditions=tuple(registry.active()), taken_at=host.now)
+
+
+def row_of(state):
+    """Return the values that each view shows: first those of the service, then those of each server."""
+    agent, snapshot = simulate(**STATES[state])
+
+    def found(pattern, text):
+        return ["/".join(match.groups()) for match in re.finditer(pattern, text, re.S)]
+
+    def metrics(*names):
+        return map("/".join, zip(*(found(rf"\nrelevo_{name}{{.*?}} (\d+)", exported) for name in names), strict=True))
+
+    def snmp(*names):
+        return [
+            "/".join("-" if value is None else str(value) for value in row) for row in zip(*map(columns.get, names), strict=True)
+        ]
+
+    text, overview, columns = status_of(snapshot), page(snapshot), agent.columns(snapshot)
+    (decoded,), (api,) = (
+        json.loads(status_of(snapshot, "-j"))["balancer"]["services"],
+        get_json("/services", snapshot)["services"],
+    )
+    dump = dict(state_dumps(agent.configuration, snapshot))["_check"]
+    exported = exposition(snapshot, keepalived=False).decode()
+    values = {
+        "state": [state],
+        "health": [f"{problem.level}:{problem.kind}" for problem in health_of(snapshot).problems],
+        "status": found(r"wlc: ([A-Z ]+) for [^\n]*, (\d)/(\d) servers up", text),
+        "summary": found(r"(\d) of 1 services are up (\d) of (\d) servers", " ".join(summary_lines(snapshot))),
+        "plugin": found(r"RELEVO (\w+) .* services_up=(\d);;;0;1 servers_up=(\d);;;0;(\d)", status_of(snapshot, "--plugin")),
+        "-j up": [str(decoded["up"])],
+        "API": [f"{api['state']}/{api['servers_up']}/{api['servers']}"],
+        "dashboard": found(r'data-key="TCP 192.*?"badge \w+">(\w+)<.*?(\d)/(\d) up', overview),
+        "tile": found(r"Servers up (\d)/(\d) Virtual servers up: (\d)/1", text_of(overview)),
+        "up/sorry/weight": metrics("service_up", "service_sorry", "service_weight"),
+        "SNMP": snmp(*(f"virtualServer{name}" for name in ("Status", "QuorumStatus", "RealServersUp", "RealServersTotal"))),
+        "dump": found(r"quorum_state_up = (\d)", dump),
+        "servers: status": found(r"\n  10\.\S+ +(\w+) +(\d)", text),
+        "top": [row.state for row in rows_of(snapshot)],
+        "API rows": [f"{row['state']}/{row['weight']}" for row in get_json("/servers", snapshot)["servers"]],
+        "dashboard rows": found(r'<tr data-key="10\..*?"badge \w+">(\w+)<', page(snapshot, "/service?name=192.0.2.1&sort=name")),
+        "up/weight": metrics("server_up", "server_weight"),
+        "SNMP status/weight/failed": snmp("realServerStatus", "realServerWeight", "realServerFailedChecks"),
+        "dump weight/alive/failed/set": found(r"effective weight = (\d)\s+alive = (\d)\D+(\d)\s+RS set = (\d)", dump),
+    }
+    return {title: " ".join(cells) for title, cells in values.items()}
+
+
+@pytest.mark.parametrize("state", STATES)
+def test_every_view_shows_the_state(state):
+    rows = [map(str.strip, line.split("|")) for line in Path(__file__).with_name("view_states.txt").read_text().splitlines()]
+    titles = list(rows[0])
+    assert [row_of(state)] == [dict(zip(titles, (name, *cells), strict=True)) for name, *cells in rows[1:] if name == state]
+
+
+if __name__ == "__main__":
+    rows = [[*row_of("healthy")], *([*row_of(state).values()] for state in STATES)]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    sys.stdout.writelines(" | ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in rows)

@@ -1,0 +1,62 @@
+"""Every field of the snapshots of VRRP instances and of peers has the value of its source."""
+
+from msgspec.structs import asdict
+
+from relevo.model import GarpPolicy, VirtualAddress
+from relevo.model.reason import Reason, Why
+from relevo.node.vrrp.hello_exchange import HelloSender
+from relevo.node.vrrp.peer_table import Peer, PeerTable
+from relevo.node.vrrp.router import DroppedAdvert
+from relevo.observe.cluster_snapshot import members, unreachable_peers
+from relevo.observe.snapshot import DirectorPeerSnapshot, DroppedSnapshot, InstanceSnapshot, SilentDirectorSnapshot
+from relevo.observe.vrrp_snapshot import vrrp_snapshot
+from relevo.wire.hello import Hello
+from tests.unit.node.vrrp.test_engine import PEER, instance, receive_advert, started
+from tests.unit.observe.distinct_values import DistinctValues
+
+OFFSET = 70_000.0
+
+
+def test_instance():
+    excluded, values = VirtualAddress(address="10.0.1.9", prefix_length=32, device="eth1"), DistinctValues()
+    host = started(instance(priority=128, garp=GarpPolicy(delay_s=7.0), excluded_addresses=(excluded,)))
+    receive_advert(host, 200)
+    router = host.engine.routers["V"]
+    counters = router.machine.counters = values.fill(router.machine.counters, refused=values.counters(["ttl", "type"]))
+    router.dropped, why = DroppedAdvert("10.0.0.3", "ttl", 4.0, 0.25), router.machine.reason
+    assert vrrp_snapshot(host.engine, OFFSET, "", 5.0).instances == (
+        InstanceSnapshot(
+            name="V", state="BACKUP", reason=f"preempted by {PEER} (priority 200)", why=why, since_at=OFFSET + 5,
+            interface="eth0", interface_description="eth0", virtual_router_id=51, version=2, priority=128, base_priority=128,
+            advert_interval_s=1, master_interval_s=1, garp_delay_s=7, master_down_s=3.5, takeover_s=3.5, takeover_by="vrrp",
+            addresses=("10.0.0.9/24", "10.0.1.9/32"), devices=("eth0", "eth1"), advertised=1, own_address="10.0.0.1",
+            master_address=PEER, master_priority=200, dropped=DroppedSnapshot("10.0.0.3", "ttl", OFFSET + 4, 0.25),
+            **asdict(counters),
+        ),
+    )  # fmt: skip
+
+
+def test_peers():
+    host, table, why = started(instance()), PeerTable(), Reason(Why.STARTED)
+    reported = {
+        "name": "b",
+        "services": "s",
+        "table": "t",
+        "routes": 2,
+        "connections": 30,
+        "rate": 1.5,
+        "problems": 6,
+        "why": why,
+    }
+    table.rows[PEER] = Peer(since=4.0, hello=Hello(started_at=1.0, number=1, **reported))
+    table.rows["10.0.0.3"] = Peer(since=3.0, hello=Hello("c", 1.0, 1, rate=None), down=True, sends_hellos=True)
+    own, known, without_rate = members(HelloSender(host.engine.context, "a", 1.0), table, 5.0, OFFSET)
+    assert known == DirectorPeerSnapshot(address=PEER, heard_at=OFFSET + 4, **reported)
+    assert (own.address, own.heard_at, own.masters, without_rate.rate, without_rate.rate_known) == (
+        "",
+        OFFSET + 5,
+        ("V",),
+        0,
+        False,
+    )
+    assert unreachable_peers(table, OFFSET) == (SilentDirectorSnapshot(address="10.0.0.3", name="c", since_at=OFFSET + 3),)
