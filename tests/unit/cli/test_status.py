@@ -8,51 +8,30 @@ from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from relevo.cli import status
 from relevo.cli.status import status as command
-from relevo.model.service_table import ShieldState
+from relevo.model.reason import Reason, Why
+from relevo.model.service_table import Handshakes, ShieldState
 from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
-    CheckSnapshot,
+    GroupSnapshot,
     MailSnapshot,
     Snapshot,
     SourceSnapshot,
     TrackerSnapshot,
     TrafficRates,
     Usage,
-    VrrpSnapshot,
     WorkerSnapshot,
 )
-from tests.unit.observe.test_health import NOW, OFFENDER, instance, node, server, service
+from tests.unit.observe.test_health import AWAITED, NOW, OFFENDER, STUCK, node, router, server, service
 
 
 def status_of(snapshot: Snapshot, *arguments: str) -> str:
     with patch.object(status, "request_daemon", return_value=snapshot):
         return CliRunner().invoke(command, arguments, catch_exceptions=False).stdout
-
-
-def test_server_line_shows_the_drain_user_and_reason(monkeypatch: pytest.MonkeyPatch) -> None:
-    drained = server(1, order="drain", ordered_by="anna", ordered_at=NOW - 5, order_reason="disk swap", weight=0)
-    monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(drained, server(2))))
-    shown = CliRunner().invoke(command, ["10.0.0.1"]).stdout
-    assert shown.endswith("  drained by anna, 5.0 s ago: disk swap; configured weight 1; none\n")
-
-
-def test_syn_challenge_state_and_counters_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:
-    up = ShieldState(up=True, above=5, since_at=NOW - 5, strangers_per_s=9, asked=40, proven=3)
-    monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(server(1), shield=up)))
-    done = CliRunner().invoke(command, ["192.0.2.80:80"])
-    assert "  SYN challenge ACTIVE for 5.0 s: 9 SYNs/s from unverified clients; 40 challenged, 3 verified\n" in done.stdout
-    assert (done.exit_code, "is under a SYN flood" in done.stdout) == (3, True)
-
-
-def test_sources_above_their_limits_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    limits = ShieldState(up=False, above=None, refused=12, refused_at=NOW - 5, offenders=(OFFENDER,))
-    monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(server(1), shield=limits)))
-    shown = CliRunner().invoke(command, ["192.0.2.80:80"]).stdout
-    assert "  per-source limits: 12 connections refused, the last one 5.0 s ago: 198.51.100.7 9\n" in shown
 
 
 @pytest.mark.parametrize("height", range(10, 20))
@@ -69,101 +48,168 @@ def test_health_lines_do_not_scroll_out_of_the_terminal(
     assert (height >= 16) == ("10.0.0.1:80" in printed)  # the full output, if it fits
 
 
-def tracked(**changes: Any) -> dict[str, Any]:
-    return {"trackers": (TrackerSnapshot(**{"kind": "script", "name": "well", "weight": 0, **changes}),)}
+def shown(*servers: Any, balancer: Any = None, of_node: Any = None, **changes: Any) -> Snapshot:
+    return node(service(*servers or (server(1),), **changes), balancer=balancer, **of_node or {})
+
+
+def with_node(**changes: Any) -> Snapshot:
+    return shown(of_node=changes)
 
 
 def with_instance(**changes: Any) -> Snapshot:
-    return node(director=VrrpSnapshot(instances=(instance(**changes),)))
+    return with_node(**router(**changes))
 
 
-def with_route(**changes: Any) -> Snapshot:
-    route = BgpRouteSnapshot(prefix="192.0.2.80/32", since_at=NOW - 5, **changes)
-    return node(bgp=BgpSnapshot(daemon="bird", neighbours={"a": True, "b": False}, routes=(route,)))
+def tracked(priority: int = 150, **changes: Any) -> Snapshot:
+    return with_instance(priority=priority, trackers=(TrackerSnapshot(**{"kind": "script", "name": "t", "weight": 0} | changes),))
 
 
-def with_plane(**changes: Any) -> Snapshot:
-    return node(service(server(1)), balancer=changes)
+def with_route(error: str = "", **changes: Any) -> Snapshot:
+    return with_node(
+        bgp=BgpSnapshot(daemon="bird", error=error, routes=(BgpRouteSnapshot(prefix="P", since_at=NOW - 5, **changes),))
+    )
+
+
+def details(snapshot: Snapshot) -> list[str]:
+    return [" ".join(line.split()) for line in status_of(snapshot).partition("\n\n")[2].splitlines()]
+
+
+def test_columns_are_aligned_and_unmeasured_values_are_not_zero() -> None:
+    busy = server(1, rates=TrafficRates(connections=20, packets_in=100, bytes_in=4200), active=3, connections=70, share=0.31)
+    assert status_of(shown(busy, server(2, order="maint", weight=0, checks=(AWAITED,)), rates=busy.rates), "192.0.2.80:80") == (
+        "all is well as far as is known; servers not checked yet: 1\n\n"
+        "TCP 192.0.2.80:80 wrr: UP for 30 s, 2/2 servers up (weight 1, quorum 1)\n"
+        "  connections/s: 20.0 new, refusals not measured\n"
+        "  in: 4.2k bytes/s, 100 packets/s; out: not measured\n"
+        "  server                   state  weight  active half-open     total   new/s share/exp  last check\n"
+        "  10.0.0.1:80              UP          1       3         -        70    20.0     31%/-  none\n"
+        "  10.0.0.2:80              MAINT       0       0         -         0       -       -/-  "
+        "maint; configured weight 1; TCP_CHECK not run yet\n"
+    )
 
 
 @pytest.mark.parametrize(
-    ("snapshot", "text"),
+    ("arguments", "code", "first"),
     [
-        (node(reload_error="line 3"), "last reload rejected: line 3"),
-        (node(workers=(WorkerSnapshot(role="web", pid=7, restarts=2, since_at=NOW - 5),)), "restarted 2 times, last 5.0 s ago"),
-        (
-            node(workers=(WorkerSnapshot(role="web", pid=7, restarts=0, since_at=NOW, answered=False),)),
-            "web process (pid 7) is not responding",
-        ),
-        (node(mail=MailSnapshot(waiting=2)), "2 emails queued"),
-        (node(webhook=MailSnapshot(last_error="refused")), "0 webhook alerts queued: refused"),
-        (with_instance(state="BACKUP", master_address=""), "; no master known yet"),
-        (with_instance(state="BACKUP", master_address="192.0.2.2", master_priority=200), "; master is 192.0.2.2 (priority 200)"),
-        (with_instance(state="BACKUP", waiting="data_plane"), "not preempting: the data plane is not ready"),
-        (with_instance(refused={"ttl": 3}), "adverts dropped: 3 ttl"),
-        (
-            with_instance(priority=140, **tracked(weight=-10, value=0, contribution=-10)),
-            "140 = 150 -10 well\n  track_script well weight -10: down",
-        ),
-        (with_instance(**tracked(reverse=True, value=1, fault=True)), "track_script well reverse: up: FAULT"),
-        (with_instance(**tracked(kind="file", value=0)), "track_file well: value 0"),
-        (with_instance(**tracked()), "track_script well: unknown, ignored"),
-        (
-            with_route(announced=True, neighbours=("a",)),
-            "1 of 2 neighbours connected\n  192.0.2.80/32: ANNOUNCED for 5.0 s: to a",
-        ),
-        (with_route(announced=False, detail="no quorum"), "WITHHELD for 5.0 s: no quorum"),
-        (
-            node(sources=(SourceSnapshot(service="web", source="dns", servers=2, changed_at=NOW - 5, problem="slow"),)),
-            "from dns, unchanged for 5.0 s; slow",
-        ),
-        (with_plane(check_lateness_s=0.2), "health checks start up to 0.2 s late"),
-        (with_plane(allowed=3), "access: 0 prefixes denied, 3 always allowed"),
-        (with_plane(packets={"pass_other": 9, "drop_new": 4}), "yet\n  drop_new: 4 packets\n\n"),
-        (node(service(server(1), group="web", persistence_timeout_s=50)), "[web] wrr persistent 50 s: UP"),
-        (node(service(server(1), up=False, uses_sorry_server=True)), "wrr: SORRY SERVER for"),
-        (node(service(server(1), waits=True)), "\n  not accepting connections yet"),
-        (node(service(server(1), listening="in use")), "not listening: in use"),
-        (
-            node(service(server(1, kept=True, grows=True))),
-            "slow start; failing, but kept in service because too many servers are failing; none",
-        ),
-        (
-            node(service(server(1, checks=(CheckSnapshot(kind="TCP_CHECK", target="", up=True, state=""),)))),
-            "TCP_CHECK not run yet",
-        ),
+        ("", 4, "2 problems: 1 critical, 1 warning"),
+        ("mails", 3, "1 problem: 1 warning"),
+        ("VI_1", 0, "no problems with VI_1, but 2 elsewhere; see relevo status --problems"),
+        ("--plugin -j", 3, "RELEVO UNKNOWN - --plugin cannot be combined with --json or --listing"),
     ],
-    ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_optional_detail_is_shown_only_when_it_applies(monkeypatch: pytest.MonkeyPatch, snapshot: Snapshot, text: str) -> None:
-    def shown(of: Snapshot) -> str:
-        monkeypatch.setattr(status, "request_daemon", lambda *_: of)
-        return CliRunner().invoke(command, [], catch_exceptions=False).stdout
-
-    assert text in shown(snapshot)
-    usual = shown(with_plane(check_lateness_s=status.CHECK_DELAY_THRESHOLD_S))
-    assert (text in usual, len(usual.splitlines())) == (False, 15), usual
+def test_exit_status_and_first_line_follow_the_selected_problems(arguments: str, code: int, first: str) -> None:
+    with patch.object(status, "request_daemon", return_value=shown(up=False, of_node={"mail": STUCK})):
+        done = CliRunner().invoke(command, arguments)
+    assert (done.exit_code, done.stdout.splitlines()[0]) == (code, first)
 
 
-def test_port_range_is_merged_except_for_a_differing_port(monkeypatch: pytest.MonkeyPatch) -> None:
+OTHERS = tuple(f"mark {number}" for number in range(7))
+DETAILS = [  # a snapshot, and the lines that differ from those of ``shown()``
+    (with_node(reload_error="line 3"), "last reload rejected: line 3"),
+    (with_node(workers=(WorkerSnapshot(role="web", pid=7, restarts=1, since_at=NOW, answered=False),)),
+     "web process (pid 7) is not responding"),
+    (with_node(mail=MailSnapshot(last_error="full"), webhook=MailSnapshot(last_error="refused")),
+     "0 emails queued: full | 0 webhook alerts queued: refused"),
+    (with_node(director=replace(node().director, groups=(GroupSnapshot(name="G", state="FAULT", members=("a", "b")),))),
+     "group G: FAULT (a b)"),
+    (with_instance(state="BACKUP", interface="", addresses=()),
+     "VI_1: BACKUP for 1 min 0 s (last transition: started) | - vrid 51 VRRPv2 priority 150 advert_int 1 s; no master known "
+     "yet | VIPs -; adverts sent 0, received 0"),
+    (with_instance(state="BACKUP", master_address="192.0.2.2", master_priority=200, waiting="data_plane"),
+     "VI_1: BACKUP for 1 min 0 s (last transition: started) | eth0 vrid 51 VRRPv2 priority 150 advert_int 1 s; master is "
+     "192.0.2.2 (priority 200) | not preempting: the data plane is not ready"),
+    (with_instance(state="BACKUP", master_address="192.0.2.2", master_hardware_address="2:0:0:0:0:1"),
+     "VI_1: BACKUP for 1 min 0 s (last transition: started) | eth0 vrid 51 VRRPv2 priority 150 advert_int 1 s; master is "
+     "192.0.2.2 (priority 0, 2:0:0:0:0:1)"),
+    (with_instance(took_over_at=NOW - 7, took_over=Reason(Why.STARTED)), "last takeover 7.0 s ago: started"),
+    (with_instance(took_over_at=NOW - 7), ""),
+    (tracked(140, weight=-9, value=0, contribution=-10),
+     "eth0 vrid 51 VRRPv2 priority 140 advert_int 1 s; local address 192.0.2.1 | priority 140 = 150 -10 t | track_script t "
+     "weight -9: down"),
+    (tracked(1, reverse=True, value=1, fault=True),
+     "eth0 vrid 51 VRRPv2 priority 1 advert_int 1 s; local address 192.0.2.1 | priority 1 instead of 150 because of a local "
+     "failure | track_script t reverse: up: FAULT"),
+    (tracked(kind="file", value=0), "track_file t: value 0"),
+    (tracked(), "track_script t: unknown, ignored"),
+    (with_route("refused", announced=True),
+     "bgp via bird: 0 of 0 neighbours connected | refused | P: ANNOUNCED for 5.0 s: to no neighbour yet"),
+    (with_route(announced=False, detail="no quorum"),
+     "bgp via bird: 0 of 0 neighbours connected | P: WITHHELD for 5.0 s: no quorum"),
+    (with_node(sources=(SourceSnapshot(service="web", source="dns", servers=2, changed_at=NOW - 5, problem="slow"),)),
+     "web: 2 servers from dns, unchanged for 5.0 s; slow"),
+    (with_node(sources=(SourceSnapshot(service="web", source="dns", servers=0, changed_at=None),)), "web: 0 servers from dns"),
+    (shown(balancer={"check_lateness_s": 0.2, "allowed": 3}),
+     "health checks start up to 0.2 s late: this host is overloaded | access: 0 prefixes denied, 3 always allowed"),
+    (shown(balancer={"denied": 2, "plane_error": "gone", "plane_attachments": ("tc eth0",), "plane_lacks": ("SCTP",)}),
+     "gone | tc eth0 | unavailable on this host: SCTP | access: 2 prefixes denied, 0 always allowed"),
+    (shown(balancer={"other_services": OTHERS[:5], "packets": {"drop_filtered": 1}}),
+     "drop_filtered: 1 packet (first packet of a connection blocked by the host firewall; see nft list ruleset) | mark 0, mark "
+     "1, mark 2, mark 3, mark 4: in the data plane but not configured; see relevo ipvsadm -L -n"),
+    (shown(balancer={"other_services": OTHERS}),
+     "mark 0, mark 1, mark 2, mark 3, mark 4 and 2 more: in the data plane but not configured; see relevo ipvsadm -L -n"),
+    (shown(group="web", waits=True, listening="in use", usage=Usage(used=1, peak=1)),
+     "TCP 192.0.2.80:80 [web] wrr: UP for 30 s, 1/1 servers up (weight 1, quorum 1) | not accepting connections yet: waiting "
+     "for the first health check results | not listening: in use"),
+    (shown(shield=ShieldState(up=True, above=6, since_at=NOW - 5, strangers_per_s=9, asked=40, proven=3)),
+     "SYN challenge ACTIVE for 5.0 s: 9 SYNs/s from unverified clients; 40 challenged, 3 verified"),
+    (shown(shield=ShieldState(up=False, above=6, refused=12, refused_at=NOW - 5)),
+     "SYN challenge inactive (threshold 6 SYNs/s): 0 SYNs/s from unverified clients; 0 challenged, 0 verified | per-source "
+     "limits: 12 connections refused, the last one 5.0 s ago"),
+    (shown(shield=ShieldState(up=False, above=None, refused=12, refused_at=NOW - 5, offenders=(OFFENDER,))),
+     "per-source limits: 12 connections refused, the last one 5.0 s ago: 198.51.100.7 9"),
+    (shown(server(1, order="drain", ordered_by="anna", ordered_at=NOW - 5, order_reason="disk swap", declared_weight=4)),
+     "10.0.0.1:80 DRAIN 1 0 - 0 - -/- drained by anna, 5.0 s ago: disk swap; configured weight 4; none"),
+    (shown(server(1, kept=True, grows=True, usage=Usage(used=1, peak=1), handshakes=Handshakes(5), state_changes=1)),
+     "10.0.0.1:80 KEPT 1 0 - 0 - -/- slow start; failing, but kept in service because too many servers are failing; none; 0 "
+     "failed checks, 1 state change"),
+    (shown(server(1, unused=Reason(Why.NOT_IN_PLANE), handshakes=Handshakes(refused=2), failed_checks=1, checks=(AWAITED,))),
+     "10.0.0.1:80 UP 1 0 - 0 - -/- it is not installed in the data plane; handshakes: 0 failed, 2 refused; TCP_CHECK not run "
+     "yet; 1 failed check, 0 state changes"),
+    (shown(server(1, handshakes=Handshakes(failed=2), checks=(replace(AWAITED, last_at=NOW, last_result="ok"),))),
+     "10.0.0.1:80 UP 1 0 - 0 - -/- handshakes: 2 failed, 0 refused; TCP_CHECK ok, 0.0 s ago"),
+    (shown(server(1, checks=(replace(AWAITED, why=Reason(Why.CHECK_NOT_RUN, ("x",)), last_result="not run: x"),))),
+     "10.0.0.1:80 UP 1 0 - 0 - -/- TCP_CHECK not run: x"),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(("snapshot", "expected"), DETAILS, ids=[expected[:40] for _, expected in DETAILS])
+def test_optional_detail_is_shown_only_when_it_applies(snapshot: Snapshot, expected: str) -> None:
+    usual = details(shown(balancer={"check_lateness_s": status.CHECK_DELAY_THRESHOLD_S}))
+    assert (" | ".join(line for line in details(snapshot) if line not in usual), len(usual)) == (expected, 13)
+
+
+def test_port_range_is_merged_except_for_a_differing_port() -> None:
+    counters = {
+        "active": 5,
+        "half_open": 2,
+        "connections": 7,
+        "handshakes": Handshakes(1, 6, 9),
+        "usage": Usage(used=1, peak=1, limit=2),
+    }
+    totals = {
+        "name": "[g]:0",
+        "group": "g",
+        "refused": {"full": 11},
+        "rates": TrafficRates(connections=40),
+        "usage": counters["usage"],
+    }
     ports = [
-        service(server(1, port=port, active=2), name="[g]:0", group="g", port=port, listening="taken" * (port == 8005))
-        for port in range(8000, 8007)
+        service(
+            server(1, port=port, rates=TrafficRates(connections=10), **counters),
+            port=port,
+            listening="x" * (port == 84),
+            **totals,
+        )
+        for port in range(80, 88)
     ]
-    monkeypatch.setattr(status, "request_daemon", lambda *_: node(*ports))
-    lines = [line.split() for line in CliRunner().invoke(command, []).stdout.splitlines()]
-    assert [words[1] for words in lines if words[:1] == ["TCP"]] == ["192.0.2.80:8000-8004", "192.0.2.80:8005", "192.0.2.80:8006"]
-    assert ["10.0.0.1:0", "UP", "1", "10", "-", "0", "-", "-/-", "none"] in lines
-
-
-def test_rates_shares_and_limits_are_shown_and_unmeasured_values_are_not_zero(monkeypatch: pytest.MonkeyPatch) -> None:
-    rates, usage = TrafficRates(connections=20, packets_in=100, bytes_in=4200), Usage(used=6, peak=8, limit=8)
-    busy = server(1, rates=rates, usage=usage, share=0.31, expected_share=0.25)
-    monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(busy, rates=rates, usage=usage)))
-    assert [" ".join(line.split()) for line in CliRunner().invoke(command, []).stdout.splitlines()][-5:] == [
-        "connections/s: 20.0 new, refusals not measured",
-        "in: 4.2k bytes/s, 100 packets/s; out: not measured",
-        "connection limit: 6 of 8 (75%), peak 8",
+    lines = details(node(*ports))
+    assert [line.split()[1][11:] for line in lines if line.startswith("TCP")] == ["80-83", "84", "85", "86", "87"]
+    assert lines[10:15] == [
+        *(
+            "connections/s: 160.0 new, refusals not measured",
+            "in: not measured; out: not measured",
+            "connections refused: 44 full",
+        ),
         "server state weight active half-open total new/s share/exp last check",
-        "10.0.0.1:80 UP 1 0 - 0 20.0 31%/25% connection limit: 6 of 8 (75%), peak 8; none",
+        "10.0.0.1:0 UP 1 12 8 28 40.0 25%/- handshakes: 24 failed, 36 refused; none",
     ]

@@ -1,15 +1,13 @@
 """Tests of ``relevo explain``: name lookup and the sentences for each object."""
 
-import msgspec
 import pytest
+from msgspec.structs import replace
 
 from relevo.model.reason import Reason, Why
-from relevo.model.service_table import ShieldState
-from relevo.observe.explain import explain, remarks
-from relevo.observe.explain import server as explain_server
-from relevo.observe.explain import service as explain_service
+from relevo.model.service_table import Handshakes, ShieldState
+from relevo.observe.explain import explain, format_duration, format_milliseconds
 from relevo.observe.snapshot import (
-    BalancerSnapshot,
+    BfdSnapshot,
     BgpRouteSnapshot,
     BgpSnapshot,
     DroppedSnapshot,
@@ -17,81 +15,13 @@ from relevo.observe.snapshot import (
     TrackerSnapshot,
     VrrpSnapshot,
 )
-from tests.unit.observe.test_health import NOW, OFFENDER, REFUSED, instance, node, server, service
-from tests.unit.web.fake_client import snapshot
+from tests.unit.observe.test_health import DOWN, NOW, OFFENDER, PEER, REFUSED, TLS, node, router, server, service
 
 
 def test_ipv6_endpoint_is_found_by_displayed_name():
-    shown = snapshot()
-    (virtual,) = shown.balancer.services
-    servers = (msgspec.structs.replace(virtual.servers[1], address="2001:db8::2"),)
-    virtual = msgspec.structs.replace(virtual, address="2001:db8::1", servers=servers)
-    shown = msgspec.structs.replace(shown, balancer=msgspec.structs.replace(shown.balancer, services=(virtual,)))
+    shown = node(service(server(1, address="2001:db8::2"), address="2001:db8::1"))
     names = [[name for name, _ in explain(shown, f"[2001:db8::{number}]:80")] for number in (1, 2)]
     assert names == [["TCP [2001:db8::1]:80"], ["[2001:db8::2]:80 of TCP [2001:db8::1]:80"]]
-
-
-def test_sender_of_dropped_adverts_is_shown_while_recent():
-    shown = snapshot()
-    (router, *others) = shown.director.instances
-    for ago, named in ((2.0, True), (3600.0, False)):
-        dropped = DroppedSnapshot("10.0.0.2", "version", shown.taken_at - ago)
-        instances = (msgspec.structs.replace(router, dropped=dropped), *others)
-        (explained, *_) = explain(
-            msgspec.structs.replace(shown, director=msgspec.structs.replace(shown.director, instances=instances)), router.name
-        )
-        assert ("Adverts from 10.0.0.2 are being dropped, most recently 2.0 s ago: version." in map(str, explained[1])) is named
-
-
-@pytest.mark.parametrize(
-    ("order", "phrase"),
-    [("drain", "drained by anna"), ("maint", "taken out of service by anna"), ("weight 7", "set to weight 7 by anna")],
-)
-def test_override_is_explained_with_user_time_and_reason(order, phrase):
-    real = server(1, order=order, ordered_by="anna", ordered_at=NOW - 720, order_reason="disk swap", weight=0)
-    sentences = [str(sentence) for sentence in explain_server(real, NOW)]
-    override = f"{phrase}, 12 min 0 s ago: disk swap"
-    assert sentences[1] == f"It was {override}."
-    assert sentences[2].endswith("until you run relevo server … ready.")
-    assert list(map(str, remarks(real, NOW))) == [override]
-    ((_, sentences),) = explain(node(service(real, server(2))), "192.0.2.80:80")
-    assert str(sentences[-1]) == f"1 of 2 servers receive no new connections: 10.0.0.1:80 {override}."
-
-
-def test_sorry_server_is_not_counted_among_idle_servers():
-    servers = [server(1, up=False, in_plane=False), server(9, sorry=True)]
-    *_, last = explain_service(service(*servers, up=False, uses_sorry_server=True), BalancerSnapshot(), NOW)
-    assert str(last) == "1 of 1 servers receive no new connections: 10.0.0.1:80 weight 0."
-
-
-def test_override_without_reason_or_user_is_explained():
-    real = server(1, order="drain", ordered_by="anna", ordered_at=NOW - 5)
-    assert list(map(str, remarks(real, NOW))) == ["drained by anna, 5.0 s ago"]
-    previous = server(1, order="drain")
-    assert remarks(previous, NOW) == ["drain"]
-    assert "It is set to drain by relevo server, which overrides its health checks." in map(str, explain_server(previous, NOW))
-
-
-@pytest.mark.parametrize(
-    ("shield", "said"),
-    [
-        (
-            ShieldState(up=True, above=1000, since_at=NOW - 60, strangers_per_s=9),
-            "The SYN challenge has been active for 1 min 0 s; unverified clients are sending 9 SYNs per second.",
-        ),
-        (
-            ShieldState(up=False, above=1000, strangers_per_s=9),
-            "The SYN challenge activates above 1000 SYNs per second from unverified clients; the current rate is 9.",
-        ),
-        (
-            ShieldState(up=False, above=None, refused=9, refused_at=NOW, offenders=(OFFENDER,)),
-            "New connections from sources that exceed their limits are rejected; top sources: 198.51.100.7.",
-        ),
-    ],
-)
-def test_flood_protection_is_explained(shield, said):
-    ((_, sentences),) = explain(node(service(server(1), shield=shield)), "192.0.2.80:80")
-    assert said in map(str, sentences)
 
 
 BY_HEARTBEATS = {"takeover_s": 0.44, "takeover_by": "heartbeats"}
@@ -99,93 +29,177 @@ IN_FAULT = Reason(Why.PEER_NOT_READY, ("192.0.2.2",))
 SILENT = SilentDirectorSnapshot(address="192.0.2.2", name="lb2", since_at=NOW)
 
 
-def explain_instance(**changes):
-    return explain(node(director=VrrpSnapshot(instances=(instance(**changes),))), "VI_1")
+def text(name, *services, **changes):
+    return [str(sentence) for _, sentences in explain(node(*services, **changes), name) for sentence in sentences]
 
 
-def explain_backup(**changes):
-    return explain_instance(state="BACKUP", master_address="192.0.2.2", **changes)
+def master(balancer=None, **changes):
+    return text("VI_1", balancer=balancer, **router(**changes))
 
 
-def explain_route(**changes):
-    route = BgpRouteSnapshot(prefix="198.51.100.0/24", since_at=NOW - 5, **changes)
-    return explain(node(bgp=BgpSnapshot(routes=(route,))), route.prefix)
+def backup(**changes):
+    return master(**{"state": "BACKUP", "master_address": "192.0.2.2", "master_priority": 150} | changes)
 
 
-def explain_virtual(balancer=None, **changes):
-    return explain(node(service(server(1), **changes), balancer=balancer), "192.0.2.80:80")
+def tracker(kind="script", **changes):
+    return master(trackers=(TrackerSnapshot(kind=kind, name="t", weight=0, **changes),))
 
 
-def explain_real(**changes):
-    return explain(node(service(server(1, **changes))), "10.0.0.1:80")
+def route(**changes):
+    return text("10.9.0.0", bgp=BgpSnapshot(routes=(BgpRouteSnapshot(prefix="10.9.0.0/24", since_at=NOW - 5, **changes),)))
 
 
-def script(**changes):
-    return (TrackerSnapshot(kind="script", name="well", weight=0, **changes),)
+def virtual(*servers, balancer=None, **changes):
+    return text("192.0.2.80:80", service(server(1), *servers, **changes), balancer=balancer)
 
 
-@pytest.mark.parametrize(
-    ("explained", "otherwise", "sentence"),
-    [
-        (explain_backup(master_priority=149), explain_backup(master_priority=150), "will take over shortly"),
-        (explain_backup(master_priority=149), explain_backup(master_priority=149, waiting="nopreempt"), "will take over shortly"),
-        (explain_backup(master_priority=200), explain_instance(), "The master is 192.0.2.2, with priority 200."),
-        (explain_backup(**BY_HEARTBEATS), explain_backup(), "by heartbeats and takes over within 0.44 s."),
-        (explain_backup(), explain_backup(**BY_HEARTBEATS), "takes over 3.6 s after the last advert."),
-        (explain_backup(takeover_s=3.6, takeover_by="fencing"), explain_backup(), "runs fence_script within 3.6 s"),
-        (explain_instance(**BY_HEARTBEATS), explain_instance(), "by heartbeats and takes over within 0.44 s."),
-        (explain_instance(takeover_s=3.8, takeover_by="vrrp"), explain_instance(), "highest priority takes over after 3.8 s."),
-        (explain_instance(no_successor=IN_FAULT), explain_instance(), "No peer can take over now: peer 192.0.2.2 is in FAULT"),
-        (explain_instance(), explain_instance(no_successor=IN_FAULT), "takes over"),
-        (explain_instance(), explain(node(balancer={"silent_directors": (SILENT,)}), "VI_1"), "takes over"),
-        (explain_instance(state="BACKUP", master_address=""), explain_backup(), "No master has been detected yet"),
-        (explain_instance(state="FAULT", reason="no carrier"), explain_backup(), "when the fault clears: no carrier."),
-        (explain_instance(priority=140, trackers=script(value=0, contribution=-10)), explain_instance(), "140 = 150 "),
-        (explain_instance(trackers=script()), explain_instance(trackers=script(value=1)), "well has no result and is ignored"),
-        (
-            explain_instance(trackers=script(value=0, fault=True)),
-            explain_instance(trackers=script(value=0)),
-            "well is down, which causes FAULT state",
-        ),
-        (
-            explain_route(announced=False, detail="no quorum"),
-            explain_route(announced=True),
-            "WITHHELD for 5.0 s. It will be announced when",
-        ),
-        (
-            explain_route(announced=True),
-            explain_route(announced=True, neighbours=("a",)),
-            "It has not been exported to any BGP neighbour yet.",
-        ),
-        (explain_route(announced=True, neighbours=("a", "b")), explain_route(announced=True), "is announced to a, b."),
-        (explain_virtual(waits=True), explain_virtual(), "until the first health check results"),
-        (explain_virtual(up=False), explain_virtual(up=False, uses_sorry_server=True), "there is no sorry server"),
-        (explain_virtual(listening="in use"), explain_virtual(), "It is not listening: in use."),
-        (explain_virtual({"plane_error": "gone"}), explain_virtual(), "The data plane has failed: gone."),
-        (explain_virtual({"packets": {"drop_filtered": 3}}), explain_virtual(), "at an unknown time (packets dropped: 3)"),
-        (explain_real(source="dns"), explain_real(), "discovered through dns"),
-        (explain_real(sorry=True), explain_real(), "It is the sorry server"),
-        (explain_real(kept=True), explain_real(), "max_unavailable"),
-        (explain_real(grows=True), explain_real(), "slow_start"),
-    ],
-    ids=lambda value: value if isinstance(value, str) else "",
-)
-def test_sentence_appears_only_when_it_applies(explained, otherwise, sentence):
-    said = [" ".join(str(line) for _, lines in things for line in lines) for things in (explained, otherwise)]
-    assert [sentence in text for text in said] == [True, False], said
+def real(**changes):
+    return text("10.0.0.1:80", service(server(1, **changes)))
 
 
-def test_retrying_check_is_explained_as_failed():
-    retrying = msgspec.structs.replace(REFUSED, up=True, state="retrying", failures=1)
-    *_, last = explain_server(server(1, checks=(retrying,)), NOW)
-    assert str(last) == "TCP_CHECK x failed 0.0 s ago: connection refused. Consecutive failures: 1."
+def checked(**changes):
+    return real(checks=(replace(REFUSED, last_at=NOW - 2, **changes),))
 
 
-@pytest.mark.parametrize(
-    ("kind", "value", "said"),
-    [("script", 0, "is down"), ("script", 1, "is up"), ("file", 0, "has the value 0"), ("file", -7, "has the value -7")],
-)
-def test_faulting_tracker_is_explained_with_its_value(kind, value, said):
-    tracker = TrackerSnapshot(kind=kind, name="t", weight=0, reverse=value == 1, value=value, fault=True)
-    ((_, sentences),) = explain(node(director=VrrpSnapshot(instances=(instance(trackers=(tracker,)),))), "VI_1")
-    assert str(sentences[-1]) == f"track_{kind} t {said}, which causes FAULT state."
+BY_ANNA = {"ordered_by": "anna", "ordered_at": NOW - 720}
+FILTERED, SHOP = {"packets": {"drop_filtered": 3}}, service(server(1), sorry_server="10.0.0.9:80")
+SESSION = BfdSnapshot(name="B", neighbour="192.0.2.9", state="DOWN", reason="timeout", since_at=NOW - 4, detection_s=1)
+LB2 = replace(PEER, name="lb2", address="192.0.2.2", heard_at=NOW - 2)
+CASES = [  # the sentences, those of a usual state, and the difference between them
+    (master(), [],
+     "MASTER for 1 min 0 s: started. Its priority is 150. It stays master until it fails or receives an advert with a higher "
+     "priority. If it stops advertising, a backup with the same settings takes over after 3.6 s."),
+    (master(**BY_HEARTBEATS), master(),
+     "If this node crashes, a backup detects that by heartbeats and takes over within 0.44 s."),
+    (master(takeover_s=3.7, takeover_by="fencing"), master(),
+     "If this node crashes, a backup runs fence_script within 3.7 s, and takes over if it succeeds."),
+    (master(takeover_s=3.8, takeover_by="vrrp"), master(takeover_s=3.6),
+     "If it stops advertising, the backup with the highest priority takes over after 3.8 s."),
+    (master(no_successor=IN_FAULT), master(),
+     "No peer can take over now: peer 192.0.2.2 is in FAULT state, starting or stopping."),
+    (master({"silent_directors": (SILENT,), "directors": (PEER,)}), master(),
+     "It is unknown whether a backup would take over, because no hellos arrive from lb2."),
+    (master({"silent_directors": (SILENT,), "directors": (PEER, LB2)}), master(), ""),
+    (master(took_over_at=NOW - 70, took_over=IN_FAULT), master(),
+     "It last took over 1 min 10 s ago: peer 192.0.2.2 is in FAULT state, starting or stopping."),
+    (master(dropped=DroppedSnapshot("10.0.0.2", "version", NOW - 60)), master(),
+     "Adverts from 10.0.0.2 are being dropped, most recently 1 min 0 s ago: version. The sender may also be master; compare "
+     "the two configurations with relevo pair."),
+    (master(took_over_at=NOW - 70, dropped=DroppedSnapshot("10.0.0.2", "version", NOW - 61)), master(), ""),
+    (master(priority=1), master(), "Its priority is lowered to 1 during a local failure, so that a healthy node takes over."),
+    (master(state="FAULT", why=Reason(Why.STOPPED)), master(),
+     "FAULT for 1 min 0 s: stopped. It rejoins the election when the fault clears: stopped."),
+    (master(state="BACKUP"), master(),
+     "BACKUP for 1 min 0 s: started. No master has been detected yet; this node takes over after 3.6 s without an advert."),
+    (backup(), master(state="BACKUP"),
+     "The master is 192.0.2.2, with priority 150. If the master stops advertising, this node takes over 3.6 s after the last "
+     "advert."),
+    (backup(master_priority=149), backup(),
+     "The master is 192.0.2.2, with priority 149. This node will take over shortly because its priority is higher."),
+    (backup(master_priority=149, waiting="nopreempt"), backup(),
+     "The master is 192.0.2.2, with priority 149. It does not preempt the lower-priority master because nopreempt is set."),
+    (backup(**BY_HEARTBEATS), backup(),
+     "If the master crashes, this node detects that by heartbeats and takes over within 0.44 s. If only the master's daemon "
+     "hangs, VRRP's master-down time of 3.6 s applies."),
+    (backup(takeover_s=3.7, takeover_by="fencing"), backup(),
+     "If the master crashes, this node runs fence_script within 3.7 s, and takes over if it succeeds."),
+    (master(priority=140, trackers=(TrackerSnapshot(kind="script", name="t", weight=-9, value=0, contribution=-10),)), master(),
+     "Its priority is 140 = 150 -10 (t)."),
+    (tracker(), tracker(value=1), "track_script t has no result and is ignored."),
+    (tracker(value=0, fault=True), tracker(value=0), "track_script t is down, which causes FAULT state."),
+    (tracker(value=1, fault=True, reverse=True), master(), "track_script t is up, which causes FAULT state."),
+    (tracker("file", value=-7, fault=True), master(), "track_file t has the value -7, which causes FAULT state."),
+    (route(announced=False, detail="no quorum"), [],
+     "WITHHELD for 5.0 s. It will be announced when this condition clears: no quorum."),
+    (route(announced=True), [], "ANNOUNCED for 5.0 s. It has not been exported to any BGP neighbour yet."),
+    (route(announced=True, neighbours=("a", "b")), route(announced=True), "10.9.0.0/24 is announced to a, b."),
+    (virtual(server(2, weight=4), quorum=2), [], "UP for 30 s: total server weight 5, quorum 2."),
+    (virtual(waits=True), virtual(), "It accepts no connections until the first health check results are available."),
+    (virtual(server(2, weight=0), up=False), virtual(),
+     "DOWN for 30 s: total server weight 1, quorum 1. The remaining servers receive the traffic because there is no sorry "
+     "server. 1 of 2 servers receive no new connections: 10.0.0.2:80 weight 0."),
+    (virtual(server(9, sorry=True, weight=0), up=False, uses_sorry_server=True), virtual(up=False),
+     "The sorry server receives the traffic."),
+    (text("192.0.2.80:80", service(server(1, **DOWN))), [],
+     "DOWN for 30 s: total server weight 0, quorum 1. No server is available to clients, and there is no sorry server. 1 of 1 "
+     "servers receive no new connections: 10.0.0.1:80 TCP_CHECK: connection refused."),
+    (virtual(*[server(2, order="maint", **DOWN)] * 6), virtual(),
+     "6 of 7 servers receive no new connections: 10.0.0.2:80 maint; 10.0.0.2:80 maint; 10.0.0.2:80 maint; 10.0.0.2:80 maint; "
+     "10.0.0.2:80 maint; …."),
+    (virtual(listening="in use", balancer={"plane_error": "gone"}), virtual(),
+     "It is not listening: in use. The data plane has failed: gone."),
+    (virtual(balancer=FILTERED), virtual(),
+     "The host firewall has dropped new connections at an unknown time (packets dropped: 3)."),
+    (virtual(balancer=FILTERED | {"filtered_at": NOW - 59}), virtual(),
+     "The host firewall is dropping new connections, not necessarily to this service (packets dropped: 3, most recently 59 s "
+     "ago); see nft list ruleset."),
+    (virtual(balancer=FILTERED | {"filtered_at": NOW - 60}), virtual(),
+     "The host firewall has dropped no new connections for 1 min 0 s (packets dropped earlier: 3)."),
+    (virtual(shield=ShieldState(up=True, above=1000, since_at=NOW - 60, strangers_per_s=9)), virtual(),
+     "The SYN challenge has been active for 1 min 0 s; unverified clients are sending 9 SYNs per second."),
+    (virtual(shield=ShieldState(up=False, above=1000, strangers_per_s=9)), virtual(),
+     "The SYN challenge activates above 1000 SYNs per second from unverified clients; the current rate is 9."),
+    (virtual(shield=ShieldState(up=False, above=None, offenders=(OFFENDER,))), virtual(),
+     "New connections from sources that exceed their limits are rejected; top sources: 198.51.100.7."),
+    (text("TCP 192.0.2.80:80", SHOP, **router(state="BACKUP")), virtual(),
+     "This node receives no client traffic because VI_1 is in BACKUP state."),
+    (text("TCP 192.0.2.80:80", SHOP, **router(state="BACKUP", addresses=("192.0.2.81/24",))), virtual(), ""),
+    (text("10.0.0.9", SHOP), [],
+     "It is the sorry server, which receives traffic while the virtual server has no quorum. It is not in the data plane and "
+     "receives no connections."),
+    (text("10.9.0.1", balancer={"other_services": ("TCP 10.9.0.1:80",)}), [],
+     "It is not in the configuration, so its servers are not health-checked; list them with relevo ipvsadm -L -n. It was added "
+     "with relevo ipvsadm and is lost when the daemon or the balancer process restarts."),
+    (text("B", director=VrrpSnapshot(sessions=(SESSION,))), [], "DOWN for 4.0 s: timeout."),
+    (text("lb2", balancer={"directors": (PEER, LB2)}), [], "Health reported 2.0 s ago: -."),
+    (text("lb2", balancer={"directors": (PEER, replace(LB2, level="warning", worst="no room"))}), [],
+     "Health reported 2.0 s ago: warning: no room."),
+    (text("lb2", balancer={"directors": (PEER, LB2), "silent_directors": (SILENT,)}), [], "SILENT for 0.0 s."),
+    (real(weight=2, declared_weight=3, active=11, half_open=4, inactive=5), [],
+     "UP for 1.0 s. Its weight in the data plane is 2 (configured: 3). Active connections: 7. Half-open connections: 4."),
+    (real(up=False, in_plane=False, source="dns", sorry=True), [],
+     "DOWN for 1.0 s. It was discovered through dns. It is the sorry server, which receives traffic while the virtual server "
+     "has no quorum. It is not in the data plane and receives no connections."),
+    (real(kept=True, grows=True, handshakes=Handshakes(6)), real(),
+     "Its checks fail, but it stays in service because too many other servers are down (max_unavailable). It recovered "
+     "recently, and its weight is ramping up (slow_start)."),
+    (real(in_plane=False, unused=Reason(Why.NOT_IN_PLANE)), real(),
+     "It receives no new connections: it is not installed in the data plane."),
+    (real(order="drain", order_reason="disk swap", unused=Reason(Why.NOT_IN_PLANE), **BY_ANNA), real(),
+     "It was drained by anna, 12 min 0 s ago: disk swap. This overrides its health checks until you run relevo server … ready."),
+    (real(order="maint", **BY_ANNA), real(order="drain", **BY_ANNA), "It was taken out of service by anna, 12 min 0 s ago."),
+    (real(order="weight 7", **BY_ANNA), real(order="drain", **BY_ANNA), "It was set to weight 7 by anna, 12 min 0 s ago."),
+    (real(order="drain"), real(), "It is set to drain by relevo server, which overrides its health checks."),
+    (real(handshakes=Handshakes(6, 2, 0, 1), failed_checks=8, downtime_s=9.5), real(),
+     "TCP handshakes: 6 succeeded, 2 failed, 0 refused. Failed checks: 8. State changes: 0. Total downtime: 9.5 s."),
+    (real(handshakes=Handshakes(6, 0, 3), state_changes=2), real(),
+     "TCP handshakes: 6 succeeded, 0 failed, 3 refused. Failed checks: 0. State changes: 2. Total downtime: 0.0 s."),
+    (checked(up=True, failures=1, duration_s=0.25), real(),
+     "Its last health check took 250 ms. TCP_CHECK x failed 2.0 s ago: connection refused. Consecutive failures: 1."),
+    (checked(up=True, last_result="ok"), real(), "TCP_CHECK x succeeded 2.0 s ago: ok."),
+    (checked(why=Reason(Why.CHECK_NOT_RUN, ("no port",))), real(),
+     "TCP_CHECK x was not run: no port. Its previous status still applies."),
+    (checked(), real(), "TCP_CHECK x failed 2.0 s ago: connection refused. Consecutive failures: 0."),
+    (real(checks=(TLS, TLS)), real(checks=(replace(TLS, certificate=None),)),
+     "Its certificate for shop.example.com is valid from 2026-10-03 04:00 UTC to 2027-01-15 07:59 UTC."),
+    (real(checks=(replace(TLS, certificate=None),)), real(), "SSL_GET has not run yet."),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(("sentences", "usual", "expected"), CASES, ids=[expected[:50] for *_, expected in CASES])
+def test_state_adds_exactly_its_sentences(sentences, usual, expected):
+    assert " ".join(sentence for sentence in sentences if sentence not in usual) == expected
+
+
+def test_durations_have_their_two_largest_units():
+    expected = {
+        -1: "0.0 s",
+        9.94: "9.9 s",
+        10: "10 s",
+        60: "1 min 0 s",
+        3599: "59 min 59 s",
+        7199: "1 h 59 min",
+        86400: "1 d 0 h",
+    }
+    assert {seconds: format_duration(seconds) for seconds in expected} == expected
+    assert [format_milliseconds(seconds) for seconds in (0.00123, 0.01, 2.502)] == ["1.2 ms", "10 ms", "2502 ms"]

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.cli.explain import explain
-from relevo.cli.status_summary import health_lines
+from relevo.cli.status_summary import age, health_lines
 from relevo.model.active_problem import Condition
 from relevo.model.certificate import Certificate
 from relevo.model.problem_kinds import Kind, Level
@@ -18,6 +18,7 @@ from relevo.model.service_table import Offender, ShieldState, SyncPeer, SyncRole
 from relevo.observe.health import health_of
 from relevo.observe.snapshot import (
     BalancerSnapshot,
+    BgpRouteSnapshot,
     BgpSnapshot,
     CheckSnapshot,
     DirectorPeerSnapshot,
@@ -142,215 +143,170 @@ HEALTHY = {
     "rejected adverts have stopped": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 6))),
     "an advert was dropped an hour ago": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 3600))),
 }
+FURTHER_HEALTHY = {
+    "a backup drops adverts": node(**router(state="BACKUP", dropped=DroppedSnapshot("192.0.2.2", "version", NOW))),
+    "an instance was stopped": node(**router(state="INIT", why=Reason(Why.STOPPED))),
+    "a new backup knows its master": node(**router(state="BACKUP", why=Reason(Why.STARTED), master_address="192.0.2.2")),
+    "only a service is configured": node(service(server(1)), workers=(), director=VrrpSnapshot()),
+    "only an instance is configured": node(workers=(), mail=MailSnapshot(last_error="connection refused")),
+    "the other IP version is denied": node(service(server(1)), balancer={"everybody_denied": ("IPv6",)}),
+    "the SYN challenge is always on": node(service(server(1), shield=ShieldState(up=True, above=0))),
+    "the SYN challenge is idle": node(service(server(1), shield=ShieldState(up=False, above=9))),
+    "a master sends connections": node(balancer={"sync": SyncState(roles=(SyncRole.MASTER,), in_sync=False)}),
+    "the takeover is recent": node(balancer={"directors": (PEER, replace(PEER, masters=("VI_1",)))}, **router(since_at=NOW - 4)),
+}
 
 
-@pytest.mark.parametrize("what", HEALTHY)
+@pytest.mark.parametrize("what", HEALTHY | FURTHER_HEALTHY)
 def test_expected_state_is_healthy(what: str) -> None:
-    result = health_of(HEALTHY[what])
+    result = health_of((HEALTHY | FURTHER_HEALTHY)[what])
     assert (result.level, result.problems) == (Level.OK, ())
 
 
-PROBLEMS = {
+ROUTE = BgpRouteSnapshot(prefix="10.9.0.0/24", announced=False, reason="flapping", detail="it is flapping", since_at=NOW - 8)
+LINK = TrackerSnapshot(kind="interface", name="eth1", weight=0, value=0)
+PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command of its only problem
     "a process is unresponsive": (
-        node(workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False),)),
-        (Level.CRITICAL, Kind.PROCESS_UNRESPONSIVE, "VRRP process is not responding"),
-    ),
-    "the data plane fails": (
-        node(service(server(1)), balancer={"plane_error": "Permission denied"}),
-        (Level.CRITICAL, Kind.PLANE_FAILED, "data plane ebpf has failed; new connections are not forwarded: Permission denied"),
-    ),
-    "a fault, and no other node is master": (
-        node(**router(state="FAULT", faults=("eth0 is down",))),
-        (Level.CRITICAL, Kind.INSTANCE_FAULT, "VI_1 is in FAULT state: eth0 is down"),
-    ),
-    "a fault, and another node is master": (
-        node(**router(state="FAULT", faults=("eth0 is down",), master_address="192.0.2.2")),
-        (Level.WARNING, Kind.INSTANCE_FAULT, "VI_1 is in FAULT state: eth0 is down"),
-    ),
-    "two masters": (
-        node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 1))),
-        (
-            Level.CRITICAL,
-            Kind.TWO_MASTERS,
-            "VI_1 may have two masters (split brain): adverts from 192.0.2.2 are dropped: version",
-        ),
-    ),
+     node(workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False),)),
+     "critical process_silent | VRRP process is not responding"),
+    "the data plane fails": (node(service(server(1)), balancer={"plane_error": "Permission denied"}),
+     "critical plane_failed | data plane ebpf has failed; new connections are not forwarded: Permission denied | relevo doctor"),
+    "a fault, and no other node is master": (node(**router(state="FAULT", faults=("eth0 is down",))),
+     "critical instance_fault | VI_1 is in FAULT state: eth0 is down, for 1 min 0 s | relevo explain VI_1"),
+    "a fault, and another node is master": (node(**router(state="FAULT", faults=("eth0 is down",), master_address="192.0.2.2")),
+     "warning instance_fault | VI_1 is in FAULT state: eth0 is down, for 1 min 0 s | relevo explain VI_1"),
+    "two masters": (node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 1))),
+     "critical two_masters | VI_1 may have two masters (split brain): adverts from 192.0.2.2 are dropped: version | relevo "
+     "explain VI_1"),
     "two masters, the other with a long advert interval": (
-        node(**router(dropped=DroppedSnapshot("192.0.2.2", "interval", NOW - 29, pace_s=30.0))),
-        (
-            Level.CRITICAL,
-            Kind.TWO_MASTERS,
-            "VI_1 may have two masters (split brain): adverts from 192.0.2.2 are dropped: interval",
-        ),
-    ),
-    "all servers are down": (
-        node(service(server(1, **DOWN))),
-        (
-            Level.CRITICAL,
-            Kind.SERVICE_DOWN,
-            "TCP 192.0.2.80:80 is down: 1 of 1 servers down: 10.0.0.1:80 TCP_CHECK: connection refused",
-        ),
-    ),
-    "the sorry server is in use": (
-        node(service(server(1, **DOWN), server(9, sorry=True), up=False, uses_sorry_server=True)),
-        (
-            Level.CRITICAL,
-            Kind.SERVICE_ON_SORRY_SERVER,
-            "TCP 192.0.2.80:80 is using its sorry server: 1 of 1 servers down: 10.0.0.1:80 TCP_CHECK: connection refused",
-        ),
-    ),
-    "the last server is in maintenance": (
-        node(service(server(1, order="maint"), up=False)),
-        (Level.CRITICAL, Kind.SERVICE_DOWN, "TCP 192.0.2.80:80 is down: 1 set to drain or maint"),
-    ),
-    "half of the servers are down": (
-        node(service(server(1), server(2, **DOWN))),
-        (
-            Level.WARNING,
-            Kind.SERVERS_DOWN,
-            "TCP 192.0.2.80:80 is degraded: 1 of 2 servers down: 10.0.0.2:80 TCP_CHECK: connection refused",
-        ),
-    ),
+     node(**router(dropped=DroppedSnapshot("192.0.2.2", "interval", NOW - 29, pace_s=30.0))),
+     "critical two_masters | VI_1 may have two masters (split brain): adverts from 192.0.2.2 are dropped: interval | relevo "
+     "explain VI_1"),
+    "all servers are down": (node(service(server(1, **DOWN))),
+     "critical service_down | TCP 192.0.2.80:80 is down: 1 of 1 servers down: 10.0.0.1:80 TCP_CHECK: connection refused, for "
+     "30 s | relevo explain 192.0.2.80:80"),
+    "the sorry server is in use": (node(service(server(1, **DOWN), server(9, sorry=True), up=False, uses_sorry_server=True)),
+     "critical service_on_sorry_server | TCP 192.0.2.80:80 is using its sorry server: 1 of 1 servers down: 10.0.0.1:80 "
+     "TCP_CHECK: connection refused, for 30 s | relevo explain 192.0.2.80:80"),
+    "the last server is in maintenance": (node(service(server(1, order="maint"), up=False)),
+     "critical service_down | TCP 192.0.2.80:80 is down: 1 set to drain or maint, for 30 s | relevo explain 192.0.2.80:80"),
+    "half of the servers are down": (node(service(server(1), server(2, **DOWN))),
+     "warning servers_down | TCP 192.0.2.80:80 is degraded: 1 of 2 servers down: 10.0.0.2:80 TCP_CHECK: connection refused, "
+     "for 2.0 s | relevo explain 192.0.2.80:80"),
     "the SYN challenge is active": (
-        node(
-            service(
-                server(1),
-                shield=ShieldState(up=True, above=1000, since_at=NOW - 60, strangers_per_s=250_000, asked=9_000_000, proven=7),
-            )
-        ),
-        (
-            Level.WARNING,
-            Kind.UNDER_ATTACK,
-            "TCP 192.0.2.80:80 is under a SYN flood; the SYN challenge is active: 250000 SYNs per second from unverified clients",
-        ),
-    ),
+     node(service(server(1), shield=ShieldState(up=True, above=1000, since_at=NOW - 60, strangers_per_s=250_000))),
+     "warning under_attack | TCP 192.0.2.80:80 is under a SYN flood; the SYN challenge is active: 250000 SYNs per second from "
+     "unverified clients, for 1 min 0 s | relevo explain 192.0.2.80:80"),
     "sources are above their limits": (
-        node(service(server(1), shield=ShieldState(up=False, above=None, refused=9, refused_at=NOW, offenders=(OFFENDER,)))),
-        (
-            Level.WARNING,
-            Kind.SOURCES_LIMITED,
-            "TCP 192.0.2.80:80 is rejecting clients that exceed their connection limits: 198.51.100.7 (9 rejected)",
-        ),
-    ),
-    "emails are stuck": (
-        node(mail=STUCK),
-        (Level.WARNING, Kind.ALERTS_STUCK, "mails cannot be delivered: 3 queued: connection refused"),
-    ),
-    "a reload was rejected": (
-        node(reload_error="line 3: …"),
-        (
-            Level.WARNING,
-            Kind.RELOAD_REJECTED,
-            "/etc/keepalived/keepalived.conf was rejected at the last reload; the previous configuration is still "
-            "active: line 3: …",
-        ),
-    ),
+     node(service(server(1), shield=ShieldState(up=False, above=None, refused=9, refused_at=NOW, offenders=(OFFENDER,)))),
+     "warning sources_limited | TCP 192.0.2.80:80 is rejecting clients that exceed their connection limits: 198.51.100.7 (9 "
+     "rejected) | relevo explain 192.0.2.80:80"),
+    "emails are stuck": (node(mail=STUCK),
+     "warning alerts_stuck | mails cannot be delivered: 3 queued: connection refused | relevo alert test"),
+    "a reload was rejected": (node(reload_error="line 3: …"),
+     "warning reload_refused | /etc/keepalived/keepalived.conf was rejected at the last reload; the previous configuration is "
+     "still active: line 3: … | relevo check /etc/keepalived/keepalived.conf"),
     "a discovery source does not respond": (
-        node(sources=(SourceSnapshot(service="s", source="dns web", servers=1, changed_at=NOW, problem="no answer"),)),
-        (Level.WARNING, Kind.SOURCE_UNUSABLE, "dns web of s returned no usable server list: no answer"),
-    ),
-    "synchronisation fails": (
-        node(balancer={"sync": SyncState(problem="eth0: no such device")}),
-        (
-            Level.WARNING,
-            Kind.SYNC_FAILS,
-            "connection sync is failing; connections would be lost on failover: eth0: no such device",
-        ),
-    ),
-    "the routing daemon is unreachable": (
-        node(bgp=BgpSnapshot(daemon="BIRD", error="connection refused")),
-        (Level.CRITICAL, Kind.ROUTES_FAIL, "BIRD is not accepting route updates: connection refused"),
-    ),
+     node(sources=(SourceSnapshot(service="s", source="dns web", servers=1, changed_at=NOW, problem="no answer"),)),
+     "warning source_unusable | dns web of s returned no usable server list: no answer"),
+    "synchronisation fails": (node(balancer={"sync": SyncState(problem="eth0: no such device")}),
+     "warning sync_fails | connection sync is failing; connections would be lost on failover: eth0: no such device | relevo "
+     "sync status"),
+    "the routing daemon is unreachable": (node(bgp=BgpSnapshot(daemon="BIRD", error="connection refused")),
+     "critical routes_fail | BIRD is not accepting route updates: connection refused"),
     "the backup is unreachable": (
-        node(balancer={"silent_directors": (SilentDirectorSnapshot(address="192.0.2.2", name="node-2", since_at=NOW - 9),)}),
-        (
-            Level.WARNING,
-            Kind.PEER_UNREACHABLE,
-            "director node-2 is unreachable and may not take over if this node fails",
-        ),
-    ),
-    "the backup receives no adverts": (
-        node(director=VrrpSnapshot(instances=(instance(),), missing_peers=(MISSING,))),
-        (
-            Level.WARNING,
-            Kind.BACKUP_UNREACHABLE,
-            "director 192.0.2.2 is not receiving adverts and may not take over if this node fails: no VRRP there",
-        ),
-    ),
+     node(balancer={"silent_directors": (SilentDirectorSnapshot(address="192.0.2.2", name="node-2", since_at=NOW - 9),)}),
+     "warning director_silent | director node-2 is unreachable and may not take over if this node fails, for 9.0 s | relevo "
+     "cluster status"),
+    "the backup receives no adverts": (node(director=VrrpSnapshot(instances=(instance(),), missing_peers=(MISSING,))),
+     "warning backup_unreachable | director 192.0.2.2 is not receiving adverts and may not take over if this node fails: no "
+     "VRRP there, for 9.0 s"),
     "connections of the master are missing": (
-        node(balancer={"sync": SyncState(roles=(SyncRole.BACKUP,), in_sync=False, directors=(BEHIND,))}),
-        (
-            Level.WARNING,
-            Kind.SYNC_INCOMPLETE,
-            "connection sync is incomplete; connections would be lost on failover now: connections from 192.0.2.2 have "
-            "not been received",
-        ),
-    ),
+     node(balancer={"sync": SyncState(roles=(SyncRole.BACKUP,), in_sync=False, directors=(BEHIND,))}),
+     "warning sync_incomplete | connection sync is incomplete; connections would be lost on failover now: connections from "
+     "192.0.2.2 have not been received | relevo sync status"),
     "a peer is also master, and adverts are blocked": (
-        node(balancer={"directors": (PEER, replace(PEER, name="node-2", masters=("VI_1",)))}),
-        (
-            Level.CRITICAL,
-            Kind.TWO_MASTERS,
-            "VI_1 may have two masters (split brain): node-2 is also master, and adverts are not getting through",
-        ),
-    ),
-    "the file is empty": (
-        node(workers=(), director=VrrpSnapshot()),
-        (
-            Level.WARNING,
-            Kind.NOTHING_CONFIGURED,
-            "/etc/keepalived/keepalived.conf defines no VRRP instance, virtual server or BGP route; this node is idle",
-        ),
-    ),
-    "a server certificate has expired": (
-        node(service(server(1, checks=(TLS,)))),
-        (
-            Level.CRITICAL,
-            Kind.CERTIFICATE_EXPIRY,
-            "certificate shop.example.com must be replaced: expired on 2027-01-15 07:59 UTC; presented by 10.0.0.1:80",
-        ),
-    ),
+     node(balancer={"directors": (PEER, replace(PEER, name="node-2", masters=("VI_1",)))}),
+     "critical two_masters | VI_1 may have two masters (split brain): node-2 is also master, and adverts are not getting "
+     "through | relevo explain VI_1"),
+    "the file is empty": (node(workers=(), director=VrrpSnapshot()),
+     "warning nothing_configured | /etc/keepalived/keepalived.conf defines no VRRP instance, virtual server or BGP route; this "
+     "node is idle | relevo check /etc/keepalived/keepalived.conf"),
+    "a server certificate has expired": (node(service(server(1, checks=(TLS,)))),
+     "critical certificate_ends | certificate shop.example.com must be replaced: expired on 2027-01-15 07:59 UTC; presented by "
+     "10.0.0.1:80, for 1.0 s | relevo explain 10.0.0.1:80"),
     "a script with a weight fails": (
-        node(**router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=-5, value=0, contribution=-5),))),
-        (Level.WARNING, Kind.TRACKER_FAILS, "VI_1 has a failed tracker: vrrp_script chk failed"),
-    ),
-    "nodes have different services": (
-        node(balancer={"directors": (PEER, replace(PEER, name="node-2", services="b"))}),
-        (Level.WARNING, Kind.DIRECTORS_DIFFER, "director node-2 has different virtual servers from this node"),
-    ),
-}
+     node(**router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=-5, value=0, contribution=-5),))),
+     "warning tracker_fails | VI_1 has a failed tracker: vrrp_script chk failed | relevo explain VI_1"),
+    "nodes have different services": (node(balancer={"directors": (PEER, replace(PEER, name="node-2", services="b"))}),
+     "warning directors_differ | director node-2 has different virtual servers from this node | relevo cluster status"),
+}  # fmt: skip
+FURTHER_PROBLEMS = {  # the alert rules are not tested with these, because some are transient
+    "the state cannot be saved": (node(state_error="read-only", noticed_at={f"{Kind.STATE_NOT_SAVED} state folder": NOW - 7}),
+     "warning state_not_kept | state directory cannot be written; overrides and queued alerts would be lost on restart: "
+     "read-only, for 7.0 s"),
+    "webhook alerts are stuck": (node(webhook=STUCK),
+     "warning alerts_stuck | webhook alerts cannot be delivered: 3 queued: connection refused | relevo alert test"),
+    "a route is flapping": (node(bgp=BgpSnapshot(routes=(ROUTE,))),
+     "warning route_unheard | 10.9.0.0/24 is not announced to any BGP neighbour: it is flapping, for 8.0 s | relevo explain "
+     "10.9.0.0/24"),
+    "an instance waits for a tracker": (node(**router(state="INIT", why=Reason(Why.AWAITS_TRACKER, ("chk",)))),
+     "warning starting | VI_1 is starting; its health is not known yet: waiting for the first result of chk, for 1 min 0 s | "
+     "relevo explain VI_1"),
+    "a backup knows no master yet": (node(**router(state="BACKUP", why=Reason(Why.STARTED))),
+     "warning starting | VI_1 is starting; its health is not known yet: no master detected, for 1 min 0 s | relevo explain VI_1"),
+    "a service waits for checks": (node(service(server(1, up=False), waits=True)),
+     "warning starting | TCP 192.0.2.80:80 is starting; its health is not known yet: waiting for the first health check "
+     "results, for 30 s | relevo explain 192.0.2.80:80"),
+    "no server has been checked": (node(service(server(1, up=False), server(2, up=False))),
+     "critical service_down | TCP 192.0.2.80:80 is down: 2 of 2 servers down, for 30 s | relevo explain 192.0.2.80:80"),
+    "a service has no servers": (node(service(name="FWM 7", mark=7)),
+     "critical service_down | mark 7 is down: no real servers, for 30 s | relevo explain 'FWM 7'"),
+    "the weight is below the quorum": (node(service(server(1), up=False)),
+     "critical service_down | TCP 192.0.2.80:80 is down: the total server weight is below the quorum, for 30 s | relevo "
+     "explain 192.0.2.80:80"),
+    "servers fail in different ways": (node(service(server(1, **DOWN), server(2, up=False), server(3, order="drain"), server(4))),
+     "warning servers_down | TCP 192.0.2.80:80 is degraded: 2 of 4 servers down and 1 set to drain or maint: 10.0.0.1:80 "
+     "TCP_CHECK: connection refused; 10.0.0.2:80, for 1.0 s | relevo explain 192.0.2.80:80"),
+    "all servers fail alike": (node(service(server(1, **DOWN), server(2, **DOWN), listening="no server")),
+     "critical service_down | TCP 192.0.2.80:80 is down: 2 of 2 servers down: TCP_CHECK: connection refused, for 30 s | relevo "
+     "explain 192.0.2.80:80"),
+    "the port is taken": (node(service(server(1), server(2, **DOWN), listening="in use")),
+     "critical service_down | TCP 192.0.2.80:80 is down: in use | relevo explain 192.0.2.80:80"),
+    "a fault with a failed tracker": (node(**router(state="FAULT", reason="no link", trackers=(LINK,))),
+     "critical instance_fault | VI_1 is in FAULT state: no link, for 1 min 0 s | relevo explain VI_1"),
+    "a backup has no sync master": (node(balancer={"sync": SyncState(roles=(SyncRole.BACKUP,), in_sync=False)}),
+     "warning sync_incomplete | connection sync is incomplete; connections would be lost on failover now: no master detected | "
+     "relevo sync status"),
+    "all clients are denied": (node(service(server(1)), balancer={"everybody_denied": ("IPv4",)}),
+     "critical everybody_denied | TCP 192.0.2.80:80 is blocking all clients: every IPv4 client is denied | relevo access"),
+}  # fmt: skip
 # The remaining kinds cannot be derived from the snapshot; components raise them.
 PROBLEMS |= {
     f"raised: {kind}": (
         node(conditions=(Condition.of(Level.WARNING, kind, "it", "no room"),)),
-        (Level.WARNING, kind, f"it {kind.sentence}: no room"),
+        f"warning {kind} | it {kind.sentence}: no room",
     )
     for kind in Kind
-    if kind not in {shown for _, (_, shown, _) in PROBLEMS.values()}
+    if kind not in {expected.split()[1] for _, expected in PROBLEMS.values()}
 }
 
 
-@pytest.mark.parametrize("what", PROBLEMS)
+@pytest.mark.parametrize("what", PROBLEMS | FURTHER_PROBLEMS)
 def test_problem_has_kind_level_and_reason(what: str) -> None:
-    snapshot, expected = PROBLEMS[what]
+    snapshot, expected = (PROBLEMS | FURTHER_PROBLEMS)[what]
     result = health_of(snapshot)
-    assert [(problem.level, problem.kind, str(problem)) for problem in result.problems] == [expected]
-    assert result.level is expected[0]
+    (problem,) = result.problems
+    assert " | ".join(filter(None, (f"{problem.level} {problem.kind}", f"{problem}{age(problem, NOW)}", problem.ask))) == expected
+    assert result.level is problem.level
 
 
-@pytest.mark.parametrize(
-    "snapshot", [node(service(server(1, **DOWN), name="FWM 7", mark=7)), *(snapshot for snapshot, _ in PROBLEMS.values())]
-)
+@pytest.mark.parametrize("snapshot", [snapshot for snapshot, _ in (PROBLEMS | FURTHER_PROBLEMS).values()])
 def test_suggested_explain_command_is_valid(snapshot: Snapshot) -> None:
     for problem in health_of(snapshot).problems:
         if problem.ask.startswith("relevo explain"):
             subject = explain.make_context("explain", shlex.split(problem.ask)[2:]).params["subject"]
             assert select(snapshot, subject) is not None
-
-
-def test_unchecked_servers_have_no_failure_detail() -> None:
-    (problem,) = health_of(node(service(*(server(number, up=False, in_plane=False) for number in (1, 2))))).problems
-    assert str(problem) == "TCP 192.0.2.80:80 is down: 2 of 2 servers down"
 
 
 def test_problems_are_sorted_by_severity_then_newest() -> None:
@@ -359,25 +315,9 @@ def test_problems_are_sorted_by_severity_then_newest() -> None:
     assert [problem.subject for problem in result.problems] == ["TCP 192.0.2.80:80", "TCP 192.0.2.80:81", "mails"]
 
 
-@pytest.mark.parametrize(
-    "snapshot",
-    [
-        node(service(server(1, up=False), waits=True)),
-        node(**router(state="INIT", why=Reason(Why.AWAITS_TRACKER, ("chk",)))),
-        node(**router(state="BACKUP", why=Reason(Why.STARTED))),
-    ],
-)
-def test_starting_node_is_not_healthy(snapshot: Snapshot) -> None:
-    assert [(problem.level, problem.kind) for problem in health_of(snapshot).problems] == [(Level.WARNING, Kind.STARTING)]
-
-
 def test_unchecked_server_is_counted_but_is_not_a_warning() -> None:
     result = health_of(node(service(server(1), server(2, checks=(AWAITED, AWAITED)))))
     assert (result.level, health_lines(result, NOW)) == (
         Level.OK,
         ["all is well as far as is known; servers not checked yet: 1"],
     )
-
-
-def test_stopped_instance_is_not_starting() -> None:
-    assert not health_of(node(**router(state="INIT", why=Reason(Why.STOPPED)))).problems

@@ -14,45 +14,36 @@ from relevo.model import Configuration
 from relevo.observe import keepalived_dumps
 from relevo.observe.keepalived_dumps import Statistics, state_dumps
 from relevo.observe.keepalived_json import json_dump
-from relevo.observe.snapshot import GroupSnapshot, Snapshot, TrackerSnapshot, VrrpSnapshot
-from tests.unit.observe.test_health import DOWN, instance, node, server, service
+from relevo.observe.snapshot import BfdSnapshot, GroupSnapshot, Snapshot, TrackerSnapshot, VrrpSnapshot
+from tests.unit.observe.test_health import DOWN, instance, node, router, server, service
 
-CONFIGURATION = compile_text(
-    """
-    vrrp_script well {
-        script "/bin/test -e /well"
-        interval 2
-        timeout 3
-        rise 4
-        fall 5
-    }
+
+def compiled(text: str) -> Configuration:
+    return compile_text(text.replace(";", "\n").replace("{", "{\n").replace("}", "\n}\n"), "f", lambda *_: []).configuration
+
+
+CONFIGURATION = compiled("""
+    vrrp_script well { script "/bin/test -e /well"; interval 2; timeout 3; rise 4; fall 5 }
     vrrp_instance VI_1 {
-        interface eth0
-        virtual_router_id 51
-        priority 150
-        nopreempt
-        track_script {
-            well
-        }
-        garp_master_delay 6
-        garp_master_repeat 7
-        garp_master_refresh 8
-        garp_master_refresh_repeat 9
-        unicast_peer {
-            192.0.2.2
-        }
-        virtual_ipaddress {
-            192.0.2.80
-            192.0.2.81/24 dev eth1 scope link label eth1:a
-        }
-        virtual_ipaddress_excluded {
-            2001:db8::80/64
-        }
+        interface eth0; virtual_router_id 51; priority 150; nopreempt; track_script { well }; unicast_peer { 192.0.2.2 }
+        garp_master_delay 6; garp_master_repeat 7; garp_master_refresh 8; garp_master_refresh_repeat 9
+        garp_lower_prio_delay 10; garp_lower_prio_repeat 11; virtual_ipaddress_excluded { 2001:db8::80/64 }
+        virtual_ipaddress { 192.0.2.80; 192.0.2.81/24 dev eth1 scope link label eth1:a }
+    }""")
+OPTIONS = compiled("""
+    global_defs { json_version 2 }
+    vrrp_track_process a { process a; quorum 2; quorum_max 3; terminate_delay 4; fork_delay 0.5; full_command }
+    vrrp_track_process b { process b -x; param_match partial }
+    vrrp_instance VI_1 {
+        interface eth0; use_vmac; virtual_router_id 51; version 3; advert_int 0.25; preempt_delay 12; no_accept; smtp_alert
+        dont_track_primary; higher_prio_send_advert; track_interface { eth1 weight 3 reverse }; track_process { a }
+        virtual_routes { 10.9.0.0/24 via 192.0.2.9 }; virtual_rules { from 10.9.0.0/24 table 7 priority 9 }
+        notify_master /m; notify_backup /b; notify_fault /f; notify_stop /s; notify /n; mcast_src_ip 192.0.2.1
+        virtual_ipaddress { 192.0.2.80/24 brd 192.0.2.255 no_track; 192.0.2.81 peer 192.0.2.82 }
     }
-    """,
-    "keepalived.conf",
-    lambda *_: [],
-).configuration
+    bfd_instance B { neighbor_ip 192.0.2.9; source_ip 192.0.2.1; min_rx 20; min_tx 30; multiplier 4 }
+    virtual_server 192.0.2.80 80 { protocol TCP; quorum 4; hysteresis 2; persistence_timeout 50; sorry_server 10.0.0.9 80 }
+    virtual_server fwmark 7 { lb_algo rr; real_server 10.0.0.1 80 { weight 1 } }""")
 REFUSED = {"truncated": 1, "length": 10, "ttl": 12, "type": 13, "interval": 14, "authentication_type": 15, "authentication": 16}
 COUNTED = {"adverts_received": 1, "adverts_sent": 2, "became_master": 3, "released_master": 4, "address_list_mismatches": 5}
 
@@ -173,11 +164,70 @@ def test_cleared_counters_start_again_from_zero_after_a_restart_of_the_vrrp_proc
     assert counts == [2, 15]
 
 
-def test_check_dump_lists_the_state_of_each_real_server() -> None:
-    configuration = compile_text(
-        "virtual_server 192.0.2.80 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\n}\n}", "f"
-    ).configuration
-    state = node(replace(service(server(1), server(2, **DOWN)), name=configuration.virtual_servers[0].name))
-    dumps = dict(state_dumps(configuration, state))
-    assert list(dumps) == ["", "_parent", "_check"]
-    assert re.findall(r"RIP = (\S+),.*?alive = (\d)", dumps["_check"], re.S) == [("10.0.0.1", "1"), ("10.0.0.2", "0")]
+def test_json_dump_of_backup() -> None:
+    assert decoded_json(snapshot("BACKUP"))[0]["data"] == {
+        "iname": "VI_1", "dont_track_primary": 0, "skip_check_adv_addr": 0, "strict_mode": 0, "vmac_ifname": "",
+        "ifp_ifname": "eth0", "master_priority": 200, "last_transition": 1799999940.0, "garp_delay": 6, "garp_refresh": 8,
+        "garp_rep": 7, "garp_refresh_rep": 9, "garp_lower_prio_delay": 10, "garp_lower_prio_rep": 11, "lower_prio_no_advert": 0,
+        "higher_prio_send_advert": 0, "vrid": 51, "base_priority": 150, "effective_priority": 140, "vipset": False,
+        "promote_secondaries": False, "adver_int": 1, "master_adver_int": 0, "accept": 1, "nopreempt": True, "preempt_delay": 0,
+        "state": 1, "wantstate": 1, "version": 2, "smtp_alert": False, "notify_deleted": False,
+        "vips": ["192.0.2.80 dev eth0 scope global", "192.0.2.81/24 dev eth1 scope link label eth1:a"],
+        "evips": ["2001:db8::80/64 dev eth0 scope global preferred_lft forever"], "track_script": ["'/bin/test' '-e' '/well'"],
+        "auth_type": 0,
+    }  # fmt: skip
+
+
+def test_json_dump_has_the_optional_settings() -> None:
+    tracked = node(**router(master_interval_s=1.5, trackers=(TrackerSnapshot(kind="process", name="a", weight=0, value=1),)))
+    dumped, usual = decoded_json(tracked, OPTIONS), decoded_json(snapshot("MASTER"))[0]["data"]
+    assert {key: value for key, value in dumped["vrrp"][0]["data"].items() if usual.get(key) != value} == {
+        "dont_track_primary": 1, "vmac_ifname": "vrrp.51", "ifp_ifname": "vrrp.51", "garp_delay": 5, "garp_refresh": 0,
+        "garp_rep": 5, "garp_refresh_rep": 1, "garp_lower_prio_delay": 5, "garp_lower_prio_rep": 5, "higher_prio_send_advert": 1,
+        "base_priority": 100, "effective_priority": 150, "adver_int": 0.25, "master_adver_int": 1.5, "accept": 0,
+        "nopreempt": False, "preempt_delay": 12, "version": 3, "smtp_alert": True, "script_backup": "'/b'",
+        "script_master": "'/m'", "script_fault": "'/f'", "script_stop": "'/s'", "script": "'/n'",
+        "vips": ["192.0.2.80/24 brd 192.0.2.255 dev vrrp.51@eth0 scope global no_track set nftable_set",
+                 "192.0.2.81 dev vrrp.51@eth0 scope global peer 192.0.2.82/32 set nftable_set"],
+        "vroutes": ["10.9.0.0/24 via 192.0.2.9"], "vrules": ["9: from 10.9.0.0/24 lookup 7"], "track_ifp": ["eth1"],
+        "track_process": ["a"],
+    }  # fmt: skip
+    assert dumped["track_process"] == [
+        {"process": "a", "param_match": "none", "min_processes": 2, "max_processes": 3, "have_quorum": True,
+         "terminate_delay": 4, "fork_delay": 0.5, "full_command": True},
+        {"process": "b", "parameters": "-x", "param_match": "partial", "min_processes": 1, "have_quorum": False,
+         "terminate_delay": 0, "fork_delay": 0, "full_command": True},
+    ]  # fmt: skip
+
+
+def test_dumps_have_the_optional_settings_and_the_services() -> None:
+    session = BfdSnapshot(name="B", neighbour="", state="ADMIN_DOWN", reason="", since_at=0, detection_s=0)
+    services = service(server(1, weight=5, declared_weight=3), server(2, **DOWN)), service(name="FWM 7", mark=7)
+    vrrp = VrrpSnapshot(
+        instances=(instance(trackers=(TrackerSnapshot(kind="", name="", weight=0, contribution=3),)),), sessions=(session,)
+    )
+    usual, dumps = data_dump(snapshot("MASTER")).splitlines(), dict(state_dumps(OPTIONS, node(*services, director=vrrp)))
+    assert {name: "|".join(line for line in dump.splitlines() if line not in usual) for name, dump in dumps.items()} == {
+        "":
+         "   VRRP Version = 3|   Interface = vrrp.51, vmac on eth0|   Using src_ip = 192.0.2.1 (from configuration)|   "
+         "Gratuitous ARP delay = 5|   Gratuitous ARP repeat = 5|   Gratuitous ARP refresh = 0|   Gratuitous ARP refresh repeat "
+         "= 1|   Priority = 100|   Effective priority = 150|   Total priority = 103|   Advert interval = 250 milli-sec|   "
+         "Accept = disabled|   Preempt = enabled|   Preempt delay = 12 secs|     192.0.2.80/24 brd 192.0.2.255 dev vrrp.51@eth0 "
+         "scope global no_track set nftable_set|     192.0.2.81 dev vrrp.51@eth0 scope global peer 192.0.2.82/32 set "
+         "nftable_set|   Virtual Routes :|     10.9.0.0/24 via 192.0.2.9|   Virtual Rules :|     9: from 10.9.0.0/24 lookup "
+         "7|   Tracked interfaces :|     eth1 weight 3 reverse",
+        "_parent": "",
+        "_check":
+         "------< LVS Topology >------| ------< Virtual server >------| VS VIP = 192.0.2.80, VPORT = 80|   lvs_sched = wlc|   "
+         "persistence timeout = 50|   protocol = TCP|   quorum = 4, hysteresis = 2|   sorry server = [10.0.0.9]:tcp:80|   "
+         "quorum_state_up = 1|   ------< Real server >------|   RIP = 10.0.0.1, RPORT = 80, WEIGHT = 5 EFF WEIGHT = 5|   "
+         "forwarding method = NAT|   initial weight = 3|   effective weight = 5|   alive = 1|   num failed checkers = 0|   RS "
+         "set = 1|   ------< Real server >------|   RIP = 10.0.0.2, RPORT = 80, WEIGHT = 1 EFF WEIGHT = 1|   forwarding method "
+         "= NAT|   initial weight = 1|   effective weight = 1|   alive = 0|   num failed checkers = 1|   RS set = 0| ------< "
+         "Virtual server >------| VS FWMARK = 7|   lvs_sched = rr|   protocol = none|   quorum = 1, hysteresis = 0|   "
+         "quorum_state_up = 0|------< Health checkers >------| [192.0.2.80]:tcp:80 -> [10.0.0.2]:tcp:80|   Up = no|   Has run = "
+         "yes|   Keepalive method = TCP_CHECK",
+        "_bfd":
+         "------< BFD Topology >------| BFD Instance = B|   Neighbor IP = 192.0.2.9|   Source IP = 192.0.2.1|   Required min RX "
+         "interval = 20000 us|   Desired min TX interval = 30000 us|   Detection multiplier = 4|   local state = AdminDown",
+    }  # fmt: skip

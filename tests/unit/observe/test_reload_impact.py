@@ -113,11 +113,6 @@ def test_every_shared_setting_refers_to_existing_fields(settings, blocks):
     assert fields <= {field for block in blocks for field in block.__struct_fields__}
 
 
-def test_setting_without_rule_is_listed_as_unknown():
-    (consequence,) = predict("router_id A", "router_id A\n lvs_timeouts tcp 5")
-    assert (consequence.certainty, consequence.subjects) == (NOT_KNOWN, ("global_defs lvs_timeouts",))
-
-
 def test_changed_file_content_is_assessed_by_purpose():
     same = situation(Configuration(), Configuration())
     purposes = ("web", "access", "auth_hmac", "future purpose")
@@ -143,82 +138,105 @@ def test_setting_that_must_match_on_all_nodes_is_named(line, keyword):
     assert (certainty, keyword in text, "can cause split brain" in text, "hush" in text) == (NOT_KNOWN, True, True, False)
 
 
-def test_advert_interval_change_is_harmless_with_vrrp_v3():
-    assert (
-        predict_one("advert_int 1", "advert_int 5", file=FILE.replace("priority", "version 3\n advert_int 1\n priority"))[0]
-        == HARMLESS
-    )
-
-
 PREEMPTED = replace(MASTER, why=Reason(Why.MASTER_LOWER, ("10.0.0.2", "80")))
-TRACKING = replace(BACKUP, priority=140, trackers=(TrackerSnapshot(kind="script", name="s", weight=40, contribution=40),))
+SCRIPT = TrackerSnapshot(kind="script", name="s", weight=9, contribution=40)
+TRACKING = replace(BACKUP, priority=140, trackers=(SCRIPT,))
+ENDS, PEER = Reason(Why.CONNECTIONS_END), ("10.0.0.2", "150")
 
 
 @pytest.mark.parametrize(
-    ("running", "new", "certainty", "expected"),
+    ("running", "new", "certainty", "why"),
     [
-        (MASTER, "priority 200", HARMLESS, "does not move the VIPs away"),
-        (MASTER, "priority 99", NOT_KNOWN, "if a backup has a priority above 99"),
-        (PREEMPTED, "priority 90", NOT_KNOWN, "if a backup has a priority above 90"),
-        (PREEMPTED, "priority 70", HAPPENS, "move to 10.0.0.2 (last known priority 80)"),
-        (BACKUP, "priority 149", HARMLESS, "VIPs stay on 10.0.0.2"),
-        (BACKUP, "priority 150", NOT_KNOWN, "may take"),
-        (BACKUP, "priority 151", HAPPENS, "takes over the VIPs from 10.0.0.2 (priority 150); a failover drops established"),
-        (BACKUP, "priority 151\n nopreempt", HARMLESS, "VIPs stay on"),
-        (TRACKING, "priority 120", HAPPENS, "takes over the VIPs"),
-        (replace(BACKUP, why=Reason(Why.HANDED_OVER, ("10.0.0.2",))), "priority 151", NOT_KNOWN, "may take"),
-        (replace(BACKUP, state="FAULT"), "priority 151", NOT_KNOWN, "may move"),
+        (MASTER, "priority 100\n nopreempt", HARMLESS, (Why.STAYS_MASTER,)),
+        (MASTER, "priority 99", NOT_KNOWN, (Why.MAY_FALL_BELOW, "99", ENDS)),
+        (
+            replace(MASTER, trackers=(replace(SCRIPT, contribution=-200),)),
+            "priority 99",
+            NOT_KNOWN,
+            (Why.MAY_FALL_BELOW, "1", ENDS),
+        ),
+        (PREEMPTED, "priority 80", NOT_KNOWN, (Why.MAY_FALL_BELOW, "80", ENDS)),
+        (PREEMPTED, "priority 79", HAPPENS, (Why.FALLS_BELOW, "10.0.0.2", "80", ENDS)),
+        (BACKUP, "priority 149", HARMLESS, (Why.STAYS_BACKUP, *PEER)),
+        (BACKUP, "priority 150", NOT_KNOWN, (Why.MAY_RISE_ABOVE, *PEER, ENDS)),
+        (BACKUP, "priority 151", HAPPENS, (Why.RISES_ABOVE, *PEER, ENDS)),
+        (BACKUP, "priority 151\n nopreempt", HARMLESS, (Why.STAYS_BACKUP, *PEER)),
+        (TRACKING, "priority 120", HAPPENS, (Why.RISES_ABOVE, *PEER, ENDS)),
+        (replace(TRACKING, master_priority=254), "priority 250", NOT_KNOWN, (Why.MAY_RISE_ABOVE, "10.0.0.2", "254", ENDS)),
+        (replace(BACKUP, priority=1), "priority 151", HARMLESS, (Why.STAYS_BACKUP, *PEER)),
+        (replace(BACKUP, priority=1), "priority 255", HAPPENS, (Why.RISES_ABOVE, *PEER, ENDS)),
+        (
+            replace(BACKUP, why=Reason(Why.HANDED_OVER, ("10.0.0.2",))),
+            "priority 151",
+            NOT_KNOWN,
+            (Why.MAY_RISE_ABOVE, *PEER, ENDS),
+        ),
+        (replace(BACKUP, waiting="data_plane"), "priority 151", NOT_KNOWN, (Why.MAY_RISE_ABOVE, *PEER, ENDS)),
+        *(
+            (each, "priority 151", NOT_KNOWN, (Why.MAY_MOVE, ENDS))
+            for each in (replace(BACKUP, state="FAULT"), replace(BACKUP, master_address=""), None)
+        ),
+        (MASTER, "priority 100\n track_interface { eth1 }", NOT_KNOWN, (Why.TRACKER_DECIDES, ENDS)),
     ],
 )
-def test_priority_change_is_assessed_against_known_priorities(running, new, certainty, expected):
-    assessed, text = predict_one("priority 100", new, running=running)
-    assert assessed == certainty
-    assert expected in text
+def test_priority_change_is_assessed_against_known_priorities(running, new, certainty, why):
+    assessed = predict("priority 100", new, running=running)[0]
+    assert (assessed.certainty, assessed.why) == (certainty, Reason(why[0], why[1:]))
 
 
-@pytest.mark.parametrize(("plane", "expected"), [("ebpf", "synchronised connections survive"), ("proxy", "drops established")])
-def test_connections_survive_failover_only_with_sync(plane, expected):
-    synced = FILE.replace("router_id A", "lvs_sync_daemon eth0 V")
-    assert expected in predict_one("priority 100", "priority 90", file=synced, plane=plane)[1]
+# -- changes -------------------------------------------------------------------------------------------------------------
 
 
-# -- services ------------------------------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("kind", "needs"), [("DR", "VIP without answering ARP"), ("TUN", "tunnel"), ("FULLNAT", "all come from the node's address")]
+SYNCED, HASHED, V3 = (
+    FILE.replace("router_id A", "lvs_sync_daemon eth0 V"),
+    FILE.replace("wrr", "mh"),
+    FILE.replace("priority", "version 3\n priority"),
 )
-def test_lb_kind_change_reports_server_requirements_once(kind, needs):
-    (consequence,) = predict("lb_kind NAT", f"lb_kind {kind}", plane="ipvs")
-    assert (consequence.certainty, len(consequence.subjects)) == (NOT_KNOWN, 2)
-    assert needs in str(consequence.why)
+OWN_METHOD = FILE.replace("{ weight", "{ lvs_method NAT\n weight")
+SORRY = OWN_METHOD.replace("protocol", "sorry_server 10.0.0.9 80\n protocol")
+LOSES, GAINS = Step(StepAction.CHANGE_QUORUM, "S", "lost", "no clients"), Step(StepAction.CHANGE_QUORUM, "S")
+LEAVES = Step(StepAction.DELETE_SERVER, "R")
+CHANGES = [  # the old and the new text, the context, and each consequence with its number of subjects
+    ("router_id A", "router_id A\n lvs_timeouts tcp 5", {}, "1 NOT_KNOWN IMPACT_UNKNOWN"),
+    ("priority 100", "priority 100\n advert_int 5", {"file": V3}, "1 HARMLESS NO_IMPACT"),
+    ("vrrp_instance V", "vrrp_instance W", {}, "1 NOT_KNOWN INSTANCE_REMOVED; 1 NOT_KNOWN NEW_ROUTER"),
+    ("priority 100", "priority 90", {"file": SYNCED}, "1 NOT_KNOWN MAY_FALL_BELOW 90 SYNCED_SURVIVE"),
+    ("priority 100", "priority 90", {"file": SYNCED, "plane": "proxy"}, "1 NOT_KNOWN MAY_FALL_BELOW 90 CONNECTIONS_END"),
+    ("priority 100", "priority 151", {"file": FILE + "vrrp_sync_group G { group { V } }", "running": BACKUP},
+     "1 NOT_KNOWN MAY_RISE_ABOVE 10.0.0.2 150 CONNECTIONS_END"),
+    ("NAT", "DR", {}, "2 HAPPENS METHOD_BREAKS; 2 NOT_KNOWN SERVERS_NEED DR NEEDS_ADDRESS"),
+    ("NAT", "TUN", {"plane": "ipvs"}, "2 NOT_KNOWN SERVERS_NEED TUN NEEDS_TUNNEL"),
+    ("NAT", "DR", {"plane": "proxy"}, "2 NOT_KNOWN SERVERS_NEED DR NEEDS_SHARED_SOURCE"),
+    ("lb_kind NAT", "lb_kind DR", {"file": SORRY}, "1 NOT_KNOWN SERVERS_NEED DR NEEDS_ADDRESS"),
+    ("lb_kind NAT", "lb_kind DR", {"file": OWN_METHOD}, ""),
+    ("weight 2", "weight 0", {}, "1 HARMLESS CONNECTIONS_STAY"),
+    ("weight 2", "weight 0", {"services": ()}, "1 NOT_KNOWN IMPACT_UNKNOWN"),
+    ("weight 2", "weight 0", {"steps": [LOSES]}, ""),
+    ("weight 2", "weight 3", {"steps": [GAINS]}, "1 HAPPENS QUORUM_RETURNS; 1 HARMLESS CONNECTIONS_STAY"),
+    ("weight 2", "weight 3", {"steps": [LEAVES]}, "1 HAPPENS SERVER_LEAVES; 1 HARMLESS CONNECTIONS_STAY"),
+    ("weight 2", "weight 0", {"file": HASHED, "steps": [GAINS, LEAVES]}, "1 NOT_KNOWN IMPACT_UNKNOWN"),
+    ("weight 2", "weight 3", {"file": HASHED, "steps": [LOSES]}, "1 HAPPENS ANOTHER_SERVER"),
+    ("weight 0", "weight 2", {"file": FILE.replace("weight 2", "weight 0")}, "1 NOT_KNOWN SERVERS_NEED NAT NEEDS_ROUTE"),
+    ("wrr", "dh", {}, "1 HAPPENS ANOTHER_SERVER"),
+    ("mh", "rr", {"file": HASHED}, "1 HAPPENS ANOTHER_SERVER"),
+    ("wrr", "rr", {}, "1 HARMLESS CONNECTIONS_STAY"),
+    ("10.0.0.6", "10.0.0.7", {}, "1 HAPPENS SERVER_LEAVES; 1 NOT_KNOWN SERVERS_NEED NAT NEEDS_ROUTE"),
+    ("10.0.0.1 80", "10.0.0.1 81", {"file": OWN_METHOD.replace("lb_kind NAT", "lb_kind DR")},
+     "1 HAPPENS SERVICE_ENDS; 1 NOT_KNOWN SERVERS_NEED NAT NEEDS_ROUTE"),
+    ("HTTP_GET { url { path / } }", "TCP_CHECK { }", {}, "2 NOT_KNOWN UNCHECKED"),
+    ("path /", "path /health", {}, ""),
+]  # fmt: skip
 
 
-def test_lb_kind_change_breaks_connections_on_ebpf():
-    breaks, needs = predict("lb_kind NAT", "lb_kind DR", plane="ebpf")
-    assert (breaks.certainty, breaks.why, needs.certainty) == (HAPPENS, Reason(Why.METHOD_BREAKS), NOT_KNOWN)
+@pytest.mark.parametrize(("old", "new", "context", "expected"), CHANGES)
+def test_change_has_exactly_its_consequences(old, new, context, expected):
+    def kinds(why):
+        return " ".join([Why(why.kind).name, *map(kinds, why.values)]) if isinstance(why, Reason) else why
 
-
-def test_weight_change_is_harmless_only_after_clean_dry_run():
-    assert predict_one("weight 2", "weight 0")[0] == HARMLESS
-    assert predict_one("weight 2", "weight 0", services=())[0] == NOT_KNOWN
-    assert predict("weight 2", "weight 0", steps=[Step(StepAction.CHANGE_QUORUM, SERVICE, "lost", "no clients")]) == []
-    assert predict_one("weight 2", "weight 0", file=FILE.replace("wrr", "mh"))[0] == NOT_KNOWN
-    assert "route its replies to clients" in predict_one("weight 0", "weight 2", file=FILE.replace("weight 2", "weight 0"))[1]
-
-
-def test_server_removal_by_harmless_settings_has_impact():
-    impact = predict("weight 2", "weight 3", steps=[Step(StepAction.DELETE_SERVER, "10.0.0.6:80")])
-    assert (impact[0].certainty, impact[0].subjects) == (HAPPENS, ("10.0.0.6:80",))
-
-
-def test_sorry_server_gets_requirements_of_service_lb_kind():
-    own = FILE.replace("{ weight", "{ lvs_method NAT\n weight").replace("protocol", "sorry_server 10.0.0.9 80\n protocol")
-    assert "without answering ARP" in predict_one("lb_kind NAT", "lb_kind DR", file=own)[1]
-
-
-def test_service_removal_has_impact_without_connections():
-    assert [impact.certainty for impact in predict("10.0.0.1 80", "10.0.0.1 81")] == [HAPPENS, NOT_KNOWN]
+    assert (
+        "; ".join(f"{len(each.subjects)} {each.certainty.name} {kinds(each.why)}" for each in predict(old, new, **context))
+        == expected
+    )
 
 
 # -- checks --------------------------------------------------------------------------------------------------------------

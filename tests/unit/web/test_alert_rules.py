@@ -63,14 +63,14 @@ def assert_firing(snapshot: Snapshot, directory: Path, expected: dict[str, int])
 
 
 def test_every_problem_kind_has_a_test_case() -> None:
-    assert {kind for _, (_, kind, _) in PROBLEMS.values()} == set(Kind), "a new kind needs an example among the problems"
+    assert {text.split()[1] for _, text in PROBLEMS.values()} == set(Kind), "a new kind needs an example among the problems"
 
 
 @pytest.mark.parametrize("what", PROBLEMS)
 def test_a_problem_raises_one_alert_of_its_level(what: str, tmp_path: Path) -> None:
-    snapshot, (level, _, _) = PROBLEMS[what]
+    snapshot, text = PROBLEMS[what]
     assert len(health_of(snapshot).problems) == 1
-    assert_firing(snapshot, tmp_path, {level: 1})
+    assert_firing(snapshot, tmp_path, {text.split()[0]: 1})
 
 
 @pytest.mark.parametrize("what", HEALTHY_NODES)
