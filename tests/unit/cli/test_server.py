@@ -17,6 +17,7 @@ from relevo.errors import ControlError
 from relevo.host.processes import calling_user
 from relevo.model import ServerMode, ServerOverride
 from relevo.model.server_activity import ServerActivity
+from relevo.model.service_table import ConnectionFilter
 from relevo.observe.remaining_capacity import RemainingCapacity
 from relevo.observe.server_activity import ActivityReader
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot, VrrpSnapshot, WorkerSnapshot
@@ -197,6 +198,12 @@ FAILED_CHECK = f"not in service: {SERVER} of TCP {SERVICE}: {REFUSED.kind}: {REF
         (real(1, checks=(replace(REFUSED, up=True, failures=1),)), 1, FAILED_CHECK),
         (DRAINED, 1, f"not in service: {SERVER} of TCP {SERVICE}: it is set to drain"),
         (replace(DRAINED, display_name="web1"), 1, f"not in service: web1 ({SERVER}) of TCP {SERVICE}: it is set to drain"),
+        (
+            real(1, checks=(replace(REFUSED, awaited=True),)),
+            1,
+            FAILED_CHECK.replace(": connection refused", " has no result yet"),
+        ),
+        (real(1, up=False, weight=0, declared_weight=0), 1, f"not in service: {SERVER} of TCP {SERVICE}: it is down"),
         (real(2), 1, "not in service: the server is no longer configured"),
     ],
 )
@@ -220,7 +227,17 @@ def test_caller_is_the_login_user(login: str, sudo: str, name: str, tmp_path: Pa
     assert calling_user.calling_user() == name
 
 
-def test_one_connection_is_singular() -> None:
+def test_activity_has_every_counter_and_searches_only_the_entries_of_the_server() -> None:
+    idle = replace(DRAINED, active=2, half_open=2, inactive=3, packets_in=10, packets_out=200, bytes_in=3000, bytes_out=40_000)
+    ports = service(replace(idle, port=0), port=400, first_port=400, last_port=500)
+    reader = ActivityReader(
+        node(ports, service(real(1, sorry=True, port=0))), [ServerOverride(NAME, "10.0.0.1:0", ServerMode.DRAIN)]
+    )
+    entries = ConnectionFilter(virtual="192.0.2.80", virtual_port=400, virtual_last_port=500, server="10.0.0.1", templates=False)
+    counts = {replace(entries, state="CLOSE_WAIT"): 1, replace(entries, state="FIN_WAIT"): 5}
+    assert list(reader.filters()) == list(counts)
+    label = "10.0.0.1:0 of TCP 192.0.2.80:400-500: it is set to drain"
+    assert reader.activity(counts) == ServerActivity(open=1, unconfirmed=7, traffic=43_210, not_serving=label)
     assert str(RemainingCapacity("web", 1, 1, 1, False)).endswith("; 1 connection is still open")
 
 
@@ -231,9 +248,9 @@ def activity_on_a_backup(shown_server, *, whole_cluster=True) -> ServerActivity:
     return ActivityReader(shown, [ServerOverride(NAME, SERVER, ServerMode.DRAIN)], whole_cluster=whole_cluster).activity({})
 
 
-@pytest.mark.parametrize(("whole_cluster", "counts"), [(False, (7, 0)), (True, (0, 7))])
+@pytest.mark.parametrize(("whole_cluster", "counts"), [(False, (7, 0)), (True, (0, 9))])
 def test_synchronised_connections_of_a_backup_do_not_block_a_wait_for_all_nodes(whole_cluster, counts):
-    activity = activity_on_a_backup(DRAINED, whole_cluster=whole_cluster)
+    activity = activity_on_a_backup(replace(DRAINED, inactive=2), whole_cluster=whole_cluster)
     assert (activity.open, activity.unconfirmed) == counts
 
 

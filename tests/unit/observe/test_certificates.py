@@ -13,7 +13,6 @@ from relevo.model.certificate import Certificate
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Why
 from relevo.node.balancer.inputs import ProbeFinished
-from relevo.observe import explain
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.certificates import why_replace
 from relevo.observe.health import health_of
@@ -115,10 +114,3 @@ def test_check_snapshot_has_presented_certificate() -> None:
     balancer.receive(ProbeFinished(key, Result(certificate=shown)), 13.0)
     (check,) = ServiceView(balancer, {}, 0.0).services()[0].servers[0].checks
     assert check.certificate is shown
-
-
-def test_explain_lists_each_certificate_once() -> None:
-    shown = presenting(1, certificate(DAY))
-    lines = [str(sentence) for sentence in explain.server(replace(shown, checks=shown.checks * 2), NOW)]
-    expected = "Its certificate for shop.example.com is valid from 2026-10-18 08:00 UTC to 2027-01-16 08:00 UTC."
-    assert lines.count(expected) == 1

@@ -4,16 +4,18 @@ import pytest
 
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, Why
+from relevo.model.service_table import SyncState
 from relevo.observe.cluster_nodes import cluster_nodes
 from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
     DirectorPeerSnapshot,
     SilentDirectorSnapshot,
+    TrafficRates,
     VrrpSnapshot,
     WorkerSnapshot,
 )
-from tests.unit.observe.test_health import NOW, node, router, server, service
+from tests.unit.observe.test_health import BEHIND, MISSING, NOW, instance, node, router, server, service
 
 PEER = "192.0.2.2"
 IN_FAULT = Reason(Why.SUBJECT, ("VI_1", Reason(Why.OF, (Reason(Kind.INSTANCE_FAULT.value), "eth0 is down"))))
@@ -49,6 +51,10 @@ CASES = {
         "BACKUP lb2:MASTER",
     ),
     "BGP": (node(balancer=hellos(routes=1), bgp=with_route(announced=False), **NO_VRRP), "STANDBY lb2:ACTIVE"),
+    "peer without routes": (node(balancer=hellos(), bgp=with_route(announced=True), **NO_VRRP), "ACTIVE lb2:STANDBY"),
+    "sync peer": (node(balancer={"sync": SyncState(directors=(BEHIND,))}, **router(state="FAULT")), f"FAULT {PEER}:UNKNOWN"),
+    "unicast peer": (node(director=VrrpSnapshot(missing_peers=(MISSING,))), f"ACTIVE {PEER}:UNREACHABLE"),
+    "starting": (node(balancer=SILENT, **router(state="INIT")), "UNKNOWN lb2:UNREACHABLE"),
     "single node": (node(service(server(1)), **NO_VRRP), "ACTIVE"),
     "unresponsive VRRP process": (
         node(workers=(WorkerSnapshot(role="director", pid=1, restarts=0, since_at=0, answered=False),), **NO_VRRP),
@@ -61,3 +67,19 @@ CASES = {
 def test_each_known_node_is_listed_once_with_its_role(snapshot, expected):
     local, *peers = cluster_nodes(snapshot)
     assert " ".join([local.role, *(f"{peer.name}:{peer.role}" for peer in peers)]) == expected
+
+
+def test_nodes_have_their_instances_times_and_rates():
+    instances = instance(), instance(name="B", since_at=NOW), instance(name="C", state="BACKUP", master_address=PEER)
+    own = {"rates": TrafficRates(connections=7, refused=1)}
+    states = hellos(rate=3.0) | own, hellos(rate_known=False, masters=("C", "D")) | own, {}
+    assert [
+        [
+            (each.is_local, each.masters, each.since_at, each.rate)
+            for each in cluster_nodes(node(balancer=state, director=VrrpSnapshot(instances=instances)))
+        ]
+        for state in states
+    ] == [
+        [(True, ("VI_1", "B"), NOW, local), (False, masters, None, rate)]
+        for local, masters, rate in ((7, ("C",), 3), (7, ("C", "D"), None), (None, ("C",), None))
+    ]

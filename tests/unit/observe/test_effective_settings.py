@@ -11,67 +11,48 @@ from tests.unit.config.compile_shortcuts import compiled
 CORPUS = sorted((Path(__file__).parents[2] / "corpus").glob("every-*.conf"))
 TEXT = """
 virtual_server 192.0.2.80 80 {
-    protocol TCP
-    lb_kind DR
-    delay_loop 3
-    passive_check off
-    syn_challenge on
-    quorum_down "/bin/true --password=hunter2"
+    protocol TCP; lb_kind DR; delay_loop 3; passive_check off; syn_challenge on; quorum_down "/bin/true --password=hunter2"
     real_server 10.0.0.1 80 {
-        weight 0
-        uthreshold 100
-        HTTP_GET {
-            retry 0
-            url {
-                path /health?token=hunter2
-                status_code 200-204 301
-            }
-        }
+        weight 0; uthreshold 100
+        HTTP_GET { retry 0; url { path /health?token=hunter2; status_code 200-204 301 }; url { path / } }
     }
-    real_server 10.0.0.2 80 {
-        TCP_CHECK {
-            connect_port 81
-        }
-    }
+    real_server 10.0.0.2 80 { TCP_CHECK { connect_port 81 } }
     real_server 10.0.0.3 80 {
-        TCP_CHECK {
-            connect_port 81
-        }
-        MISC_CHECK {
-            misc_path "/bin/true hunter2"
-        }
-        AGENT_CHECK {
-            connect_port 82
-            send hunter2
-        }
+        TCP_CHECK { connect_port 81 }; MISC_CHECK { misc_path "/bin/true hunter2" }
+        AGENT_CHECK { connect_ip 10.0.0.9; connect_port 82; bindto 10.0.0.8; bind_port 7; send hunter2 }
     }
 }
-"""
-(SERVICE,) = compiled(TEXT).configuration.virtual_servers
+virtual_server 192.0.2.80 81 {
+    protocol TCP; persistence_timeout 9; syn_challenge above 50; sorry_server 10.0.0.9 80; sorry_server_lvs_method DR
+    real_server 10.0.0.1 80 { weight 1 }
+}"""
+SERVICE, PERSISTENT = compiled(TEXT.replace(";", "\n").replace("{", "{\n").replace("}", "\n}\n")).configuration.virtual_servers
 
 
-def test_service_has_its_defaults_and_omits_options_that_are_off():
-    settings = dict(of_service(SERVICE)[0].settings)
-    expected = {"lb_algo": "wlc", "lb_kind": "DR", "quorum": "1", "passive_check": "off", "syn_challenge": "on"}
-    assert expected.items() <= settings.items()
-    assert settings.keys().isdisjoint({"alpha", "persistence_timeout", "persistence_granularity", "sorry_server"})
+def lines(blocks):
+    return [f"{block.keyword}: {', '.join(map(' '.join, block.settings))}" for block in blocks]
 
 
-def test_equal_checks_are_listed_once_and_the_most_common_is_first():
-    blocks = of_service(SERVICE)
-    assert [block.keyword for block in blocks] == ["virtual_server", "TCP_CHECK", "HTTP_GET", "MISC_CHECK", "AGENT_CHECK"]
-    assert dict(blocks[1].settings)["connect_port"] == "81"
+def test_service_lists_its_defaults_and_each_check_once_and_masks_credentials():
+    assert lines([*of_service(SERVICE), *of_service(PERSISTENT)]) == [
+        "virtual_server: lb_algo wlc, lb_kind DR, protocol TCP, syn_challenge on, delay_loop 3 s, quorum 1, quorum_down "
+        "/bin/true ***, passive_check off",
+        "TCP_CHECK: connect_port 81, connect_timeout 5 s, retry 1, delay_before_retry 1 s, warmup 3 s, delay_loop 3 s",
+        "HTTP_GET: path /health?***, status_code 200-204 301, path /, connect_timeout 5 s, retry 0, delay_before_retry 3 s, "
+        "warmup 3 s, delay_loop 3 s, http_protocol 1.0",
+        "MISC_CHECK: delay_before_retry 1 s, warmup 3 s, delay_loop 3 s, misc_path /bin/true ***, misc_timeout 3 s",
+        "AGENT_CHECK: connect_ip 10.0.0.9, connect_port 82, bindto 10.0.0.8, bind_port 7, connect_timeout 5 s, "
+        "delay_before_retry 1 s, warmup 3 s, delay_loop 3 s, send ***",
+        "virtual_server: lb_algo wlc, lb_kind NAT, protocol TCP, syn_challenge above 50, persistence_timeout 9 s, "
+        "persistence_granularity one address, delay_loop 60 s, quorum 1, sorry_server 10.0.0.9:81, sorry_server_lvs_method DR, "
+        "passive_check on",
+    ]  # fmt: skip
 
 
 def test_server_has_inherited_values_and_explicit_zeros():
-    own, check = (dict(block.settings) for block in of_server(SERVICE, Endpoint("10.0.0.1", 80)))
-    assert {"weight": "0", "lvs_method": "DR", "uthreshold": "100"}.items() <= own.items()
-    assert {"delay_loop": "3 s", "retry": "0", "connect_timeout": "5 s", "status_code": "200-204 301"}.items() <= check.items()
-
-
-def test_script_arguments_queries_and_agent_requests_are_masked():
-    text = repr(of_service(SERVICE))
-    assert ("/health?***" in text, "/bin/true ***" in text, "hunter2" in text) == (True, True, False)
+    own, check = lines(of_server(SERVICE, Endpoint("10.0.0.1", 80)))
+    assert (own, check) == ("real_server: weight 0, lvs_method DR, smtp_alert on, uthreshold 100", lines(of_service(SERVICE))[2])
+    assert of_server(PERSISTENT, Endpoint("10.0.0.9", 80)) == []
 
 
 @pytest.mark.parametrize("file", CORPUS, ids=lambda file: file.name)

@@ -1,3 +1,6 @@
+from msgspec import UNSET
+
+from relevo.model.reason import text_reason
 from relevo.observe.event_history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, EventKind, History
 
 
@@ -21,3 +24,16 @@ def test_mass_server_failure_does_not_evict_other_events():
         history.add(1.0, EventKind.SERVER, "web", "DOWN", server=str(number))
     kept = history.latest(MAX_SERVER_EVENTS + MAX_OTHER_EVENTS)
     assert (len(kept), kept[0].state, kept[1].number) == (MAX_SERVER_EVENTS + 1, "MASTER", 7)
+
+
+def test_only_the_last_matching_event_of_an_instance_is_amended():
+    history, old, new = History(), text_reason("old"), text_reason("new")
+    for name, reason in (("A", old), ("A", old), ("A", "other"), ("B", old)):
+        history.add(0.0, EventKind.INSTANCE, name, "MASTER", reason)
+    assert (history.amend("A", old, new).number, history.amend("C", old, new)) == (2, None)
+    assert [(event.reason, event.why) for event in history.latest(4)] == [
+        ("old", old),
+        ("new", new),
+        ("other", UNSET),
+        ("old", old),
+    ]

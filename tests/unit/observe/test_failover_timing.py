@@ -33,6 +33,18 @@ def test_delays_are_listed_only_if_they_apply(lines: list[str], delays: list[tup
     assert reactions(instance(*lines))[2:] == delays
 
 
+@pytest.mark.parametrize(
+    ("line", "first"),
+    [
+        ("heartbeat_timeout 2", (2, "heartbeat_timeout 2")),
+        ("heartbeat_timeout 0.4", (0.44, "heartbeat_timeout 0.4 + margin 0.04")),
+        *((line, reactions(instance())[0]) for line in ("heartbeat_timeout 6.5", "fence_script /bin/true")),
+    ],
+)
+def test_heartbeats_are_listed_if_they_are_faster_than_vrrp(line: str, first: tuple[float, str]) -> None:
+    assert reactions(f"global_defs {{\ndirectors 192.0.2.2\n{line}\n}}\n{instance()}")[0] == first
+
+
 def test_service_reaction_times_use_slowest_check() -> None:
     check = "real_server 10.0.0.%d 80 {\nTCP_CHECK {\nconnect_timeout %d\nretry %d\ndelay_before_retry 2\n}\n}\n"
     service = "virtual_server 192.0.2.80 80 {\nprotocol TCP\ndelay_loop 10\n%s}\n"

@@ -1,12 +1,13 @@
 """Every field of the snapshots of VRRP instances and of peers has the value of its source."""
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, fields
 
-from relevo.model import GarpPolicy, VirtualAddress
+from relevo.model import GarpPolicy, Tracked, TrackerKind, VirtualAddress
 from relevo.model.reason import Reason, Why
 from relevo.node.vrrp.hello_exchange import HelloSender
 from relevo.node.vrrp.peer_table import Peer, PeerTable
 from relevo.node.vrrp.router import DroppedAdvert
+from relevo.observe import snapshot
 from relevo.observe.cluster_snapshot import members, unreachable_peers
 from relevo.observe.snapshot import DirectorPeerSnapshot, DroppedSnapshot, InstanceSnapshot, SilentDirectorSnapshot
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
@@ -19,7 +20,11 @@ OFFSET = 70_000.0
 
 def test_instance():
     excluded, values = VirtualAddress(address="10.0.1.9", prefix_length=32, device="eth1"), DistinctValues()
-    host = started(instance(priority=128, garp=GarpPolicy(delay_s=7.0), excluded_addresses=(excluded,)))
+    tracked = (
+        Tracked(TrackerKind.INTERFACE, "eth1", 40, reverse=True),
+        Tracked(TrackerKind.INTERFACE, "eth0", -40, reverse=True),
+    )
+    host = started(instance(priority=168, garp=GarpPolicy(delay_s=7.0), excluded_addresses=(excluded,), tracked=tracked))
     receive_advert(host, 200)
     router = host.engine.routers["V"]
     counters = router.machine.counters = values.fill(router.machine.counters, refused=values.counters(["ttl", "type"]))
@@ -27,11 +32,14 @@ def test_instance():
     assert vrrp_snapshot(host.engine, OFFSET, "", 5.0).instances == (
         InstanceSnapshot(
             name="V", state="BACKUP", reason=f"preempted by {PEER} (priority 200)", why=why, since_at=OFFSET + 5,
-            interface="eth0", interface_description="eth0", virtual_router_id=51, version=2, priority=128, base_priority=128,
+            interface="eth0", interface_description="eth0", virtual_router_id=51, version=2, priority=128, base_priority=168,
             advert_interval_s=1, master_interval_s=1, garp_delay_s=7, master_down_s=3.5, takeover_s=3.5, takeover_by="vrrp",
             addresses=("10.0.0.9/24", "10.0.1.9/32"), devices=("eth0", "eth1"), advertised=1, own_address="10.0.0.1",
             master_address=PEER, master_priority=200, dropped=DroppedSnapshot("10.0.0.3", "ttl", OFFSET + 4, 0.25),
-            **asdict(counters),
+            trackers=tuple(
+                snapshot.TrackerSnapshot(kind="interface", name=name, weight=weight, reverse=True, value=1, contribution=added)
+                for name, weight, added in (("eth1", 40, -40), ("eth0", -40, 0))
+            ), **asdict(counters),
         ),
     )  # fmt: skip
 
@@ -60,3 +68,13 @@ def test_peers():
         False,
     )
     assert unreachable_peers(table, OFFSET) == (SilentDirectorSnapshot(address="10.0.0.3", name="c", since_at=OFFSET + 3),)
+
+
+def test_field_that_an_older_daemon_omits_is_zero_or_false():
+    structs = [
+        each for each in vars(snapshot).values() if hasattr(each, "__struct_fields__") and each.__module__ == snapshot.__name__
+    ]
+    defaults = [
+        (field.name, field.default) for struct in structs for field in fields(struct) if isinstance(field.default, int | float)
+    ]
+    assert [pair for pair in defaults if pair[1]] == [("pace_s", 1), ("rate_known", True), ("answered", True)]

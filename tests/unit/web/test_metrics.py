@@ -11,14 +11,16 @@ from prometheus_client.parser import text_string_to_metric_families
 from relevo.model.certificate import Certificate
 from relevo.model.service_table import SyncRole, SyncState
 from relevo.observe.health import health_of
-from relevo.observe.snapshot import CheckSnapshot, Snapshot, Usage, VrrpSnapshot
+from relevo.observe.snapshot import CheckSnapshot, Snapshot, TrackerSnapshot, Usage, VrrpSnapshot
 from relevo.web.metrics import exposition
-from tests.unit.observe.test_health import BEHIND, EXPIRED, NOW, instance, node, server, service
+from tests.unit.observe.test_health import BEHIND, EXPIRED, NOW, REFUSED, instance, node, router, server, service
+
+UNKNOWN = TrackerSnapshot(kind="script", name="new", weight=0)
 
 
 def samples(snapshot: Snapshot, name: str) -> list[tuple[dict[str, str], float]]:
     """Return the series of a metric, with their values."""
-    families = text_string_to_metric_families(exposition(snapshot, keepalived=False).decode())
+    families = text_string_to_metric_families(exposition(snapshot, keepalived=True).decode())
     return [(sample.labels, sample.value) for family in families for sample in family.samples if sample.name == name]
 
 
@@ -67,32 +69,37 @@ def test_standby_follows_the_vip_or_else_the_sync_role(state: str, role: SyncRol
     assert [value for _, value in samples(shown, "relevo_service_standby")] == standby
 
 
-def test_check_statistics_are_exported_and_an_unknown_duration_has_no_series() -> None:
-    checks = tuple(CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="up", duration_s=took) for took in (2.5, 0.1, None))
-    shown = node(service(server(1, checks=checks, failed_checks=83, state_changes=2, downtime_s=9.5), server(2, checks=())))
-    names = "check_duration_seconds", "checks_failed_total", "state_changes_total", "downtime_seconds_total"
-    assert [[value for _, value in samples(shown, f"relevo_server_{name}")] for name in names] == [
-        [2.5],
-        [83, 0],
-        [2, 0],
-        [9.5, 0],
-    ]
-
-
-def test_names_limits_and_replies_have_a_series_only_if_they_exist() -> None:
+def test_unknown_value_has_no_series_and_a_failure_is_zero() -> None:
+    checks = [replace(REFUSED, up=took != 2.5, duration_s=took) for took in (0.1, 2.5, None)]
     named = server(1, display_name='a"\nb', usage=Usage(used=3, peak=4, limit=8), expected_share=0.25, forwarding="DR")
-    shown = node(service(named, server(2, usage=Usage(used=1, peak=1)), packets_in=7))
+    others = server(2, usage=Usage(used=1, peak=1), checks=checks), server(3, up=False)
     usage = {"connections": Usage(used=4, peak=5), "descriptors": Usage(used=9, peak=9, limit=1024)}
-    shown = replace(shown, balancer=replace(shown.balancer, plane="ebpf", usage=usage))
+    balancer = {"usage": usage, "plane_error": "gone", "sync": SyncState(roles=tuple(SyncRole))}
+    shown = node(service(named, *others, packets_in=7), balancer=balancer, reload_error="line 3", **router(trackers=(UNKNOWN,)))
     assert [series["server_name"] for series, _ in samples(shown, "relevo_server_info")] == ['a"\nb']
     expected = {
-        "service_info": [],
-        "server_connections_used": [3],
-        "server_connections_limit": [8],
-        "server_expected_share_ratio": [0.25],
-        "service_incoming_packets_total": [7],
-        "service_outgoing_packets_total": [],
-        "resource_used": [4, 9],
-        "resource_limit": [1024],
+        "server_connections_used": [3], "server_connections_limit": [8], "server_expected_share_ratio": [0.25], "check_up": [0],
+        "server_check_duration_seconds": [2.5], "service_incoming_packets_total": [7], "resource_used": [4, 9], "plane_up": [0],
+        "resource_limit": [1024], "sync_bidirectional": [1], "config_last_reload_successful": [0], "problems": [1, 2],
+    }  # fmt: skip
+    expected |= {
+        name: [] for name in ("service_info", "service_outgoing_packets_total", "tracker_value", "sync_in_sync", "bgp_up")
     }
     assert {name: [value for _, value in samples(shown, f"relevo_{name}")] for name in expected} == expected
+    assert samples(replace(shown, balancer=replace(shown.balancer, plane="proxy")), "relevo_service_incoming_packets_total") == []
+
+
+@pytest.mark.parametrize(
+    ("state", "master", "number", "known"),
+    [("INIT", "m", 0, 0), ("BACKUP", "", 1, 0), ("BACKUP", "m", 1, 1), ("LEAVING", "", 2, 0), ("FAULT", "m", 3, 1)],
+)
+def test_vrrp_state_and_scripts_of_a_node_that_is_not_master(state: str, master: str, number: int, known: int) -> None:
+    trackers = replace(UNKNOWN, name="failed", value=0), UNKNOWN
+    shown = node(
+        **router(state=state, master_address=master, trackers=trackers, addresses=("::1/128",), devices=("lo",), advertised=0)
+    )
+    names = "relevo_vrrp_state relevo_vrrp_master relevo_vrrp_master_known keepalived_exporter_check_script_status"
+    values = [value for name in (*names.split(), "keepalived_script_status") for _, value in samples(shown, name)]
+    assert values == [*(n == number for n in range(4)), 0, known, 0, 0, 0]
+    states = samples(shown, "keepalived_vrrp_state") + samples(shown, "keepalived_vrrp_excluded_state")
+    assert [(each["intf"], each["ip_address"], value) for each, value in states] == [("eth0", "", number), ("lo", "::1", number)]

@@ -19,7 +19,7 @@ from relevo.web.access_control import AccessPolicy
 from relevo.web.pages import PAGES
 from relevo.web.rows import service_rows
 from relevo.web.units import UNKNOWN
-from tests.unit.observe.test_health import node, router, server, service
+from tests.unit.observe.test_health import REFUSED, node, router, server, service
 from tests.unit.web.fake_client import EVIL, NOW, FakeClient, FakeDaemon, snapshot
 
 ALL = AccessPolicy(trusted=True)
@@ -111,11 +111,13 @@ def test_table_is_sorted_with_unknown_values_last(sort, order):
     ("real", "state"),
     [
         (checked(1), "UP"),
-        (checked(1, 0.05), "UP"),
-        (checked(1, 0.3), "SLOW"),
+        (checked(1, 0.19), "UP"),
+        (checked(1, 0.2), "SLOW"),
+        (checked(1, checks=(replace(REFUSED, suspended=True),)), "UNCHECKED"),
+        (checked(1, checks=(replace(REFUSED, why=Reason(Why.CHECK_NOT_RUN, ("x",))),)), "UNCHECKED"),
         (checked(1, failures=1), "RETRYING"),
         (checked(1, recent_checks="+-++-+-+"), "UNSTABLE"),
-        (checked(1, recent_checks="+-----++"), "UP"),
+        (checked(1, recent_checks="+-+---++", unused=Reason(Why.NOT_IN_PLANE)), "UP"),
         (checked(1, unused=Reason(Why.OVERLOADED, ("8",))), "FULL"),
         (checked(1, checks=(CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="", awaited=True),)), "UNCHECKED"),
         (checked(1, 5.0, up=False), "DOWN"),
@@ -124,6 +126,12 @@ def test_table_is_sorted_with_unknown_values_last(sort, order):
 )
 def test_server_state_names_its_most_serious_symptom(real, state):
     assert service_rows(node(shop(real, checked(2))))[0].servers[0].state == state
+
+
+@pytest.mark.parametrize(("usual_s", "slow_s"), [(0.125, 0.625), (0.5, 1.0)])
+def test_server_is_slow_at_five_times_the_median_of_those_that_are_up_or_at_a_second(usual_s, slow_s):
+    servers = *[checked(1, 9.0, up=False)] * 3, *[checked(2, usual_s)] * 2, checked(3, slow_s - 0.01), checked(4, slow_s)
+    assert [row.state for row in service_rows(node(shop(*servers)))[0].servers][-2:] == ["UP", "SLOW"]
 
 
 def test_problems_that_checks_do_not_detect_colour_their_server_and_service():
