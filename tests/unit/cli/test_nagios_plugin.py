@@ -12,9 +12,7 @@ from msgspec.structs import replace
 
 from relevo.cli.nagios_plugin import report
 from relevo.observe.snapshot import Snapshot, WorkerSnapshot
-from tests.unit.observe.test_health import DOWN, NOW, REFUSED, node, server, service
-
-FIGURE = r"[a-z_]+=\d+(c|;;;0(;\d+)?)"
+from tests.unit.observe.test_health import DOWN, NOW, REFUSED, STUCK, node, server, service
 
 
 def reported(snapshot: Snapshot, capsys: pytest.CaptureFixture[str]) -> tuple[object, list[str]]:
@@ -23,20 +21,15 @@ def reported(snapshot: Snapshot, capsys: pytest.CaptureFixture[str]) -> tuple[ob
     return end.value.code, capsys.readouterr().out.splitlines()
 
 
-@pytest.mark.parametrize(
-    ("shown", "status", "words", "figure"),
-    [
-        (service(server(1), server(2)), 0, "OK - all is well", "servers_up=2;;;0;2"),
-        (service(server(1), server(2, **DOWN)), 1, "WARNING - TCP 192.0.2.80:80 is degraded", "servers_up=1;;;0;2"),
-        (service(server(1, **DOWN), up=False), 2, "CRITICAL - TCP 192.0.2.80:80 is down", "services_up=0;;;0;1"),
-    ],
-)
-def test_the_level_is_the_exit_status(shown, status, words, figure, capsys):
-    code, (line,) = reported(node(shown), capsys)
-    text, figures = line.split(" | ")
-    assert (code, text.startswith(f"RELEVO {words}")) == (status, True)
-    assert re.fullmatch(f"{FIGURE}( {FIGURE})*", figures)
-    assert figure in figures.split()
+def test_the_worst_level_is_the_exit_status_and_further_problems_have_their_own_lines(capsys):
+    assert reported(node(), capsys)[0] == 0
+    assert reported(node(mail=STUCK), capsys)[0] == 1
+    code, (first, second) = reported(node(service(), mail=STUCK), capsys)
+    assert (code, second) == (2, "WARNING mails cannot be delivered: 3 queued: connection refused")
+    assert first == (
+        "RELEVO CRITICAL - TCP 192.0.2.80:80 is down: no real servers (and 1 more) | "
+        "problems=2;;;0 masters=1;;;0;1 services_up=0;;;0;1 servers_up=0;;;0;0 active=0;;;0 connections=0c"
+    )
 
 
 def test_server_output_cannot_inject_performance_data_or_long_output(capsys):

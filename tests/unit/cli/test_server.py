@@ -230,9 +230,8 @@ def test_caller_is_the_login_user(login: str, sudo: str, name: str, tmp_path: Pa
 def test_activity_has_every_counter_and_searches_only_the_entries_of_the_server() -> None:
     idle = replace(DRAINED, active=2, half_open=2, inactive=3, packets_in=10, packets_out=200, bytes_in=3000, bytes_out=40_000)
     ports = service(replace(idle, port=0), port=400, first_port=400, last_port=500)
-    reader = ActivityReader(
-        node(ports, service(real(1, sorry=True, port=0))), [ServerOverride(NAME, "10.0.0.1:0", ServerMode.DRAIN)]
-    )
+    services = ports, service(real(1, sorry=True, port=0))
+    reader = ActivityReader(node(*services), [ServerOverride(NAME, "10.0.0.1:0", ServerMode.DRAIN)])
     entries = ConnectionFilter(virtual="192.0.2.80", virtual_port=400, virtual_last_port=500, server="10.0.0.1", templates=False)
     counts = {replace(entries, state="CLOSE_WAIT"): 1, replace(entries, state="FIN_WAIT"): 5}
     assert list(reader.filters()) == list(counts)

@@ -65,9 +65,8 @@ def tracked(priority: int = 150, **changes: Any) -> Snapshot:
 
 
 def with_route(error: str = "", **changes: Any) -> Snapshot:
-    return with_node(
-        bgp=BgpSnapshot(daemon="bird", error=error, routes=(BgpRouteSnapshot(prefix="P", since_at=NOW - 5, **changes),))
-    )
+    route = BgpRouteSnapshot(prefix="P", since_at=NOW - 5, **changes)
+    return with_node(bgp=BgpSnapshot(daemon="bird", error=error, routes=(route,)))
 
 
 def details(snapshot: Snapshot) -> list[str]:
@@ -179,37 +178,16 @@ def test_optional_detail_is_shown_only_when_it_applies(snapshot: Snapshot, expec
 
 
 def test_port_range_is_merged_except_for_a_differing_port() -> None:
-    counters = {
-        "active": 5,
-        "half_open": 2,
-        "connections": 7,
-        "handshakes": Handshakes(1, 6, 9),
-        "usage": Usage(used=1, peak=1, limit=2),
-    }
-    totals = {
-        "name": "[g]:0",
-        "group": "g",
-        "refused": {"full": 11},
-        "rates": TrafficRates(connections=40),
-        "usage": counters["usage"],
-    }
-    ports = [
-        service(
-            server(1, port=port, rates=TrafficRates(connections=10), **counters),
-            port=port,
-            listening="x" * (port == 84),
-            **totals,
-        )
-        for port in range(80, 88)
-    ]
+    usage, rates = Usage(used=1, peak=1, limit=2), TrafficRates(connections=10)
+    real = server(1, active=5, half_open=2, connections=7, handshakes=Handshakes(1, 6, 9), usage=usage, rates=rates)
+    virtual = service(real, name="[g]:0", group="g", refused={"full": 11}, rates=TrafficRates(connections=40), usage=usage)
+    ports = [replace(virtual, servers=(replace(real, port=n),), port=n, listening="x" * (n == 84)) for n in range(80, 88)]
     lines = details(node(*ports))
     assert [line.split()[1][11:] for line in lines if line.startswith("TCP")] == ["80-83", "84", "85", "86", "87"]
     assert lines[10:15] == [
-        *(
-            "connections/s: 160.0 new, refusals not measured",
-            "in: not measured; out: not measured",
-            "connections refused: 44 full",
-        ),
+        "connections/s: 160.0 new, refusals not measured",
+        "in: not measured; out: not measured",
+        "connections refused: 44 full",
         "server state weight active half-open total new/s share/exp last check",
         "10.0.0.1:0 UP 1 12 8 28 40.0 25%/- handshakes: 24 failed, 36 refused; none",
     ]

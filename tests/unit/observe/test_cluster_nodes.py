@@ -73,13 +73,7 @@ def test_nodes_have_their_instances_times_and_rates():
     instances = instance(), instance(name="B", since_at=NOW), instance(name="C", state="BACKUP", master_address=PEER)
     own = {"rates": TrafficRates(connections=7, refused=1)}
     states = hellos(rate=3.0) | own, hellos(rate_known=False, masters=("C", "D")) | own, {}
-    assert [
-        [
-            (each.is_local, each.masters, each.since_at, each.rate)
-            for each in cluster_nodes(node(balancer=state, director=VrrpSnapshot(instances=instances)))
-        ]
-        for state in states
-    ] == [
-        [(True, ("VI_1", "B"), NOW, local), (False, masters, None, rate)]
-        for local, masters, rate in ((7, ("C",), 3), (7, ("C", "D"), None), (None, ("C",), None))
-    ]
+    for state, expected in zip(states, ((7, ("C",), 3), (7, ("C", "D"), None), (None, ("C",), None)), strict=True):
+        local, peer = cluster_nodes(node(balancer=state, director=VrrpSnapshot(instances=instances)))
+        assert (local.is_local, peer.is_local, local.masters, local.since_at) == (True, False, ("VI_1", "B"), NOW)
+        assert (local.rate, peer.masters, peer.rate) == expected

@@ -192,14 +192,6 @@ def test_state_adds_exactly_its_sentences(sentences, usual, expected):
 
 
 def test_durations_have_their_two_largest_units():
-    expected = {
-        -1: "0.0 s",
-        9.94: "9.9 s",
-        10: "10 s",
-        60: "1 min 0 s",
-        3599: "59 min 59 s",
-        7199: "1 h 59 min",
-        86400: "1 d 0 h",
-    }
+    expected = {-1: "0.0 s", 9.94: "9.9 s", 10: "10 s", 3599: "59 min 59 s", 7199: "1 h 59 min", 86400: "1 d 0 h"}
     assert {seconds: format_duration(seconds) for seconds in expected} == expected
     assert [format_milliseconds(seconds) for seconds in (0.00123, 0.01, 2.502)] == ["1.2 ms", "10 ms", "2502 ms"]

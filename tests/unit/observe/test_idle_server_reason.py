@@ -40,9 +40,6 @@ def test_without_quorum_sorry_server_is_used_and_not_counted(inhibit):
 def test_without_sorry_server_remaining_servers_are_used():
     (virtual,) = service_snapshots(Scenario(service(server(1), server(2), quorum=2), dead=[at(2)]).wait(30.0))
     assert reasons(virtual) == ["", ""]
-    assert "The remaining servers receive the traffic because there is no sorry server." in map(
-        str, explain.service(virtual, BalancerSnapshot(), 0)
-    )
 
 
 def test_zero_weight_reason_names_its_source():

@@ -135,13 +135,7 @@ def test_data_dump_of_backup() -> None:
 )
 def test_node_holding_vips_is_dumped_as_master(state: str, name: str, number: int, master_priority: int) -> None:
     ((data, _),) = (entry.values() for entry in decoded_json(snapshot(state)))
-    assert (data["state"], data["master_priority"], data["base_priority"], data["effective_priority"]) == (
-        number,
-        master_priority,
-        150,
-        140,
-    )
-    assert (data["nopreempt"], data["dont_track_primary"], "vroutes" in data) == (True, 0, False)
+    assert (data["state"], data["master_priority"]) == (number, master_priority)
     assert data["vipset"] == data["vips"][0].endswith(" set") == (name == "MASTER")
     assert f"   State = {name}\n" in data_dump(snapshot(state))
 

@@ -6,10 +6,8 @@ from tests.unit.observe.test_health import NOW, node, service
 
 
 def test_series_per_service_survive_unresponsive_balancer():
-    rates, (balancer, web) = (
-        Rates(),
-        (WorkerSnapshot(role=role, pid=1, restarts=0, since_at=0, answered=False) for role in ("balancer", "web")),
-    )
+    rates, web = Rates(), WorkerSnapshot(role="web", pid=1, restarts=0, since_at=0, answered=False)
+    balancer = WorkerSnapshot(role="balancer", pid=1, restarts=0, since_at=0, answered=False)
     for shown in (
         node(),
         node(service(connections=10), workers=(web,)),

@@ -187,11 +187,8 @@ def test_priority_change_is_assessed_against_known_priorities(running, new, cert
 # -- changes -------------------------------------------------------------------------------------------------------------
 
 
-SYNCED, HASHED, V3 = (
-    FILE.replace("router_id A", "lvs_sync_daemon eth0 V"),
-    FILE.replace("wrr", "mh"),
-    FILE.replace("priority", "version 3\n priority"),
-)
+SYNCED = FILE.replace("router_id A", "lvs_sync_daemon eth0 V")
+HASHED, V3 = FILE.replace("wrr", "mh"), FILE.replace("priority", "version 3\n priority")
 OWN_METHOD = FILE.replace("{ weight", "{ lvs_method NAT\n weight")
 SORRY = OWN_METHOD.replace("protocol", "sorry_server 10.0.0.9 80\n protocol")
 LOSES, GAINS = Step(StepAction.CHANGE_QUORUM, "S", "lost", "no clients"), Step(StepAction.CHANGE_QUORUM, "S")
@@ -233,10 +230,8 @@ def test_change_has_exactly_its_consequences(old, new, context, expected):
     def kinds(why):
         return " ".join([Why(why.kind).name, *map(kinds, why.values)]) if isinstance(why, Reason) else why
 
-    assert (
-        "; ".join(f"{len(each.subjects)} {each.certainty.name} {kinds(each.why)}" for each in predict(old, new, **context))
-        == expected
-    )
+    predicted = predict(old, new, **context)
+    assert "; ".join(f"{len(each.subjects)} {each.certainty.name} {kinds(each.why)}" for each in predicted) == expected
 
 
 # -- checks --------------------------------------------------------------------------------------------------------------

@@ -168,9 +168,8 @@ def node_metrics():
     yield series("relevo", 'version="1",router_id="node-1",plane="ebpf"', build_info=1)
     yield series("relevo_worker", 'role="director"', up=1, restarts_total=WORKER.restarts)
     yield series("relevo_resource", 'resource="connections"', used=TABLE.used, limit=TABLE.limit)
-    yield series("relevo_bgp_route", 'prefix="192.0.2.80/32"', announced=1, neighbours=2) | series(
-        "relevo", 'session="B"', bfd_up=1
-    )
+    yield series("relevo_bgp_route", 'prefix="192.0.2.80/32"', announced=1, neighbours=2)
+    yield series("relevo", 'session="B"', bfd_up=1)
     yield series_by("relevo_bgp_neighbour_up", "", "neighbour", BGP.neighbours)
     yield series_by("relevo_problems", "", "level", {"critical": 0, "warning": 0})
     yield series_by("relevo_plane_packets_total", "", "reason", PACKETS)
@@ -304,9 +303,7 @@ def test_every_figure_of_the_dashboard_has_the_value_of_its_source():
         return f"{100 * usage.used / usage.limit:.0f} % {label}{usage.used} of {usage.limit}, peak {usage.peak}"
 
     tile, failed = "Open and recently closed: ", WEB1.handshakes.failed + WEB1.handshakes.refused
-    share, expected, took = (
-        f"{value:.0f}" for value in (100 * WEB1.share, 100 * WEB1.expected_share, 1000 * WEB1.check_duration_s)
-    )
+    share, expected, took = round(100 * WEB1.share), round(100 * WEB1.expected_share), round(1000 * WEB1.check_duration_s)
     assert shown("/", "totals").partition(" Capacity used")[0] == (
         f"New connections/s {RATES.connections} {traffic(RATES, *SERVERS)} Refused connections/s {RATES.refused} "
         "Not sent to any server Servers up 3/3 Virtual servers up: 2/2"
@@ -341,19 +338,15 @@ def test_every_sample_of_the_histories_has_the_value_of_its_source():
         *((f"TCP {each.endpoint}", [each], each.rates) for each in SERVICES),
     ):
         servers = [real for virtual in services for real in virtual.servers]
-        samples[name] = [
-            Sample(NOW, *(total(field, services) for field in Sample.__struct_fields__[1:4]), total("active", servers))
-        ]
-        expected |= {
-            (field, name, ""): getattr(measured_rates, field) for field in ("connections", "refused", "bytes_in", "bytes_out")
-        }
+        counters = "connections", "bytes_in", "bytes_out"
+        samples[name] = [Sample(NOW, active=total("active", servers), **{field: total(field, services) for field in counters})]
+        expected |= {(field, name, ""): getattr(measured_rates, field) for field in (*counters, "refused")}
         expected["open", name, ""] = established(*servers)
     of_web3 = {"connections": WEB3.rates.connections, "open": established(WEB3), "check_duration": WEB3.checks[0].duration_s}
     expected |= {(metric, "TCP 192.0.2.80:81", "10.0.0.3:80"): value for metric, value in of_web3.items()}
     drawn = charts.query([SeriesKey(Metric(metric), *rest) for metric, *rest in expected], 60, 0.0, 0.0).series
-    assert {each.key[:3]: each.values[0] for each in drawn} == pytest.approx(
-        expected | {("master", "", ""): 1, ("failed", "", ""): 0}
-    )
+    expected |= {("master", "", ""): 1, ("failed", "", ""): 0}
+    assert {each.key[:3]: each.values[0] for each in drawn} == pytest.approx(expected)
     assert rates.series() == samples
 
 
@@ -362,18 +355,11 @@ def test_every_snmp_traffic_column_has_the_value_of_its_source():
         """Add so much that both halves of each 64-bit rate differ from the other values."""
         return replace(subject, **{field: getattr(subject, field) * (2**32 + 3) for field in counters.values()})
 
-    counters = {
-        "Conns": "connections",
-        "InPkts": "packets_in",
-        "OutPkts": "packets_out",
-        "InBytes": "bytes_in",
-        "OutBytes": "bytes_out",
-    }
+    counters = {"Conns": "connections", "InPkts": "packets_in", "OutPkts": "packets_out"}
+    counters |= {"InBytes": "bytes_in", "OutBytes": "bytes_out"}
     shop = replace(later(SHOP), servers=(later(WEB1), later(WEB2)))
-    expected = {
-        f"realServerStats{name.title()}Conns": [getattr(WEB1, name), getattr(WEB2, name)]
-        for name in ("active", "inactive", "persistent")
-    }
+    gauges = "active", "inactive", "persistent"
+    expected = {f"realServerStats{name.title()}Conns": [getattr(WEB1, name), getattr(WEB2, name)] for name in gauges}
     for prefix, subjects in (("virtualServer", [SHOP]), ("realServer", [WEB1, WEB2])):
         for (name, field), rate in zip(counters.items(), ("Cps", "InPPS", "OutPPS", "InBPS", "OutBPS"), strict=True):
             high, low, totals = ([getattr(each, field) * factor for each in subjects] for factor in (1, 2, 2**32 + 3))

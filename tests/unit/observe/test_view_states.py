@@ -95,15 +95,11 @@ def row_of(state):
         return map("/".join, zip(*(found(rf"\nrelevo_{name}{{.*?}} (\d+)", exported) for name in names), strict=True))
 
     def snmp(*names):
-        return [
-            "/".join("-" if value is None else str(value) for value in row) for row in zip(*map(columns.get, names), strict=True)
-        ]
+        return ["/".join(map(str, row)).replace("None", "-") for row in zip(*map(columns.get, names), strict=True)]
 
     text, overview, columns = status_of(snapshot), page(snapshot), agent.columns(snapshot)
-    (decoded,), (api,) = (
-        json.loads(status_of(snapshot, "-j"))["balancer"]["services"],
-        get_json("/services", snapshot)["services"],
-    )
+    (decoded,) = json.loads(status_of(snapshot, "-j"))["balancer"]["services"]
+    (api,) = get_json("/services", snapshot)["services"]
     dump = dict(state_dumps(agent.configuration, snapshot))["_check"]
     exported = exposition(snapshot, keepalived=False).decode()
     values = {

@@ -20,10 +20,7 @@ OFFSET = 70_000.0
 
 def test_instance():
     excluded, values = VirtualAddress(address="10.0.1.9", prefix_length=32, device="eth1"), DistinctValues()
-    tracked = (
-        Tracked(TrackerKind.INTERFACE, "eth1", 40, reverse=True),
-        Tracked(TrackerKind.INTERFACE, "eth0", -40, reverse=True),
-    )
+    tracked = tuple(Tracked(TrackerKind.INTERFACE, name, weight, reverse=True) for name, weight in (("eth1", 40), ("eth0", -40)))
     host = started(instance(priority=168, garp=GarpPolicy(delay_s=7.0), excluded_addresses=(excluded,), tracked=tracked))
     receive_advert(host, 200)
     router = host.engine.routers["V"]
@@ -46,35 +43,17 @@ def test_instance():
 
 def test_peers():
     host, table, why = started(instance()), PeerTable(), Reason(Why.STARTED)
-    reported = {
-        "name": "b",
-        "services": "s",
-        "table": "t",
-        "routes": 2,
-        "connections": 30,
-        "rate": 1.5,
-        "problems": 6,
-        "why": why,
-    }
+    reported = {"name": "b", "services": "s", "table": "t", "routes": 2, "connections": 9, "rate": 1.5, "problems": 6, "why": why}
     table.rows[PEER] = Peer(since=4.0, hello=Hello(started_at=1.0, number=1, **reported))
     table.rows["10.0.0.3"] = Peer(since=3.0, hello=Hello("c", 1.0, 1, rate=None), down=True, sends_hellos=True)
     own, known, without_rate = members(HelloSender(host.engine.context, "a", 1.0), table, 5.0, OFFSET)
     assert known == DirectorPeerSnapshot(address=PEER, heard_at=OFFSET + 4, **reported)
-    assert (own.address, own.heard_at, own.masters, without_rate.rate, without_rate.rate_known) == (
-        "",
-        OFFSET + 5,
-        ("V",),
-        0,
-        False,
-    )
+    assert (own.address, own.heard_at, own.masters) == ("", OFFSET + 5, ("V",))
+    assert (without_rate.rate, without_rate.rate_known) == (0, False)
     assert unreachable_peers(table, OFFSET) == (SilentDirectorSnapshot(address="10.0.0.3", name="c", since_at=OFFSET + 3),)
 
 
 def test_field_that_an_older_daemon_omits_is_zero_or_false():
-    structs = [
-        each for each in vars(snapshot).values() if hasattr(each, "__struct_fields__") and each.__module__ == snapshot.__name__
-    ]
-    defaults = [
-        (field.name, field.default) for struct in structs for field in fields(struct) if isinstance(field.default, int | float)
-    ]
+    structs = [each for each in vars(snapshot).values() if getattr(each, "__module__", "") == snapshot.__name__]
+    defaults = [(each.name, each.default) for kind in structs for each in fields(kind) if isinstance(each.default, int | float)]
     assert [pair for pair in defaults if pair[1]] == [("pace_s", 1), ("rate_known", True), ("answered", True)]

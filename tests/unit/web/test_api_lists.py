@@ -84,11 +84,8 @@ def test_row_gives_the_reason_why_a_server_is_out_of_service() -> None:
 
 def test_filters_of_services() -> None:
     pages = [get_json(f"/services?{query}")["services"] for query in ("name=192.0.2.80&state=UP", "name=we", "state=DOWN")]
-    assert [[(row["name"], row["group"]) for row in rows] for rows in pages] == [
-        [("TCP 192.0.2.80:80", "")],
-        [("TCP 192.0.2.81:80", "web")],
-        [],
-    ]
+    rows = [[f"{row['name']}/{row['group']}" for row in page] for page in pages]
+    assert rows == [["TCP 192.0.2.80:80/"], ["TCP 192.0.2.81:80/web"], []]
 
 
 def test_summary_counts_match_the_lists() -> None:

@@ -82,9 +82,8 @@ def test_unknown_value_has_no_series_and_a_failure_is_zero() -> None:
         "server_check_duration_seconds": [2.5], "service_incoming_packets_total": [7], "resource_used": [4, 9], "plane_up": [0],
         "resource_limit": [1024], "sync_bidirectional": [1], "config_last_reload_successful": [0], "problems": [1, 2],
     }  # fmt: skip
-    expected |= {
-        name: [] for name in ("service_info", "service_outgoing_packets_total", "tracker_value", "sync_in_sync", "bgp_up")
-    }
+    absent = "service_info", "service_outgoing_packets_total", "tracker_value", "sync_in_sync", "bgp_up"
+    expected |= {name: [] for name in absent}
     assert {name: [value for _, value in samples(shown, f"relevo_{name}")] for name in expected} == expected
     assert samples(replace(shown, balancer=replace(shown.balancer, plane="proxy")), "relevo_service_incoming_packets_total") == []
 
@@ -95,9 +94,8 @@ def test_unknown_value_has_no_series_and_a_failure_is_zero() -> None:
 )
 def test_vrrp_state_and_scripts_of_a_node_that_is_not_master(state: str, master: str, number: int, known: int) -> None:
     trackers = replace(UNKNOWN, name="failed", value=0), UNKNOWN
-    shown = node(
-        **router(state=state, master_address=master, trackers=trackers, addresses=("::1/128",), devices=("lo",), advertised=0)
-    )
+    excluded = {"addresses": ("::1/128",), "devices": ("lo",), "advertised": 0}
+    shown = node(**router(state=state, master_address=master, trackers=trackers, **excluded))
     names = "relevo_vrrp_state relevo_vrrp_master relevo_vrrp_master_known keepalived_exporter_check_script_status"
     values = [value for name in (*names.split(), "keepalived_script_status") for _, value in samples(shown, name)]
     assert values == [*(n == number for n in range(4)), 0, known, 0, 0, 0]

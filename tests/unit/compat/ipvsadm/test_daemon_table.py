@@ -52,9 +52,7 @@ def test_every_column_has_the_value_of_its_source(monkeypatch: pytest.MonkeyPatc
     real = fill(ServerState(server=ServerEntry(endpoint=Endpoint("10.0.0.1", 80), weight=7)), traffic=fill(Traffic()))
     first = replace(states(1)[0], servers=(real,), traffic=fill(Traffic()))
     # Each counter triples in two seconds, so its rate equals its first value.
-    service, server = (
-        replace(each, traffic=Traffic(**{k: 3 * n for k, n in asdict(each.traffic).items()})) for each in (first, real)
-    )
+    service, server = (replace(s, traffic=Traffic(**{k: 3 * n for k, n in asdict(s.traffic).items()})) for s in (first, real))
     mock_daemon_tables(monkeypatch, iter([[first], [replace(service, servers=(server,))]]))
     columns = attrgetter("connections", "packets_in", "packets_out", "bytes_in", "bytes_out")
     expected = [columns(first.traffic), columns(real.traffic)]
