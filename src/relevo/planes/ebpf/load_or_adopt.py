@@ -35,10 +35,8 @@ from relevo.planes.ebpf.syscall import Map
 from relevo.planes.ephemeral_ports import DEFAULT_RANGE
 
 STAGING: Final = "staging"
-HZ_VALUES: Final = (100, 250, 300, 1000)
-"""The possible values of CONFIG_HZ."""
-CLOCK_PAUSE_S: Final = 0.12
-"""Delay between two readings of the kernel's clock: 30 ticks mean 250 Hz, and 36 mean 300 Hz."""
+CLOCK_MONOTONIC_COARSE: Final = 6
+"""The clock that advances once per jiffy. The module ``time`` has no constant for it."""
 REPLIES_PER_SECOND: Final = 1000
 """Limit per CPU. Linux has the same limit for its ICMP messages (icmp_msgs_per_sec)."""
 
@@ -191,7 +189,7 @@ def pin_all(descriptors: Mapping[str, int], directory: Path) -> None:
 
 def _initialise(instance: Instance) -> None:
     settings = instance.settings
-    settings.hz = measure_hz(instance)
+    settings.hz = kernel_hz()
     settings.tick_shift = (settings.hz // 3).bit_length() - 1  # the largest power of two that is at most a third of a second
     settings.key[0], settings.key[1] = secrets.randbits(64), secrets.randbits(64)
     settings.bucket_mask = instance.maps["buckets"].max_entries - 1
@@ -200,12 +198,9 @@ def _initialise(instance: Instance) -> None:
     settings.local_port_first, settings.local_port_count = ports.start, len(ports)
 
 
-def measure_hz(instance: Instance) -> int:
-    """Measure the kernel's jiffies per second (CONFIG_HZ) against the monotonic clock; sysconf(3) always returns 100."""
-    jiffies, started = instance.jiffies(), time.monotonic()
-    time.sleep(CLOCK_PAUSE_S)
-    rate = (instance.jiffies() - jiffies & 0xFFFFFFFF) / (time.monotonic() - started)
-    return min(HZ_VALUES, key=lambda hz: abs(hz - rate))
+def kernel_hz() -> int:
+    """Return the kernel's jiffies per second (CONFIG_HZ); sysconf(3) always returns 100."""
+    return round(1 / time.clock_getres(CLOCK_MONOTONIC_COARSE))
 
 
 def update_links(links: Path, programs: Mapping[str, int]) -> None:
