@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 
 import pytest
@@ -35,7 +34,7 @@ def network(ebpf: None) -> Iterator[Network]:
 
 @pytest.fixture(scope="module")
 def loaded(network: Network) -> Iterator[Plane]:
-    with running(network, f"traffic-{os.getpid()}") as plane:
+    with running(network, "traffic") as plane:
         yield plane
 
 

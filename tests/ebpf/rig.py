@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
+import os
 import shutil
 import socket
 import struct
@@ -163,7 +164,7 @@ class Plane:
 
     def __init__(self, network: Network, name: str = "test", sizes: Sizes = SMALL, *, hooks: str = "auto") -> None:
         self.network = network
-        self.path = ROOT / "relevo" / name
+        self.path = ROOT / "relevo" / f"{name}-{os.getpid()}"  # parallel test processes share the BPF file system
         self.plane = EbpfPlane(self.path, sizes, hooks=hooks)
 
     def _run(self, call: Callable[[], Any]) -> Any:
@@ -204,8 +205,8 @@ class Plane:
 @contextlib.contextmanager
 def running(network: Network, name: str = "test", sizes: Sizes = SMALL, *, hooks: str = "auto") -> Iterator[Plane]:
     """Yield an attached data plane, and remove it afterwards."""
-    shutil.rmtree(ROOT / "relevo" / name, ignore_errors=True)
     plane = Plane(network, name, sizes, hooks=hooks)
+    shutil.rmtree(plane.path, ignore_errors=True)
     plane.observe()
     try:
         yield plane

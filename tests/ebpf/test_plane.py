@@ -12,6 +12,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -22,10 +23,12 @@ from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, EditServer, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import netfilter
+from relevo.planes.ebpf.layout import signed
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.wire.traffic_control import INGRESS
 from tests.ebpf.packets import Director
 from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers, marking_program, running, socket_type
+from tests.unit.planes.proxy.harness import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
@@ -260,8 +263,16 @@ def test_local_server_can_have_its_own_address_and_port(
                 (state,) = plane.observe()
                 assert (state.servers[0].active, state.servers[0].traffic.connections) == (1, 1)
                 assert state.servers[0].traffic.bytes_in > 100
-    after_close = plane.connections()
-    assert [each.state for each in after_close] in (["FIN_WAIT"], ["TIME_WAIT"], ["CLOSE"])
+    wait_until(lambda: [each.state for each in plane.connections()] in (["FIN_WAIT"], ["TIME_WAIT"], ["CLOSE"]), "it is closed")
+
+
+def test_hz_is_the_rate_of_the_programs_clock(plane: Plane) -> None:
+    """Each reading of the clock lies between two times, so the bounds hold however long this process is preempted."""
+    instance, _ = plane.plane.open()
+    before, first, started = time.monotonic(), instance.jiffies(), time.monotonic()
+    time.sleep(0.5)
+    ended, last, after = time.monotonic(), instance.jiffies(), time.monotonic()
+    assert ended - started - 0.05 < signed(last - first) / instance.settings.hz < after - before + 0.05
 
 
 def attached(plane: Plane) -> set[str]:

@@ -51,8 +51,7 @@ def servers(network: Network) -> Iterator[Servers]:
 def test_maps_grow_and_keep_connections_and_counters(network: Network, monkeypatch: pytest.MonkeyPatch, hook: str) -> None:
     if hook == "tc":
         monkeypatch.setattr(syscall, "link_create", refuse_tcx)
-    name = f"resize-{os.getpid()}"
-    with running(network, name, TINY) as plane, contextlib.ExitStack() as stack:
+    with running(network, "resize", TINY) as plane, contextlib.ExitStack() as stack:
         clients: list[socket.socket] = []
 
         def connect(port: int, sock: socket.socket | None = None) -> None:
@@ -88,7 +87,7 @@ def test_maps_grow_and_keep_connections_and_counters(network: Network, monkeypat
         # The next daemon adopts the larger maps, and programs that use them.
         with network.inside("director"):
             asyncio.run(plane.plane.close())
-        plane.plane = Plane(network, name, TINY).plane
+        plane.plane = Plane(network, "resize", TINY).plane
         assert len(plane.observe()) == len(states)
         connect(1589)
         assert all(map(echoes, clients))

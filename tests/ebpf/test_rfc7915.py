@@ -262,9 +262,7 @@ def test_ipv6_packet_is_fragmented_for_a_next_hop_below_1280_bytes(director: p.D
     route, loopback = {"dst": f"{p.SERVER[4]}/32", "oif": director.inside}, 1
     with netlink() as ip, contextlib.ExitStack() as stack:
         ip.route("add", **route, metrics={"mtu": 1000, "lock": 1 << 2})
-        stack.callback(director.clear_neighbours)
         stack.callback(ip.route, "del", **route)
-        director.clear_neighbours()
         direction = through_relevo(director, 6, Protocol.UDP, reply=False, narrow=False)
         _, translated = director.run(p.from_client(packet(direction.before, 1240)))
         with director.capture_reinjected(loopback) as reinjected:

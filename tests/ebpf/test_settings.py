@@ -57,7 +57,7 @@ def test_timeouts_change_individually_and_apply_from_the_next_packet(director: D
         director.run(syn(flags=flags))
     asyncio.run(director.plane.set_timeouts(PlaneTimeouts(tcp_s=7200)))
     director.run(syn(flags="A"))
-    assert round(director.expires_in(director.connection()), -1) == 7200
+    assert director.expires_in(director.connection()) == 7200
     buckets = director.instance.maps["buckets"].max_entries
     assert asyncio.run(director.plane.settings()) == PlaneSettings(buckets, PlaneTimeouts(7200, 120, 300))
     assert director.settings.timeout[TcpState.FIN_WAIT] == 120 * director.settings.hz

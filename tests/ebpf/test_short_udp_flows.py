@@ -74,7 +74,6 @@ def test_answered_short_flow_releases_its_local_port(director: Director, port: i
 def test_short_flow_keeps_its_local_port_while_a_reply_is_expected(director: Director) -> None:
     serve(director, FULLNAT)
     director.settings.local_port_count = 1
-    director.settings.hz *= 10  # make one second last ten times as long
     before = director.instance.reasons()[Reason.DROP_NO_LOCAL_PORT]
     assert (exchange(director, 1, answers=0), exchange(director, 2)) == (True, False)
     assert director.instance.reasons()[Reason.DROP_NO_LOCAL_PORT] == before + 1

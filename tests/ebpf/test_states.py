@@ -141,7 +141,7 @@ def test_segment_causes_the_expected_transition(director: Director, cell: tuple[
     assert TcpState(entry.state) is next_state
     assert bool(entry.flags & ConnectionFlag.ACTIVE) == (next_state in ACTIVE)
     assert connection_counts(director, key) == ((1, 0) if next_state in ACTIVE else (0, 1))
-    assert director.expires_in(entry) == pytest.approx(TIMEOUT_S[next_state], abs=0.5)
+    assert director.expires_in(entry) == TIMEOUT_S[next_state]
 
 
 @pytest.mark.parametrize("view", VIEWS)
@@ -211,14 +211,14 @@ def test_configured_timeout_is_applied(director: Director, state: TcpState) -> N
     director.settings.timeout[state] = 33 * director.settings.hz
     in_state(director, INPUT, state)
     entry = run_segment(director, INPUT, "S" if state is TcpState.SYN_RECV else "A")
-    assert director.expires_in(entry) == pytest.approx(33, abs=0.5)
+    assert director.expires_in(entry) == 33
 
 
 def test_every_packet_restarts_the_timeout(director: Director) -> None:
     key = serve(director, INPUT)
     director.insert(key, TcpState.ESTABLISHED, expires_s=1)
-    assert director.expires_in(director.connection()) == pytest.approx(1, abs=0.5)
-    assert director.expires_in(run_segment(director, OUTPUT, "A")) == pytest.approx(900, abs=0.5)
+    assert director.expires_in(director.connection()) == 1
+    assert director.expires_in(run_segment(director, OUTPUT, "A")) == 900
 
 
 @pytest.mark.parametrize("family", [4, 6], ids=["IPv4", "IPv6"])
@@ -227,7 +227,7 @@ def test_datagrams_have_one_state_that_is_never_active(director: Director, famil
     for _ in range(2):
         assert director.run(datagram(family))[0] == REDIRECT
         assert director.connection().state == TcpState.UDP
-        assert director.expires_in(director.connection()) == pytest.approx(300, abs=0.5)
+        assert director.expires_in(director.connection()) == 300
         assert connection_counts(director, key) == (0, 1)
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 from scapy.layers.inet import IP, TCP
@@ -12,6 +14,7 @@ from scapy.packet import Packet, Raw
 
 from relevo.model import Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.service_table import EditService, ServiceEntry, ShieldState
+from relevo.planes.ebpf import flood_protection
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.flood_protection import KEY_LIFETIME_S
 from relevo.planes.ebpf.layout import SettingFlag
@@ -44,6 +47,12 @@ ALWAYS = Shield(syn_proof=0)
 GUESSES = 10_000
 """GUESSES of bpf/syn_challenge.h."""
 LOOPBACK = 1
+
+
+@pytest.fixture(autouse=True)
+def fixed_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A challenge has at most 16 bits, so with random keys a wrong response would occasionally be correct."""
+    monkeypatch.setattr(flood_protection, "secrets", SimpleNamespace(randbits=random.Random(0).getrandbits))
 
 
 def segment(family: int = 4, port: int = CLIENT_PORT, **fields: object) -> Packet:
@@ -98,8 +107,7 @@ def test_challenge_is_shorter_than_the_syn_and_acknowledges_a_lower_number(direc
 
 @pytest.fixture
 def xdp_interface(director: Director) -> Iterator[int]:
-    """The outside interface with XDP attached. The entries that TC caches and the current second do not expire."""
-    director.keep_neighbours()
+    """The outside interface with XDP attached."""
     with director.with_xdp():
         yield director.outside
 
@@ -123,7 +131,6 @@ def test_xdp_challenges_like_tc_and_passes_other_segments_to_tc(director: Direct
         segment(family, flags="A"),
     ):
         assert director.xdp(packet, xdp_interface).verdict == XDP_PASS
-    director.settings.hz //= 1000
     pass_challenge(director, family)
     assert director.xdp(request, xdp_interface).verdict == XDP_PASS
 
@@ -203,7 +210,6 @@ def test_ipv6_clients_are_verified_per_64_prefix(director: Director) -> None:
 
 def test_challenge_activates_above_the_rate_and_deactivates_a_minute_later(director: Director) -> None:
     key = director.serve(shield=Shield(syn_proof=5))
-    director.settings.hz *= 1000  # make one second last 1000 times as long
     for port in range(5):
         director.run(syn(port=1000 + port))
     assert len(director.connections()) == 5
@@ -212,7 +218,6 @@ def test_challenge_activates_above_the_rate_and_deactivates_a_minute_later(direc
     state = state_of(director, key)
     assert state.up
     assert state.since_at == state_of(director, key).since_at
-    director.settings.hz //= 1000
     challenge = director.table._flood_protection._challenges[director.table.services[key].number]
     challenge.until = (director.instance.jiffies() - 1) & 0xFFFFFFFF
     assert not state_of(director, key).up
@@ -228,7 +233,6 @@ ADMITTED_COPY = b"\2\0\0\0\0\0" + b"\2\5relv"
 def test_packet_that_passes_the_firewall_is_counted_once(director: Director) -> None:
     key = director.serve(shield=Shield(syn_proof=5))
     director.settings.flags |= SettingFlag.FILTERS
-    director.settings.hz *= 1000
     for port in range(5):
         assert director.tc(syn(port=1000 + port)).reasons == {Reason.PASS_FILTERS: 1}
         director.run(ADMITTED_COPY + bytes(syn(port=1000 + port))[12:], LOOPBACK)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -62,17 +61,17 @@ def serve(network: Network, plane: Plane, virtual: str, server: str, forwarding:
     entry = ServiceEntry(key=key, scheduler="rr")
     real = ServerEntry(endpoint=Endpoint(server, PORT), forwarding=forwarding)
     assert plane.apply(AddService(entry), AddServer(key, real)) == []
-    seconds_to_connect(network, "client", key.endpoint)
+    retransmissions(network, "client", key.endpoint)
     assert plane.apply(EditService(replace(entry, shield=Shield(syn_proof=0)))) == []
     return key.endpoint
 
 
-def seconds_to_connect(network: Network, namespace: str, to: Endpoint) -> float:
+def retransmissions(network: Network, namespace: str, to: Endpoint) -> int:
+    """Connect, and return how often the client has repeated its SYN. Unlike the duration, this does not depend on load."""
     with network.socket(namespace, family=socket.AF_INET6 if ":" in to.address else socket.AF_INET) as sock:
-        started = time.monotonic()
         sock.connect((to.address, to.port))
         assert sock.recv(100)[:2] == b"A "
-        return time.monotonic() - started
+        return int.from_bytes(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)[100:], "little")  # tcpi_total_retrans
 
 
 @pytest.mark.parametrize(("virtual", "server"), [(VIRTUAL, "10.2.0.11"), (VIRTUAL_6, "fd00:2::11")], ids=["v4", "v6"])
@@ -81,9 +80,7 @@ def test_a_new_client_is_served_within_its_first_retransmission_and_then_at_once
     network: Network, plane: Plane, servers: Servers, virtual: str, server: str, forwarding: Forwarding
 ) -> None:
     to = serve(network, plane, virtual, server, forwarding)
-    first, second = (seconds_to_connect(network, "client", to) for _ in range(2))
-    assert first < 1.5
-    assert second < 0.9
+    assert [retransmissions(network, "client", to) for _ in range(2)] == [1, 0]
     (state,) = plane.observe()
     assert state.shield is not None
     assert (state.shield.up, state.shield.asked, state.shield.proven) == (True, 1, 1)
@@ -111,7 +108,7 @@ def test_a_client_behind_a_gateway_that_drops_invalid_segments_is_served(
     network: Network, plane: Plane, servers: Servers, home: str
 ) -> None:
     to = serve(network, plane, VIRTUAL, "10.2.0.11")
-    assert seconds_to_connect(network, home, to) < 1.5
+    assert retransmissions(network, home, to) == 1
     (state,) = plane.observe()
     assert state.shield is not None
     assert state.shield.proven == 1
@@ -125,8 +122,7 @@ def test_challenge_precedes_the_directors_firewall_which_still_applies(network: 
     try:
         plane.observe()
         to = serve(network, plane, VIRTUAL, "10.2.0.11")
-        assert seconds_to_connect(network, "client", to) < 1.5
-        assert seconds_to_connect(network, "client", to) < 0.9
+        assert [retransmissions(network, "client", to) for _ in range(2)] == [1, 0]
         assert plane.reasons().get("pass_filters", 0) >= 2
         with network.inside("director"):
             subprocess.run(["nft", "-f", "-"], input="flush ruleset\n" + rules.format("drop"), text=True, check=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from collections import Counter
 from ipaddress import ip_address
 from typing import Any
@@ -117,7 +116,7 @@ def test_a_later_entry_updates_the_state_and_the_counters(director: Director, im
     key = director.serve()
     importer.receive([entry(), entry(state=TcpState.CLOSE_WAIT, flags=INACTIVE, seconds=60)], 0.0)
     found = director.connection()
-    assert (found.state, round(director.expires_in(found), -1)) == (TcpState.CLOSE_WAIT, 60)
+    assert (found.state, director.expires_in(found)) == (TcpState.CLOSE_WAIT, 60)
     assert (director.server(key).active, director.server(key).inactive) == (0, 1)
 
 
@@ -209,7 +208,7 @@ def test_entries_that_do_not_fit_in_the_table_are_counted(director: Director, im
 def test_imported_timeout_is_limited_to_the_local_timeout(director: Director, importer: SyncImport, seconds: int) -> None:
     director.serve()
     importer.receive([entry(seconds=seconds)], 0.0)
-    assert director.expires_in(director.connection()) == pytest.approx(900, abs=1)
+    assert director.expires_in(director.connection()) == 900
     assert port_from_network(director.connection().client_port) == CLIENT_PORT
 
 
@@ -220,7 +219,7 @@ def test_imported_template_timeout_is_limited_to_the_persistence_timeout(
     director.serve(4, Protocol.TCP, persistence_timeout_s=60)
     importer.receive([entry(client_port=0, state=1, flags=TEMPLATE | INACTIVE, seconds=seconds)], 0.0)
     (template,) = director.templates()
-    assert director.expires_in(template) == pytest.approx(min(seconds or 60, 60), abs=1)
+    assert director.expires_in(template) == min(seconds or 60, 60)
 
 
 def forged(director: Director) -> list[Entry]:
@@ -235,10 +234,8 @@ def test_new_clients_evict_imports_from_a_full_table(director: Director, importe
     assert importer.refused[NO_ROOM] > 0
     template = bytearray(bytes(syn()))
     clients = random_clients(4, 1000, 7)
-    # Start with a few: on a slow host, many handshakes take over a second, and are then evicted before the imports.
-    assert {director.run(syn_from(template, client, port))[0] for client, port in clients[:20]} == {REDIRECT}
-    assert sum(not each.flags & ConnectionFlag.FOREIGN for each in director.connections()) == 20
-    assert {director.run(syn_from(template, client, port))[0] for client, port in clients[20:]} == {REDIRECT}
+    assert {director.run(syn_from(template, client, port))[0] for client, port in clients} == {REDIRECT}
+    assert sum(not each.flags & ConnectionFlag.FOREIGN for each in director.connections()) == len(clients)
 
 
 def test_imports_evict_no_local_connections_and_used_imports_stay(director: Director, importer: SyncImport) -> None:
@@ -316,7 +313,7 @@ def test_waiting_entry_is_inserted_with_its_remaining_timeout_unless_expired(dir
     importer.receive([entry(to=SECOND[4], seconds=900), entry(to=SECOND[4], client_port=9, seconds=100)], 0.0)
     director.apply(AddServer(key, server(SECOND[4])))
     importer.table_changed(300.0)
-    assert round(director.expires_in(director.connection()), -1) == 600
+    assert director.expires_in(director.connection()) == 600
     assert (importer.waiting(0.0), importer.refused[NO_SERVER]) == (0, 2), "a retry must not be counted again"
 
 
@@ -350,7 +347,7 @@ def test_replaced_fwmark_template_is_removed_from_the_server_counter(director: D
             "mark": 7,
         }
         importer.receive([entry(client=client, seconds=seconds, **template) for client in clients], 0.0)
-        time.sleep(1.1 if seconds == 1 else 0.0)
+        director.advance_time(1, idle=True)
     assert director.server(key).templates == len(director.templates())
 
 
