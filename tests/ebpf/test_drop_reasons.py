@@ -24,7 +24,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import AddServer, AddService, DeleteServer, ServiceEntry
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.layout import BUCKET_SLOTS, SettingFlag, TcpState, packed, port_from_network
+from relevo.planes.ebpf.layout import SettingFlag, TcpState
 from tests.ebpf.packets import (
     BIG,
     CLIENT,
@@ -34,7 +34,6 @@ from tests.ebpf.packets import (
     GATEWAY_MAC,
     LOCAL,
     LOW_MTU_SERVER,
-    NOWHERE,
     OUTSIDE_MAC,
     PASS,
     PORT,
@@ -592,29 +591,6 @@ def test_new_connection_evicts_a_half_open_one_and_updates_the_counters(director
     assert (director.server(key).active, director.server(key).inactive) == (16, 0)
 
 
-@pytest.mark.parametrize("state", [TcpState.TIME_WAIT, TcpState.CLOSE], ids=lambda state: state.name)
-def test_closed_connection_is_evicted_before_a_half_open_one(director: Director, state: TcpState) -> None:
-    key = director.serve()
-    director.settings.bucket_mask = 1
-    port = 1000
-    while len(director.entries()) < 16:
-        director.insert(key, TcpState.SYN_RECV if port % 2 else state, client_port=port, expires_s=5)
-        port += 1
-    before = {position: entry.state for position, entry in director.entries()}
-    assert run_tc(director, syn()) == (REDIRECT, {Reason.COUNT_EVICTED: 1})
-    (taken,) = (position for position, entry in director.entries() if port_from_network(entry.client_port) == CLIENT_PORT)
-    same_bucket = {each for position, each in before.items() if position // BUCKET_SLOTS == taken // BUCKET_SLOTS}
-    assert before[taken] == state or state not in same_bucket
-
-
-@pytest.mark.parametrize("state", [TcpState.ESTABLISHED, TcpState.CLOSE_WAIT, TcpState.FIN_WAIT], ids=lambda state: state.name)
-def test_open_connections_are_never_evicted(director: Director, state: TcpState) -> None:
-    fill(director, director.serve(), state)
-    before = {bytes(entry) for _, entry in director.entries()}
-    assert run_tc(director, syn()) == (SHOT, {Reason.DROP_TABLE_FULL: 1})
-    assert {bytes(entry) for _, entry in director.entries()} == before
-
-
 def test_expired_connection_is_replaced_first(director: Director) -> None:
     key = director.serve()
     director.settings.bucket_mask = 1
@@ -628,13 +604,6 @@ def test_expired_connection_is_replaced_first(director: Director) -> None:
     assert run_tc(director, syn()) == (REDIRECT, {})
     assert sum(entry.state == TcpState.SYN_RECV for _, entry in director.entries()) == 16
     assert director.server(key).active == 16
-
-
-def test_insert_into_a_full_table_returns_no_slot(director: Director) -> None:
-    key = director.serve()
-    fill(director, key)
-    assert director.insert(key, client_port=9) == NOWHERE
-    assert bytes(packed(CLIENT[4])) in {bytes(entry.client.bytes) for _, entry in director.entries()}
 
 
 # -- reports to the administrator --------------------------------------------------------------------------------------

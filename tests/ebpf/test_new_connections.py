@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import random
 from collections import Counter
 from dataclasses import dataclass
@@ -125,28 +124,26 @@ def test_service_with_an_exact_port_wins_over_a_wildcard_port(director: Director
     assert director.run(datagram(family))[0] == PASS
 
 
+@pytest.mark.parametrize(("port", "forwarded"), [(21, SERVER_PORT), (5000, 5000)], ids=["control", "passive-data"])
+def test_ftp_data_connection_keeps_its_port(director: Director, port: int, forwarded: int) -> None:
+    director.serve(port=21, persistence_timeout_s=60)
+    assert director.tc(from_client(ip(CLIENT[4], VIRTUAL[4]) / TCP(sport=CLIENT_PORT, dport=port))).packet[
+        22:24
+    ] == forwarded.to_bytes(2, "big")
+
+
+def test_only_a_local_clients_connection_is_marked_as_local(director: Director) -> None:
+    director.serve()
+    director.run(bytes(12) + bytes(syn(client=LOCAL[4]))[12:], 1)  # on lo
+    director.run(syn())
+    assert {client_address(entry) for entry in director.connections() if entry.flags & ConnectionFlag.FROM_HERE} == {LOCAL[4]}
+
+
 def test_client_can_have_one_connection_per_protocol(director: Director) -> None:
     director.serve(4, Protocol.TCP)
     director.serve(4, Protocol.UDP)
     assert [director.run(packet)[0] for packet in (syn(), datagram())] == [REDIRECT, REDIRECT]
     assert {entry.protocol for entry in director.connections()} == {6, 17}
-
-
-def test_an_expired_connection_is_not_found(director: Director) -> None:
-    key = director.serve()
-    director.insert(key, expires_s=-1)
-    assert director.run(syn(flags="A"))[0] == PASS
-    reply = from_server(IP(src=SERVER[4], dst=CLIENT[4]) / TCP(sport=SERVER_PORT, dport=CLIENT_PORT, flags="A"))
-    assert director.run(reply, director.inside) == (PASS, bytes(reply))
-
-
-def test_an_expired_fullnat_connection_is_not_found_by_a_reply(director: Director) -> None:
-    director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
-    director.settings.timeout[TcpState.SYN_RECV] = 0
-    director.run(syn())
-    port = local_port(director.connection())
-    reply = from_server(IP(src=SERVER[4], dst=LOCAL[4]) / TCP(sport=SERVER_PORT, dport=port, flags="SA"))
-    assert director.run(reply, director.inside) == (PASS, bytes(reply))
 
 
 # -- one-packet scheduling ---------------------------------------------------------------------------------------------
@@ -165,6 +162,7 @@ def test_one_packet_scheduling_makes_no_connection(director: Director, family: i
     )
     assert director.service(key).flags & ServiceFlag.ONE_PACKET
     seen = [director.run(datagram(family)) for _ in range(4)]
+    assert director.traffic(key).connections == 2
     assert [verdict for verdict, _ in seen] == [REDIRECT] * 4
     assert not director.entries()
     if method is NAT:
@@ -177,6 +175,13 @@ def test_one_packet_scheduling_does_not_hold_a_template(director: Director) -> N
     director.run(datagram())
     (template,) = director.templates()
     assert template.master == 0
+
+
+def test_one_packet_scheduling_does_not_apply_to_tcp(director: Director) -> None:
+    serve_mark(director, 4, one_packet=True)
+    for packet in (syn(), datagram()):
+        director.run(packet, mark=7)
+    assert director.connection().protocol == 6
 
 
 # -- firewall marks ----------------------------------------------------------------------------------------------------
@@ -306,7 +311,7 @@ def test_template_is_keyed_by_masked_client_and_service(
     assert template.master == 1
     assert director.connection().master != 0
     assert director.server(key).templates == 1
-    assert director.expires_in(template) == pytest.approx(77, abs=0.5)
+    assert director.expires_in(template) == 77
 
 
 @families
@@ -385,9 +390,9 @@ def test_only_a_new_connection_restarts_the_template_timeout(director: Director)
     director.run(syn(port=1001))
     director.service(key).persistence = 500 * director.settings.hz
     director.run(syn(port=1001, flags="A"))
-    assert director.expires_in(director.templates()[0]) == pytest.approx(60, abs=0.5)
+    assert director.expires_in(director.templates()[0]) == 60
     director.run(syn(port=1002))
-    assert director.expires_in(director.templates()[0]) == pytest.approx(500, abs=0.5)
+    assert director.expires_in(director.templates()[0]) == 500
 
 
 def test_a_connection_that_found_no_slot_is_not_counted_at_its_template(director: Director) -> None:
@@ -641,20 +646,10 @@ def test_fullnat_can_use_the_same_port_for_different_servers(director: Director)
 
 
 def test_fullnat_spreads_over_its_local_addresses(director: Director) -> None:
-    key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
-    value = director.server(key)
-    memory = director.table._snat_addresses._memory
-    before, at = bytes(memory[: 16 * 8]), value.snat_first * 16
-    addresses = [f"10.2.0.{i}" for i in (1, 2, 3)]
-    try:
-        memory[at : at + 48] = b"".join(packed(address) for address in addresses)
-        value.snat_count = 3
-        used = Counter(IP(director.run(syn(port=port))[1][ETHERNET:]).src for port in range(2000, 2090))
-        assert set(used) == set(addresses)
-        director.delete_all()
-    finally:
-        memory[: 16 * 8] = before
-        value.snat_count = 1
+    addresses = tuple(f"10.2.0.{i}" for i in (1, 2, 3))
+    director.serve(4, Protocol.UDP, server(SERVER[4], forwarding=FULLNAT, local_addresses=("10.2.0.200",)))
+    director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT, local_addresses=addresses))
+    assert {IP(director.run(syn(port=port))[1][ETHERNET:]).src for port in range(2000, 2090)} == set(addresses)
 
 
 def test_local_port_is_released_when_a_full_table_rejects_the_connection(director: Director) -> None:
@@ -712,12 +707,7 @@ def test_the_sweep_leaves_a_template_that_controls_a_connection(director: Direct
         director.run(syn(port=1001, flags="R"))
     place, template = next(each for each in director.entries() if each[1].flags & ConnectionFlag.TEMPLATE)
     assert template.master == count
-    buckets = director.instance.maps["buckets"]
-    number, slot = divmod(place, 8)
-    data = bytearray(buckets.lookup(number.to_bytes(4, "little")) or b"")
-    at = 16 + slot * ctypes.sizeof(Connection) + Connection.expires.offset
-    data[at : at + 4] = (director.instance.jiffies() - 1 & 0xFFFFFFFF).to_bytes(4, "little")
-    buckets.update(number.to_bytes(4, "little"), bytes(data))
+    director.change(place, expires=director.instance.jiffies())
     assert director.instance.sweep() == 1 - count
     assert len(director.templates()) == count
 

@@ -8,13 +8,15 @@ from scapy.layers.inet6 import IPv6
 from scapy.packet import Packet
 
 from relevo.model import Forwarding, Protocol, ServiceKey
+from relevo.model.service_table import DeleteServer, EditServer
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, port_from_network
+from relevo.planes.ebpf.layout import ConnectionFlag, PortList, SettingFlag, TcpState, port_from_network
 from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,
     ETHERNET,
     FAMILIES,
+    NOWHERE,
     PORT,
     REDIRECT,
     SECOND,
@@ -23,6 +25,7 @@ from tests.ebpf.packets import (
     SHOT,
     VIRTUAL,
     Director,
+    datagram,
     from_client,
     from_server,
     ip,
@@ -122,16 +125,103 @@ def test_unused_ports_are_preferred_then_least_recently_used(director: Director)
         director.advance_time(2, idle=True)
 
 
-def test_a_syn_that_is_repeated_after_a_reset_gets_the_same_server_and_port(director: Director) -> None:
+def reset_by_client(director: Director) -> tuple[ServiceKey, tuple[str, int, str, int]]:
     """The server had the port in TIME_WAIT and acknowledged the previous connection, which the client's reset then ended."""
-    director.serve(4, Protocol.TCP, *(server(address, forwarding=FULLNAT) for address in (SERVER[4], SECOND[4])), scheduler="rr")
+    director.serve(4, Protocol.UDP, server(SERVER[4], forwarding=FULLNAT))  # its local address comes first in the map
+    pool = tuple(f"10.2.0.{last}" for last in range(200, 207))
+    servers = (server(address, forwarding=FULLNAT, local_addresses=pool) for address in (SERVER[4], SECOND[4]))
+    key = director.serve(4, Protocol.TCP, *servers, scheduler="rr")
     local, port, target, _ = first = forward(director, syn())
     forward(director, from_server(ip(target, local) / TCP(sport=SERVER_PORT, dport=port, flags="A")), director.inside)
     forward(director, syn(flags="R"))
+    return key, first
+
+
+def test_a_syn_that_is_repeated_after_a_reset_gets_the_same_server_and_port(director: Director) -> None:
+    _, first = reset_by_client(director)
     assert forward(director, syn()) == first
     for flags in "AR":
         forward(director, syn(flags=flags))
-    assert forward(director, syn())[2] != target, "the scheduler must run again after an established connection"
+    assert forward(director, syn())[2] != first[2], "the scheduler must run again after an established connection"
+
+
+@pytest.mark.parametrize("change", ["drained", "overloaded", "removed", "slot-reused", "other-service", "other-port", "nat"])
+def test_a_syn_after_a_reset_is_scheduled_unless_it_can_repeat_the_connection(director: Director, change: str) -> None:
+    key, (_, _, target, _) = reset_by_client(director)
+    ((slot, entry),), value = director.entries(), director.server(key, target)
+    if change == "drained":
+        director.apply(EditServer(key, server(target, forwarding=FULLNAT, weight=0)))
+    elif change == "removed":
+        director.apply(DeleteServer(key, server(target).endpoint))
+    elif change == "other-port":
+        director.instance.delete(slot, entry.client_port)
+    elif change == "overloaded":
+        value.upper = value.inactive = 2  # one connection remains
+        value.lower = value.overloaded = 1
+    elif change == "slot-reused":
+        value.generation, value.inactive = value.generation + 2, 0
+    elif change == "other-service":
+        value.service += 1
+    else:
+        director.change(slot, flags=0)
+        director.instance.maps["translations"].delete(*director._keys("translations"))
+    assert forward(director, syn(port=CLIENT_PORT + (change == "other-port")))[2] == SERVER[4] != target
+    value.inactive -= change == "overloaded"
+
+
+@pytest.mark.parametrize(("expires_s", "verdict"), [(60, SHOT), (0, REDIRECT)], ids=["open", "expired"])
+def test_port_is_not_used_while_the_server_is_a_client_of_it(director: Director, expires_s: int, verdict: int) -> None:
+    """The local address is also a VIP, so the server's replies would match its own connection to that VIP."""
+    director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT, local_addresses=(VIRTUAL[4],)))
+    other = director.serve(4, Protocol.TCP, server(SECOND[4]), port=30_000)
+    director.settings.local_port_first, director.settings.local_port_count = 30_000, 1
+    director.insert(other, client=SERVER[4], client_port=SERVER_PORT, expires_s=expires_s)
+    assert director.run(syn())[0] == verdict
+
+
+@pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
+def test_served_port_is_used_only_after_the_unserved_ports_of_the_protocol(director: Director, protocol: Protocol) -> None:
+    director.serve(4, protocol, server(SERVER[4], forwarding=FULLNAT))
+    director.settings.local_port_first, director.settings.local_port_count = 30_000, 1
+    is_udp = protocol is Protocol.UDP
+    director.instance.maps["unserved_ports"].update(bytes([is_udp]), bytes(PortList(2, (31_000, 31_001, 31_002))))
+    *unserved, served = (forward(director, (datagram if is_udp else syn)(port=port))[1] for port in (1, 2, 3))
+    assert (sorted(unserved), served) == ([31_000, 31_001], 30_000)
+
+
+@pytest.mark.parametrize("missing", ["ports", "addresses"])
+def test_fullnat_connection_without_local_ports_or_addresses_is_dropped(director: Director, missing: str) -> None:
+    key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
+    setattr(*{"ports": (director.settings, "local_port_count"), "addresses": (director.server(key), "snat_count")}[missing], 0)
+    assert director.tc(syn()).reasons == {Reason.DROP_NO_LOCAL_PORT: 1}
+
+
+@pytest.mark.parametrize(
+    ("forwarding", "flags", "freed"), [(FULLNAT, "SAR", True), (FULLNAT, "S", False), (Forwarding.NAT, "SAR", False)], ids=str
+)
+def test_full_translation_map_evicts_only_a_closed_fullnat_connection(
+    director: Director, forwarding: Forwarding, flags: str, freed: bool
+) -> None:
+    director.settings.bucket_mask = 1  # sixteen slots, so that every random bucket has a candidate
+    director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=forwarding))
+    director.serve(4, Protocol.TCP, server(SECOND[4], forwarding=FULLNAT), port=OTHER_PORT)
+    for port in range(1000, 1015):
+        for flag in flags:
+            director.run(syn(port=port, flags=flag))
+    translations = director.instance.maps["translations"]
+    count = translations.max_entries - len(director._keys("translations"))
+    others = b"".join(number.to_bytes(translations.key_size, "little") for number in range(count))
+    translations.update_many(others, NOWHERE.to_bytes(4, "little") * count, count)
+    assert director.tc(to_port(4, OTHER_PORT)).reasons == ({} if freed else {Reason.DROP_NO_LOCAL_PORT: 1})
+    assert len(director.entries()) == 15
+    translations.delete_many(others, count)
+
+
+def test_dr_connections_that_share_a_source_port_and_a_server_keep_the_port(director: Director) -> None:
+    for port in (PORT, OTHER_PORT):
+        director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=Forwarding.DR), port=port)
+        director.run(to_port(4, port))
+    assert [entry.flags & ConnectionFlag.FULLNAT for entry in director.connections()] == [0, 0]
 
 
 def test_replaced_port_sets_the_fullnat_and_own_address_flags(director: Director) -> None:
@@ -177,5 +267,6 @@ def test_forged_syn_does_not_move_or_end_a_half_closed_connection(director: Dire
 
     half_close(director, forwarding)
     acknowledgement = acknowledge()
+    assert acknowledgement[1].startswith(bytes.fromhex("02000000020c")), "with DR, only the MAC address identifies the server"
     director.run(syn())
     assert acknowledge() == acknowledgement

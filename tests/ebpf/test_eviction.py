@@ -1,0 +1,125 @@
+"""The order in which entries give up their slot in a full table, and their FULLNAT port."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from typing import NamedTuple
+
+import pytest
+
+from relevo.model import Forwarding, Protocol
+from relevo.planes.ebpf.drop_counters import Reason
+from relevo.planes.ebpf.layout import BUCKET_SLOTS, port_to_network
+from relevo.planes.ebpf.layout import ConnectionFlag as Flag
+from relevo.planes.ebpf.layout import TcpState as State
+from tests.ebpf.packets import NOW, NOWHERE, REDIRECT, SERVER, Director, datagram, server, syn
+from tests.scale import seeds
+
+HZ, SLOTS = 100, 2 * BUCKET_SLOTS
+LONG = 1 << 24
+"""The idle time in jiffies at which the eviction rank stops growing."""
+
+
+class Kind(NamedTuple):
+    state: State
+    idle: int  # jiffies
+    flags: int = 0
+    packets: int = 2
+    port: int = 80
+    master: int = 0
+
+
+CLOSED = [
+    Kind(State.TIME_WAIT, 104),
+    Kind(State.UDP, 103, Flag.ASSURED),
+    Kind(State.UDP, 102, Flag.NO_OUTPUT),
+    Kind(State.UDP, 101, Flag.ASSURED | Flag.STREAM, packets=9, port=53),
+    Kind(State.CLOSE, HZ),
+]
+HALF_OPEN = [
+    Kind(State.UDP, 500),
+    Kind(State.SYN_RECV, 400, Flag.NO_OUTPUT),
+    Kind(State.UDP, 300, packets=9, port=53),
+    Kind(State.SYN_RECV, HZ),
+]
+UNUSED_IMPORTS = [Kind(State.ESTABLISHED, 900, Flag.FOREIGN, packets=1), Kind(State.NONE, 0, Flag.FOREIGN | Flag.TEMPLATE)]
+JUST_CLOSED = [Kind(State.CLOSE, HZ - 1), Kind(State.UDP, 2, Flag.ASSURED), Kind(State.TIME_WAIT, 1), Kind(State.CLOSE, -5)]
+IN_HANDSHAKE = [Kind(State.SYN_RECV, HZ - 1), Kind(State.UDP, 0)]
+IDLE_STREAMS = [
+    Kind(State.UDP, 3 * LONG, packets=3),
+    Kind(State.UDP, LONG - 2, Flag.ASSURED | Flag.STREAM),
+    Kind(State.UDP, 120 * HZ + 1, Flag.FOREIGN),
+]
+EVICTED = [*CLOSED, *HALF_OPEN, *UNUSED_IMPORTS, *JUST_CLOSED, *IN_HANDSHAKE, *IDLE_STREAMS]
+"""In the order of eviction."""
+KEPT = [
+    *(Kind(state, LONG, port=53) for state in State if state not in (State.TIME_WAIT, State.CLOSE, State.SYN_RECV, State.UDP)),
+    *(Kind(state, LONG, Flag.TEMPLATE) for state in (State.CLOSE, State.SYN_RECV, State.UDP)),
+    Kind(State.UDP, 120 * HZ, packets=3),
+    Kind(State.ESTABLISHED, LONG, Flag.FOREIGN),
+    Kind(State.NONE, LONG, Flag.FOREIGN | Flag.TEMPLATE, packets=0, master=1),
+]
+
+
+@pytest.fixture(autouse=True)
+def settings(director: Director) -> None:
+    """Sixteen slots, and timeouts that let no entry expire. An import with two packets has been used."""
+    director.settings.bucket_mask, director.settings.hz, director.settings.sync_threshold = 1, HZ, 1
+    for state in State:
+        director.settings.timeout[state] = 4 * LONG + 1000 * state
+
+
+def fields_of(director: Director, kind: Kind) -> dict[str, int]:
+    expires = NOW + director.settings.timeout[kind.state] - kind.idle
+    return {"state": kind.state, "expires": expires, "packets": kind.packets, "virtual_port": port_to_network(kind.port)}
+
+
+@pytest.mark.parametrize("seed", seeds(2, 20))
+def test_full_table_evicts_by_class_then_by_idle_time_and_counts_spilled_entries(director: Director, seed: int) -> None:
+    rng, keys = random.Random(seed), {port: director.serve(port=port) for port in (53, 80)}
+
+    def insert(kind: Kind, number: int) -> int:
+        timeout = director.settings.timeout[kind.state]
+        fields = {"flags": kind.flags, "packets": kind.packets, "master": kind.master, "expires_s": (timeout - kind.idle) / HZ}
+        return director.insert(keys[kind.port], kind.state, client=f"10.7.0.{number}", client_port=number, **fields)
+
+    for first in range(0, len(EVICTED) + len(KEPT) - SLOTS + 1, 3):
+        kinds = [*EVICTED, *KEPT][first : first + SLOTS]
+        newcomers = [Kind(State.ESTABLISHED, 0)] * (sum(kind in EVICTED for kind in kinds) + 1)
+        numbered = list(zip([*kinds, *newcomers], rng.sample(range(1, 250), SLOTS + len(newcomers)), strict=True))
+        home = {}  # the first-choice bucket, by client port
+        for kind, number in numbered:
+            home[port_to_network(number)] = insert(kind, number) // BUCKET_SLOTS
+            director.delete_all()
+        kind_at = {insert(kind, number): kind for kind, number in rng.sample(numbered[:SLOTS], SLOTS)}
+        assert insert(Kind(State.ESTABLISHED, 0, Flag.FOREIGN), 250) == NOWHERE, "a synced entry evicts nothing"
+        evictions = director.instance.reasons()[Reason.COUNT_EVICTED]
+        for (kind, number), victim in zip(numbered[SLOTS:], [*kinds[: len(newcomers) - 1], None], strict=True):
+            assert kind_at.get(insert(kind, number)) == victim
+            spilled = Counter(
+                home[e.client_port] for slot, e in director.entries() if home[e.client_port] != slot // BUCKET_SLOTS
+            )
+            assert [bucket.spilled for _, bucket in director.instance.buckets()] == [spilled[0], spilled[1]]
+        assert director.instance.reasons()[Reason.COUNT_EVICTED] - evictions == len(newcomers) - 1
+        director.delete_all()
+
+
+@pytest.mark.parametrize(
+    ("protocol", "yielding"),
+    [(Protocol.TCP, CLOSED), (Protocol.UDP, [kind for kind in EVICTED if kind not in IN_HANDSHAKE])],
+    ids=["TCP", "UDP"],
+)
+def test_only_local_port_is_taken_from_an_entry_that_no_longer_needs_it(
+    director: Director, protocol: Protocol, yielding: list[Kind]
+) -> None:
+    director.serve(4, protocol, server(SERVER[4], forwarding=Forwarding.FULLNAT))
+    director.settings.local_port_count = 1
+    first, second = (bytes((syn if protocol is Protocol.TCP else datagram)(port=port)) for port in (1, 2))
+    for kind in (kind for kind in (*EVICTED, *KEPT) if not kind.flags & Flag.TEMPLATE):
+        director.run(first)
+        ((slot, entry),) = director.entries()
+        director.change(slot, flags=entry.flags | kind.flags, **fields_of(director, kind))
+        assert (director.run(second)[0] == REDIRECT) == (kind in yielding), kind
+        assert director.connection().client_port == port_to_network(2 if kind in yielding else 1)
+        director.delete_all()
