@@ -24,7 +24,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import AddServer, AddService, DeleteServer, ServiceEntry
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.layout import SettingFlag, TcpState
+from relevo.planes.ebpf.layout import SettingFlag, TcpState, port_from_network
 from tests.ebpf.packets import (
     BIG,
     CLIENT,
@@ -591,18 +591,13 @@ def test_new_connection_evicts_a_half_open_one_and_updates_the_counters(director
     assert (director.server(key).active, director.server(key).inactive) == (16, 0)
 
 
-def test_expired_connection_is_replaced_first(director: Director) -> None:
+def test_expired_connection_in_any_slot_is_replaced_without_an_eviction(director: Director) -> None:
     key = director.serve()
-    director.settings.bucket_mask = 1
-    port = 1000
-    while len(director.entries()) < 15:
-        director.insert(key, TcpState.SYN_RECV, client_port=port)
-        port += 1
-    while len(director.entries()) < 16:
-        director.insert(key, client_port=port, expires_s=-1)
-        port += 1
-    assert run_tc(director, syn()) == (REDIRECT, {})
-    assert sum(entry.state == TcpState.SYN_RECV for _, entry in director.entries()) == 16
+    fill(director, key, TcpState.SYN_RECV)
+    for slot in range(16):
+        director.change(slot, expires=director.instance.jiffies())
+        assert run_tc(director, syn(port=30_000 + slot)) == (REDIRECT, {})
+        assert port_from_network(director.entries()[slot][1].client_port) == 30_000 + slot
     assert director.server(key).active == 16
 
 

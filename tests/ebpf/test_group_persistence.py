@@ -12,7 +12,7 @@ from scapy.layers.l2 import Ether
 
 from relevo.host.network.source_address import local_address_towards
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, AddService, DeleteService, EditService, ServerEntry, ServiceEntry
+from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditService, ServerEntry, ServiceEntry
 from relevo.model.services import PersistenceGroup
 from relevo.planes.ebpf.connections import list_connections
 from relevo.planes.ebpf.layout import SettingFlag
@@ -90,12 +90,20 @@ def test_connections_of_every_member_hold_and_release_the_template(director: Dir
 def test_template_moves_to_another_member_when_its_own_is_removed(director: Director) -> None:
     http, https, _ = add_group(director)
     send(director, 80)
+    assert [each.virtual for each in list_connections(director.instance, director.table)] == [http.endpoint] * 2
     director.apply(DeleteService(http))
     (listed,) = list_connections(director.instance, director.table)
-    assert (listed.template, listed.server.address) == (True, SECOND[4])
+    assert (listed.template, listed.virtual.address, listed.server.address) == (True, VIRTUAL[4], SECOND[4])
     send(director, 443)
     assert [template.server for template in director.templates()] == [director.number(https, SECOND[4])]
     assert director.server(https, SECOND[4]).templates == 1
+
+
+def test_template_is_not_listed_when_no_member_has_its_server(director: Director) -> None:
+    keys = add_group(director)
+    send(director, 80)
+    director.apply(*(DeleteServer(key, Endpoint(SECOND[4], 0 if key.last_port else key.endpoint.port)) for key in keys))
+    assert list_connections(director.instance, director.table) == []
 
 
 def test_client_keeps_its_server_when_the_keyword_is_added(director: Director) -> None:

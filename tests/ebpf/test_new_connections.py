@@ -139,6 +139,17 @@ def test_only_a_local_clients_connection_is_marked_as_local(director: Director) 
     assert {client_address(entry) for entry in director.connections() if entry.flags & ConnectionFlag.FROM_HERE} == {LOCAL[4]}
 
 
+def test_replies_of_a_local_server_are_not_expected(director: Director) -> None:
+    director.serve(4, Protocol.TCP, server(LOCAL[4]))
+    director.run(syn())
+    assert director.connection().flags & ConnectionFlag.NO_OUTPUT
+
+
+def test_only_tcp_is_refused_with_a_reset(director: Director) -> None:
+    director.serve(4, Protocol.UDP, server(SERVER[4], weight=0), refuses_by_reset=True)
+    assert director.tc(datagram()).reasons == {Reason.REFUSED_NO_DESTINATION: 1}
+
+
 def test_client_can_have_one_connection_per_protocol(director: Director) -> None:
     director.serve(4, Protocol.TCP)
     director.serve(4, Protocol.UDP)
@@ -179,8 +190,8 @@ def test_one_packet_scheduling_does_not_hold_a_template(director: Director) -> N
 
 def test_one_packet_scheduling_does_not_apply_to_tcp(director: Director) -> None:
     serve_mark(director, 4, one_packet=True)
-    for packet in (syn(), datagram()):
-        director.run(packet, mark=7)
+    for packet in (syn(), datagram(port=9)):
+        assert IP(director.run(packet, mark=7)[1][ETHERNET:]).sport == packet.sport
     assert director.connection().protocol == 6
 
 
@@ -253,7 +264,7 @@ def test_fwmark_template_applies_to_every_port(director: Director, family: int) 
     (template,) = director.templates()
     assert (address_text(bytes(template.virtual.bytes)), template.virtual_port, template.protocol) == ("0.0.0.7", 0, 0)
     (observed,) = [each for each in asyncio.run(director.plane.connections()) if each.template]
-    assert (observed.mark, observed.state) == (7, "NONE")
+    assert (observed.mark, observed.state, observed.protocol) == (7, "NONE", Protocol.TCP)
 
 
 def test_templates_of_a_firewall_mark_are_deleted_when_persistence_ends(director: Director) -> None:

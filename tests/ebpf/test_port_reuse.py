@@ -61,6 +61,7 @@ def test_one_source_port_for_two_services_that_share_a_server(director: Director
     for port in (PORT, OTHER_PORT):
         director.serve(family, port=port)
     client, seen, target, _ = forward(director, to_port(family, PORT))
+    director.advance_time(59, idle=True)  # the last second of the first connection
     again, other, same_target, _ = forward(director, to_port(family, OTHER_PORT))
     assert (client, seen, target) == (CLIENT[family], CLIENT_PORT, SERVER[family])
     assert (again, same_target) == (client, target)
@@ -145,7 +146,9 @@ def test_a_syn_that_is_repeated_after_a_reset_gets_the_same_server_and_port(dire
     assert forward(director, syn())[2] != first[2], "the scheduler must run again after an established connection"
 
 
-@pytest.mark.parametrize("change", ["drained", "overloaded", "removed", "slot-reused", "other-service", "other-port", "nat"])
+@pytest.mark.parametrize(
+    "change", ["drained", "overloaded", "removed", "slot-reused", "other-service", "other-port", "nat", "fin"]
+)
 def test_a_syn_after_a_reset_is_scheduled_unless_it_can_repeat_the_connection(director: Director, change: str) -> None:
     key, (_, _, target, _) = reset_by_client(director)
     ((slot, entry),), value = director.entries(), director.server(key, target)
@@ -162,14 +165,19 @@ def test_a_syn_after_a_reset_is_scheduled_unless_it_can_repeat_the_connection(di
         value.generation, value.inactive = value.generation + 2, 0
     elif change == "other-service":
         value.service += 1
+    elif change == "fin":
+        director.change(slot, state=TcpState.TIME_WAIT)
     else:
         director.change(slot, flags=0)
         director.instance.maps["translations"].delete(*director._keys("translations"))
-    assert forward(director, syn(port=CLIENT_PORT + (change == "other-port")))[2] == SERVER[4] != target
+    director.settings.local_port_first, director.settings.local_port_count = 1000, 1
+    _, port, scheduled, _ = forward(director, syn(port=CLIENT_PORT + (change == "other-port")))
+    assert scheduled == SERVER[4] != target
+    assert (port == 1000) == (change in ("other-port", "nat", "fin")), "only a repeated SYN keeps its port"
     value.inactive -= change == "overloaded"
 
 
-@pytest.mark.parametrize(("expires_s", "verdict"), [(60, SHOT), (0, REDIRECT)], ids=["open", "expired"])
+@pytest.mark.parametrize(("expires_s", "verdict"), [(1, SHOT), (0, REDIRECT)], ids=["open", "expired"])
 def test_port_is_not_used_while_the_server_is_a_client_of_it(director: Director, expires_s: int, verdict: int) -> None:
     """The local address is also a VIP, so the server's replies would match its own connection to that VIP."""
     director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT, local_addresses=(VIRTUAL[4],)))

@@ -86,7 +86,7 @@ def test_only_dns_queries_expire_before_the_udp_timeout(director: Director) -> N
     for port in (PORT, DNS):
         serve(director, port=port)
     assert all((exchange(director, 1), exchange(director, 2, DNS), exchange(director, 3, DNS, times=3)))
-    for seconds, remaining in ((REPLY_TIMEOUT_S - 3, {1, 2, 3}), (4, {1, 3})):
+    for seconds, remaining in ((REPLY_TIMEOUT_S, {1, 2, 3}), (0.02, {1, 3})):
         director.advance_time(seconds, idle=True)
         director.instance.sweep()
         assert sources(director) == remaining
