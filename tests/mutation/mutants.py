@@ -52,6 +52,7 @@ class Mutant(NamedTuple):
     source: Callable[[], str]
 
 
+@cache
 def mutants_of(path):
     """Return the mutants of a file by name. The name is FILE:LINE:NUMBER, and the numbers start at 1 in each line."""
     found = (python_mutants if path.endswith(".py") else c_mutants)(path, Path(path).read_text())
