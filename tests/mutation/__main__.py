@@ -121,7 +121,7 @@ class Campaign:
             }
             if tests:
                 break
-        limit_s, spent, by_file = self._limit_s * (1 if mutant.path.endswith(".py") else 10), 0, defaultdict(dict)
+        limit_s, spent, by_file = self._limit_s * (1 if mutant.path.endswith(".py") else 4), 0, defaultdict(dict)
         topic = Path(mutant.path).stem.split("_")[0]  # test files with this word in their name are preferred
         for test in sorted(tests, key=lambda test: tests[test] * (0.1 if topic in file_of(test) else 1)):
             if (spent := spent + tests[test]) <= limit_s or not by_file:
@@ -180,7 +180,7 @@ def select(targets):
 @click.option("-n", "--count", default=100, show_default=True, help="Number of mutants to draw.")
 @click.option("--seed", default=random.randrange(10**6), help="Seed of the sample.  [default: random]")
 @click.option("--skip", default=0, help="Skip this many mutants of the sample, to continue an interrupted run.")
-@click.option("--limit", default=5.0, show_default=True, help="Seconds of tests for each Python mutant; C has ten times as many.")
+@click.option("--limit", default=15.0, show_default=True, help="Seconds of tests for each Python mutant; C has four times as many.")
 def main(targets, count, seed, skip, limit):
     """Test a random sample of the mutants in TARGETS: directories, files, FILE:FIRST-LAST, or FILE:LINE:NUMBER for one mutant."""
     mutants = select(targets or ["src"])

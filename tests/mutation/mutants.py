@@ -126,6 +126,8 @@ def has_only_side_effects(statement):
 
 def is_declaration(node):
     """Return whether a node is in an annotation, an assertion, a class header or a block for the type checker."""
+    if node.parent.type == "parameters" or node.parent.get_code().strip() == "strict=True":  # a bare *, and the assertion of zip
+        return True
     while parent := node.parent:
         if (
             parent.type in ("tfpdef", "assert_stmt")
