@@ -180,7 +180,7 @@ def select(targets):
 @click.option("-n", "--count", default=100, show_default=True, help="Number of mutants to draw.")
 @click.option("--seed", default=random.randrange(10**6), help="Seed of the sample.  [default: random]")
 @click.option("--skip", default=0, help="Skip this many mutants of the sample, to continue an interrupted run.")
-@click.option("--limit", default=15.0, show_default=True, help="Seconds of tests for each Python mutant; C has four times as many.")
+@click.option("--limit", default=15.0, show_default=True, help="Seconds of tests per mutant; four times as many for C.")
 def main(targets, count, seed, skip, limit):
     """Test a random sample of the mutants in TARGETS: directories, files, FILE:FIRST-LAST, or FILE:LINE:NUMBER for one mutant."""
     mutants = select(targets or ["src"])

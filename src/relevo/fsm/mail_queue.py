@@ -168,9 +168,8 @@ class MailQueueMachine:
         for number in self._in_flight:
             del self._waiting[number]
         self._singles = max(0, self._singles - len(self._in_flight))
-        reason = "" if delivered else self.last_error
         self.attempts = 0
-        dequeue = Dequeue(self._in_flight, delivered, reason)
+        dequeue = Dequeue(self._in_flight, delivered, self.last_error)
         if len(self._in_flight) == 1 or self.flushing:
             return [dequeue, *self._send_next(now)]
         # After a burst of alerts, more are likely. Without a pause, the first of them would be sent alone.

@@ -8,6 +8,7 @@ from relevo.fsm.check import Weight
 from relevo.fsm.events import Log, QuorumChanged, ServerChanged
 from relevo.fsm.pool import CheckUpdate, CheckWeight, PoolMachine, State, Symbol, WeightsRaised
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOverride, ServiceKey, VirtualServer
+from relevo.model.problem_kinds import Kind
 from relevo.model.reload_diff import CheckName
 from relevo.model.service_table import ServerEntry, ServiceEntry
 from relevo.model.services import Shield, Tunnel, TunnelKind
@@ -146,6 +147,19 @@ def test_hysteresis_keeps_the_quorum_between_the_two_limits():
         assert [e.up for e in set_check(machine, number, up) if isinstance(e, QuorumChanged)] == quorum
 
 
+def test_quorum_is_lost_without_live_servers_whatever_the_hysteresis():
+    machine = PoolMachine(service(server(1, 9), quorum=2, hysteresis=3), 0.0)
+    assert machine.report_initial_state() == [Log("Gained quorum 2+3=5 <= 9 for VS [192.0.2.1]:tcp:80"), quorum(True, 9)]
+    *_, line, event = machine.receive(CheckUpdate(at(1), TCP, False), 1.0)
+    assert (line.text, line.kind, event) == (
+        "Lost quorum 2-3=-1 > 0 for VS [192.0.2.1]:tcp:80",
+        Kind.SERVICE_DOWN,
+        quorum(False, 0),
+    )
+    assert str(machine.servers[at(1)].failing[TCP]) == "not checked yet"
+    assert without_duplicate_logs(machine.report_removal()) == []
+
+
 def test_the_quorum_is_lost_below_quorum_minus_hysteresis():
     machine = PoolMachine(service(server(1, 3), server(2, 2), server(3, 1), quorum=4, hysteresis=1), 0.0)
     assert set_check(machine, 2, False)[1:] == []  # 4 live
@@ -198,11 +212,11 @@ def test_outages_and_results_are_counted_across_reloads():
     assert machine.servers[at(1)].downtime_s(2.0) == 0.0, "the wait for the first result is not an outage"
     for now, passes in ((2.0, True), (10.0, False), (13.0, True), (20.0, False), (25.0, True), (40.0, False)):
         set_check(machine, 1, passes, now=now)
-        for _ in range(6):
+        for _ in range(5 if passes else 7):
             machine.servers[at(1)].record_result(passed=passes)
         reconfigure(machine, server(1), server(2), down=() if passes else (1,), now=now + 0.5)
     counters = [(h.state_changes, h.failed_checks, h.recent_checks, h.downtime_s(40.25)) for h in machine.servers.values()]
-    assert counters == [(5, 18, "------++++++------++++++------", 3.0 + 5.0 + 0.25), (0, 0, "", 0.0)]
+    assert counters == [(5, 21, "------+++++-------+++++-------", 3.0 + 5.0 + 0.25), (0, 0, "", 0.0)]
 
 
 def test_reported_weight_changes_the_quorum_only_while_the_server_is_up():
@@ -217,6 +231,14 @@ def test_reported_weight_changes_the_quorum_only_while_the_server_is_up():
     set_check(machine, 1, False)
     assert report(Weight(2)) == ([], 1)
     assert machine.set_override(at(1), ServerOverride("", "", ServerMode.WEIGHT, 9), 2.0) == []
+
+
+@pytest.mark.parametrize(
+    ("weight", "drains"), [(Weight(0, percent=True), True), (Weight(50, percent=True), False), (Weight(0), False)]
+)
+def test_only_a_server_that_reports_0_percent_stays_beside_the_sorry_server(weight, drains):
+    machine = PoolMachine(service(server(1), quorum=9, sorry_server=SORRY), 0.0, weights={at(1): {TCP: weight, OTHER: Weight(0)}})
+    assert (at(1) in weights(machine)) is drains
 
 
 def test_since_is_kept_while_server_state_is_unchanged():
@@ -437,6 +459,7 @@ def test_a_server_whose_failed_check_is_removed_returns():
     set_check(machine, 2, False)
     assert reconfigure(machine, server(1), server(2)) == [transitioned(2, True, None, because("its failed check was removed"))]
     assert machine.servers[at(2)].since == 5.0
+    assert reconfigure(machine, server(1), server(2), down=(2,)) == [transitioned(2, False, None, "timeout")]
 
 
 OTHER_SORRY = Endpoint("127.0.0.1", 9090)
@@ -494,7 +517,7 @@ def test_kept_server_is_removed_when_another_returns():
     assert up(machine) == [1, 4]
     assert machine.servers[at(3)].since == 9.0
     assert set_check(machine, 1, True) == [changed(1, True, TCP, because(""))]
-    assert up(machine) == [1, 4]
+    assert (up(machine), machine.servers[at(1)].kept_since) == ([1, 4], None)
 
 
 @pytest.mark.parametrize(("percent", "removed"), [(1, 1), (0, 4), (49, 1), (50, 2), (100, 4)])
@@ -517,6 +540,11 @@ def test_restored_pool_keeps_servers_up_to_the_limit_and_its_quorum_within_the_h
     assert [set_check(machine, number, False)[0].transition for number in (1, 2)] == [False, True]
     set_check(machine, 1, True)
     assert up(machine) == [1, 4]
+
+
+def test_reload_that_adds_a_failing_check_keeps_servers_within_the_limit():
+    machine = with_max_unavailable(2, 1)
+    assert reconfigure(machine, server(1), server(2), down=(1, 2), max_unavailable=1) == [transitioned(1, False, TCP, "timeout")]
 
 
 def test_reload_that_removes_max_unavailable_removes_all_failed_servers():
@@ -591,11 +619,15 @@ def test_reload_continues_slow_start_and_begins_one_for_new_server():
     assert (weights(machine), machine.deadline()) == ({at(1): 50, at(3): 40}, None)
 
 
-def test_slow_start_never_rounds_weight_to_0():
+def test_slow_start_has_weight_0_only_if_drained_and_ends_with_a_failure():
     machine = slow(2)
     set_check(machine, 1, False)
     set_check(machine, 1, True, now=10.0)
     assert weights(machine)[at(1)] == 1
+    machine.set_override(at(1), ServerOverride("", "", ServerMode.DRAIN), 10.1)
+    assert weights(machine)[at(1)] == 0
+    set_check(machine, 1, False, now=10.2)
+    assert machine.deadline() is None
 
 
 def test_kept_server_leaving_maintenance_is_removed_when_limit_allows():

@@ -51,6 +51,7 @@ def test_each_tracker_adds_one_fault():
     ("weight", "reverse", "value", "priority"),
     [
         (20, False, UP, 120),
+        (1, False, UP, 101),
         (20, False, DOWN, 100),
         (-20, False, UP, 100),
         (-20, False, DOWN, 80),

@@ -87,6 +87,10 @@ def test_quiesced_server_keeps_its_slots_and_only_mh_fallback_serves_its_clients
         assert pool.pick(client) == next(("CBA"[table[slot]] for slot in (first, *retries) if table[slot]), "-")
 
 
+def test_table_has_no_server_if_all_weights_are_0():
+    assert maglev.fill(NEWEST_FIRST, [0, 0, 0], 251) == [-1] * 251
+
+
 def test_table_is_rebuilt_only_if_a_server_or_a_weight_has_changed(monkeypatch):
     pool, built = kernel_pool(), []
     monkeypatch.setattr(maglev, "fill", lambda keys, weights, size: built.append(weights))

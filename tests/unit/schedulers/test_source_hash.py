@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from relevo.schedulers import destination_hash
 from relevo.schedulers.source_hash import BITS, BUCKETS, hash32
 from tests.unit.schedulers.fake_servers import Pool
 
@@ -44,6 +45,10 @@ def test_servers_fill_the_buckets_by_weight_in_list_order():
     pool = Pool("sh", 1, 2, 3)
     filled = "".join(server.name for server in pool.scheduler._buckets)
     assert filled == ("CCCBBA" * 43)[:BUCKETS]
+
+
+def test_destination_hash_repeats_the_servers_in_list_order():
+    assert ("".join(destination_hash.fill("CBA")), destination_hash.fill("")) == (("CBA" * 86)[:256], [])
 
 
 def test_a_server_of_weight_0_still_fills_a_bucket_and_refuses_its_clients():

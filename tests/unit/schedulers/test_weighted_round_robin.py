@@ -37,16 +37,17 @@ def test_an_edit_below_the_threshold_restarts_at_the_new_ceiling():
     assert pool.picks(6) == "BCBABC"
 
 
-def test_weights_with_a_common_factor_step_by_it():
-    assert Pool("wrr", 20, 40).picks(60) == Pool("wrr", 1, 2).picks(60)
-
-
 def test_edit_that_introduces_a_common_factor_rounds_the_threshold():
-    pool = Pool("wrr", 3, 4)
-    pool.picks(3)
-    pool.edit("A", 2)
-    counts = pool.picks(30)
-    assert (counts.count("A"), counts.count("B")) == (10, 20)
+    pool = Pool("wrr", 4, 11)
+    assert pool.picks(8) == "BABBBBBB"  # the threshold is 6
+    pool.edit("B", 12)
+    assert pool.picks(7) == "BBABBBA"  # the thresholds are 5, 1, 9, 5 and 1
+
+
+def test_weight_of_a_removed_server_does_not_affect_the_step():
+    pool = Pool("wrr", 2, 4, 9)
+    pool.remove("C")
+    assert pool.picks(8) == "BABBABBA"
 
 
 def test_ineligible_servers_are_skipped():

@@ -57,6 +57,8 @@ from relevo.node.balancer.inputs import (
     UseConfiguration,
     UseOverrides,
 )
+from relevo.node.balancer.schedule_checks import CheckKey
+from relevo.node.balancer.service_pools import Services
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation, PlaneReady
 from tests.sim.service_host import ServiceHost
@@ -389,6 +391,33 @@ def test_restarted_balancer_restores_check_status(alpha, dead, changes):
     assert [effect.up for effect in effects if isinstance(effect, QuorumChanged)] == [had_quorum]
     assert not any(isinstance(effect, ServerFound) for effect in effects)
     assert len(probes(successor, 21.0)) == 3
+
+
+def test_restarted_balancer_restores_retries_and_kept_servers():
+    keys = [CheckKey(NAME, at(number), CheckName("TCP_CHECK", 0)) for number in range(1, 6)]
+    results = dict(zip(keys, (Result(), Result(), Result(Failure.REFUSED), Result(Failure.TIMEOUT)), strict=False))
+    services, declared = Services(lambda: 0.0), service(*(server(n, tcp(n, alpha=True)) for n in range(1, 6)), max_unavailable=40)
+    services.receive(
+        RestoredState(tuple(results.items()), frozenset(), ((keys[1], 1),), (keys[3]._replace(service="other"), keys[2])), 0.0
+    )
+    services.configure(configuration_of(declared), 0.0, starting=True)
+    assert [services.checks.runners[key].machine.failures for key in keys] == [0, 1, 1, 1, 0]
+    servers = services.pools[NAME].servers.values()
+    assert [(health.up, health.awaits_first_result) for health in servers] == [(True, False)] * 3 + [
+        (False, False),
+        (False, True),
+    ]
+    assert services.results() == {**results, keys[2]: Result()}
+
+
+def test_results_omit_unproven_checks_and_those_that_are_up_by_default():
+    scenario = WeightScenario(http(1), tcp(1), misc(1))
+    scenario.finish_probe(("TCP_CHECK", 0), Result())
+    scenario.finish_probe(("MISC_CHECK", 0), absolute_weight(3))
+    scenario.finish_probe(("TCP_CHECK", 0), Result.not_run("no port"))
+    assert scenario.balancer.services.results() == {(NAME, at(1), ("MISC_CHECK", 0)): absolute_weight(3)}
+    assert scenario.balancer.services.health_of((service().keys[0], at(1))).recent_checks == "++"
+    assert scenario.balancer.services.checks_of((OTHER, at(1))) == []
 
 
 def test_lvs_flush_removes_foreign_services_at_startup_or_shutdown():
@@ -856,6 +885,10 @@ def test_ha_suspend_checks_only_while_the_vip_is_local():
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 3.1)
     balancer.receive(ProbeFinished(("[192.0.2.1]:tcp:1", at(1), ("TCP_CHECK", 0)), Result(Failure.REFUSED)), 3.2)
     assert "[192.0.2.1]:tcp:1" not in probes(balancer, 100.0)
+    keys = (*service_on_port(1).keys, OTHER)
+    for services in ([service_on_port(1, server(1))], [service(server(1), group="G", members=keys, ha_suspend=True)]):
+        balancer.receive(UseConfiguration(with_vrrp(*services)), 101.0)
+        assert probes(balancer, 200.0) == [services[0].name], "without ha_suspend, or with an address outside VRRP"
 
 
 def test_suspended_check_is_not_a_leader():
@@ -1058,6 +1091,12 @@ def test_reload_does_not_restart_the_wait_for_checks():
     assert scenario.table() == {at(1): 1, at(2): 1}
 
 
+def test_reload_without_wait_for_checks_ends_the_wait():
+    scenario = Scenario(service(server(1), wait_for_checks=True), service_on_port(2, server(1), wait_for_checks=True))
+    lines = [line for line in scenario.reload(service(server(1))) if "accepts" in str(line)]
+    assert lines == [f"VS {NAME} now accepts connections: each of its health checks has a result"]
+
+
 # -- slow start and max_unavailable ---------------------------------------------------------------------------------------
 
 
@@ -1071,6 +1110,13 @@ def test_a_slow_start_reaches_the_table_step_by_step():
     weights = [scenario.wait(began + at_s - scenario.host.now).table()[at(1)] for at_s in (4.5, 10.5, 18.5, 19.5)]
     assert weights == [25, 55, 95, 100]
     assert not any("Changing weight" in text for text in scenario.texts())
+
+
+def test_service_can_be_removed_during_a_slow_start():
+    scenario = Scenario(service())
+    scenario.reload(service(server(1, slow_start_s=20.0)))
+    scenario.reload()
+    assert (scenario.host.balancer.services.deadline(), scenario.table()) == (None, {})
 
 
 def test_server_kept_by_max_unavailable_is_reported():
