@@ -381,7 +381,6 @@ class Actions:
     def _become_master(self, now: float, reason: Reason, *lines: Log) -> list[Effect]:
         """Advertise, announce, and enter MASTER. ``lines`` are logged before the change of state."""
         garp, name = self.instance.garp, self.instance.name
-        self.master_interval_s = self.instance.advert_interval_s
         self.counters.became_master += 1
         self.was_announced = True
         self.preemption.suppressed = False  # a planned failover ends when its new master is gone
