@@ -2,6 +2,7 @@
 
 import random
 from heapq import heappop, heappush
+from itertools import product
 
 import msgspec
 import pytest
@@ -61,6 +62,7 @@ def feed(machine, symbol):
 
 def test_transition_table_is_consistent():
     assert_table_consistent(BfdMachine, {DOWN}, SessionState)
+    assert set(product(SessionState, [*STATES, Symbol.STOP])) <= BfdMachine.TRANSITIONS.keys()
 
 
 def test_every_transition_is_exercised(monkeypatch):
@@ -75,32 +77,57 @@ def statuses(effects):
     return [(effect.up, effect.reason) for effect in effects if isinstance(effect, SessionStatus)]
 
 
-def test_three_way_handshake_brings_session_up_and_shortens_interval():
-    machine = fresh()
-    (first,) = sent(machine.expire(0.0))
-    assert (first.state, first.your_discriminator, first.desired_min_tx_s) == (DOWN, 0, 1.0)
-    (second,) = sent(machine.receive(packet(DOWN), 0.1))
-    assert (second.state, second.your_discriminator) == (INIT, 9)
-    effects = machine.receive(packet(INIT), 0.2)
-    assert statuses(effects) == [(True, "the neighbour confirmed the session")]
-    (third,) = sent(effects)
-    assert (third.state, third.desired_min_tx_s, third.poll) == (UP, 0.01, True)
-    assert machine.deadline() == pytest.approx(0.2 + 0.01 * 0.875)
-    (again,) = sent(machine.expire(machine.deadline()))
-    assert again.poll, "until the neighbour has confirmed the interval"
-    machine.receive(packet(UP, final=True), 0.21)
-    (quiet,) = sent(machine.expire(machine.deadline()))
-    assert not quiet.poll
+CONFIRMED, SHUT_DOWN = "the neighbour confirmed the session", "the neighbour is administratively down"
+SIGNALLED, EXPIRED = "the neighbour signalled session down", "no packet from 10.0.0.2 for 0.06 s"
+
+
+@pytest.mark.parametrize(
+    ("before", "symbol", "state", "diagnostic", "reason", "reported"),
+    [
+        ((), Symbol.NEIGHBOUR_DOWN, INIT, Diagnostic.NONE, "received a packet from the neighbour", []),
+        ((DOWN,), Symbol.NEIGHBOUR_UP, UP, Diagnostic.NONE, CONFIRMED, [True]),
+        ((DOWN,), Symbol.DETECTION_TIMER, DOWN, Diagnostic.EXPIRED, EXPIRED, []),
+        ((INIT,), Symbol.DETECTION_TIMER, DOWN, Diagnostic.EXPIRED, EXPIRED, [False]),
+        ((INIT,), Symbol.NEIGHBOUR_DOWN, DOWN, Diagnostic.NEIGHBOUR_DOWN, SIGNALLED, [False]),
+        ((INIT,), Symbol.NEIGHBOUR_ADMIN_DOWN, DOWN, Diagnostic.NEIGHBOUR_DOWN, SHUT_DOWN, []),
+        ((INIT, ADMIN_DOWN), Symbol.NEIGHBOUR_INIT, UP, Diagnostic.NONE, CONFIRMED, [True]),
+        ((INIT,), Symbol.STOP, ADMIN_DOWN, Diagnostic.ADMIN_DOWN, "stopped", []),
+    ],
+)
+def test_change_of_state_is_sent_immediately_and_reported_to_trackers(before, symbol, state, diagnostic, reason, reported):
+    machine = reached(*before, min_tx_s=0.04, min_rx_s=0.02, multiplier=4)
+    now, neighbour = (1000.0, 0) if symbol is Symbol.DETECTION_TIMER else (1.0, 9)
+    interval_s = 0.04 if state is UP else 1.0
+    expected = ControlPacket(state, 4, 7, neighbour, interval_s, 0.02, diagnostic, poll=state in (UP, ADMIN_DOWN))
+    assert feed(machine, symbol) == [Send(expected), *(SessionStatus(up, reason) for up in reported)]
+    assert (machine.state, machine.since, machine.reason, machine.suspended) == (state, now, reason, reason == SHUT_DOWN)
+    assert next_packet_at(machine) == (None if state is ADMIN_DOWN else pytest.approx(now + 0.875 * interval_s))
+
+
+def next_packet_at(machine):
+    return machine._timers.get(Symbol.TRANSMIT_TIMER)
+
+
+def test_poll_bit_is_set_until_neighbour_confirms_interval():
+    machine = reached(INIT, UP)
+    assert [each.poll for each in sent(machine.expire(0.11))] == [True]
+    assert machine.receive(packet(UP, final=True), 0.12) == []
+    machine.reconfigure(SESSION, 0.12)
+    assert [each.poll for each in sent(machine.expire(0.13))] == [False]
+
+
+@pytest.mark.parametrize(("multiplier", "fraction", "factor"), [(1, 0.0, 0.75), (1, 1.0, 0.9), (2, 0.0, 0.75), (2, 1.0, 1.0)])
+def test_jitter_shortens_interval_by_up_to_a_quarter(multiplier, fraction, factor):
+    machine = BfdMachine(msgspec.structs.replace(SESSION, multiplier=multiplier, idle_tx_s=2.0), 7, lambda: fraction, 5.0)
+    assert machine.expire(5.0) == [Send(ControlPacket(DOWN, multiplier, 7, 0, 2.0, 0.01))]
+    assert machine.deadline() == pytest.approx(5.0 + 2.0 * factor)
 
 
 def test_session_goes_down_after_detection_time():
     machine = reached(DOWN, INIT)
-    machine.receive(packet(UP, multiplier=4, desired_min_tx_s=0.02), 1.0)
-    lost = []
-    while machine.deadline() <= 1.08 + 1e-9:
-        lost += machine.expire(machine.deadline())
-    assert statuses(lost) == [(False, "no packet from 10.0.0.2 for 0.08 s")]
-    assert (sent(lost)[-1].state, sent(lost)[-1].diagnostic) == (DOWN, Diagnostic.EXPIRED)
+    machine.receive(packet(UP, multiplier=4, desired_min_tx_s=0.0625), 1.0)
+    assert statuses(machine.expire(1.249)) == []
+    assert statuses(machine.expire(1.25)) == [(False, "no packet from 10.0.0.2 for 0.25 s")]
 
 
 def test_poll_is_answered_immediately():
@@ -109,82 +136,77 @@ def test_poll_is_answered_immediately():
 
 
 def test_session_that_never_comes_up_is_reported_down():
-    machine = fresh()
-    found = []
-    while machine.deadline() <= 3.0:
-        found += machine.expire(machine.deadline())
-    assert statuses(found) == [(False, "no packet received")]
+    machine = fresh(5.0, idle_tx_s=2.0)
+    assert (machine.since, machine.suspended, machine.detection_s, statuses(machine.expire(10.99))) == (5.0, False, 0.03, [])
+    assert statuses(machine.expire(11.0)) == [(False, "no packet received")]
 
 
-def test_passive_end_waits_for_neighbour():
+def test_passive_end_sends_only_while_neighbour_does():
     machine = fresh(passive=True)
+    machine.reconfigure(machine.session, 0.25)
     assert machine.deadline() == 3.0
-    assert sent(machine.receive(packet(DOWN, your_discriminator=0), 0.5))[0].state is INIT
+    assert machine.receive(packet(UP, desired_min_tx_s=0.5), 0.5) == []
+    assert [each.your_discriminator for each in sent(machine.expire(1.375))] == [9]
+    assert (machine.expire(2.9), machine.remote_discriminator) == ([], 0)
 
 
 def test_disabling_passive_starts_sending():
     machine = fresh(passive=True)
-    machine.reconfigure(fresh().session, 1.0)
-    assert sent(machine.expire(1.0))
+    machine.reconfigure(SESSION, 1.0)
+    assert machine.deadline() == 1.0
 
 
 def test_zero_min_rx_stops_periodic_packets():
     machine = reached(DOWN, INIT)
     machine.receive(packet(UP, required_min_rx_s=0.0), 1.0)
-    machine.expire(machine.deadline())
-    assert not sent(machine.expire(1.02))
+    machine.receive(packet(DOWN, required_min_rx_s=0.0), 1.0)
+    assert next_packet_at(machine) is None
+    machine.receive(packet(UP, required_min_rx_s=2.0), 1.02)
+    assert next_packet_at(machine) == pytest.approx(1.02 + 1.75)
 
 
-def test_longer_tx_interval_applies_after_poll_sequence():
-    machine = reached(DOWN, INIT)
+@pytest.mark.parametrize(("tx_s", "rx_s"), [(0.125, 0.5), (0.5, 0.5), (0.25, 0.25), (0.25, 1.0), (1.0, 0.125)])
+def test_longer_tx_interval_and_shorter_detection_time_apply_after_poll_sequence(tx_s, rx_s):
+    machine = reached(DOWN, INIT, min_tx_s=0.25, min_rx_s=0.5)
     machine.receive(packet(UP, final=True), 1.0)
-    machine.reconfigure(msgspec.structs.replace(SESSION, min_tx_s=0.1), 1.0)
-    (poll,) = sent(machine.expire(1.0 + 0.00875))
-    assert (poll.poll, poll.desired_min_tx_s) == (True, 0.1)
-    assert machine.deadline() < 1.03
-    machine.receive(packet(UP, final=True), 1.02)
-    machine.expire(machine.deadline())
-    assert machine._timers.get(Symbol.TRANSMIT_TIMER) > 1.09
-
-
-def test_shorter_detection_time_applies_after_poll_sequence():
-    machine = reached(DOWN, INIT, min_rx_s=1.0)
-    machine.receive(packet(UP, final=True), 1.0)
-    machine.reconfigure(msgspec.structs.replace(SESSION, min_rx_s=0.01), 1.0)
-    assert machine.detection_s == 3.0
-    machine.receive(packet(UP, final=True), 1.5)
-    assert machine.detection_s == pytest.approx(0.03)
+    machine.reconfigure(msgspec.structs.replace(SESSION, min_tx_s=tx_s, min_rx_s=rx_s), 1.0)
+    assert (machine.deadline(), machine.detection_s) == (1.0 + 0.875 * min(tx_s, 0.25), 3 * max(rx_s, 0.5))
+    assert machine.expire(1.25) == [Send(ControlPacket(UP, 3, 7, 9, tx_s, rx_s, poll=True))]
+    machine.receive(packet(UP, final=True), 1.25)
+    machine.expire(1.5)
+    assert (next_packet_at(machine), machine.detection_s) == (1.5 + 0.875 * tx_s, 3 * rx_s)
 
 
 def test_shorter_remote_min_rx_brings_next_packet_forward():
     machine = reached(DOWN, INIT)
     machine.receive(packet(UP, final=True, required_min_rx_s=1.0), 1.0)
     machine.expire(1.0)
-    assert machine._timers.get(Symbol.TRANSMIT_TIMER) > 1.8
+    assert next_packet_at(machine) > 1.8
     machine.receive(packet(UP, required_min_rx_s=0.01), 1.1)
-    assert machine._timers.get(Symbol.TRANSMIT_TIMER) <= 1.11
+    assert next_packet_at(machine) <= 1.11
 
 
 def test_shorter_remote_min_rx_never_delays_next_packet():
     machine = reached(DOWN, INIT)
     machine.receive(packet(UP, final=True, required_min_rx_s=1.0), 1.0)
     machine.expire(1.0)
-    due = machine._timers.get(Symbol.TRANSMIT_TIMER)
+    due = next_packet_at(machine)
     machine.receive(packet(UP, required_min_rx_s=0.9), due - 0.01)
-    assert machine._timers.get(Symbol.TRANSMIT_TIMER) == due
+    assert next_packet_at(machine) == due
 
 
 def test_reload_before_session_is_up_sets_detection_time():
     machine = fresh(min_rx_s=1.0)
     machine.reconfigure(msgspec.structs.replace(SESSION, min_rx_s=0.01), 0.0)
-    machine.receive(packet(DOWN), 0.1)
+    assert not sent(machine.receive(packet(DOWN), 0.1))[0].poll
     machine.receive(packet(INIT), 0.2)
     assert machine.detection_s == pytest.approx(0.03)
 
 
-def test_stop_sends_admin_down():
-    (last,) = sent(reached(DOWN, INIT).stop(1.0))
-    assert (last.state, last.diagnostic) == (ADMIN_DOWN, Diagnostic.ADMIN_DOWN)
+def test_stop_without_known_neighbour_sends_nothing_and_ends_all_timers():
+    machine = fresh()
+    assert machine.stop(1.0) == machine.receive(packet(UP, poll=True), 2.0) == []
+    assert machine.deadline() is None
 
 
 class Link:

@@ -5,7 +5,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.fsm.heartbeat import HeartbeatMachine, Liveness, PeerLiveness, SendHeartbeat
+from relevo.fsm.heartbeat import (
+    DOUBTED_AFTER_S,
+    LOST_AFTER_S,
+    SHORTEST_LOSS_S,
+    HeartbeatMachine,
+    Liveness,
+    PeerLiveness,
+    SendHeartbeat,
+)
+from relevo.fsm.reporting import RaiseProblem
+from relevo.model.problem_kinds import Kind
+from relevo.model.reason import Reason, Why
+from relevo.model.subject import Subject, SubjectKind
 from relevo.wire import heartbeat, signed_hello
 from relevo.wire.heartbeat import HeartbeatMessage, InstanceStatus
 
@@ -50,6 +62,99 @@ class Pair:
         return [condition.why.kind for condition in self.b.receive_hello(A, self.now)]
 
 
+ON_TIME = PeerLiveness(A, Liveness.ON_TIME, True, MASTER)
+
+
+def receive(machine, now, *, round_trip_s=0.0, age_s=0.0, polls=False, receives=True):
+    """Deliver a heartbeat from A, whose clock is 500,000 s ahead, to a machine whose clock has the origin 0."""
+    message = HeartbeatMessage(now + 500_000, now - round_trip_s, age_s, receives, polls, MASTER)
+    return machine.receive(A, heartbeat.encode(message, KEY, A, B), now)
+
+
+def send(machine):
+    """Run the next timer; return its time, the heartbeat that it sends and the status changes."""
+    sent, *changes = machine.expire(now := machine.deadline())
+    return now, heartbeat.decode(sent.payload, KEY, B, sent.address), changes
+
+
+def connected():
+    """Return a machine that started at 90 s, and exchanged its first heartbeats with A at 100 s."""
+    machine = HeartbeatMachine(B, [A], KEY, 0.0, 90.0)
+    assert (machine.end(), machine.is_expected(A), machine.record_port_closed(A)) == ([], False, [])
+    assert (send(machine), machine.deadline()) == ((90.0, HeartbeatMessage(90.0, 0.0, 0.0, False, False), []), 91.0)
+    assert receive(machine, 100.0) == [ON_TIME]
+    assert len(machine.expire(100.0)) == 1
+    return machine
+
+
+@pytest.mark.parametrize(
+    ("at", "polls", "sends_at", "pause_s"),
+    [
+        (100.049, False, 100.1, 0.069),
+        (100.051, False, 100.051, 0.105),
+        (100.001, True, 100.005, 0.1),
+        (100.02, True, 100.02, 0.1),
+    ],
+)
+def test_heartbeat_echoes_peer_clock_and_is_brought_forward_by_poll_or_peer_heartbeat(at, polls, sends_at, pause_s):
+    machine = connected()
+    assert receive(machine, at, polls=polls) == []
+    now, message, _ = send(machine)
+    assert (now, machine.deadline()) == pytest.approx((sends_at, sends_at + pause_s))
+    assert message == HeartbeatMessage(now, pytest.approx(now + 500_000, abs=1e-6), now - at, True, False)
+
+
+def test_new_statuses_are_sent_immediately_with_a_later_clock():
+    machine = connected()
+    machine.set_statuses(MASTER, 100.0)
+    assert send(machine) == (100.0, HeartbeatMessage(100.001, 500_100.0, 0.0, True, False, MASTER), [])
+    assert (receive(machine, 100.06, round_trip_s=20.0, polls=True), machine.deadline()) == ([], 100.1), "its echo is wrong"
+
+
+@pytest.mark.parametrize(
+    ("round_trip_s", "age_s", "liveness"),
+    [
+        *(
+            (-0.201, 0, None),
+            (-0.199, 0, "heard"),
+            (0.199, 0, "heard"),
+            (0.201, 0, "late"),
+            (10.199, 0, "late"),
+            (10.201, 0, None),
+        ),
+        *((0.204, 5, "heard"), (0.206, 5, "late"), (0.219, 1000, "heard"), (0.221, 1000, "late")),  # the drift since the start
+    ],
+)
+def test_round_trip_of_echo_decides_whether_heartbeat_is_on_time_late_or_ignored(round_trip_s, age_s, liveness):
+    changes = receive(HeartbeatMachine(B, [A], KEY, 0.0, 90.0), 110.0, round_trip_s=round_trip_s, age_s=age_s)
+    assert [(change.liveness, change.is_bidirectional) for change in changes] == ([(liveness, True)] if liveness else [])
+
+
+def test_closed_port_is_reported_once_and_end_reports_peer_as_lost():
+    machine = connected()
+    assert machine.record_port_closed(A) == [msgspec.structs.replace(ON_TIME, refused=True)]
+    assert machine.record_port_closed(A) == machine.record_port_closed(B) == machine.receive_hello(B, 100.0) == []
+    assert machine.receive(B, heartbeat.encode(HeartbeatMessage(1.0, 100.0, 0.0, True, False), KEY, B, B), 100.0) == []
+    assert (machine.is_expected(A), machine.end()) == (True, [PeerLiveness(A, Liveness.LOST, False, (), 0.0, False)])
+
+
+def test_blocked_heartbeats_raise_problem_after_2_5_s_of_continuous_hellos():
+    machine, peer = connected(), Subject(SubjectKind.PEER, A)
+    assert [machine.receive_hello(A, now) for now in (96.0, 98.0, 100.0)] == [[], [], []]
+    assert not receive(machine, 101.0, receives=False)[0].is_bidirectional
+    assert [machine.receive_hello(A, now) for now in (101.0, 103.75, 106.0)] == [[], [], []]
+    why = Reason(Why.HEARTBEATS_NOT_DELIVERED)
+    problem = RaiseProblem(Kind.HEARTBEATS_BLOCKED, str(peer), why, expires_after_s=2.5, owners=(peer,))
+    assert machine.receive_hello(A, 106.25) == machine.receive_hello(A, 108.75) == [problem]
+    receive(machine, 109.0)
+    receive(machine, 109.1, round_trip_s=1.0)
+    assert machine.receive_hello(A, 109.2) == [], "a heartbeat on time has restarted the wait"
+    receive(machine, 109.5, round_trip_s=1.0)
+    machine.receive_hello(A, 111.0)
+    reasons = [machine.receive_hello(A, now)[0].why for now in (111.9, 112.0)]
+    assert reasons == [Reason(Why.HEARTBEATS_LATE, ("0.2 s",)), Reason(Why.HEARTBEATS_MISSING)]
+
+
 def test_peers_connect_immediately_and_only_changes_are_reported():
     pair = Pair().run(0.03)
     assert pair.changes[-1] == PeerLiveness(A, Liveness.ON_TIME, True, MASTER)
@@ -58,11 +163,17 @@ def test_peers_connect_immediately_and_only_changes_are_reported():
     assert len(pair.sent_by_a) < 35
 
 
-def test_silent_peer_is_doubted_and_then_lost():
-    pair = Pair().run(1.0)
-    assert pair.run(0.3, to_b=None).changes[-1].liveness is Liveness.DOUBTED
-    assert pair.run(0.16, to_b=None).changes[-1].liveness is Liveness.LOST
-    assert pair.changes[-1].statuses == MASTER
+def test_silent_peer_is_polled_every_10_ms_and_doubted_and_then_lost():
+    machine = connected()
+    sent = [send(machine) for _ in range(35)]
+    assert [now for now, _, _ in sent] == pytest.approx([100.1, *(100.12 + poll / 100 for poll in range(33)), 100.54])
+    assert [message.requests_reply for _, message, _ in sent] == [False, *[True] * 33, False]
+    assert [(now - 100, changes) for now, _, changes in sent if changes] == [
+        (pytest.approx(DOUBTED_AFTER_S), [PeerLiveness(A, Liveness.DOUBTED, True, MASTER, silent_since=100.0)]),
+        (pytest.approx(LOST_AFTER_S), [PeerLiveness(A, Liveness.LOST, True, MASTER, silent_since=100.0)]),
+    ]
+    assert pytest.approx((0.2, 0.44, 0.34)) == (DOUBTED_AFTER_S, LOST_AFTER_S, SHORTEST_LOSS_S)
+    assert (receive(machine, 100.56), machine.deadline()) == ([ON_TIME], 100.56)
 
 
 def test_local_stall_does_not_mark_peer_lost():
@@ -117,15 +228,6 @@ def test_queue_of_300_ms_makes_peer_late_but_never_lost(direction, phase_s):
 def test_silence_after_late_heartbeats_is_marked_as_unreliable():
     pair = Pair().run(1.0).run(1.0, to_b=0.3).run(1.0, to_b=None)
     assert (pair.changes[-1].liveness, pair.changes[-1].receives_us) == (Liveness.LOST, False)
-
-
-@pytest.mark.parametrize(("delay_s", "expected"), [(5.0, Liveness.LATE), (11.0, Liveness.LOST)])
-def test_very_late_heartbeat_is_ignored(delay_s, expected):
-    pair = Pair().run(1.0).run(0.2, to_b=None)
-    held_back = pair.sent_by_a[-1]
-    pair.run(delay_s, to_b=None)
-    pair.changes += pair.b.receive(A, held_back, pair.now)
-    assert pair.changes[-1].liveness is expected
 
 
 def test_replay_from_previous_run_of_live_peer_is_ignored():

@@ -87,12 +87,12 @@ def test_group_becomes_master_only_when_every_member_requests_it():
     assert report(machine, Symbol.REQUEST, "c") == [*ALL_MASTER, GroupTransition(BACKUP, MASTER)]
 
 
-def test_withdrawn_request_is_ignored():
+@pytest.mark.parametrize("symbols", [[Symbol.WITHDRAW], [Symbol.BACKUP], [Symbol.FAIL, Symbol.RECOVER]])
+def test_request_ends_with_withdrawal_or_change_of_state(symbols):
     machine = group()
-    report(machine, Symbol.REQUEST, "a")
-    report(machine, Symbol.WITHDRAW, "a")
-    report(machine, Symbol.REQUEST, "b")
-    assert report(machine, Symbol.REQUEST, "c") == []
+    for symbol in (Symbol.REQUEST, *symbols):
+        report(machine, symbol, "a")
+    assert report(machine, Symbol.REQUEST, "b") == report(machine, Symbol.REQUEST, "c") == []
 
 
 def test_member_that_becomes_master_on_its_own_promotes_the_others():

@@ -2,6 +2,7 @@
 
 import heapq
 import itertools
+import math
 import random
 
 import pytest
@@ -9,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from relevo.fsm.sync_batches import MAX_UNACKED, REQUEST_RETRY_S, BatchTracker
-from relevo.fsm.sync_peers import HELLO_S, MAX_PEERS, PEER_TIMEOUT_S, RESEND_TIMEOUT_S, RESYNC_RETRY_S, SyncPeers
+from relevo.fsm.sync_batches import MAX_UNACKED, BatchTracker
+from relevo.fsm.sync_peers import MAX_PEERS, PEER_TIMEOUT_S, RESYNC_RETRY_S, SyncPeers
 from relevo.fsm.sync_states import (
     Import,
     InSync,
@@ -85,6 +86,7 @@ def bodies(effects):
 
 def test_transition_table_is_consistent():
     assert_table_consistent(SyncPeers, {State.UNVERIFIED}, set(State))
+    assert SyncPeers.TRANSITIONS.keys() == set(itertools.product(State, Symbol))
 
 
 def test_every_transition_is_exercised(monkeypatch):
@@ -120,14 +122,18 @@ def test_a_sequence_number_is_accepted_once_and_reordering_is_allowed():
     assert receive(8) == [Import(b"m")]
     assert receive(10) == receive(8) == [Refused(PeerRefusal.REPLAYED)]
     assert receive(5000) == [Import(b"m")]
-    assert receive(9) == [Refused(PeerRefusal.REPLAYED)], "below the replay window"
+    assert receive(5000 - 1024) == [Refused(PeerRefusal.REPLAYED)], "below the replay window"
+    assert receive(5000 - 1023) == receive(4999) == receive(5001) == receive(4997) == [Import(b"m")]
+    assert receive(4999) == receive(5000) == receive(5001) == [Refused(PeerRefusal.REPLAYED)]
     receive(2**64 - 1)
     assert receive(11) == [Refused(PeerRefusal.REPLAYED)]
 
 
 def test_replay_from_timed_out_peer_is_rejected():
     one = OnePeer(Symbol.HELLO_PEER)
-    one.machine.expire(PEER_TIMEOUT_S + 1)
+    one.machine.expire(3.5)
+    assert (one.state, one.peer.source) == (State.PEER, "192.0.2.2")
+    one.machine.expire(4.5)
     assert one.machine.peers == {}
     for sequence in (0, 1):
         old = MessageReceived(Message(THEM, 51, sequence, BODY[Symbol.HELLO_PEER]), "")
@@ -148,6 +154,14 @@ def test_wrong_sync_id_own_messages_and_excess_sessions_are_not_accepted():
     assert machine.receive(MessageReceived(Message(THEM, 51, 1, Hello(False, 0)), ""), 0.0) == [Refused(PeerRefusal.TOO_MANY)]
 
 
+def test_replays_of_the_last_1024_removed_sessions_are_rejected():
+    machine = SyncPeers(US, 51, 0.0)
+    hellos = [MessageReceived(Message(b"%8d" % number, 51, 1, Hello(False, 0)), "") for number in range(MAX_PEERS + 1025)]
+    for hello in hellos:
+        machine.receive(hello, 0.0)
+    assert [machine.receive(hellos[number], 0.0) == [Refused(PeerRefusal.REPLAYED)] for number in (1, 0)] == [True, False]
+
+
 def test_replayed_sessions_cannot_lock_out_a_peer():
     one = OnePeer()
     for number in range(3 * MAX_PEERS):
@@ -155,6 +169,7 @@ def test_replayed_sessions_cannot_lock_out_a_peer():
     one.receive(BODY[Symbol.HELLO_PEER], 1.0)
     assert one.state is State.PEER
     assert len(one.machine.peers) == MAX_PEERS
+    assert min(one.machine.peers) == (2 * MAX_PEERS + 1).to_bytes(8, "big"), "the sessions that were idle longest are removed"
     again = MessageReceived(Message((0).to_bytes(8, "big"), 51, 1, Hello(False, 0)), "")
     assert one.machine.receive(again, 1.0) == [Refused(PeerRefusal.REPLAYED)]
 
@@ -164,7 +179,7 @@ def test_replayed_sessions_cannot_lock_out_a_peer():
 
 def test_a_backup_requests_a_resync_from_a_master_and_is_in_sync_when_it_is_complete():
     one = OnePeer()
-    assert bodies(one.receive(Hello(True, 40, KNOWN)))[-1:] == [ResyncRequest(THEM)]
+    assert bodies(one.receive(Hello(True, 40, KNOWN))) == [Hello(False, 0, ((THEM, 0),), resends=True), ResyncRequest(THEM)]
     for number in (41, 43, 42):
         assert one.receive(Entries(number, b"m")) == [Import(b"m")]
     effects = one.receive(ResyncEnd(41, 43))
@@ -203,8 +218,8 @@ def test_a_resync_whose_end_arrives_early_completes_with_its_last_message():
     one = OnePeer(Symbol.HELLO_LAG)
     one.receive(Entries(11, b"m"))
     one.receive(ResyncEnd(10, 12))
-    one.receive(Entries(12, b"m"))
-    assert one.receive(Entries(10, b"m"))[-1] == InSync(True)
+    assert one.receive(Entries(10, b"m")) == [Import(b"m")]
+    assert one.receive(Entries(12, b"m"))[-1] == InSync(True)
 
 
 def test_a_hello_reveals_a_lost_message_and_the_next_one_leads_to_a_resync_request():
@@ -224,10 +239,9 @@ def test_a_message_that_arrives_after_its_hello_closes_the_gap():
 
 def test_resync_is_requested_again_if_master_runs_no_sync():
     one = OnePeer(Symbol.HELLO_CURRENT)
-    assert one.receive(Hello(True, 9, KNOWN), RESYNC_RETRY_S - 0.1) == []
-    one.receive(Hello(True, 9, KNOWN, sync_running=True), RESYNC_RETRY_S - 0.1)
-    assert one.receive(Hello(True, 9, KNOWN), RESYNC_RETRY_S + 0.1) == []
-    assert bodies(one.receive(Hello(True, 9, KNOWN), 2 * RESYNC_RETRY_S)) == [ResyncRequest(THEM)]
+    assert one.receive(Hello(True, 9, KNOWN), 2.9) == one.receive(Hello(True, 9, KNOWN, sync_running=True), 3.0) == []
+    assert one.receive(Hello(True, 9, KNOWN), 5.9) == []
+    assert bodies(one.receive(Hello(True, 9, KNOWN), 6.0)) == [ResyncRequest(THEM)]
 
 
 def test_live_entries_do_not_complete_a_resync():
@@ -255,13 +269,30 @@ def test_peer_that_has_removed_this_node_gets_one_immediate_hello():
     [
         (State.UNVERIFIED, 0, False),
         (State.SYNCING, 0, False),
-        (State.PEER, 1, True),
+        (State.PEER, 1.49, True),
         (State.SYNCED, 1, True),
-        (State.PEER, 2, False),
+        (State.PEER, 1.5, False),
     ],
 )
 def test_node_is_settled_only_with_peers_that_are_reachable_and_synced(state, now, settled):
     assert BUILDERS[state]().machine.is_settled(now) is settled
+
+
+def test_every_peer_must_be_synced_and_recent_and_only_verified_ones_must_acknowledge():
+    one = synced()
+    one.receive(Hello(True, 0, ((US, 2),)), 10.0)
+    assert (one.machine.is_settled(11.0), one.machine.acked) == (True, 2)
+    for sequence, seen, acked, in_sync in ((1, (), 2, True), (2, ((US, 1),), 1, False), (3, (), 2, True)):
+        one.machine.receive(MessageReceived(Message(b"another!", 51, sequence, Hello(True, 0, seen)), ""), 10.0)
+        assert (one.machine.is_settled(11.0), one.machine.acked, one.machine.in_sync) == (False, acked, in_sync)
+
+
+def test_change_of_role_and_running_sync_are_announced_in_numbered_hellos():
+    machine = SyncPeers(US, 51, 0.0)
+    assert machine.receive(SetMaster(False), 0.0) == []
+    assert machine.receive(SetMaster(True), 0.0) == [Send(Message(US, 51, 1, Hello(True, 0, resends=True)))]
+    machine.receive(PrepareFailover(), 0.0)
+    assert machine.expire(0.0) == [Send(Message(US, 51, 3, Hello(True, 0, sync_running=True, resends=True)))]
 
 
 def test_requests_share_a_resync_and_one_that_arrives_during_it_gets_another():
@@ -316,6 +347,7 @@ def test_planned_failover_sends_all_connections_and_peers_acknowledge_them():
     assert master.machine.receive(PrepareFailover(), 0.0)[1:] == [StartSync(full=False, half_open=True)], (
         "a partial sync is enough"
     )
+    assert bodies(master.machine.receive(SyncComplete(), 0.0)) == [ResyncEnd(2, 1, full=False)]
 
 
 @pytest.mark.parametrize("resends", [True, False])
@@ -335,6 +367,8 @@ def test_planned_failover_during_resync_starts_full_sync_with_half_open_connecti
     assert master.machine.receive(PrepareFailover(), 0.0)[1:] == []
     assert master.receive(ResyncRequest(US)) == []
     assert master.machine.receive(SyncComplete(), 0.0)[-1] == StartSync(full=True, half_open=True)
+    partial = StartSync(full=False, half_open=True)
+    assert FULL_SYNC.merge(partial) == partial.merge(FULL_SYNC) == StartSync(full=True, half_open=True)
 
 
 def test_a_node_without_a_master_is_not_in_sync():
@@ -348,8 +382,7 @@ def test_a_hello_every_second_lists_sessions_and_acknowledges_their_entries():
     one.receive(Entries(1, b"m"))
     assert one.machine.deadline() == 0.0
     assert bodies(one.machine.expire(0.0)) == [Hello(False, 0, ((THEM, 1),), resends=True)]
-    assert one.machine.deadline() == HELLO_S
-    assert one.machine.expire(HELLO_S / 2) == []
+    assert (one.machine.deadline(), one.machine.expire(0.99)) == (1.0, [])
 
 
 def test_failed_resyncs_are_retried_with_backoff():
@@ -360,6 +393,8 @@ def test_failed_resyncs_are_retried_with_backoff():
         if ResyncRequest(THEM) in bodies(one.receive(Hello(True, sent, KNOWN), second)):
             requested.append(second)
     assert requested == [0, 1, 2, 5, 12, 27, 42, 57]
+    assert one.receive(ResyncEnd(sent + 1, sent), 60)[-1] == InSync(True)
+    assert (one.peer.requests, one.peer.requested_at, one.peer.resync_last) == (0, None, None)
 
 
 # -- retransmission ----------------------------------------------------------------------------------------------------
@@ -374,17 +409,34 @@ def test_lost_batch_is_requested_and_later_ones_are_imported_again():
     effects = one.receive(Entries(2, b"closed"))
     assert (effects[0], bodies(effects)) == (Import(b"closed"), [RetransmitRequest(THEM, (1,))])
     assert one.receive(Hello(True, 2, KNOWN), 0.1) == [], "the request is pending, and the node is still in sync"
-    assert one.receive(Entries(1, b"established"), 0.1) == [Import(b"established"), Import(b"closed")]
+    one.receive(Entries(4, b"after the next gap"), 0.1)
+    assert one.receive(Entries(1, b"established"), 0.1)[:-1] == [Import(b"established"), Import(b"closed")]
     assert one.receive(Entries(1, b"established"), 0.1) == [], "resent for another node"
+    assert one.receive(Entries(3, b"m"), 0.1) == [Import(b"m"), Import(b"after the next gap")]
+    assert one.receive(Entries(5, b"m"), 0.1) == [Import(b"m")]
 
 
 def test_batch_that_stays_missing_ends_sync_and_finally_causes_resync():
     one = synced()
     assert bodies(one.receive(Hello(True, 1, KNOWN))) == [RetransmitRequest(THEM, (1,))]
-    assert bodies(one.receive(Entries(2, b"m"), REQUEST_RETRY_S)) == [RetransmitRequest(THEM, (1,))]
-    assert one.receive(Hello(True, 2, KNOWN), 1.0)[-1] == InSync(False)
-    assert bodies(one.receive(Hello(True, 2, KNOWN), 2.0)) == [RetransmitRequest(THEM, (1,))]
-    assert bodies(one.receive(Hello(True, 2, KNOWN), RESEND_TIMEOUT_S)) == [ResyncRequest(THEM)]
+    assert one.receive(Hello(True, 1, KNOWN), 0.19) == []
+    assert bodies(one.receive(Entries(2, b"m"), 0.2)) == [RetransmitRequest(THEM, (1,))]
+    assert [InSync(False) in one.receive(Hello(True, 2, KNOWN), now) for now in (0.49, 0.5)] == [False, True]
+    assert bodies(one.receive(Hello(True, 2, KNOWN), 4.99)) == [RetransmitRequest(THEM, (1,))]
+    assert bodies(one.receive(Hello(True, 2, KNOWN), 5.0)) == [ResyncRequest(THEM)]
+
+
+@pytest.mark.parametrize(("arrived", "sent", "has_table"), [(0, 4096, True), (0, 4097, False), (2, 4096, True), (2, 4097, False)])
+def test_table_is_incomplete_once_sender_has_discarded_a_missing_batch(arrived, sent, has_table):
+    batches = BatchTracker()
+    batches.end_resync(1)
+    batches.record(arrived, 7.0)
+    batches.expect(sent, 7.0)
+    assert (batches.has_table, batches.missing_s(9.0)) == (has_table, 2.0 if has_table else math.inf)
+    batches.end_resync(1)
+    assert batches.has_table is has_table
+    batches.end_resync(2)
+    assert (batches.received_up_to, batches.lag) == (arrived or 1, sent - (arrived or 1))
 
 
 def test_lost_batches_are_requested_in_chunks_unless_sender_discarded_them():
@@ -416,6 +468,7 @@ def test_master_resends_unacknowledged_batches():
     for number in range(1, MAX_UNACKED + 2):
         master.machine.receive(SendEntries(b"%d" % number), 0.0)
     assert bodies(master.receive(RetransmitRequest(US, (1, 2, 3, MAX_UNACKED + 2)))) == [Entries(2, b"2"), Entries(3, b"3")]
+    assert len(master.receive(RetransmitRequest(US, (MAX_UNACKED + 1,)))) == 1
     assert master.receive(RetransmitRequest(THEM, (2,))) == [], "the request is for another node"
     master.receive(Hello(False, 0, ((US, 2),)))
     master.machine.expire(0.0)
@@ -427,7 +480,9 @@ def test_master_resends_unacknowledged_batches():
 def test_peer_with_older_release_disables_retransmission():
     one = synced()
     one.machine.receive(SendEntries(b"m"), 0.0)
-    one.machine.receive(MessageReceived(Message(b"old-peer", 51, 1, Hello(False, 0, KNOWN)), ""), 0.0)
+    one.machine.receive(MessageReceived(Message(b"old-peer", 51, 1, Hello(False, 0)), ""), 0.0)
+    assert bodies(one.receive(RetransmitRequest(US, (1,)))) == [Entries(1, b"m")], "it is not verified yet"
+    one.machine.receive(MessageReceived(Message(b"old-peer", 51, 2, Hello(False, 0, KNOWN)), ""), 0.0)
     assert bodies(one.receive(Entries(2, b"m"))) == one.receive(RetransmitRequest(US, (1,))) == []
 
 

@@ -5,13 +5,13 @@ import itertools
 import msgspec
 import pytest
 
-from relevo.errors import ImpossibleTransition
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident
 from relevo.fsm.vrrp import (
     AllowPreemption,
     Announce,
     BeginFailover,
+    Counters,
     EarlyTakeover,
     GroupCommand,
     GroupRequest,
@@ -34,9 +34,8 @@ from relevo.fsm.vrrp import (
     VipConflict,
     VrrpMachine,
 )
-from relevo.fsm.vrrp.throttle import MAX_SOURCES
 from relevo.model import GarpPolicy, VirtualAddress, VrrpTransport
-from relevo.model.problem_kinds import IncidentKind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.severity import Severity
 from tests.unit.fsm.routers import (
     BUILDERS,
@@ -100,16 +99,12 @@ def feed(machine, symbol):
 
 def test_transition_table_is_consistent():
     assert_table_consistent(VrrpMachine, {INIT}, State)
+    missing = set(itertools.product(State, INPUTS.keys() - {Symbol.START, Symbol.RECOVER})) - VrrpMachine.TRANSITIONS.keys()
+    assert missing == {(FAULT, Symbol.FAIL)}, "every other input may arrive in any state"
 
 
 def test_every_transition_is_exercised(monkeypatch):
     exercise_transitions(monkeypatch, VrrpMachine, BUILDERS, feed)
-
-
-@pytest.mark.parametrize("state", [BACKUP, MASTER, FAULT, LEAVING, HANDING_OVER])
-def test_second_start_raises(state):
-    with pytest.raises(ImpossibleTransition, match="VI_1: no transition"):
-        BUILDERS[state]().receive(Start(), 1.0)
 
 
 IGNORED = {
@@ -124,7 +119,7 @@ IGNORED = {
         GroupCommand(BACKUP),
         BeginFailover(),
     ),
-    BACKUP: (SetPriority(120), BeginFailover(), AllowPreemption()),
+    BACKUP: (SetPriority(120), BeginFailover(), AllowPreemption(), failing(), object()),
     MASTER: (SetPriority(120), GroupCommand(MASTER), AllowPreemption()),
     FAULT: (
         SetPriority(9),
@@ -149,15 +144,14 @@ def test_ignored_input_changes_neither_state_nor_timers(state, given):
     assert (machine.state, machine.deadline()) == (state, before)
 
 
-def test_unknown_input_is_ignored():
-    assert backup().receive(object(), 0.0) == []
-
-
 # -- the start --------------------------------------------------------------------------------------------------------
 
 
 def test_a_router_starts_as_backup_without_addresses_and_waits_for_a_master():
-    machine = router()
+    machine = VrrpMachine(instance(), OWN)
+    assert (machine.since, machine.master_priority, machine.master_mac, machine.grouped) == (0.0, 0, "", False)
+    assert not any(msgspec.structs.astuple(machine.counters))
+    assert not (machine.was_announced or machine.is_overdue or machine.preemption.synced)
     assert machine.receive(Start(), 5.0) == [
         Log("(VI_1) Entering BACKUP STATE (init)"),
         Transition(INIT, BACKUP, because("started")),
@@ -166,10 +160,30 @@ def test_a_router_starts_as_backup_without_addresses_and_waits_for_a_master():
     assert (machine.since, str(machine.reason)) == (5.0, "started")
 
 
-def test_state_master_waits_one_interval_plus_minimum_skew():
-    machine = backup(starts_as_master=True)
-    assert machine.state is BACKUP
-    assert machine.deadline() == pytest.approx(1 + 1 / 256)
+@pytest.mark.parametrize(("hold_until", "begins_at"), [(0.0, 5.0), (7.0, 7.0)])
+@pytest.mark.parametrize(
+    ("changes", "wait_s"),
+    [
+        ({}, 6.609375),
+        ({"starts_as_master": True}, 2 + 2 / 256),
+        ({"starts_as_master": True, "grouped": True}, 6.609375),
+        ({"priority": 255}, 6 + 1 / 256),
+    ],
+)
+def test_first_wait_follows_startup_delay_and_is_short_only_for_ungrouped_state_master(changes, wait_s, hold_until, begins_at):
+    machine = router(advert_interval_s=2.0, **changes)
+    machine.hold_until = hold_until
+    machine.receive(Start(), 5.0)
+    assert (machine.state, machine.deadline()) == (BACKUP, begins_at + wait_s)
+
+
+def test_owner_and_early_takeover_wait_for_startup_delay():
+    owner, other = router(priority=255, starts_as_master=True), router()
+    for machine in (owner, other):
+        machine.hold_until = 7.0
+        machine.receive(Start(), 5.0)
+    other.receive(EarlyTakeover(because("it is lost")), 6.0)
+    assert owner.deadline() == other.deadline() == 7.0
 
 
 def test_takeover_without_master_reports_time_waited():
@@ -177,25 +191,6 @@ def test_takeover_without_master_reports_time_waited():
     machine.receive(Start(), 50.0)
     machine.expire(machine.deadline())
     assert str(machine.reason) == "elected after 1 s without an advert from another master"
-
-
-def test_sync_group_member_with_state_master_waits_like_a_backup():
-    machine = router(starts_as_master=True)
-    machine.grouped = True
-    machine.receive(Start(), 0.0)
-    assert machine.deadline() == pytest.approx(3.609375)
-
-
-def test_state_master_stays_backup_after_higher_priority_advert():
-    machine = backup(starts_as_master=True)
-    machine.receive(advert_from(200), 0.5)
-    assert machine.deadline() == pytest.approx(0.5 + 3.609375)
-
-
-def test_owner_with_state_backup_waits_normally():
-    machine = router(priority=255)
-    machine.receive(Start(), 0.0)
-    assert (machine.state, machine.deadline()) == (BACKUP, machine.master_down_s())
 
 
 def test_address_owner_becomes_master_immediately():
@@ -271,10 +266,6 @@ def test_the_skew_follows_the_effective_priority():
     assert machine.deadline() == 1.0 + 3.0 + 56 / 256
 
 
-def test_nothing_happens_before_the_deadline():
-    assert backup().expire(3.6) == []
-
-
 # -- taking over ------------------------------------------------------------------------------------------------------
 
 
@@ -303,6 +294,8 @@ RELEASED_VIP = f"master {HIGH} stepped down: planned failover, FAULT state, or i
         ([(50, HIGH), (0, HIGH)], RELEASED_VIP),
         ([(0, HIGH), (200, HIGH)], f"master {HIGH} timed out after 9 s: crash or network partition"),
         ([(0, HIGH), (50, HIGH)], f"preempted {HIGH} (lower priority 50)"),
+        ([(200, LOW), (50, HIGH), (0, HIGH)], RELEASED_VIP),
+        ([(50, LOW), (200, HIGH)], f"master {HIGH} timed out after 9 s: crash or network partition"),
         ([(200, HIGH), (0, LOW)], f"master {HIGH} timed out after 9 s: crash or network partition"),
     ],
 )
@@ -320,9 +313,51 @@ def test_priority_0_shortens_wait_to_skew_time():
     assert machine.deadline() == 10.5 + 156 / 256
 
 
-@pytest.mark.parametrize("priority", [100, 101, 255])
-def test_equal_or_higher_priority_advert_restarts_master_down_timer(priority):
+def test_early_takeover_ends_wait_unless_master_has_resigned_or_advertises_again():
+    machine, early = backup(), EarlyTakeover(because("it is lost"))
+    assert (machine.receive(early, 1.0), machine.deadline()) == ([], 1.0)
+    assert Transition(BACKUP, MASTER, early.reason) in machine.expire(1.0)
+    for priority, source, due in ((0, HIGH, 1.609375), (0, LOW, 1.609375), (200, HIGH, 4.609375)):
+        machine = backup()
+        for given in (advert_from(200), early, advert_from(priority, source), *[early] * ((priority, source) == (0, HIGH))):
+            machine.receive(given, 1.0)
+        assert machine.deadline() == due
+        machine.expire(due)
+        assert str(machine.reason).startswith(f"master {HIGH} ")
+
+
+@pytest.mark.parametrize("priority", [0, 200])
+def test_takeover_waits_for_fencing_and_is_overdue_until_next_advert(priority):
     machine = backup()
+    machine.awaits_fencing = True
+    assert (machine.expire(4.0), machine.deadline(), machine.is_overdue) == ([], 7.609375, True)
+    machine.receive(advert_from(priority), 5.0)
+    assert not machine.is_overdue
+
+
+@pytest.mark.parametrize(
+    ("stall_s", "at", "due"),
+    [(9.0, 4.0, 6.609375), (9.0, 4.109375, 6.609375), (9.0, 9.0, 11.5), (2.0, 8.0, 10.5), (1.5, 8.0, 8.109375)],
+)
+def test_backup_waits_for_one_more_advert_after_its_own_stall(stall_s, at, due):
+    machine = backup(advert_interval_s=2.0)
+    line = f"(VI_1) This node stalled for up to {stall_s:g} s: waiting for an advert before taking over"
+    assert (machine.receive(StallDetected(stall_s), at), machine.deadline()) == ([Log(line)] * (due > 6.609375), due)
+
+
+def test_stalls_extend_each_wait_at_most_three_times_and_never_after_priority_0():
+    machine = backup()
+    for start, priority, due in ((0, 200, 31.25), (100, 200, 131.25), (200, 0, 200.609375)):
+        machine.receive(advert_from(priority), start)
+        for at in (10, 20, 30, 40):
+            machine.receive(StallDetected(9.0), start + at)
+        assert machine.deadline() == due
+
+
+@pytest.mark.parametrize("priority", [100, 101, 255])
+@pytest.mark.parametrize("starts_as_master", [False, True])
+def test_equal_or_higher_priority_advert_restarts_master_down_timer(priority, starts_as_master):
+    machine = backup(starts_as_master=starts_as_master)
     machine.receive(advert_from(priority, LOW), 2.0)
     assert machine.deadline() == pytest.approx(2.0 + 3.609375)
     assert (machine.master_address, machine.master_priority) == (LOW, priority)
@@ -356,10 +391,11 @@ def test_with_nopreempt_a_lower_master_stays():
     assert (machine.master_address, machine.master_priority) == (HIGH, 50)
 
 
-def test_with_nopreempt_missing_adverts_still_make_it_master():
-    machine = backup(preempt=False)
+@pytest.mark.parametrize("changes", [{"preempt": False}, {"preempt_when_synced_s": 30.0}])
+def test_backup_that_may_not_preempt_takes_over_when_adverts_stop(changes):
+    machine = backup(**changes)
     machine.receive(advert_from(50), 1.0)
-    machine.expire(4.7)
+    machine.expire(4.61)
     assert machine.state is MASTER
 
 
@@ -375,6 +411,23 @@ def test_preempt_delay_tolerates_a_lower_master_for_that_long():
     ]
     machine.expire(33.61)
     assert machine.state is MASTER
+
+
+def test_preempt_failing_master_overrides_nopreempt_only_while_master_has_priority_1():
+    machine, waiting = backup(preempt=False, preempt_failing_master=True, preempt_delay_s=5.0), []
+    for at, priority in ((1.0, 1), (2.0, 2), (6.0, 1), (10.9, 1), (11.0, 1)):
+        machine.receive(advert_from(priority), at)
+        waiting.append(machine.waiting)
+    assert waiting == ["preempt_delay", "nopreempt", "preempt_delay", "preempt_delay", None]
+
+
+@pytest.mark.parametrize(("failing_master", "priority", "warnings"), [(True, 1, 0), (False, 1, 1), (True, 100, 1)])
+def test_equal_priority_is_no_warning_if_trackers_of_both_nodes_fail(failing_master, priority, warnings):
+    machine = backup(preempt=False, preempt_failing_master=failing_master, priority=priority)
+    assert len(machine.receive(advert_from(priority), 1.0)) == warnings
+    machine.receive(SetPriority(200), 1.0)
+    machine.receive(advert_from(1), 2.0)
+    assert machine.waiting == (None if failing_master else "nopreempt")
 
 
 def test_a_higher_master_ends_the_preempt_delay():
@@ -430,21 +483,6 @@ def test_sync_wait_times_out_and_restarts_with_new_master():
     assert machine.state is MASTER
 
 
-def test_missing_adverts_make_it_master_whether_in_sync_or_not():
-    machine = backup(preempt_when_synced_s=30.0)
-    machine.receive(advert_from(50), 1.0)
-    machine.expire(1.0 + 3.61)
-    assert machine.state is MASTER
-
-
-def test_a_preempting_router_does_not_report_missing_adverts():
-    machine = backup()
-    machine.receive(advert_from(50), 1.0)
-    machine.expire(3.61)
-    assert machine.state is MASTER
-    assert "without an advert" not in str(machine.reason)
-
-
 @pytest.mark.parametrize(("priority", "followed"), [(1, False), (99, False), (100, True), (101, True), (255, True)])
 def test_only_lower_priority_adverts_are_discarded(priority, followed):
     machine = backup()
@@ -455,17 +493,13 @@ def test_only_lower_priority_adverts_are_discarded(priority, followed):
 # -- being master -----------------------------------------------------------------------------------------------------
 
 
-def test_a_master_advertises_every_interval():
+def test_a_master_advertises_its_current_priority_every_interval():
     machine = master(garp=GarpPolicy(delay_s=0.0))
     for second in (1.0, 2.0, 3.0):
         assert machine.deadline() == second
         assert machine.expire(second) == [SendAdvert(100)]
-
-
-def test_the_next_advert_carries_the_new_priority():
-    machine = master()
-    machine.receive(SetPriority(80), 0.5)
-    assert machine.expire(1.0) == [SendAdvert(80)]
+    machine.receive(SetPriority(80), 3.5)
+    assert machine.expire(4.0) == [SendAdvert(80)]
 
 
 def test_a_stalled_master_advertises_once_and_not_in_a_burst():
@@ -476,8 +510,8 @@ def test_a_stalled_master_advertises_once_and_not_in_a_burst():
 
 def test_backup_after_stall_steps_down_after_long_stall():
     machine = master(garp=GarpPolicy(delay_s=0.0), backup_after_stall=True)
-    assert machine.expire(3.0) == [SendAdvert(100)], "two adverts late: backups wait for three"
-    effects = machine.expire(9.5)
+    assert machine.expire(3.609375) == [SendAdvert(100)], "the backups have waited exactly for the master-down time"
+    effects = machine.expire(10.109375)
     assert machine.state is BACKUP
     assert str(effects[-1].reason) == "the VRRP process stalled for 5.5 s and another node took over"
     assert machine.counters.latest_advert_s == 5.5
@@ -485,15 +519,15 @@ def test_backup_after_stall_steps_down_after_long_stall():
 
 def test_backup_after_stall_allows_for_adaptive_timeout_of_backups():
     machine = master(version=3, advert_interval_s=0.01, garp=GarpPolicy(delay_s=0.0), backup_after_stall=True)
-    assert machine.expire(0.1) == [SendAdvert(100)]
-    machine.expire(0.45)
+    assert machine.expire(0.305) == [SendAdvert(100)]
+    machine.expire(0.305 + 0.307)
     assert machine.state is BACKUP
 
 
 def test_vips_on_other_interfaces_are_announced_periodically():
     machine = master(advert_interval_s=60.0, garp=GarpPolicy(delay_s=0.0, elsewhere_s=20.0))
     for second in (20.0, 40.0):
-        assert machine.expire(second) == [Announce(1, other_interfaces=True)]
+        assert (machine.deadline(), machine.expire(second)) == (second, [Announce(1, other_interfaces=True)])
 
 
 def test_a_master_answers_priority_0_with_an_advert():
@@ -544,7 +578,7 @@ def test_flood_of_lower_priority_adverts_is_rate_limited_and_counted_in_log():
 def test_flood_of_priority_0_is_answered_once_per_interval():
     machine = master()
     effects = [effect for at in range(500, 3500) for effect in machine.receive(advert_from(0), at / 1000)]
-    assert effects == [SendAdvert(100)] * 3
+    assert (effects, machine.counters.unanswered) == ([SendAdvert(100)] * 3, 2997)
 
 
 def test_flood_of_priority_0_is_rate_limited_in_backup_log():
@@ -558,15 +592,7 @@ def test_warnings_are_limited_to_max_sources():
     lines = [
         line for n in range(2000) for line in logs(machine.receive(advert_from(50, f"10.0.{n // 250}.{n % 250 + 1}"), n / 1000))
     ]
-    assert len(lines) == MAX_SOURCES
-
-
-def test_a_second_burst_follows_a_lower_advert_after_its_own_delay():
-    machine = master(advert_interval_s=60.0, garp=GarpPolicy(delay_s=0.0, lower_prio_delay_s=2.0))
-    machine.receive(advert_from(50), 30.0)
-    assert machine.deadline() == 32.0
-    assert machine.expire(32.0) == [Announce(5)]
-    assert machine.deadline() == 90.0
+    assert len(lines) == 64
 
 
 @pytest.mark.parametrize(
@@ -587,10 +613,10 @@ def test_lower_prio_no_advert_keeps_advert_schedule():
     assert machine.deadline() == 1.0
 
 
-def test_the_second_burst_after_a_lower_advert_has_the_size_of_the_first():
+def test_second_burst_after_lower_priority_advert_has_its_own_size_and_delay():
     machine = master(advert_interval_s=60.0, garp=GarpPolicy(delay_s=0.0, lower_prio_repeat=2, lower_prio_delay_s=3.0))
     assert Announce(2) in machine.receive(advert_from(50), 30.0)
-    assert machine.expire(33.0) == [Announce(2)]
+    assert (machine.deadline(), machine.expire(33.0), machine.deadline()) == (33.0, [Announce(2)], 90.0)
 
 
 # -- stepping down ----------------------------------------------------------------------------------------------------
@@ -676,12 +702,12 @@ def test_final_advert_is_sent_after_recovery_from_fault():
     assert machine.expire(6.0) == []
 
 
-@pytest.mark.parametrize("priority", [220, 200])
-def test_no_final_advert_if_it_would_make_master_step_down(priority):
+@pytest.mark.parametrize(("priority", "source", "sends"), [(201, HIGH, 0), (200, LOW, 0), (200, HIGH, 1), (199, LOW, 1)])
+def test_no_final_advert_if_it_would_make_master_step_down(priority, source, sends):
     machine = master()
-    machine.receive(advert_from(200, LOW), 0.5)
+    machine.receive(advert_from(200, source), 0.5)
     machine.receive(SetPriority(priority), 0.6)
-    assert machine.expire(2.0) == []
+    assert machine.expire(2.0) == [SendAdvert(priority)] * sends
 
 
 @pytest.mark.parametrize("at", [1.5, 2.2])
@@ -708,14 +734,9 @@ def test_no_final_advert_while_master_is_stopping():
     assert machine.state is BACKUP
 
 
-def test_lower_prio_no_advert_disables_final_advert():
-    machine = master(lower_prio_no_advert=True)
-    machine.receive(advert_from(200), 0.5)
-    assert machine.expire(2.0) == []
-
-
-def test_udp_transport_disables_final_advert():
-    machine = master(transport=VrrpTransport(udp_port=1985))
+@pytest.mark.parametrize("changes", [{"lower_prio_no_advert": True}, {"transport": VrrpTransport(udp_port=1985)}])
+def test_lower_prio_no_advert_or_udp_transport_disables_final_advert(changes):
+    machine = master(**changes)
     machine.receive(advert_from(200), 0.5)
     assert machine.expire(2.0) == []
 
@@ -727,7 +748,7 @@ def claims(machine, since, until):
         now = tenth / 10
         for effect in [*machine.receive(USE, now), *machine.expire(now)]:
             if isinstance(effect, Log):
-                assert effect.severity is Severity.WARNING
+                assert (effect.severity, effect.kind) == (Severity.WARNING, Kind.TWO_MASTERS)
                 logged.append((now, effect.text))
             elif isinstance(effect, Announce):
                 announced.append(now)
@@ -773,13 +794,24 @@ def test_master_stops_announcing_after_two_counter_announcements_until_conflict_
     assert announced == [102, 104, 183, 190]
 
 
-@pytest.mark.parametrize(("stall_s", "announced"), [(1.5, []), (4.0, [Announce(5)])])
-def test_master_announces_vips_after_long_stall(stall_s, announced):
-    machine = master()
+@pytest.mark.parametrize(("stall_s", "detected_s", "announces"), [(4.0, 9.0, False), (4.1, 9.0, True), (0.5, 0.4, True)])
+def test_master_announces_vips_once_after_stall_that_backups_may_have_noticed(stall_s, detected_s, announces):
+    machine = master(advert_interval_s=2.0)
+    machine.stall_detected_after_s = detected_s
     machine.expire(100.0)
-    assert machine.receive(StallDetected(stall_s), 104.0) == []
-    assert [effect for effect in machine.expire(105.0) if isinstance(effect, Announce)] == []
-    assert [effect for effect in machine.expire(105.3) if isinstance(effect, Announce)] == announced
+    machine.receive(Reconfigure(instance(advert_interval_s=2.0, garp=GarpPolicy(repeat=3)), grouped=False), 100.0)
+    assert machine.receive(StallDetected(stall_s), 104.0) == machine.receive(StallDetected(stall_s), 105.0) == []
+    assert (machine.expire(106.49), machine.expire(106.5)) == ([SendAdvert(100)], [Announce(3)] * announces)
+
+
+@pytest.mark.parametrize(("priorities", "announces"), [((200,), False), ((200, 0), True), ((50,), True), ((), True)])
+def test_new_master_yields_to_first_counter_announcement_only_if_its_predecessor_timed_out(priorities, announces):
+    machine = backup(garp=GarpPolicy(delay_s=0.0))
+    for priority in priorities:
+        machine.receive(advert_from(priority), 1.0)
+    machine.expire(100.0)
+    assert len(machine.receive(CLAIM, 101.0)) == 1, "the grace period has ended"
+    assert (Announce(1) in machine.expire(102.0), Announce(1) in machine.expire(104.5)) == (announces, not announces)
 
 
 def conflicts(effects):
@@ -790,10 +822,10 @@ def test_vip_conflict_alert_is_sent_once_an_hour():
     machine = master()
     machine.receive(CLAIM, 6.0)
     assert conflicts(machine.expire(7.0)) == ["this node is master, but host 02:00:5e:00:01:33 also uses VIP 10.0.0.240"]
-    machine.receive(CLAIM, 70.0)
-    assert conflicts(machine.expire(71.0)) == []
-    machine.receive(CLAIM, 4000.0)
-    assert conflicts(machine.expire(4001.0)) == [
+    machine.receive(USE, 3605.0)
+    assert conflicts(machine.expire(3606.0)) == []
+    machine.receive(USE, 3606.0)
+    assert conflicts(machine.expire(3607.0)) == [
         "this node is master, but host 02:00:5e:00:01:33 also uses VIP 10.0.0.240 (1 similar messages suppressed)"
     ]
 
@@ -818,7 +850,10 @@ def test_master_mac_is_logged_and_false_owner_is_reported(priority, forged):
     assert line == f"(VI_1) Master {machine.master_address} has MAC address 02:00:5e:00:01:33"
     conflict = f"{machine.master_address} (02:00:5e:00:01:33) is master with priority 255, but is not the address owner"
     assert conflicts(effects) == ([conflict] if forged else [])
-    assert machine.receive(CLAIM, 0.6) == [], "logged only once"
+    machine.receive(advert_from(priority), 20.0)
+    assert machine.receive(CLAIM, 20.0) == [], "logged only once"
+    machine.receive(advert_from(priority, VIP), 21.0)
+    assert machine.receive(CLAIM, 4000.0) == [Log(f"(VI_1) Master {VIP} has MAC address 02:00:5e:00:01:33")]
 
 
 @pytest.mark.parametrize("priority", [200, 50])
@@ -915,14 +950,13 @@ def test_causes_from_before_the_start_are_all_named():
     assert Transition(INIT, FAULT, because("a; b")) in machine.receive(Start(), 0.0)
 
 
-def test_a_recovery_without_a_fault_is_ignored():
-    assert backup().receive(failing(), 1.0) == []
-
-
 def test_previous_master_in_fault_does_not_report_itself_as_master():
-    machine = master()
+    machine = backup()
+    machine.receive(advert_from(50), 0.0)
+    machine.receive(EarlyTakeover(because("it is lost")), 0.0)
+    machine.expire(0.0)
     machine.receive(failing("eth0"), 1.0)
-    assert machine.master_address == ""
+    assert (machine.master_address, machine.master_priority) == ("", 0)
     machine.receive(failing(), 2.0)
     machine.expire(5.61)
     assert str(machine.reason) == "elected after 3.61 s without an advert from another master"
@@ -973,9 +1007,9 @@ def test_new_master_second_stop_or_fault_ends_leaving(given):
 def test_advert_in_flight_is_not_treated_as_takeover(event):
     machine = master()
     machine.receive(event, 0.5)
-    assert machine.receive(advert_from(100), 0.502) == []
+    assert machine.receive(advert_from(100), 0.5078) == []
     assert machine.has_addresses
-    assert machine.receive(advert_from(100), 0.51) != []
+    assert machine.receive(advert_from(100), 0.5 + 2 / 256) != []
     assert not machine.has_addresses
 
 
@@ -1020,23 +1054,40 @@ def test_preemption_resumes_after_failover_target_times_out():
     assert machine.deadline() == before
 
 
-def test_restore_allows_preemption_again():
-    machine = handing_over()
-    machine.receive(advert_from(50), 0.2)
-    before = machine.deadline()
-    machine.receive(AllowPreemption(), 0.3)
-    machine.receive(advert_from(50), 1.2)
-    assert machine.deadline() == before
-
-
+@pytest.mark.parametrize(("group_wait_s", "due"), [(0.0, 1.2), (3.0, 3.0)])
 @pytest.mark.parametrize("end", ["timer", "restore"])
-def test_planned_failover_without_takeover_is_aborted_with_warning(end):
+def test_planned_failover_without_takeover_is_aborted_with_warning_and_resumes_announcements(end, group_wait_s, due):
+    machine = master(garp=GarpPolicy(delay_s=3.5))
+    machine.receive(BeginFailover(group_wait_s), 0.0)
+    assert machine.deadline() == due
+    effects = machine.expire(due) if end == "timer" else machine.receive(AllowPreemption(), due)
+    text = "(VI_1) WARNING - planned failover aborted, no other router took over: staying master"
+    assert effects == [SendAdvert(100), Incident(text, kind=IncidentKind.CONTINUED), Handover(MASTER), HeartbeatStatusChanged()]
+    assert (machine.state, machine.deadline()) == (MASTER, due + 1)
+    announces_at = max(3.5, due + 1)
+    assert (Announce(5) in machine.expire(announces_at - 0.01), Announce(5) in machine.expire(announces_at)) == (False, True)
+
+
+def test_stop_during_planned_failover_sends_no_second_priority_0():
     machine = handing_over()
-    effects = machine.expire(1.2) if end == "timer" else machine.receive(AllowPreemption(), 0.5)
-    assert actions(effects) == [SendAdvert(100), Handover(MASTER), HeartbeatStatusChanged()]
-    assert "no other router took over" in str(logs(effects))
-    assert machine.state is MASTER
-    assert machine.deadline() is not None
+    assert (machine.receive(Stop(), 0.5), machine.deadline(), machine.counters.released_master) == ([Handover(INIT)], 1.5, 1)
+
+
+@pytest.mark.parametrize(
+    ("make", "given", "waiting"),
+    [
+        (backup, BeginFailover(), "handed_over"),
+        (handing_over, GroupCommand(BACKUP), "handed_over"),
+        (handing_over, Restart("interface changed"), None),
+        (master, GroupCommand(BACKUP), None),
+    ],
+)
+def test_planned_failover_suppresses_preemption_on_backups_and_group_members_until_failback(make, given, waiting):
+    machine = make()
+    assert (SendAdvert(0) in machine.receive(given, 0.5), machine.waiting) == (False, waiting)
+    machine.receive(advert_from(50), 0.6)
+    machine.receive(AllowPreemption(), 0.7)
+    assert machine.waiting is None
 
 
 def test_fault_during_planned_failover_releases_vips():
@@ -1059,7 +1110,7 @@ def test_a_version_3_backup_adopts_the_interval_of_its_master():
 def test_advertised_interval_of_0_still_gives_positive_timeout():
     machine = backup(version=3)
     machine.receive(advert_from(200, version=3, interval=0.0), 1.0)
-    assert machine.deadline() > 1.0
+    assert machine.deadline() == pytest.approx(1.0 + 0.03609375)
 
 
 def test_a_version_2_backup_keeps_its_own_interval():
@@ -1088,6 +1139,25 @@ def test_member_requests_master_from_group_and_waits_again():
     machine = backup(grouped=True)
     assert machine.expire(3.61) == [GroupRequest()]
     assert (machine.state, machine.deadline()) == (BACKUP, pytest.approx(3.61 + 3.609375))
+
+
+def test_member_withdraws_its_request_once_and_gives_timeout_as_reason_while_it_is_pending():
+    machine = backup(grouped=True)
+    machine.expire(4.0)
+    assert [machine.receive(advert_from(200), at) for at in (5.0, 6.0)] == [[GroupRequest(requested=False)], []]
+    assert machine.expire(10.0) == [GroupRequest(requested=True)]
+    machine.receive(Reconfigure(instance(), grouped=True), 10.0)
+    machine.receive(GroupCommand(MASTER), 11.0)
+    assert str(machine.reason) == f"master {HIGH} timed out after 5 s: crash or network partition"
+
+
+@pytest.mark.parametrize("given", [Reconfigure(instance(), grouped=False), Restart("interface changed")])
+def test_request_ends_when_member_leaves_group_or_restarts(given):
+    machine = backup(grouped=True)
+    machine.expire(4.0)
+    machine.receive(given, 4.0)
+    machine.receive(Reconfigure(instance(), grouped=True), 4.0)
+    assert machine.receive(advert_from(200), 5.0) == []
 
 
 def test_member_takes_over_on_group_command():
@@ -1124,41 +1194,35 @@ def test_sent_and_received_adverts_are_counted():
     machine = backup()
     machine.receive(advert_from(200), 1.0)
     machine.receive(advert_from(0), 2.0)
+    heartbeat = msgspec.structs.replace(advert_from(0), from_heartbeat=True)
+    machine.receive(heartbeat, 2.0)
     machine.expire(3.0)
     machine.expire(4.0)
     machine.receive(advert_from(200), 4.5)
     machine.receive(Stop(), 5.0)
-    counted = machine.counters
-    assert (counted.adverts_received, counted.priority_zero_received) == (3, 1)
-    assert (counted.adverts_sent, counted.priority_zero_sent) == (2, 0)
-    assert (counted.became_master, counted.released_master) == (1, 1)
+    assert machine.counters == Counters(2, 3, became_master=1, released_master=1, priority_zero_received=1)
+    assert backup().receive(heartbeat, 1.0) == [Log("(VI_1) Backup received priority 0 heartbeat")]
+    assert (
+        f"received heartbeat from {HIGH}"
+        in logs(master().receive(msgspec.structs.replace(heartbeat, advert=fast().advert), 1.0))[0]
+    )
 
 
-def test_graceful_stop_increments_released_and_priority_0_counters():
-    counted = leaving().counters
-    assert (counted.adverts_sent, counted.priority_zero_sent, counted.released_master) == (2, 1, 1)
-
-
-def test_fault_of_master_increments_released_counter():
+def test_fault_or_stop_of_master_increments_released_and_priority_0_counters():
     machine = master()
     machine.receive(failing("eth0"), 1.0)
-    assert (machine.counters.became_master, machine.counters.released_master) == (1, 1)
+    assert machine.counters == leaving().counters == Counters(2, became_master=1, released_master=1, priority_zero_sent=1)
 
 
 @pytest.mark.parametrize(
     ("addresses", "mismatches"), [((VIP,), 0), ((VIP, VIP), 0), ((), 1), ((VIP, "10.0.0.1"), 1), (("10.0.0.1",), 1)]
 )
 def test_an_address_list_that_differs_is_counted_and_the_advert_followed(addresses, mismatches):
-    machine = backup()
-    machine.receive(advert_from(200, addresses=addresses), 1.0)
-    assert machine.counters.address_list_mismatches == mismatches
+    machine = backup(excluded_addresses=(VirtualAddress(address="10.9.9.9"),))  # adverts never list these
+    for at in (0.0, 1.0):
+        machine.receive(advert_from(200, addresses=addresses), at)
+    assert machine.counters.address_list_mismatches == 2 * mismatches
     assert machine.deadline() == pytest.approx(1.0 + 3.609375)
-
-
-def test_excluded_addresses_are_not_expected_in_adverts():
-    machine = backup(excluded_addresses=(VirtualAddress(address="10.9.9.9"),))
-    machine.receive(advert_from(200), 1.0)
-    assert machine.counters.address_list_mismatches == 0
 
 
 def test_with_skip_check_adv_addr_only_the_first_advert_of_a_master_is_compared():
@@ -1201,9 +1265,9 @@ def test_state_master_gets_short_first_wait_when_data_plane_becomes_ready(change
     machine.receive(advert_from(50), 1.0)
     machine.receive(SetPlaneReady(True), 1.0)
     assert machine.deadline() == pytest.approx(1.0 + wait_s)
-    machine.receive(advert_from(200), 1.1)
+    machine.receive(advert_from(100), 1.1)
     machine.receive(SetPlaneReady(True), 1.1)
-    assert machine.deadline() == pytest.approx(1.1 + 3.609375), "a higher-priority master is followed as usual"
+    assert machine.deadline() == pytest.approx(1.1 + 3.609375), "a master of equal priority is followed as usual"
 
 
 @pytest.mark.parametrize("changes", [{}, {"priority": 255, "starts_as_master": True}, {"starts_as_master": True}])
@@ -1233,6 +1297,17 @@ def test_master_applies_new_priority_and_intervals_immediately():
     machine.receive(SetPriority(120), 0.5)
     assert machine.expire(0.5) == machine.expire(3.5) == [SendAdvert(120)]
     assert machine.expire(5.5) == [Announce(1)]
+    machine.receive(Reconfigure(instance(advert_interval_s=9.0), grouped=False), 6.0)
+    assert (machine.master_interval_s, machine.master_priority) == (9.0, 120)
+    assert (machine.expire(6.25), machine.deadline(), machine.counters.latest_advert_s) == ([SendAdvert(120)], 15.25, 0.25)
+
+
+@pytest.mark.parametrize(("version", "has_master", "due"), [(2, True, 3.109375), (3, False, 2.8046875), (3, True, 3.609375)])
+def test_backup_applies_shorter_interval_unless_its_version_3_master_sets_it(version, has_master, due):
+    machine = backup(version=version)
+    machine.receive(advert_from(200 if has_master else 50), 0.0)
+    machine.receive(Reconfigure(instance(version=version, advert_interval_s=0.5), grouped=False), 1.0)
+    assert machine.deadline() == due
 
 
 def test_repeated_reloads_do_not_delay_takeover():
@@ -1293,8 +1368,8 @@ def test_late_advert_extends_master_down_timeout():
     usual = machine.master_down_s()
     machine.expire(at + usual)  # the master's host has paused it …
     assert machine.state is MASTER
-    (logged,) = [text for text in logs(machine.receive(fast(), at + 0.09)) if "after a gap" in text]  # … for 90 ms
-    assert logged == f"(VI_1) Advert from {HIGH} arrived after a gap of 90 ms: master-down timeout raised to 276 ms"
+    text = f"(VI_1) Advert from {HIGH} arrived after a gap of 90 ms: master-down timeout raised to 276 ms"
+    assert Incident(text, kind=IncidentKind.CONTINUED) in machine.receive(fast(), at + 0.09)  # … for 90 ms
     assert machine.state is BACKUP
     at = follow(machine, 2.0, at + 0.09)
     machine.expire(at + 0.08)
@@ -1304,37 +1379,21 @@ def test_late_advert_extends_master_down_timeout():
     assert machine.state is MASTER  # this time it is dead
 
 
-def test_extended_timeout_expires():
-    machine = backup(**FAST)
-    usual = machine.master_down_s()
-    follow(machine, 0.1)
-    machine.receive(fast(), 0.19)
-    assert machine.master_down_s() > 0.2
-    machine.receive(fast(), 700.0)
-    assert machine.master_down_s() == pytest.approx(usual)
-
-
 def test_longest_gap_applies_until_ten_minutes_after_last_late_advert():
-    machine = backup(**FAST)
-    follow(machine, 0.1)
-    for at in (0.18, 0.22, 500.0, 500.04, 1000.0):
-        machine.receive(fast(), at)
-        assert machine.master_down_s() == pytest.approx(3 * 0.08 + machine.skew_s())
-    machine.receive(fast(), 1101.0)
-    assert machine.master_down_s() < 0.04
+    machine, incidents = backup(**FAST), []
+    for at in (1.0, 1.0625, 1.125, 500.0, 500.03125, 1100.0):
+        incidents.append(len(machine.receive(fast(), at)))
+    assert (incidents, machine.master_down_s()) == ([0, 1, 0, 0, 0, 0], 3 * 0.0625 + machine.skew_s())
+    machine.receive(fast(), 1100.03125)
+    machine.receive(fast(), 1700.03125)
+    assert machine.master_down_s() == pytest.approx(0.03609375)
 
 
 def test_extended_timeout_is_capped():
     machine = backup(**FAST)
-    machine.receive(fast(), follow(machine, 0.1) + 0.24)
+    machine.receive(fast(), 1.0)
+    machine.receive(fast(), 1.25)
     assert machine.master_down_s() == pytest.approx(0.3 + machine.skew_s())
-
-
-def test_punctual_adverts_are_not_late_with_down_timer_adverts_1():
-    machine = backup(**FAST, down_timer_adverts=1)
-    usual = machine.master_down_s()
-    follow(machine, 0.1)
-    assert machine.master_down_s() == pytest.approx(usual)
 
 
 def test_shortened_interval_does_not_extend_timeout():
@@ -1345,20 +1404,15 @@ def test_shortened_interval_does_not_extend_timeout():
     assert machine.master_down_s() < 0.04
 
 
-@pytest.mark.parametrize("silence_s", [0.02, 0.024, 0.3, 5.0])
-def test_short_gaps_and_outages_do_not_extend_timeout(silence_s):
-    machine = backup(**FAST)
-    usual = machine.master_down_s()
-    at = follow(machine, 0.1)
-    machine.receive(fast(), at + silence_s)
-    assert machine.master_down_s() == pytest.approx(usual)
-
-
-def test_gap_between_different_masters_does_not_extend_timeout():
-    machine = backup(**FAST)
-    at = follow(machine, 0.1)
-    machine.receive(fast("10.0.0.77"), at + 0.09)
-    assert machine.master_down_s() < 0.04
+@pytest.mark.parametrize(("adverts", "usual_s"), [(1, 0.015), (3, 0.025), (5, 0.045)])
+def test_only_late_advert_of_same_master_extends_timeout(adverts, usual_s):
+    heartbeat = msgspec.structs.replace(fast(), from_heartbeat=True)
+    cases = [(fast(), usual_s + 0.001), (fast(), usual_s - 0.001), (fast(), 0.251), (fast(LOW), 0.09), (heartbeat, 0.09)]
+    for number, (given, gap_s) in enumerate(cases):
+        machine = backup(**FAST, down_timer_adverts=adverts)
+        usual = machine.master_down_s()
+        incidents = machine.receive(given, follow(machine, 0.1) + gap_s)
+        assert (len(incidents), machine.master_down_s() > usual) == (number == 0, number == 0)
 
 
 def test_gap_does_not_extend_timeout_with_longer_intervals():
