@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from relevo.model.service_table import ConnectionFilter, DeleteService
-from tests.ebpf.packets import Director
+from tests.ebpf.packets import Director, clear_array
 from tests.ebpf.rig import Network, Plane, running
 
 
@@ -44,3 +44,4 @@ def plane(loaded: Plane) -> Iterator[Plane]:
     yield loaded
     loaded.apply(*(DeleteService(state.service.key) for state in loaded.observe()))
     loaded.drop(ConnectionFilter())
+    clear_array(loaded.plane.open()[0].maps["neighbours"])  # the next test may begin before a cached MTU expires

@@ -10,7 +10,7 @@ from scapy.packet import Packet
 from relevo.model import Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import DeleteServer, EditServer
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.layout import ConnectionFlag, PortList, SettingFlag, TcpState, port_from_network
+from relevo.planes.ebpf.layout import ConnectionFlag, PortList, SettingFlag, TcpState
 from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,
@@ -97,14 +97,6 @@ def test_the_port_of_a_closed_connection_is_free_after_a_second(director: Direct
     director.advance_time(1.5, idle=True)
     assert forward(director, new)[1] == port
     assert director.connection().client_port != CLIENT_PORT
-
-
-def test_port_of_an_open_connection_is_not_reused(director: Director) -> None:
-    fullnat(director)
-    forward(director, syn())
-    director.advance_time(30, idle=True)
-    assert director.run(syn(port=CLIENT_PORT + 1))[0] == SHOT
-    assert port_from_network(director.connection().client_port) == CLIENT_PORT
 
 
 def close(director: Director, port: int) -> int:

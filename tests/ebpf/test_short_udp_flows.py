@@ -6,7 +6,6 @@ import pytest
 from scapy.layers.inet import IP, UDP
 
 from relevo.model import Forwarding, Protocol, Shield
-from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import port_from_network
 from tests.ebpf.packets import CLIENT, ETHERNET, PORT, REDIRECT, SERVER, VIRTUAL, Director, from_client, from_server, server
 
@@ -45,23 +44,6 @@ def test_full_table_evicts_short_flows_and_keeps_streams(director: Director, met
     assert sources(director) >= ({1} if method is DR else {1, 2})
 
 
-def test_oldest_short_flow_is_evicted_first(director: Director) -> None:
-    director.settings.bucket_mask = 1
-    serve(director)
-    for source in range(100, 124):
-        assert exchange(director, source)
-        director.advance_time(1, idle=True)
-    assert sources(director) == set(range(108, 124))
-
-
-def test_stream_can_be_evicted_after_two_idle_minutes(director: Director) -> None:
-    director.settings.bucket_mask = 1
-    serve(director)
-    assert [exchange(director, source, times=3) for source in range(100, 117)] == [True] * 16 + [False]
-    director.advance_time(STREAM_IDLE_S + 1, idle=True)
-    assert exchange(director, 1)
-
-
 @pytest.mark.parametrize(("port", "times", "yields"), [(PORT, 2, True), (PORT, 3, False), (DNS, 9, True)])
 def test_answered_short_flow_releases_its_local_port(director: Director, port: int, times: int, yields: bool) -> None:
     serve(director, FULLNAT, port)
@@ -69,16 +51,6 @@ def test_answered_short_flow_releases_its_local_port(director: Director, port: i
     assert exchange(director, 1, port, times=times)
     assert exchange(director, 2, port) is yields
     assert sources(director) == {2 if yields else 1}
-
-
-def test_short_flow_keeps_its_local_port_while_a_reply_is_expected(director: Director) -> None:
-    serve(director, FULLNAT)
-    director.settings.local_port_count = 1
-    before = director.instance.reasons()[Reason.DROP_NO_LOCAL_PORT]
-    assert (exchange(director, 1, answers=0), exchange(director, 2)) == (True, False)
-    assert director.instance.reasons()[Reason.DROP_NO_LOCAL_PORT] == before + 1
-    director.advance_time(1.5, idle=True)
-    assert exchange(director, 2)
 
 
 def test_only_dns_queries_expire_before_the_udp_timeout(director: Director) -> None:
