@@ -125,6 +125,17 @@ def test_link_failure_of_master_is_detected_by_heartbeat_content_or_timeout(cabl
     assert cluster.run(within_s) == "b"
 
 
+@pytest.mark.parametrize("event", ["stop", "crash"])
+def test_lost_announcement_of_early_takeover_is_repeated_at_vrrp_timeout(event):
+    cluster = Cluster(cable=True, instance="garp_master_delay 0")
+    cluster.lan.island = {"a", "b", "router"}  # the clients are behind a trunk that is down
+    cluster.lan.vrrp_blocked.add("a")
+    getattr(cluster.hosts["a"], event)()
+    assert (cluster.run(1.5), cluster.lan.arp_cache[VIP]) == ("b", "a")
+    cluster.lan.island = set()
+    assert (cluster.run(2.2), cluster.lan.arp_cache[VIP]) == ("b", "b")
+
+
 def test_killed_daemon_causes_fast_failover_although_its_kernel_answers():
     cluster = Cluster()
     cluster.hosts["a"].crash()

@@ -57,6 +57,7 @@ class HeartbeatFailover:
         self._fast_adverts = FastAdverts(context)
         self._numbers: dict[str, int] = {}  # of the instances that heartbeats cover
         self._bidirectional: dict[str, float] = {}  # since when, by peer
+        self._vrrp_takeover_at: dict[str, float] = {}  # by instance whose wait was shortened: when VRRP alone would take over
         self._is_enabled = False
         self._stale_until = -math.inf  # until then, the peers' statuses may predate a stall of this node
         # From the last evaluation:
@@ -150,9 +151,11 @@ class HeartbeatFailover:
             silence = f"{now - other.peer.silent_since:.3g} s"
             why = Reason(Why.MASTER_TIMED_OUT, (other.status.source, silence, Reason(Why.TIMEOUT_CAUSE_UNKNOWN)))
             effects += self._routers.feed(other.router, vrrp.EarlyTakeover(why), now)
+            self._record_shortened_wait(other)
 
         self._advertising = [other for other in others if other.is_master and now < other.overdue_at]
         self._correct_arp_caches(others, now)
+        self._repeat_early_announcements(now)
         return effects + self._publish(now)
 
     def _set_faults(self, isolated_from: list[PeerInstance], now: float) -> None:
@@ -206,6 +209,7 @@ class HeartbeatFailover:
             if other.peer.is_on_time and is_followed and ((has_resigned and not is_known and may_be_first) or has_restarted):
                 effects += self._substitute_advert(other, PRIORITY_STOP, now)
                 self._resigned.add(other.key)
+                self._record_shortened_wait(other)
             elif other.key in self._resigned and other.status.priority:
                 self._resigned.remove(other.key)
                 if machine.state is State.MASTER and not other.status.master:  # the first announcement may have been lost too
@@ -219,6 +223,20 @@ class HeartbeatFailover:
         addresses = tuple(virtual.address for virtual in instance.addresses)
         advert = Advert(instance.version, instance.virtual_router_id, priority, router.machine.master_interval_s, addresses)
         return self._routers.feed(router, vrrp.AdvertReceived(advert, other.status.source, from_heartbeat=True), now)
+
+    def _record_shortened_wait(self, other: PeerInstance) -> None:
+        self._vrrp_takeover_at[other.router.instance.name] = other.advert_at + other.router.machine.master_down_s()
+
+    def _repeat_early_announcements(self, now: float) -> None:
+        """Announce the VIPs again when VRRP alone would have: a fault that drops adverts may also drop the first round."""
+        pending, self._vrrp_takeover_at = self._vrrp_takeover_at, {}
+        for name, at in pending.items():
+            if at <= now or (router := self._context.routers.get(name)) is None:
+                continue
+            if router.machine.state is State.MASTER:
+                self._announcements.announce_all(router, router.instance.garp.repeat, at)
+            else:
+                self._vrrp_takeover_at[name] = at
 
     def _correct_arp_caches(self, others: list[PeerInstance], now: float) -> None:
         """Announce the VIPs when a peer that may have taken over is no longer master. Its adverts may never have arrived."""
