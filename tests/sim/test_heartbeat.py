@@ -136,6 +136,14 @@ def test_lost_announcement_of_early_takeover_is_repeated_at_vrrp_timeout(event):
     assert (cluster.run(2.2), cluster.lan.arp_cache[VIP]) == ("b", "b")
 
 
+@pytest.mark.parametrize("after_s", [0.0, 0.03, 0.06, 0.09])
+def test_queue_of_300_ms_does_not_cost_the_quorum(after_s):
+    cluster = Cluster((150, 100, 50), more="no_quorum_policy yield")
+    cluster.run(after_s)
+    cluster.lan.delays_s["a"] = 0.3
+    assert (cluster.run(2.0), cluster.takeovers(), cluster.none_s) == ("a", 0, 0)
+
+
 def test_killed_daemon_causes_fast_failover_although_its_kernel_answers():
     cluster = Cluster()
     cluster.hosts["a"].crash()

@@ -7,13 +7,14 @@ from typing import Final
 
 from relevo.fsm.base import NextUpdate
 from relevo.fsm.faults import Fault, FaultKind
-from relevo.fsm.heartbeat import DOUBTED_AFTER_S
-from relevo.model.configuration import HEARTBEAT_TIMEOUT_S
+from relevo.fsm.heartbeat import DOUBTED_AFTER_S, LOST_AFTER_S, POLL_INTERVAL_S
 from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
 from relevo.node.vrrp.shared_context import VrrpContext
 
 STARTUP_GRACE_S: Final = 0.5
 """Seconds that nodes get to exchange heartbeats after a start or a reload."""
+MIN_TIMEOUT_S: Final = LOST_AFTER_S - POLL_INTERVAL_S
+"""Just before a peer can declare this node lost. A queue that causes no takeover must not cost the quorum either."""
 
 
 class Quorum:
@@ -60,4 +61,4 @@ class Quorum:
         configuration = self._context.configuration
         intervals = (instance.advert_interval_s for instance in configuration.vrrp_instances)
         times = (min(configuration.directors.detection_s(interval_s), 2 * interval_s) for interval_s in intervals)
-        return max(HEARTBEAT_TIMEOUT_S, min(times, default=0.0))
+        return max(MIN_TIMEOUT_S, min(times, default=0.0))
