@@ -6,11 +6,33 @@ import pytest
 
 from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
 from relevo.node.vrrp.heartbeat.fencing import Fencing
+from tests.difference_usage import DifferenceUsage
+from tests.heartbeat_trade_offs.rules import TradeOff
 from tests.scale import seeds, sized
-from tests.sim.heartbeat_differential.compare import compare
+from tests.sim.heartbeat_differential.compare import compare, compare_results
 
 SEEDS = seeds(30, 3000)
 PARTS = sized(2, 30)
+LIMITS = {
+    TradeOff.EARLY_TAKEOVER: 0.025,
+    TradeOff.ISOLATED_NODE: 0.007,
+    TradeOff.SECOND_FAULT: 0.025,
+    TradeOff.USEFUL_MOVE: 0.008,
+    TradeOff.NO_QUORUM: 0.012,
+    TradeOff.PARTITION: 0.012,
+    TradeOff.FENCING_WAIT: 0.035,
+    TradeOff.FENCED_NODE: 0.008,
+}
+EXAMPLES = {
+    751808: TradeOff.EARLY_TAKEOVER,  # the heartbeat link fails while the client network has a queue
+    424: TradeOff.ISOLATED_NODE,
+    719480: TradeOff.SECOND_FAULT,  # the master's port sends but does not receive
+    753935: TradeOff.USEFUL_MOVE,  # a flapping link
+    201: TradeOff.NO_QUORUM,
+    330: TradeOff.PARTITION,
+    15: TradeOff.FENCING_WAIT,
+    155: TradeOff.FENCED_NODE,
+}
 REGRESSIONS = {
     608827: "paused backup with outdated heartbeats",
     700901: "master returns as backup before it is fenced",
@@ -21,14 +43,31 @@ REGRESSIONS = {
     715832: "master crashes while the backup is isolated",
     731485: "gratuitous ARP of the interim master arrives after its correction",
     742130: "advert arrives between the last heartbeat and a short outage",
+    757196: "gratuitous ARP of an early takeover is lost on a trunk",
 }
 
 
 @pytest.mark.parametrize("part", range(PARTS))
-def test_heartbeats_are_never_worse_than_vrrp(part):
+def test_heartbeats_are_never_worse_than_vrrp(part, check_usage):
+    usage = DifferenceUsage("heartbeat", LIMITS)
     for seed in SEEDS[part::PARTS]:
         comparison = compare(seed)
         assert not comparison.differences, f"seed {seed}: {comparison.report()}"
+        usage.add_case(comparison.trade_offs)
+    check_usage(usage)
+
+
+@pytest.mark.parametrize("seed", EXAMPLES)
+def test_trade_off_allows_its_cost_but_no_outage_after_the_recovery(seed):
+    scenario, plain, heartbeats, differences, trade_offs = compare(seed)
+    assert not differences
+    assert EXAMPLES[seed] in trade_offs
+    run, user = heartbeats.run, ("0host0", "V")
+    # The client loses what it has gained over VRRP, and the last master-down time of the run.
+    kept = [node and other for node, other in zip(run.responders[user], plain.run.responders[user], strict=False)]
+    ticks = round((scenario.master_down_s + 2.0) / run.tick_s)
+    run.responders[user] = kept[:-ticks] + [""] * ticks
+    assert "without service" in " ".join(compare_results(scenario, plain, heartbeats).differences)
 
 
 @pytest.mark.parametrize("seed", REGRESSIONS, ids=REGRESSIONS.get)

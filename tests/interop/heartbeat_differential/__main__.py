@@ -8,10 +8,9 @@ import sys
 from collections import Counter
 from pathlib import Path
 
+from tests.heartbeat_trade_offs.rules import TradeOff
 from tests.interop.config_differential.__main__ import seeds
-from tests.interop.heartbeat_differential.compare import TRADE_OFFS
 from tests.interop.heartbeat_differential.run_seeds import SOURCE, Trial, run_trials
-from tests.interop.heartbeat_differential.scenario import generate
 
 
 def main() -> int:
@@ -39,9 +38,7 @@ def _summary(trials: list[Trial]) -> str:
         f"{len(trials)} seeds: "
         + ", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("not worse", "worse", "not confirmed", "inconclusive"))
         + f"; {sum(trial.discarded for trial in trials)} runs were repeated because of host load"
-        + f"\n{sum(result.compared for result in results)} of {sum(len(generate(trial.seed).episodes) for trial in trials)} "
-        + "episodes began in the same state and were compared\nseeds that needed a trade-off: "
-        + ", ".join(f"{name} {trade_offs[name]}" for name in TRADE_OFFS)
+        + "".join(f"\n{trade_offs[name]:6} {name}" for name in TradeOff)
     )
 
 

@@ -75,6 +75,14 @@ class Network:
         one, two = self.ports.get((host, link)), self.ports.get((other, link))
         return bool(one and two) and self._delay_s(one, two, content) + self._delay_s(two, one, content) < math.inf
 
+    def gets_arp_reply(self, node: str, host: str, content: str = "") -> bool:
+        """Return whether a node's request for a client's address gets a reply, which may come from the node's switch."""
+        if self._scenario.arp != "suppression" or host not in self._scenario.clients:
+            return self.reaches(node, host, content=content)
+        port = self.ports[node, "eth0"]
+        switch = Port(f"switch{port.switch}", port.vlan)
+        return self._delay_s(port, switch, content) + self._delay_s(switch, port, content) < math.inf
+
     def delay_to_peer_s(self, node: str, link: str, content: str = "") -> float:
         """Return the delay of a packet from a node to its peer, which is infinite if the packet is dropped."""
         sender, receiver = self.ports[node, link], self.ports[PEER[node], link]

@@ -26,6 +26,7 @@ from bench.measure import process_tree
 from relevo.host.network.addresses import AddressTable
 from relevo.lab.namespaces import NetworkNamespaces, mount_private_bpffs
 from tests.conftest import program
+from tests.heartbeat_trade_offs.runs import Connectivity, State
 from tests.interop.heartbeat_differential.clients import Client, Experience, Service
 from tests.interop.heartbeat_differential.network import Network
 from tests.interop.heartbeat_differential.scenario import FENCE_S, NODES, NUMBER, PEER, Fault, Scenario
@@ -47,26 +48,10 @@ FENCE_SCRIPTS = {"works": f'echo "$1" >"$0.fifo"; sleep {FENCE_S + 0.1}', "fails
 
 
 @dataclass
-class Sample:
-    """The holders of each VIP, and the state of the network as the injected faults define it."""
-
-    holders: dict[str, str]
-    message_delay_s: dict[str, float]
-    """By node: the delay of its fastest advert or heartbeat to the peer."""
-    path_delay_s: dict[str, float]
-    """By node: the same, but a reply of its kernel to ARP also counts."""
-    reaches: set[tuple[str, str, str]]
-    """Each client with a node whose service it can use, and their link."""
-    reaches_witness: set[str]
-    has_quorum: set[str]
-    powered: set[str]
-
-
-@dataclass
 class Record:
     """The observations of one run. ``max_delay_s`` is the longest scheduling delay of the test process."""
 
-    samples: list[Sample] = field(default_factory=list)
+    samples: list[State] = field(default_factory=list)
     episodes: list[range] = field(default_factory=list)
     clients: dict[tuple[str, str], Experience] = field(default_factory=dict)
     """By client and VIP."""
@@ -107,6 +92,7 @@ class _RealPair:
         self._daemons: dict[str, subprocess.Popen[bytes]] = {}
         self._stalled: set[str] = set()
         self._powered = set(NODES)
+        self._knows_clients = set(NODES * (not scenario.idle and scenario.transport != "routed"))  # has them in its ARP cache
         self._started_at = time.time()
         stack.callback(lambda: [self._kill(node) for node in NODES])
 
@@ -124,6 +110,7 @@ class _RealPair:
                 await asyncio.wait_for(self._network.advert_sent.wait(), scenario.master_down_s)
             await asyncio.sleep(scenario.phase * scenario.advert_s)
             first = len(record.samples)
+            self._knows_clients.update(*self._holders().values())
             await asyncio.gather(*map(self._inject, episode))
             await asyncio.sleep(FENCE_S * bool(scenario.fence))
             await asyncio.gather(*map(self._start, NODES))  # a fenced node boots
@@ -197,29 +184,30 @@ class _RealPair:
         vips = (instance.vip for instance in self._scenario.instances)
         return {vip: "".join(node for node in NODES if vip in self._addresses[node]) for vip in vips}
 
-    def _sample(self) -> Sample:
+    def _sample(self) -> State:
         scenario, network = self._scenario, self._network
         renumbered = any(fault.kind == "address" for fault in network.faults)
         clients = [(host, link) for host, link in network.ports if host not in NODES]
-        working = [node for node in NODES if not self._services[node].is_broken]
+        working = {node for node in NODES if not self._services[node].is_broken}
         reaches = {(host, node, link) for host, link in clients for node in working if network.reaches(host, node, link)}
         content = "witness" if scenario.witness else ""
-        witnessed = {node for node in NODES for host in scenario.witnesses if network.reaches(node, host, content=content)}
-        sample = Sample(self._holders(), {}, {}, reaches, witnessed, witnessed - self._stalled, set(self._powered))
-        for node in NODES:
-            heartbeat_s = network.delay_to_peer_s(node, scenario.heartbeat_link, "heartbeats")
-            advert_s = network.delay_to_peer_s(node, scenario.advert_link(), "adverts")
-            arp_s = network.delay_to_peer_s(node, "eth0") + network.delay_to_peer_s(PEER[node], "eth0")
-            if renumbered:  # the peer still uses the old address
-                heartbeat_s = math.inf if scenario.heartbeat_link == "eth0" else heartbeat_s
-                advert_s, arp_s = math.inf if scenario.transport in ("unicast", "routed") else advert_s, math.inf
-            if node not in self._daemons or node in self._stalled:
-                heartbeat_s = advert_s = math.inf
-            sample.message_delay_s[node] = min(heartbeat_s, advert_s)
-            sample.path_delay_s[node] = min(heartbeat_s, advert_s, arp_s if node in self._daemons else math.inf)
-            if heartbeat_s < math.inf and PEER[node] not in self._stalled:
-                sample.has_quorum.add(PEER[node])
-        return sample
+        witnessed = {node for node in NODES for host in scenario.witnesses if network.gets_arp_reply(node, host, content)}
+        with_neighbour = {node for node in self._knows_clients for host in scenario.clients if network.gets_arp_reply(node, host)}
+        running = self._daemons.keys() - self._stalled
+        state = Connectivity(reaches, witnessed, with_neighbour, running & working, {}, {}, {})
+        for node, peer in PEER.items():
+            # After a node's address has changed, its peer still uses the old one.
+            sends = node in running and not (renumbered and scenario.heartbeat_link == "eth0")
+            delay_s = network.delay_to_peer_s(node, scenario.heartbeat_link, "heartbeats")
+            state.heartbeat_s[node, peer] = delay_s if sends else math.inf
+            for link in {instance.link for instance in scenario.instances}:
+                is_moved = renumbered and link == "eth0"
+                sends = node in running and not (is_moved and scenario.transport in ("unicast", "routed"))
+                delay_s = network.delay_to_peer_s(node, scenario.advert_link(link), "adverts")
+                state.advert_s[node, peer, link] = delay_s if sends else math.inf
+                delay_s = network.delay_to_peer_s(node, link) + network.delay_to_peer_s(peer, link)
+                state.arp_s[node, peer, link] = delay_s if node in self._daemons and not is_moved else math.inf
+        return State(len(self._record.samples) * TICK_S, self._holders(), state)
 
     def _when_readable(self, descriptor: int, read: Callable[[], None]) -> None:
         self._loop.add_reader(descriptor, read)

@@ -10,7 +10,6 @@ counts = Counter()
 for seed in range(int(first), int(last or first) + 1):
     comparison = compare(seed)
     counts.update(["scenarios", *(["worse"] if comparison.differences else comparison.trade_offs)])
-    counts["shorter outage"] += comparison.heartbeats.outage_s.total() < comparison.plain.outage_s.total() - 1.0
     if not last:
         sys.stdout.write(f"{comparison.report()}\n")
     elif comparison.differences:

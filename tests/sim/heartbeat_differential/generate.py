@@ -14,7 +14,7 @@ import msgspec
 from relevo.sim.fault_events import DAEMON_FAULTS, Event, Fault
 
 PRIORITIES = {"a": 150, "b": 100, "c": 50}
-SCRIPT_TIMEOUT_S = 3.0
+FENCE_S, SCRIPT_TIMEOUT_S = 1.0, 3.0
 
 
 class MoreFaults(enum.StrEnum):

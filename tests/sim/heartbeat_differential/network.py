@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from functools import partial
+from itertools import permutations
 from random import Random
 
 from msgspec.structs import replace
@@ -13,7 +15,8 @@ from relevo.sim.cluster_description import Cluster, Interface, Node
 from relevo.sim.fault_events import DAEMON_FAULTS, Event, Fault
 from relevo.sim.fault_injection import SimulatedCluster
 from relevo.sim.lan import Member
-from tests.sim.heartbeat_differential.generate import SCRIPT_TIMEOUT_S, MoreFaults, Scenario
+from tests.heartbeat_trade_offs.runs import Connectivity
+from tests.sim.heartbeat_differential.generate import FENCE_S, SCRIPT_TIMEOUT_S, MoreFaults, Scenario
 
 GATEWAY, WRONG_GATEWAY = "10.0.0.254", "10.0.0.253"
 QUEUE_GROWTH = 0.3
@@ -61,9 +64,10 @@ class Network(SimulatedCluster):
         self._neighbours = [*self.routers, *self.clients, *proxies]
         self.simulation.hosts.update({neighbour.name: neighbour for neighbour in self._neighbours})
         self.simulation.send_advert = partial(self._send_advert, self.simulation.send_advert, seed)
-        self.powered_off: set[str] = set()
+        self.powered_off: dict[str, float] = {}  # the fenced nodes, and since when
+        self.on_change = lambda: None  # called after ``connectivity`` may have changed
         for node, host in self.hosts.items():
-            host.fence, host.fence_s = self._run_fence_script, SCRIPT_TIMEOUT_S if scenario.fence == "hangs" else 1.0
+            host.fence, host.fence_s = self._run_fence_script, SCRIPT_TIMEOUT_S if scenario.fence == "hangs" else FENCE_S
             for link in scenario.links:
                 gateways = {"gateway": (GATEWAY,), "wrong": (WRONG_GATEWAY,), "none": ()}[scenario.default_route]
                 known = tuple(client.addresses[0] for client in self.known_clients(node, link))
@@ -76,6 +80,44 @@ class Network(SimulatedCluster):
         """Whether packets pass in both directions between a node and a neighbour."""
         lan, link = self.simulation.segments[neighbour.link], self.hosts[node].kernel.links[neighbour.link]
         return link.up and lan.connects(node, neighbour.name) and lan.connects(neighbour.name, node)
+
+    def connectivity(self) -> Connectivity:
+        scenario, faults = self.scenario, {(event.node, event.trouble) for event in self.active_faults}
+
+        def without(*kinds) -> set[str]:
+            return {node for node in self.hosts if node not in self.powered_off and all((node, k) not in faults for k in kinds)}
+
+        with_daemon = without(Fault.CRASH, Fault.KILL, Fault.STOP, Fault.PAUSE)
+        running, powered = with_daemon & without(MoreFaults.STALL), without(Fault.CRASH, Fault.PAUSE)
+        pairs = [(other, node) for other in (*self.routers, *self.clients) for node in powered if self.connected(node, other)]
+        has_witness = (scenario.default_route if scenario.witness == "none" else scenario.witness) == "gateway"
+        failed = {
+            e.node for e in self.active_faults if e.trouble in (Fault.LINK_DOWN, MoreFaults.OWN_ADDRESS) and e.subject != "cable"
+        }
+        state = Connectivity(
+            {(other.name, node, other.link) for other, node in pairs},
+            {node for other, node in pairs if has_witness and other in self.routers},
+            {node for other, node in pairs if other in self.known_clients(node, "eth0")},
+            (running & without(Fault.CHECK_FAILS) if scenario.layout == "group" else running) - failed,
+            *({}, {}, {}),
+        )
+        for sender, receiver in permutations(self.hosts, 2):
+            passes = sender in running and not self.hosts[receiver].heartbeats.filtered
+            delay_s = self._delay_s(sender, receiver, "cable" if scenario.dedicated_link else "eth0")
+            state.heartbeat_s[sender, receiver] = delay_s if passes else math.inf
+            for link in scenario.links:
+                delay_s, back_s = self._delay_s(sender, receiver, link), self._delay_s(receiver, sender, link)
+                passes = sender in running and self.simulation.segments[link].carries_adverts(sender, receiver)
+                state.advert_s[sender, receiver, link] = delay_s if passes else math.inf
+                state.arp_s[sender, receiver, link] = delay_s + back_s if sender in with_daemon else math.inf
+        return state
+
+    def _delay_s(self, sender: str, receiver: str, link: str) -> float:
+        lan = self.simulation.segment(link)
+        ends = ((self.hosts[node], self.scenario.address(node, link)) for node in (sender, receiver))
+        if lan.connects(sender, receiver) and all(host.kernel.links[link].up and host.has(own) for host, own in ends):
+            return lan.delays_s.get(sender, 0.0) + lan.delays_in_s.get(receiver, 0.0)
+        return math.inf
 
     def _send_advert(self, send, seed, sender, segment, *packet) -> None:
         """Draw the loss of adverts from the time, so that both runs of a scenario lose the same ones."""
@@ -94,8 +136,9 @@ class Network(SimulatedCluster):
         if self.scenario.fence != "works":
             return "exit status 1" if self.scenario.fence == "fails" else "timed out"
         node = self.cluster.nodes_by_address()[address]
-        self.powered_off.add(node)
+        self.powered_off.setdefault(node, self.simulation.now)
         self._power_off(node)
+        self.on_change()
         return ""
 
     def _power_off(self, node: str) -> None:
@@ -113,6 +156,7 @@ class Network(SimulatedCluster):
             (self.active_faults.append if begins else self.active_faults.remove)(event)
         else:
             super().apply(event, begins=begins)
+        self.on_change()
 
     def _on_daemon(self, event, begins):
         if event.trouble is not Fault.CRASH:
@@ -153,6 +197,7 @@ class Network(SimulatedCluster):
             self._drain_queue(delays, event)
             return
         delays[event.node] = min(event.amount, delays.get(event.node, 0.0) + QUEUE_GROWTH)
+        self.on_change()
         if delays[event.node] < event.amount:
             self.simulation.at(self.simulation.now + QUEUE_GROWTH, partial(self._fill_queue, delays, event))
 
@@ -161,4 +206,5 @@ class Network(SimulatedCluster):
         active = {(other.node, other.trouble, other.subject) for other in self.active_faults}
         if delays.get(event.node) and (event.node, event.trouble, event.subject) not in active:
             delays[event.node] = max(0.0, delays[event.node] - DRAIN_STEP_S)
+            self.on_change()
             self.simulation.at(self.simulation.now + DRAIN_STEP_S, partial(self._drain_queue, delays, event))
