@@ -198,10 +198,11 @@ def named_groups(root: Fields, keyword_def: Keyword[Any]) -> dict[str, Group]:
     declared: list[Located[Group]] = root.given(keyword_def, [])
     for group in declared:
         name = group.value.name
-        if name in groups:
+        if name in groups and groups[name].members:  # keepalived discards an empty group
             message = f"duplicate {keyword_def.name} '{name}': ignored"
             root.diagnostics.add(Severity.ERROR, group.at.position(1), message, "rename one of the two", keyword_def.name)
-        groups.setdefault(name, group.value)
+        else:
+            groups[name] = group.value
     return groups
 
 

@@ -204,6 +204,12 @@ def test_the_first_of_two_groups_with_one_name_is_used() -> None:
     assert result.configuration.virtual_servers[0].keys == (tcp("192.0.2.9"),)
 
 
+def test_empty_group_does_not_hide_a_later_group_with_its_name() -> None:
+    result = compiled("virtual_server_group G {\n}\n" + group("192.0.2.1 80"))
+    assert messages(result) == ["warning: group 'G' is empty"]
+    assert result.configuration.virtual_servers[0].keys == (tcp("192.0.2.1"),)
+
+
 @pytest.mark.parametrize("method", ["lb_kind TUN", "lvs_method TUN type ipip"])
 def test_mixed_group_is_kept_if_all_servers_use_tunnels(method: str) -> None:
     text = group("192.0.2.1 80\n2001:db8::1 80").replace("protocol TCP\n", f"protocol TCP\n{method}\n")
