@@ -16,6 +16,10 @@ def test_instance_inherits_notify_priority_changes_from_its_group(own: str, expe
     assert instance(own, GROUP).notify_priority_changes is expected
 
 
+def test_empty_group_block_does_not_hide_the_next_one() -> None:
+    assert instance("", GROUP.replace("group {", "group {\n}\ngroup {")).notify_priority_changes
+
+
 @pytest.mark.parametrize(("option", "weight"), [("", 0), ("no_track", 20)])
 def test_an_interface_with_an_address_of_the_instance_has_no_weight(option: str, weight: int) -> None:
     body = f"virtual_ipaddress_excluded {{\n10.0.0.1 dev eth1 {option}\n}}\ntrack_interface {{\neth1 weight 20\n}}"

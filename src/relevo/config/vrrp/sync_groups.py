@@ -20,6 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
+from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import flag, word_list
 from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces, name_of, read_single_word_name
@@ -31,7 +32,18 @@ from relevo.config.vrrp.advanced_keywords import PRIORITY_CHANGES
 from relevo.config.vrrp.keywords import NOTIFY_KEYWORDS, PREEMPT_FAILING, SMTP_ALERT
 from relevo.model import SyncGroup, VrrpInstance, VrrpNotify
 
-MEMBERS: Final = Keyword("group", word_list("INSTANCE"), "names of the VRRP instances in the sync group", repeat=Repeat.FIRST)
+
+def _first_members(first: tuple[str, ...], later: tuple[str, ...], cursor: Cursor) -> tuple[str, ...]:
+    """Keep the first ``group`` block that is not empty, as keepalived does."""
+    if first:
+        message = "duplicate 'group' is ignored: the first occurrence applies, as in keepalived"
+        cursor.warn(message, "remove one of the two", word=0)
+    return first or later
+
+
+MEMBERS: Final = Keyword(
+    "group", word_list("INSTANCE"), "names of the VRRP instances in the sync group", repeat=Repeat.FIRST, merge=_first_members
+)
 
 TRACKING_WEIGHT: Final = Keyword(
     "sync_group_tracking_weight", flag(), "apply the weights of trackers in the member instances of the sync group"
