@@ -315,7 +315,7 @@ _MISSING_VALUE_TOLERATED: Final = """
     vrrp_cpu_affinity checker_cpu_affinity bfd_cpu_affinity vrrp_rx_bufs_policy vrrp_rx_bufs_multiplier kernel_rx_buf_size
     vrrp_netlink_cmd_rcv_bufs vrrp_netlink_monitor_rcv_bufs lvs_netlink_cmd_rcv_bufs lvs_netlink_monitor_rcv_bufs
     process_monitor_rcv_bufs virtualhost status_code regex regex_options regex_min_offset regex_max_offset regex_stack
-    helo_name payload
+    helo_name payload http_protocol
 """
 MISSING_VALUE_TOLERATED: Final = frozenset(_MISSING_VALUE_TOLERATED.split())
 """Keywords whose line keepalived ignores if the value is missing, as happens with an empty template variable.
