@@ -79,6 +79,10 @@ def keepalived_differences(configuration: Configuration) -> Iterator[ModelDiagno
         if script.init_fail:
             message = f"'{script.name}' is treated as failed until its first success; in keepalived, init_fail has no effect"
             yield ModelDiagnostic(Severity.NOTE, message, "", ("vrrp_script", script.name, "init_fail"))
+    for instance in configuration.vrrp_instances:
+        if instance.version == 3 and instance.excluded_addresses and not instance.addresses:
+            message = f"'{instance.name}' has only excluded addresses; with VRRPv3, keepalived 2.2.7 requires a virtual_ipaddress"
+            yield ModelDiagnostic(Severity.NOTE, message, "", ("vrrp_instance", instance.name), "vrrp_instance")
     for service in configuration.virtual_servers:
         for message in _service_differences(service):
             yield ModelDiagnostic(Severity.NOTE, message, "", ("virtual_server", service.name), "virtual_server")
