@@ -8,18 +8,25 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from relevo.config import PositionIndex, compile_text
+from relevo.config import Compiled, PositionIndex, compile_text
+from relevo.config.text.diagnostics import Diagnostic, Severity
 from relevo.config.text.macro_definitions import HostEnvironment
 from relevo.config.tools.lint import keepalived_differences
-from relevo.daemon.config.compile_file import blocking_error
+from relevo.daemon.config.check_host import HostChecks
+from relevo.daemon.config.compile_file import BLOCKING
+from relevo.daemon.config.list_references import sync_path
 from relevo.non_utf8 import decode_lossless
+from tests.difference_usage import DifferenceUsage
 from tests.interop.config_differential import keepalived_values as theirs
 from tests.interop.config_differential import relevo_values as ours
-from tests.interop.config_differential.keepalived import FILE, HOST, Keepalived
-from tests.interop.config_differential.known_differences import KNOWN_DIFFERENCES
+from tests.interop.config_differential.equivalent_file import EquivalentFile
+from tests.interop.config_differential.keepalived import FILE, HOST, Keepalived, ParseResult
+from tests.interop.config_differential.known_differences import KNOWN_DIFFERENCES, MISSING_VALUE
 
 _UNUSED: Final = ("vrrp_script", "track_file", "vrrp_track_process")
 """Trackers that Relevo's model omits when unused. A wrongly omitted one still shows in the lists of tracked objects."""
+REFUSED: Final = "refused by keepalived and reported by Relevo"
+"""The outcome for a file that keepalived does not run even after the known differences rewrote it."""
 
 
 class Difference(NamedTuple):
@@ -39,35 +46,84 @@ class Difference(NamedTuple):
         return f"{' '.join(self.path)}: {self.label}: keepalived has {self.theirs!r}, Relevo has {self.ours!r}"
 
 
-class Comparison(NamedTuple):
-    """Result for one file: the number of values compared and both programs' messages. ``diagnostics`` include the line index."""
+class FileResult(NamedTuple):
+    """The comparison of one file. ``rows`` are the known differences that applied, and ``rewritten`` is keepalived's file."""
 
+    lines: list[str]
+    rewritten: list[str]
+    rows: list[str]
     values: int
     differences: list[Difference]
     messages: list[str]
-    diagnostics: list[tuple[int, str]]
+    diagnostics: list[Diagnostic]
 
 
-def compare(keepalived: Keepalived, lines: list[str]) -> Comparison | None:
-    """Compare a file without modifying it. Return ``None`` if keepalived would not run with it."""
-    text = "".join(f"{line}\n" for line in lines)
-    parsed = keepalived.read(text)
-    if not parsed.runs:
-        return None
+def compare(keepalived: Keepalived, lines: list[str]) -> FileResult:
+    """Compare Relevo's values for a file with keepalived's values for the same file after the known differences rewrote it."""
+    parsed = keepalived.read(_text(lines))
+    compiled = _check_file()
+    diagnostics = compiled.diagnostics.in_order()
+    file, rows, ran, messages = EquivalentFile(lines), [], parsed.runs, list(parsed.messages)
+    expected = _expected(parsed, file)
+    for known in KNOWN_DIFFERENCES:
+        if not re.search(known.keepalived_message, "\n".join(parsed.messages)):
+            continue
+        before, corrections = list(file.lines), len(file.corrections)
+        for cause in known.causes(file, diagnostics):
+            known.rewrite(file, cause)
+        if file.lines != before:
+            parsed = keepalived.read(_text(file.lines))
+            messages += parsed.messages
+        elif len(file.corrections) == corrections:
+            continue
+        if expected != (expected := _expected(parsed, file)) or known.diagnostic == MISSING_VALUE:
+            rows.append(known.row)
+    file.cleanup.close()
+    actual = ours.objects(compiled.configuration)
+    if parsed.runs:
+        differences = [*_differences(expected, actual), *_wrong_rejections(diagnostics, expected, messages)]
+    else:
+        is_reported = any(diagnostic.severity is not Severity.NOTE for diagnostic in diagnostics)
+        differences = [] if is_reported and not ran else [Difference(("file",), "runs", False, True)]
+    values = sum(len(actual[path]) for path in actual.keys() & expected.keys())
+    return FileResult(lines, file.lines, rows, values, differences, parsed.messages, diagnostics)
+
+
+def _text(lines: list[str]) -> str:
+    return "".join(f"{line}\n" for line in lines)
+
+
+def _check_file() -> Compiled:
+    """Compile the file, and add the diagnostics of ``relevo check`` about keepalived, interfaces and scripts."""
     positions = PositionIndex()
     compiled = compile_text(
         decode_lossless(FILE.read_bytes()), FILE.name, positions=positions, environment=HostEnvironment(config_id=HOST)
     )
-    for remark in keepalived_differences(compiled.configuration):
+    host = HostChecks(compiled.configuration, sync_path(compiled.configuration, positions))
+    host._check_interfaces()
+    host._check_scripts()
+    for remark in (*keepalived_differences(compiled.configuration), *host.diagnostics):
         remark.add_to(compiled.diagnostics, positions, FILE.name)
-    diagnostics = [(diagnostic.position.line - 1, diagnostic.message) for diagnostic in compiled.diagnostics.in_order()]
-    expected, actual = theirs.objects(parsed.dump), ours.objects(compiled.configuration)
-    if (problem := blocking_error(compiled, strict=False)) and any(
-        path[0].startswith(("vrrp_i", "virtual")) for path in expected
-    ):
-        return Comparison(1, [Difference(("file",), "refused", False, problem)], parsed.messages, diagnostics)
-    values = sum(len(actual[path]) for path in actual.keys() & expected.keys())
-    return Comparison(values, list(_differences(expected, actual)), parsed.messages, diagnostics)
+    return compiled
+
+
+def _expected(parsed: ParseResult, file: EquivalentFile) -> theirs.Objects:
+    objects = theirs.objects(parsed.dump) if parsed.runs else {}
+    for correct in file.corrections:
+        correct(objects)
+    return objects
+
+
+def _wrong_rejections(diagnostics: list[Diagnostic], expected: theirs.Objects, messages: list[str]) -> Iterator[Difference]:
+    """Yield each diagnostic that prevents a start, unless it is documented or keepalived rejects the same keyword."""
+    is_empty = not any(path[0] in ("vrrp_instance", "virtual_server") for path in expected)
+    shared = re.findall(r"starting `(\w+)` is missing a parameter", "\n".join(messages))
+    allowed = "|".join([MISSING_VALUE, *(f"'{keyword}' needs .*" for keyword in shared), *["nothing to run: .*"] * is_empty])
+    for diagnostic in diagnostics:
+        if diagnostic.severity in BLOCKING and not re.fullmatch(allowed, diagnostic.message):
+            yield Difference(("file",), "refused", False, diagnostic.message)
+        elif diagnostic.severity not in BLOCKING and re.fullmatch(MISSING_VALUE, diagnostic.message):
+            yield Difference(("file",), "not refused", False, diagnostic.message)
 
 
 def _differences(expected: theirs.Objects, actual: theirs.Objects) -> Iterator[Difference]:
@@ -77,39 +133,8 @@ def _differences(expected: theirs.Objects, actual: theirs.Objects) -> Iterator[D
             for label, value in actual[path].items():
                 if (expected[path].get(label) or None) != (value or None):  # the dump omits values that are 0, off or empty
                     yield Difference(path, label, expected[path].get(label), value)
-        elif path[0] not in _UNUSED and (len(path) <= 2 or path[:-2] in both):
+        elif (path in actual or path[0] not in _UNUSED) and (len(path) <= 2 or path[:-2] in both):
             yield Difference(path, "declared", path in expected, path in actual)
-
-
-class FileResult(NamedTuple):
-    """The lines that remain after removing the causes of the known differences in ``rows``, and their comparison."""
-
-    lines: list[str]
-    rows: list[str]
-    comparison: Comparison | None
-
-    @property
-    def differences(self) -> list[Difference]:
-        return self.comparison.differences if self.comparison else []
-
-
-def compare_ignoring_known(keepalived: Keepalived, lines: list[str]) -> FileResult:
-    """Compare a file. While it differs, remove the lines that cause known differences, one difference at a time."""
-    rows: list[str] = []
-    while (comparison := compare(keepalived, lines)) and comparison.differences:
-        for known in KNOWN_DIFFERENCES:
-            matches = any(re.search(known.difference, str(difference)) for difference in comparison.differences)
-            applies = matches and known.is_reported(comparison.diagnostics)
-            causes = known.causes(lines, comparison.messages, comparison.diagnostics) if applies else ()
-            if removed := {index for cause in causes if 0 <= cause < len(lines) for index in _extent(lines, cause)}:
-                if known.skips_file:
-                    return FileResult(lines, [*rows, known.row], None)
-                lines = [line for index, line in enumerate(lines) if index not in removed]
-                rows.append(known.row)
-                break
-        else:
-            break
-    return FileResult(lines, rows, comparison)
 
 
 def _extent(lines: list[str], start: int) -> range:
@@ -125,14 +150,14 @@ def _extent(lines: list[str], start: int) -> range:
 
 def shrink(keepalived: Keepalived, lines: list[str], kind: str) -> FileResult:
     """Shrink a file until removing any further line or block would lose the difference of this kind."""
-    smallest = compare_ignoring_known(keepalived, lines)
+    smallest = compare(keepalived, lines)
     size = None
     while size != (size := len(smallest.lines)):
         start = 0
         while start < len(lines := smallest.lines):
             shorter = lines[:start] + lines[_extent(lines, start).stop :]
             # Keep lone braces: without them, the same value would differ for an unrelated reason.
-            result = None if re.match(r"\s*[{}]", lines[start]) else compare_ignoring_known(keepalived, shorter)
+            result = None if re.match(r"\s*[{}]", lines[start]) else compare(keepalived, shorter)
             if result and any(difference.kind == kind for difference in result.differences):
                 smallest = result
             else:
@@ -144,30 +169,31 @@ def shrink(keepalived: Keepalived, lines: list[str], kind: str) -> FileResult:
 class Report:
     """Results for many files. ``unexpected`` holds the first file, shrunk, for each kind of unexpected difference."""
 
+    usage: DifferenceUsage
     outcomes: Counter[str] = field(default_factory=Counter)
     values: int = 0
-    rows: Counter[str] = field(default_factory=Counter)
     unexpected: dict[str, tuple[str, FileResult]] = field(default_factory=dict)
 
     def __str__(self) -> str:
         outcomes = ", ".join(f"{count} {outcome}" for outcome, count in self.outcomes.most_common())
         lines = [f"{self.outcomes.total()} files, {self.values} values: {outcomes}"]
-        lines += [f"{count:7} {row}" for row, count in self.rows.most_common()]
+        lines += [f"{count:7} {row}" for row, count in self.usage.applied.most_common()]
         for name, result in self.unexpected.values():
-            assert result.comparison
             lines += ["", f"{name}:", *(f"    {line}" for line in result.lines), *map(str, result.differences)]
-            lines += [f"keepalived: {message}" for message in result.comparison.messages]
-            lines += [f"Relevo: line {index + 1}: {message}" for index, message in result.comparison.diagnostics]
+            lines += [f"keepalived: {message}" for message in result.messages]
+            lines += [f"Relevo: line {diagnostic.position.line}: {diagnostic.message}" for diagnostic in result.diagnostics]
+            lines += ["rewritten for keepalived:", *(f"    {line}" for line in result.rewritten)] if result.rows else []
         return "\n".join(lines)
 
 
-def compare_all(keepalived: Keepalived, files: Iterable[tuple[str, str]], max_kinds: int) -> Report:
+def compare_all(keepalived: Keepalived, files: Iterable[tuple[str, str]], max_kinds: int, *, mutated: bool = True) -> Report:
     """Compare files, given as name and text, until ``max_kinds`` kinds of unexpected difference are found."""
-    report = Report()
+    limits = {known.row: known.limits[mutated] / 100 for known in KNOWN_DIFFERENCES}
+    report = Report(DifferenceUsage("configuration", limits))
     for name, text in files:
-        result = compare_ignoring_known(keepalived, text.removesuffix("\n").split("\n"))
-        report.rows.update(set(result.rows))
-        report.values += result.comparison.values if result.comparison else 0
+        result = compare(keepalived, text.removesuffix("\n").split("\n"))
+        report.usage.add_case(result.rows)
+        report.values += result.values
         report.outcomes[_outcome(result)] += 1
         if result.differences and (kind := result.differences[0].kind) not in report.unexpected:
             report.unexpected[kind] = name, shrink(keepalived, result.lines, kind)
@@ -177,6 +203,6 @@ def compare_all(keepalived: Keepalived, files: Iterable[tuple[str, str]], max_ki
 
 
 def _outcome(result: FileResult) -> str:
-    if result.comparison is None:
-        return "skipped for a known difference" if result.rows else "refused by keepalived"
+    if not result.values and not result.differences:
+        return REFUSED
     return "differ" if result.differences else "equal except for known differences" if result.rows else "equal"

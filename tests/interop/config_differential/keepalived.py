@@ -10,7 +10,7 @@ import socket
 import struct
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
@@ -27,14 +27,14 @@ DIRECTORY: Final = Path("/run/judge")
 FILE: Final = DIRECTORY / "keepalived.conf"
 MEMORY_LIMIT: Final = 1 << 30
 """Memory limit, for files whose macros expand without bound."""
+MISSING_SCRIPTS: Final = DIRECTORY / "missing"
+"""A script below this directory represents the missing script with the rest of its path."""
 USERS: Final = {"root": 0, "daemon": 1, "keepalived_script": 990, "nobody": 65534}
 """Each user has a group with the same name and ID."""
+EXTRA_ID: Final = 991
+"""The ID of every other user and group, while it exists."""
+PATH: Final = "/usr/bin:/bin"
 
-_ETC: Final = {
-    "hosts": f"127.0.0.1 localhost\n127.0.1.1 {HOST}\n",
-    "passwd": "".join(f"{name}:x:{number}:{number}::/:/bin/sh\n" for name, number in USERS.items()),
-    "group": "".join(f"{name}:x:{number}:\n" for name, number in USERS.items()),
-}
 _CLONE_NEWUTS: Final = 0x04000000
 _END: Final = b"======< Status >======\n"
 _FATAL_MESSAGES: Final = re.compile(
@@ -64,7 +64,7 @@ class Keepalived:
     def __init__(self, library: Path) -> None:
         self._process = subprocess.Popen(
             [program("keepalived"), "-t", "-f", str(FILE)],
-            env={"LD_PRELOAD": str(library), "PATH": "/usr/bin:/bin"},
+            env={"LD_PRELOAD": str(library), "PATH": PATH},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -113,8 +113,8 @@ def run_in_sandbox(library: Path, work: Callable[[Keepalived], Result]) -> Resul
     return in_child(sandboxed)
 
 
-def add_interface(name: str) -> None:
-    """Add an isolated veth interface to the sandbox, unless one with that name exists."""
+def add_interface(name: str) -> bool:
+    """Add an isolated veth interface to the sandbox, unless one with that name exists. Return whether it was added."""
     present = [known for _, known in socket.if_nameindex()]
     if name not in present:
         number = len(present)
@@ -123,6 +123,18 @@ def add_interface(name: str) -> None:
             f"link set end{number} up\naddress add 172.20.{number}.1/24 dev {name}\n"
         )
         subprocess.run([program("ip"), "-batch", "-"], input=commands, text=True, check=True)
+    return name not in present
+
+
+def remove_interface(name: str) -> None:
+    subprocess.run([program("ip"), "link", "delete", "dev", name], check=True)
+
+
+def set_extra_users(names: Iterable[str]) -> None:
+    """Write the sandbox's user database: ``USERS``, and a user and a group for each further name."""
+    users = {name: EXTRA_ID for name in names if ":" not in name} | USERS
+    (DIRECTORY / "passwd").write_text("".join(f"{name}:x:{number}:{number}::/:/bin/sh\n" for name, number in users.items()))
+    (DIRECTORY / "group").write_text("".join(f"{name}:x:{number}:\n" for name, number in users.items()))
 
 
 def add_script(path: Path) -> None:
@@ -143,8 +155,9 @@ def _create_sandbox() -> None:
     os.chmod("/run", 0o755)  # enable_script_security rejects scripts below directories that other users can write
     for name in ("check", "notify"):
         add_script(DIRECTORY / name)
-    for name, text in _ETC.items():
-        (DIRECTORY / name).write_text(text)
+    (DIRECTORY / "hosts").write_text(f"127.0.0.1 localhost\n127.0.1.1 {HOST}\n")
+    set_extra_users(())
+    for name in ("hosts", "passwd", "group"):
         subprocess.run([program("mount"), "--bind", str(DIRECTORY / name), f"/etc/{name}"], check=True)
     for name in INTERFACES:
         add_interface(name)

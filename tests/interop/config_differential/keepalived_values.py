@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import ipaddress
-import os
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any, Final
 
 from relevo.model.vrrp import PRIORITY_OWNER
-from tests.interop.config_differential.keepalived import HOST
+from tests.interop.config_differential.keepalived import HOST, MISSING_SCRIPTS
 
 Values = dict[str, Any]
 Objects = dict[tuple[str, ...], Values]
@@ -18,6 +18,13 @@ Objects = dict[tuple[str, ...], Values]
 
 FLAGS: Final = {"flag-1": 1, "flag-2": 2, "flag-3": 3, "sh-fallback": 1, "mh-fallback": 1, "sh-port": 2, "mh-port": 2}
 """A scheduler has three flags, each with several names."""
+
+TRACK_LISTS: Final = {
+    "track_script": "Tracked scripts",
+    "track_process": "Tracked processes",
+    "track_file": "Tracked files",
+    "track_interface": "Tracked interfaces",
+}
 
 _RECORD_STARTS: Final = re.compile(
     r"^(?=------<| (?:VRRP (?:Instance|Sync Group|Script|Track process)|Track file|Name|Virtual Server Group|VS \w+) = "
@@ -55,7 +62,7 @@ def _value(label: str, text: str) -> object:
         return float(number[1]) / _PER_SECOND.get(number[2], 1)
     if command := re.fullmatch(r"'(.*)'(?:, uid:gid (\d+:\d+))?", text):
         program, *arguments = command[1].split("' '")
-        return (os.path.basename(program), *arguments), command[2]  # keepalived has resolved the path and its symlinks
+        return (program.removeprefix(str(MISSING_SCRIPTS)), *arguments), command[2]
     return _BOOLEANS.get(text, text)
 
 
@@ -64,18 +71,25 @@ def _values(record: str) -> Values:
     values: Values = {}
     entries: list[str] = []
     depth = None
-    for line in record.split("\n"):
-        indent = len(line) - len(line.lstrip(" "))
+    for indent, line, title, label, value in map(_parse_line, record.split("\n")):
         if depth is not None and indent > depth:
-            entries.append(line.strip())
-        elif title := _LISTS.fullmatch(line):
+            entries.append(line)
+        elif title:
             depth, entries = indent, []
-            values[title[1]] = entries
+            values[title] = entries
         else:
             depth = None
-            label, *text = re.split(" = | is ", line[indent:], maxsplit=1)
-            values.setdefault(label, _value(label, text[0]) if text else True)
+            values.setdefault(label, value)
     return values
+
+
+@lru_cache(maxsize=10_000)  # most lines are the same in every dump
+def _parse_line(line: str) -> tuple[int, str, str | None, str, object]:
+    """Return the indentation of a line, its text, the title of the list that it begins, its label and its value."""
+    title = _LISTS.fullmatch(line)
+    label, *text = re.split(" = | is ", line.lstrip(" "), maxsplit=1)
+    value = _value(label, text[0]) if text else True
+    return len(line) - len(line.lstrip(" ")), line.strip(), title and title[1], label, value
 
 
 class _Reader:
@@ -123,6 +137,7 @@ class _Reader:
                 tracked = [device for device in routed if ("Tracked interfaces", device, *name) in self._weights]
                 values["Tracked interfaces"] = values.get("Tracked interfaces", []) + tracked
                 for _, title in _TRACKERS.values():
+                    values[f"{title} as listed"] = values.get(title, []), group.get(title, [])
                     sources = {re.split("[,:]? weight ", line)[0] for line in values.get(title, []) + group.get(title, [])}
                     values[title] = sorted(f"{source} weight {self._weights.get((title, source, *name))}" for source in sources)
                 if values["Priority"] == PRIORITY_OWNER:  # weights do not apply to the owner, and only process trackers list them
@@ -241,16 +256,9 @@ def _network(text: str) -> str:
 
 
 def _address(line: str) -> tuple[object, ...]:
-    options = _options(line)
+    options = defaultdict(str, re.findall(r" (dev|brd|scope|label) (\S+)", line))
     address = ipaddress.ip_interface(line.split(maxsplit=1)[0]).with_prefixlen
-    return (
-        address,
-        options["dev"].partition("@")[0],
-        options["brd"],
-        options["scope"],
-        options["label"],
-        "no_track" not in options,
-    )
+    return address, options["dev"].partition("@")[0], options["brd"], options["scope"], options["label"], " no_track" not in line
 
 
 def _route(line: str) -> tuple[object, ...]:

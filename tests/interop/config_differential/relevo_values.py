@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import ipaddress
 import os
+import shutil
 from typing import Final
 
+from relevo.host.processes.resolve_script import script_of
 from relevo.model import Configuration, RealServer, VirtualServer, VrrpInstance
 from relevo.model.checks import (
     RECORD_TYPES,
@@ -29,7 +31,7 @@ from relevo.model.services import Forwarding, Tunnel, TunnelKind
 from relevo.model.trackers import MAX_QUORUM, TrackerKind
 from relevo.model.vrrp import PeerLimits, VirtualAddress, VrrpNotify
 from relevo.non_utf8 import encode_lossless
-from tests.interop.config_differential.keepalived import USERS
+from tests.interop.config_differential.keepalived import EXTRA_ID, PATH, USERS
 from tests.interop.config_differential.keepalived_values import FLAGS, Objects, Values
 
 _TRACKED: Final = {
@@ -69,8 +71,10 @@ def _command(script: Script | None, defs: GlobalDefs) -> tuple[tuple[str, ...], 
     if script is None:
         return None
     user, group = (script.user, script.group) if script.user else (defs.script_user or DEFAULT_USER, defs.script_group)
-    numbers = f"{USERS.get(user, user)}:{USERS.get(group or user, group)}"
-    return (os.path.basename(script.argv[0]), *script.argv[1:]), numbers
+    numbers = ":".join(str(USERS.get(name, EXTRA_ID)) for name in (user, group or user))
+    found = shutil.which(script.argv[0], path=PATH)
+    program = os.path.realpath(found) if found else os.path.abspath(script.argv[0])  # keepalived resolves symlinks
+    return (program, *script.argv[1:]), numbers
 
 
 def _global_defs(defs: GlobalDefs) -> Values:
@@ -93,7 +97,7 @@ def _global_defs(defs: GlobalDefs) -> Values:
     }
     if mail.server:
         values |= {
-            "Email notification to": list(mail.recipients),
+            "Email notification to": [recipient.strip() for recipient in mail.recipients],
             "Smtp server port": mail.server.port,
             "Smtp server connection timeout": mail.connect_timeout_s,
             "Smtp HELO name": mail.helo_name,
@@ -196,8 +200,8 @@ def _trackers(model: Configuration) -> Objects:
     for script in model.trackers.scripts:
         objects["vrrp_script", script.name] = {
             "Command": _command(script.script, model.global_defs),
-            "Interval": int(script.interval_s),  # the dump has whole seconds
-            "Timeout": int(script.timeout_s),
+            "Interval": script.interval_s,
+            "Timeout": script.timeout_s,
             "Rise": script.rise,
             "Fall": script.fall,
             "Init state": "INIT/FAILED" if script.init_fail else "INIT",
@@ -323,7 +327,7 @@ def _protocol_values(check: ProbeCheck | MiscCheck, defs: GlobalDefs) -> Values:
         case UdpCheck():
             return {"Require reply": check.require_reply}
         case MiscCheck():
-            return {"script": _command(check.script, defs), "timeout": int(check.timeout_s), "dynamic": check.dynamic}
+            return {"script": _command(script_of(check), defs), "timeout": int(check.timeout_s), "dynamic": check.dynamic}
     return {}
 
 
