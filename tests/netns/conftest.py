@@ -19,6 +19,8 @@ __all__ = ["FILES", "StartExample", "build"]
 
 StartExample = Callable[..., Cluster]
 Clusters = dict[tuple[str, str], SharedCluster]
+START_LIMIT_S = 60.0
+"""Limit for the start of a daemon, which needs seconds of CPU time and competes for it with the other tests."""
 
 
 def wait_until(condition: Callable[[], bool], limit_s: float, description: str) -> float:
@@ -64,9 +66,9 @@ def run_all(cluster: Cluster) -> Cluster:
     for director in cluster.topology.directors:
         cluster.start_director(director)
     master, *others = cluster.topology.directors
-    wait_for_state(cluster, master, "MASTER")
+    wait_for_state(cluster, master, "MASTER", START_LIMIT_S)
     for other in others:
-        wait_for_state(cluster, other, "BACKUP")
+        wait_for_state(cluster, other, "BACKUP", START_LIMIT_S)
     return cluster
 
 

@@ -24,7 +24,7 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import ControlError
 from tests.conftest import free_ports, program
-from tests.netns.conftest import wait_until
+from tests.netns.conftest import START_LIMIT_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +55,9 @@ class Daemon:
         argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(self.directory / "conf")]
         argv += ["--run-dir", str(self.directory / "run"), "--state-dir", str(self.directory / "state")]
         with self.log.open("a") as log:
+            starts = self.log.read_text().count("data plane: ")
             self.process = subprocess.Popen(argv, stdout=log, stderr=log)
+        wait_until(lambda: self.log.read_text().count("data plane: ") > starts, START_LIMIT_S, "the daemon has started")
 
     def stop(self) -> None:
         self.process.terminate()

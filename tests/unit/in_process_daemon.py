@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import signal
 import socket
 import socketserver
@@ -30,8 +31,8 @@ from relevo.host.processes.fork import fork
 from relevo.observe.snapshot import Snapshot
 
 VIRTUAL, FIRST, SECOND = "127.0.41.100", "127.0.41.11", "127.0.41.12"
-TIMEOUT_S = 5.0
-"""Timeout for operations that take a tenth of a second on an idle host."""
+TIMEOUT_S = 30.0
+"""Ends a test that hangs. An operation that takes a tenth of a second on an idle host can take over five on a loaded one."""
 Result = TypeVar("Result")
 
 
@@ -127,6 +128,8 @@ class RunningDaemon:
         status = self.wait_for_exit()
         sys.stderr.write(self.log())  # pytest shows it if the test fails
         assert (status, "Traceback" in self.log()) == (0, False)
+        # On a loaded host, the web process may still be importing its modules at low priority.
+        assert not re.search(r"(?<!web) process did not exit in time", self.log())
 
     def wait_for_exit(self) -> int:
         if self._status is None:

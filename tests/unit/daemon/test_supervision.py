@@ -8,6 +8,7 @@ import os
 import re
 import signal
 import socket
+import urllib.request
 from pathlib import Path
 from typing import NoReturn
 
@@ -23,7 +24,7 @@ from relevo.model.problem_kinds import Kind, Level
 from relevo.observe.health import health_of
 from relevo.observe.snapshot import Snapshot
 from tests.conftest import free_ports
-from tests.unit.in_process_daemon import FIRST, RunningDaemon, instance, service, until
+from tests.unit.in_process_daemon import FIRST, TIMEOUT_S, RunningDaemon, instance, service, until
 
 OPTIONAL = r"""
     os\.(?:pidfd_open|P_PIDFD|memfd_create|MFD_\w+|eventfd\w*|EFD_\w+|splice|SPLICE_\w+|copy_file_range|getrandom|GRND_\w+
@@ -63,12 +64,14 @@ def test_workers_and_scripts_are_supervised_without_the_optional_functions(
             monkeypatch.delattr(os, name)
     if not kernel_has_pidfds:
         monkeypatch.setattr(libc, "pidfd_open", not_implemented)
-    web = f"web {{\nlisten 127.0.0.1 {free_ports(1)[0]}\n}}\n"
-    with RunningDaemon(tmp_path, web + SCRIPT + instance(served_port, TRACK)) as daemon:
+    (port,) = free_ports(1)
+    with RunningDaemon(tmp_path, f"web {{\nlisten 127.0.0.1 {port}\n}}\n" + SCRIPT + instance(served_port, TRACK)) as daemon:
         killed = pid_of(daemon.wait_for_state("MASTER"), "director")
         os.kill(killed, signal.SIGKILL)
         daemon.wait_for(lambda snapshot: pid_of(snapshot, "director") != killed and snapshot.director.instances)
+        urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=TIMEOUT_S).close()
         assert daemon.relevo("stop").status == 0
+    assert "did not exit in time" not in daemon.log()
 
 
 def test_splice_of_the_c_library_moves_data_and_raises_like_pythons() -> None:
