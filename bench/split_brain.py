@@ -193,10 +193,7 @@ class Rig:
 
     def kill(self, name: str) -> None:
         daemon = self.daemons.pop(name)
-        for pid in process_tree(daemon.pid)[::-1]:  # stop all first, the supervisor last, so that no worker shuts down gracefully
-            os.kill(pid, signal.SIGSTOP)
-        for pid in process_tree(daemon.pid)[::-1]:
-            os.kill(pid, signal.SIGKILL)
+        os.killpg(daemon.pid, signal.SIGKILL)  # one call, so that no worker shuts down gracefully or is only paused for a while
         daemon.wait()
 
     def holders(self) -> str:

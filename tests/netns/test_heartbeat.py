@@ -12,6 +12,8 @@ import pytest
 from bench.measure import process_tree
 from bench.split_brain import VRRP, YIELD, Rig
 
+from relevo.api import schema
+from relevo.api.client import send_request
 from tests.netns.conftest import wait_until
 from tests.netns.test_recording import relevo, replayed
 
@@ -23,9 +25,14 @@ pytestmark = [
 ]
 
 
+def takeover_by(rig, name):
+    return send_request(rig.directory / f"{name}.run", schema.Status()).director.instances[0].takeover_by
+
+
 def test_heartbeats_detect_a_killed_daemon_and_the_recording_replays_it(tmp_path):
     with Rig("relevo") as rig:
         rig.settle(0.5)
+        wait_until(lambda: takeover_by(rig, "b") == "heartbeats", 30, "b receives the heartbeats of the master")
         rig.kill("a")
         wait_until(rig.takeovers, 10, "b takes over")
         subprocess.run(relevo("record", str(tmp_path / "b"), "--run-dir", f"{rig.directory}/b.run"), check=True, timeout=60)

@@ -67,12 +67,12 @@ class Bench:
         return state
 
     def run(self, until: Callable[[], object] | None = None) -> None:
-        """Run the engine for 0.05 s, or until a condition holds."""
-        ends = time.monotonic() + (0.05 if until is None else 5.0)
-        while until is None or not until():
-            if time.monotonic() > ends:
-                assert until is None, "timed out"
-                return
+        """Run the engine until a condition holds, or for ten iterations: a paused process could complete none in a fixed time."""
+        for _ in range(10 if until is None else 0):
+            self.engine.run_once(0.005)
+        ends = time.monotonic() + 5.0
+        while until is not None and not until():
+            assert time.monotonic() < ends, "timed out"
             self.engine.run_once(0.005)
 
     def read(self, client: socket.socket, size: int) -> bytes:
