@@ -11,6 +11,7 @@ from relevo.errors import ControlError
 from relevo.model.reason import Reason, Why
 from relevo.model.reload_plan import Certainty, Consequence, Step, StepAction
 from relevo.observe.config_diff import Difference
+from relevo.observe.plan_text import summarise_steps
 
 CHANGE = Difference(("global_defs", "router_id"), "a", "b")
 
@@ -78,6 +79,11 @@ def test_diagnostics_follow_the_result_even_if_the_file_is_rejected(monkeypatch)
 )
 def test_reload_prints_its_result_first(monkeypatch, reloaded, expected):
     assert run(monkeypatch, reload, reloaded).output == f"{expected}\n"
+
+
+@pytest.mark.parametrize(("count", "more"), [(3, []), (4, ["and 1 more"])])
+def test_summary_lists_three_operations(count, more):
+    assert summarise_steps([DISRUPTIVE] * count).split("; ") == ["delete server s (5 connections)"] * 3 + more
 
 
 def test_rollback_warns_that_the_next_reload_reads_the_file(monkeypatch):

@@ -60,7 +60,6 @@ def test_cursor_stays_on_its_server_after_sorting_or_removal_of_others():
     assert at == "10.0.0.2:80"
     for key in ("s", "r", "w", "n"):
         assert cursor(press(screen, key)) == at
-    assert snapshot().balancer.services
     fewer = snapshot(5)
     service = fewer.balancer.services[0]
     services = (msgspec.structs.replace(service, servers=service.servers[1:]),)

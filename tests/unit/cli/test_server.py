@@ -235,6 +235,10 @@ def test_activity_has_every_counter_and_searches_only_the_entries_of_the_server(
     entries = ConnectionFilter(virtual="192.0.2.80", virtual_port=400, virtual_last_port=500, server="10.0.0.1", templates=False)
     counts = {replace(entries, state="CLOSE_WAIT"): 1, replace(entries, state="FIN_WAIT"): 5}
     assert list(reader.filters()) == list(counts)
+    for changes in ({"active": 3}, {"weight": 1}, {"inactive": 0}, {"forwarding": "TUN"}):  # a scan would not change the result
+        assert not list(
+            ActivityReader(node(service(replace(idle, **changes))), [ServerOverride(NAME, SERVER, ServerMode.DRAIN)]).filters()
+        )
     label = "10.0.0.1:0 of TCP 192.0.2.80:400-500: it is set to drain"
     assert reader.activity(counts) == ServerActivity(open=1, unconfirmed=7, traffic=43_210, not_serving=label)
     assert str(RemainingCapacity("web", 1, 1, 1, False)).endswith("; 1 connection is still open")

@@ -12,6 +12,9 @@ from msgspec.structs import replace
 
 from relevo.cli import status
 from relevo.cli.status import status as command
+from relevo.cli.status_summary import summary_lines
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, Why
 from relevo.model.service_table import Handshakes, ShieldState
 from relevo.observe.snapshot import (
@@ -24,9 +27,10 @@ from relevo.observe.snapshot import (
     TrackerSnapshot,
     TrafficRates,
     Usage,
+    VrrpSnapshot,
     WorkerSnapshot,
 )
-from tests.unit.observe.test_health import AWAITED, NOW, OFFENDER, STUCK, node, router, server, service
+from tests.unit.observe.test_health import AWAITED, NOW, OFFENDER, PEER, STUCK, instance, node, router, server, service
 
 
 def status_of(snapshot: Snapshot, *arguments: str) -> str:
@@ -46,6 +50,9 @@ def test_health_lines_do_not_scroll_out_of_the_terminal(
     printed = capsys.readouterr().out
     assert printed.count("\n") < height  # the shell prompt needs a line too
     assert (height >= 16) == ("10.0.0.1:80" in printed)  # the full output, if it fits
+    with pytest.raises(SystemExit):
+        status.status(["--all"], standalone_mode=False)
+    assert (capsys.readouterr().out.count("\n"), "\\x1b" in printed) == (15, False)
 
 
 def shown(*servers: Any, balancer: Any = None, of_node: Any = None, **changes: Any) -> Snapshot:
@@ -88,18 +95,35 @@ def test_columns_are_aligned_and_unmeasured_values_are_not_zero() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "first"),
+    ("arguments", "code", "first", "count"),
     [
-        ("", 4, "2 problems: 1 critical, 1 warning"),
-        ("mails", 3, "1 problem: 1 warning"),
-        ("VI_1", 0, "no problems with VI_1, but 2 elsewhere; see relevo status --problems"),
-        ("--plugin -j", 3, "RELEVO UNKNOWN - --plugin cannot be combined with --json or --listing"),
+        ("", 4, "13 problems: 1 critical, 12 warning", 29),
+        ("-p", 4, "13 problems: 1 critical, 12 warning", 16),
+        ("mails", 3, "1 problem: 1 warning", 3),
+        ("lb2", 0, "no problems with lb2, but 13 elsewhere; see relevo status --problems", 3),
+        ("--plugin -j", 3, "RELEVO UNKNOWN - --plugin cannot be combined with --json or --listing", 1),
+        ("--plugin -L", 3, "RELEVO UNKNOWN - --plugin cannot be combined with --json or --listing", 1),
+        ("--plugin VI_2", 3, "RELEVO UNKNOWN - no instance or server matches 'VI_2' (did you mean VI_1?)", 1),
+        ("--plugin no such", 3, "RELEVO UNKNOWN - no instance or server matches 'no such'", 1),
     ],
 )
-def test_exit_status_and_first_line_follow_the_selected_problems(arguments: str, code: int, first: str) -> None:
-    with patch.object(status, "request_daemon", return_value=shown(up=False, of_node={"mail": STUCK})):
+def test_exit_status_and_lines_follow_the_selected_problems(arguments: str, code: int, first: str, count: int) -> None:
+    raised = tuple(Condition.of(Level.WARNING, Kind.FIFO_FAILS, f"/{n}", f"error {n}") for n in range(11))
+    state = shown(
+        up=False,
+        balancer={"directors": (PEER, replace(PEER, name="lb2", address="a"))},
+        of_node={"mail": STUCK, "conditions": raised},
+    )
+    with patch.object(status, "request_daemon", return_value=state):
         done = CliRunner().invoke(command, arguments)
-    assert (done.exit_code, done.stdout.splitlines()[0]) == (code, first)
+    lines = [line for line in done.stdout.splitlines() if not line.startswith("  #")]
+    assert (done.exit_code, lines[0], len(lines)) == (code, first, count), done.stdout
+
+
+@pytest.mark.parametrize(("count", "totals"), [(10, []), (11, ["11 instances: 11 MASTER"])])
+def test_summary_lists_ten_instances_and_counts_more(count: int, totals: list[str]) -> None:
+    lines = summary_lines(node(director=VrrpSnapshot(instances=(instance(),) * count)))
+    assert lines[10:] == [*totals, "for details, run relevo status --all or relevo status NAME"]
 
 
 OTHERS = tuple(f"mark {number}" for number in range(7))
@@ -184,6 +208,7 @@ def test_port_range_is_merged_except_for_a_differing_port() -> None:
     ports = [replace(virtual, servers=(replace(real, port=n),), port=n, listening="x" * (n == 84)) for n in range(80, 88)]
     lines = details(node(*ports))
     assert [line.split()[1][11:] for line in lines if line.startswith("TCP")] == ["80-83", "84", "85", "86", "87"]
+    assert details(node(*(replace(virtual, port=n) for n in range(80, 84))))[-1].split()[0] == "10.0.0.1:80"
     assert lines[10:15] == [
         "connections/s: 160.0 new, refusals not measured",
         "in: not measured; out: not measured",

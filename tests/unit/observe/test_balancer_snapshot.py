@@ -46,6 +46,13 @@ def test_real_server_that_is_also_sorry_server_is_listed_once():
         story.dead = {at(1), at(2)}
 
 
+def test_service_that_the_data_plane_rejects_is_not_listening_and_has_no_measurements():
+    balancer = Scenario(service(server(1))).host.balancer
+    balancer.table.rejected[ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))] = "no room"
+    (virtual,) = ServiceView(balancer, {}, 0.0).services()
+    assert (virtual.listening, virtual.usage, virtual.servers[0].usage, virtual.servers[0].weight) == ("no room", None, None, 0)
+
+
 def test_stale_agent_result_keeps_structured_reason():
     story = Scenario(service(server(1))).wait(12.0)
     ((key, runner),) = story.host.balancer.services.checks.runners.items()

@@ -6,8 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.observe import chart_history
-from relevo.observe.chart_history import MAX_PEERS, MAX_SUMMARIES, ChartHistory, Metric, SeriesKey
-from relevo.observe.rate_history import MAX_SAMPLES
+from relevo.observe.chart_history import ChartHistory, Metric, SeriesKey
 from relevo.observe.snapshot import CheckSnapshot, TrafficRates, WorkerSnapshot
 from tests.unit.observe.test_health import node, router, server, service
 from tests.unit.web.fake_client import snapshot
@@ -66,14 +65,14 @@ def test_roles_of_both_nodes_are_recorded_over_a_failover():
 
 def test_number_of_peers_is_limited():
     history = history_of(*(node(**router(state="BACKUP", master_address=f"192.0.2.{n}")) for n in range(100, 140)))
-    assert len({series.key.peer for series in history.query([], 3600, 400, 0.0).series} - {""}) == MAX_PEERS
+    assert len({series.key.peer for series in history.query([], 3600, 400, 0.0).series} - {""}) == 16
 
 
 @pytest.mark.parametrize("interval_s", [10, 300])
 def test_number_of_samples_is_limited(interval_s):
     history = history_of(*[with_rate(1)] * 400, interval_s=interval_s)
-    assert len(history._recent.series[RATE]) == MAX_SAMPLES
-    assert len(history._summaries.series[RATE]) == min(MAX_SUMMARIES, 399 * interval_s // 300)
+    assert len(history._recent.series[RATE]) == 361
+    assert len(history._summaries.series[RATE]) == min(289, 399 * interval_s // 300)
 
 
 def test_full_history_of_ten_thousand_servers_fits_the_stated_memory():
@@ -81,5 +80,5 @@ def test_full_history_of_ten_thousand_servers_fits_the_stated_memory():
     series, sample = len(history._recent.series), history_of(*[with_rate(1)] * 400, interval_s=300)
     key_bytes = 2 * (sys.getsizeof(DURATION) + sys.getsizeof(DURATION.server) + 100)  # 100: the entry in a dictionary
     series_bytes = sum(sys.getsizeof(samples.series[RATE]) for samples in (sample._recent, sample._summaries))
-    assert 4000 < series <= 4007
+    assert series == 4007
     assert series * (key_bytes + series_bytes) < chart_history.MAX_BYTES

@@ -20,6 +20,7 @@ from tests.unit.observe.test_health import BEHIND, MISSING, NOW, instance, node,
 PEER = "192.0.2.2"
 IN_FAULT = Reason(Why.SUBJECT, ("VI_1", Reason(Why.OF, (Reason(Kind.INSTANCE_FAULT.value), "eth0 is down"))))
 SILENT = {"silent_directors": (SilentDirectorSnapshot(address=PEER, name="lb2", since_at=0),)}
+UNNAMED = SilentDirectorSnapshot(address=PEER, since_at=0)
 NO_VRRP = {"director": VrrpSnapshot()}
 BACKUP_OF_PEER = router(state="BACKUP", master_address=PEER)
 
@@ -55,6 +56,7 @@ CASES = {
     "sync peer": (node(balancer={"sync": SyncState(directors=(BEHIND,))}, **router(state="FAULT")), f"FAULT {PEER}:UNKNOWN"),
     "unicast peer": (node(director=VrrpSnapshot(missing_peers=(MISSING,))), f"ACTIVE {PEER}:UNREACHABLE"),
     "starting": (node(balancer=SILENT, **router(state="INIT")), "UNKNOWN lb2:UNREACHABLE"),
+    "silent peer without a name": (node(balancer={"silent_directors": (UNNAMED,)}), f"MASTER {PEER}:UNREACHABLE"),
     "single node": (node(service(server(1)), **NO_VRRP), "ACTIVE"),
     "unresponsive VRRP process": (
         node(workers=(WorkerSnapshot(role="director", pid=1, restarts=0, since_at=0, answered=False),), **NO_VRRP),

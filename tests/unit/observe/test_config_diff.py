@@ -60,6 +60,9 @@ def test_comments_order_and_aliases_are_ignored():
         ("10.0.0.6 80", "10.0.0.7 80", [
             "- virtual_servers 10.0.0.1:80 real_servers 10.0.0.6:80", "+ virtual_servers 10.0.0.1:80 real_servers 10.0.0.7:80",
         ]),
+        ("router_id A", "", ['~ global_defs router_id: A → ""']),
+        ("router_id 1", "router_id 1\nadvert_int 2", ["~ vrrp_instances V advert_interval_s: 1 → 2"]),
+        ("router_id A", "router_id A\nheartbeat_timeout 2", ["+ global_defs directors heartbeat_timeout_s 2"]),
         ("    10.0.0.2\n", "", ["- vrrp_instances V addresses 10.0.0.2"]),
         ("    10.0.0.1\n    10.0.0.2\n", "    10.0.0.2\n    10.0.0.1\n", [
             "~ vrrp_instances V addresses: 10.0.0.1 10.0.0.2 → 10.0.0.2 10.0.0.1",

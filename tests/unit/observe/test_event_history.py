@@ -1,7 +1,7 @@
 from msgspec import UNSET
 
 from relevo.model.reason import text_reason
-from relevo.observe.event_history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, EventKind, History
+from relevo.observe.event_history import EventKind, History
 
 
 def numbers(events):
@@ -19,11 +19,12 @@ def test_events_of_all_kinds_are_returned_in_order():
 
 def test_mass_server_failure_does_not_evict_other_events():
     history = History()
-    history.add(0.0, EventKind.INSTANCE, "VI_1", "MASTER")
-    for number in range(MAX_SERVER_EVENTS + 5):
+    for _ in range(2001):
+        history.add(0.0, EventKind.INSTANCE, "VI_1", "MASTER")
+    for number in range(10_005):
         history.add(1.0, EventKind.SERVER, "web", "DOWN", server=str(number))
-    kept = history.latest(MAX_SERVER_EVENTS + MAX_OTHER_EVENTS)
-    assert (len(kept), kept[0].state, kept[1].number) == (MAX_SERVER_EVENTS + 1, "MASTER", 7)
+    kept = history.latest(20_000)
+    assert (len(kept), kept[0].state, kept[1].number) == (12_000, "MASTER", 3)
 
 
 def test_only_the_last_matching_event_of_an_instance_is_amended():

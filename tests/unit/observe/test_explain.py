@@ -30,7 +30,7 @@ SILENT = SilentDirectorSnapshot(address="192.0.2.2", name="lb2", since_at=NOW)
 
 
 def text(name, *services, **changes):
-    return [str(sentence) for _, sentences in explain(node(*services, **changes), name) for sentence in sentences]
+    return node(*services, **changes), name
 
 
 def master(balancer=None, **changes):
@@ -65,7 +65,7 @@ BY_ANNA = {"ordered_by": "anna", "ordered_at": NOW - 720}
 FILTERED, SHOP = {"packets": {"drop_filtered": 3}}, service(server(1), sorry_server="10.0.0.9:80")
 SESSION = BfdSnapshot(name="B", neighbour="192.0.2.9", state="DOWN", reason="timeout", since_at=NOW - 4, detection_s=1)
 LB2 = replace(PEER, name="lb2", address="192.0.2.2", heard_at=NOW - 2)
-CASES = [  # the sentences, those of a usual state, and the difference between them
+CASES = [  # a state, a usual state, and the sentences that only the first has
     (master(), [],
      "MASTER for 1 min 0 s: started. Its priority is 150. It stays master until it fails or receives an advert with a higher "
      "priority. If it stops advertising, a backup with the same settings takes over after 3.6 s."),
@@ -186,9 +186,10 @@ CASES = [  # the sentences, those of a usual state, and the difference between t
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("sentences", "usual", "expected"), CASES, ids=[expected[:50] for *_, expected in CASES])
-def test_state_adds_exactly_its_sentences(sentences, usual, expected):
-    assert " ".join(sentence for sentence in sentences if sentence not in usual) == expected
+@pytest.mark.parametrize(("state", "usual", "expected"), CASES, ids=[expected[:50] for *_, expected in CASES])
+def test_state_adds_exactly_its_sentences(state, usual, expected):
+    shown, usual = ([str(each) for _, said in explain(*case) for each in said] if case else [] for case in (state, usual))
+    assert " ".join(sentence for sentence in shown if sentence not in usual) == expected
 
 
 def test_durations_have_their_two_largest_units():

@@ -53,7 +53,10 @@ SCENARIOS = {
     "reported just after the takeover": (STEPPED_DOWN, [LAST], [(100.1, hello(BY_ANNA, 0.2))], Why.HANDED_OVER_BY),
     "reported for another instance": (STEPPED_DOWN, [(99.4, hello(BY_ANNA, routers=(52,)))], [], Why.STEP_DOWN_CAUSE_UNKNOWN),
     "stopped": (STEPPED_DOWN, [(99.4, hello(ending=STOPPED))], [], Why.STOPPED_BY),
-    "stopped an hour later": (STEPPED_DOWN, [LAST], [(3700, hello(ending=STOPPED))], Why.STEP_DOWN_CAUSE_UNKNOWN),
+    "stopped 5 s later": (STEPPED_DOWN, [LAST], [(105, hello(ending=STOPPED))], Why.STOPPED_BY),
+    "reported a second later": (STEPPED_DOWN, [LAST], [(102, hello(BY_ANNA, 1))], Why.HANDED_OVER_BY),
+    "another step-down": (STEPPED_DOWN, [LAST], [(102, hello(BY_ANNA, 0.5))], Why.STEP_DOWN_CAUSE_UNKNOWN),
+    "stopped even later": (STEPPED_DOWN, [LAST], [(105.5, hello(ending=STOPPED))], Why.STEP_DOWN_CAUSE_UNKNOWN),
     "master never returns": (TIMED_OUT, [LAST], [], Why.TIMEOUT_CAUSE_UNKNOWN),
     "adverts are filtered": (TIMED_OUT, [(99.5, hello())], [], Why.DAEMON_UP),
     "hello soon after the takeover": (TIMED_OUT, [(98.0, hello())], [(100.2, hello())], Why.DAEMON_UP),
@@ -92,9 +95,9 @@ def test_network_evidence_applies_only_if_recent_and_more_specific():
 
     assert amended_by("192.0.2.9", Why.HOST_UP, 101) == []
     assert amended_by(MASTER, Why.HOST_UP, 101) == ["VI_1"]
-    assert amended_by(MASTER, Why.HOST_DOWN, 102) == []
-    assert amended_by(MASTER, Why.DAEMON_DOWN, 200) == []
-    assert amended_by(MASTER, Why.DAEMON_DOWN, 106) == ["VI_1", "VI_2"]
+    assert amended_by(MASTER, Why.HOST_DOWN, 102) == amended_by(MASTER, Why.HOST_UP, 102) == []
+    assert amended_by(MASTER, Why.DAEMON_DOWN, 130.5) == []
+    assert amended_by(MASTER, Why.DAEMON_DOWN, 130) == ["VI_1", "VI_2"]
 
 
 def test_reason_from_peer_is_escaped():

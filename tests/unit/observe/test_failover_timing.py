@@ -38,7 +38,10 @@ def test_delays_are_listed_only_if_they_apply(lines: list[str], delays: list[tup
     [
         ("heartbeat_timeout 2", (2, "heartbeat_timeout 2")),
         ("heartbeat_timeout 0.4", (0.44, "heartbeat_timeout 0.4 + margin 0.04")),
-        *((line, reactions(instance())[0]) for line in ("heartbeat_timeout 6.5", "fence_script /bin/true")),
+        *(
+            (line, (6.5, "3 * advert_int 2 + skew time (256 - 128) * 1 / 256"))
+            for line in ("heartbeat_timeout 6.5", "fence_script /f")
+        ),
     ],
 )
 def test_heartbeats_are_listed_if_they_are_faster_than_vrrp(line: str, first: tuple[float, str]) -> None:

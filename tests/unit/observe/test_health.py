@@ -9,11 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.cli.explain import explain
-from relevo.cli.status_summary import age, health_lines
+from relevo.cli.status_summary import age
 from relevo.model.active_problem import Condition
 from relevo.model.certificate import Certificate
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, Why, text_reason
 from relevo.model.service_table import Offender, ShieldState, SyncPeer, SyncRole, SyncState
 from relevo.observe.health import health_of
 from relevo.observe.snapshot import (
@@ -44,43 +44,24 @@ AWAITED = CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="unproven-u
 EXPIRED = Certificate(name="shop.example.com", fingerprint_sha256="ab", begins_at=NOW - 9e6, ends_at=NOW - 1)
 TLS = CheckSnapshot(kind="SSL_GET", target="10.0.0.1:80", up=True, state="UP", certificate=EXPIRED)
 
-MISSING = MissingPeerSnapshot(address="192.0.2.2", reason="no VRRP there", since_at=NOW - 9)
+MISSING = MissingPeerSnapshot(address="192.0.2.2", reason="", why=text_reason("no VRRP there"), since_at=NOW - 9)
 BEHIND = SyncPeer(address="192.0.2.2", state="syncing", heard_at=NOW, missing_here=3, missing_there=0)
 
 
 def instance(**changes: Any) -> InstanceSnapshot:
     defaults = InstanceSnapshot(
-        name="VI_1",
-        state="MASTER",
-        reason="started",
-        since_at=NOW - 60,
-        interface="eth0",
-        virtual_router_id=51,
-        version=2,
-        priority=150,
-        base_priority=150,
-        advert_interval_s=1.0,
-        master_down_s=3.6,
-        addresses=("192.0.2.80/24",),
-        advertised=1,
-        own_address="192.0.2.1",
-        master_address="",
-        master_priority=0,
-    )
+        name="VI_1", state="MASTER", reason="started", since_at=NOW - 60, interface="eth0", virtual_router_id=51, version=2,
+        priority=150, base_priority=150, advert_interval_s=1.0, master_down_s=3.6, addresses=("192.0.2.80/24",), advertised=1,
+        own_address="192.0.2.1", master_address="", master_priority=0,
+    )  # fmt: skip
     return replace(defaults, **changes)
 
 
 def server(number: int, **changes: Any) -> ServerSnapshot:
     defaults = ServerSnapshot(
-        address=f"10.0.0.{number}",
-        port=80,
-        up=True,
-        in_plane=True,
-        weight=1,
-        declared_weight=1,
-        forwarding="NAT",
+        address=f"10.0.0.{number}", port=80, up=True, in_plane=True, weight=1, declared_weight=1, forwarding="NAT",
         since_at=NOW - number,
-    )
+    )  # fmt: skip
     return replace(defaults, **changes)
 
 
@@ -89,36 +70,20 @@ DOWN = {"up": False, "in_plane": False, "checks": (REFUSED,)}
 
 def service(*servers: ServerSnapshot, **changes: Any) -> ServiceSnapshot:
     defaults = ServiceSnapshot(
-        name="[192.0.2.80]:tcp:80",
-        protocol="TCP",
-        address="192.0.2.80",
-        port=80,
-        scheduler="wrr",
-        persistence_timeout_s=0,
-        persistence_granularity=32,
-        up=any(server.up for server in servers),
-        since_at=NOW - 30,
-        quorum=1,
-        live_weight=sum(server.weight for server in servers if server.up),
-        uses_sorry_server=False,
-        servers=servers,
-    )
+        name="[192.0.2.80]:tcp:80", protocol="TCP", address="192.0.2.80", port=80, scheduler="wrr", persistence_timeout_s=0,
+        persistence_granularity=32, up=any(server.up for server in servers), since_at=NOW - 30, quorum=1,
+        live_weight=sum(server.weight for server in servers if server.up), uses_sorry_server=False, servers=servers,
+    )  # fmt: skip
     return replace(defaults, **changes)
 
 
 def node(*services: ServiceSnapshot, balancer: dict[str, Any] | None = None, **changes: Any) -> Snapshot:
     defaults = Snapshot(
-        version="1",
-        router_id="node-1",
-        pid=1,
-        file="/etc/keepalived/keepalived.conf",
-        started_at=NOW - 100,
-        taken_at=NOW,
-        reloaded_at=NOW - 100,
-        workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW - 100),),
+        version="1", router_id="node-1", pid=1, file="/etc/keepalived/keepalived.conf", started_at=NOW - 100, taken_at=NOW,
+        reloaded_at=NOW - 100, workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW - 100),),
         director=VrrpSnapshot(instances=(instance(),)),
         balancer=BalancerSnapshot(plane="ebpf", services=services, **(balancer or {})),
-    )
+    )  # fmt: skip
     return replace(defaults, **changes)
 
 
@@ -164,6 +129,7 @@ def test_expected_state_is_healthy(what: str) -> None:
 
 
 ROUTE = BgpRouteSnapshot(prefix="10.9.0.0/24", announced=False, reason="flapping", detail="it is flapping", since_at=NOW - 8)
+PASSED, WHY = replace(REFUSED, up=True, kind="SSL_GET"), Reason(Why.STOPPED)
 LINK = TrackerSnapshot(kind="interface", name="eth1", weight=0, value=0)
 PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command of its only problem
     "a process is unresponsive": (
@@ -273,6 +239,12 @@ FURTHER_PROBLEMS = {  # the alert rules are not tested with these, because some 
      "explain 192.0.2.80:80"),
     "the port is taken": (node(service(server(1), server(2, **DOWN), listening="in use")),
      "critical service_down | TCP 192.0.2.80:80 is down: in use | relevo explain 192.0.2.80:80"),
+    "a check has a structured result": (node(service(server(1, up=False, checks=(AWAITED, PASSED, replace(REFUSED, why=WHY))))),
+     "critical service_down | TCP 192.0.2.80:80 is down: 1 of 1 servers down: 10.0.0.1:80 TCP_CHECK: stopped, for 30 s | "
+     "relevo explain 192.0.2.80:80"),
+    "a certificate is not valid yet": (node(web_certificate=replace(EXPIRED, begins_at=NOW + 60, ends_at=NOW + 9e6)),
+     "warning certificate_ends | certificate shop.example.com must be replaced: not valid before 2027-01-15 08:01 UTC | "
+     "relevo reload"),
     "a fault with a failed tracker": (node(**router(state="FAULT", reason="no link", trackers=(LINK,))),
      "critical instance_fault | VI_1 is in FAULT state: no link, for 1 min 0 s | relevo explain VI_1"),
     "a backup has no sync master": (node(balancer={"sync": SyncState(roles=(SyncRole.BACKUP,), in_sync=False)}),
@@ -316,8 +288,5 @@ def test_problems_are_sorted_by_severity_then_newest() -> None:
 
 
 def test_unchecked_server_is_counted_but_is_not_a_warning() -> None:
-    result = health_of(node(service(server(1), server(2, checks=(AWAITED, AWAITED)))))
-    assert (result.level, health_lines(result, NOW)) == (
-        Level.OK,
-        ["all is well as far as is known; servers not checked yet: 1"],
-    )
+    result = health_of(node(service(server(1), *[server(2, checks=(AWAITED, AWAITED))] * 2)))
+    assert (result.level, result.unchecked) == (Level.OK, 1)

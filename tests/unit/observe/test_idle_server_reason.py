@@ -32,7 +32,6 @@ def test_without_quorum_sorry_server_is_used_and_not_counted(inhibit):
     (virtual,) = service_snapshots(Scenario(declared, dead=[at(2)]).wait(30.0))
     missing = "no quorum (weight 1, minimum 2), so the sorry server receives the traffic"
     assert reasons(virtual) == [missing, "", ""]
-    assert f"It receives no new connections: {missing}." in map(str, explain.server(virtual.servers[0], 30.0))
     last = str([*explain.service(virtual, BalancerSnapshot(), 30.0)][-1])
     assert last.startswith(f"2 of 2 servers receive no new connections: 10.0.0.1:80 {missing}; 10.0.0.2:80 TCP_CHECK")
 

@@ -36,7 +36,8 @@ OPTIONS = compiled("""
     vrrp_track_process b { process b -x; param_match partial }
     vrrp_instance VI_1 {
         interface eth0; use_vmac; virtual_router_id 51; version 3; advert_int 0.25; preempt_delay 12; no_accept; smtp_alert
-        dont_track_primary; higher_prio_send_advert; track_interface { eth1 weight 3 reverse }; track_process { a }
+        skip_check_adv_addr; dont_track_primary; higher_prio_send_advert; track_interface { eth1 weight 3 reverse }
+        track_process { a }
         virtual_routes { 10.9.0.0/24 via 192.0.2.9 }; virtual_rules { from 10.9.0.0/24 table 7 priority 9 }
         notify_master /m; notify_backup /b; notify_fault /f; notify_stop /s; notify /n; mcast_src_ip 192.0.2.1
         virtual_ipaddress { 192.0.2.80/24 brd 192.0.2.255 no_track; 192.0.2.81 peer 192.0.2.82 }
@@ -149,7 +150,7 @@ def test_statistics_counters_are_in_keepalived_order() -> None:
 
 def test_cleared_counters_start_again_from_zero_after_a_restart_of_the_vrrp_process() -> None:
     def sent(count: int, pid: int) -> Snapshot:
-        workers = (replace(node().workers[0], role="director", pid=pid),)
+        workers = (replace(node().workers[0], role="web"), replace(node().workers[0], pid=pid))
         return node(director=VrrpSnapshot(instances=(instance(adverts_sent=count),)), workers=workers)
 
     statistics = Statistics()
@@ -184,7 +185,7 @@ def test_json_dump_has_the_optional_settings() -> None:
         "vips": ["192.0.2.80/24 brd 192.0.2.255 dev vrrp.51@eth0 scope global no_track set nftable_set",
                  "192.0.2.81 dev vrrp.51@eth0 scope global peer 192.0.2.82/32 set nftable_set"],
         "vroutes": ["10.9.0.0/24 via 192.0.2.9"], "vrules": ["9: from 10.9.0.0/24 lookup 7"], "track_ifp": ["eth1"],
-        "track_process": ["a"],
+        "track_process": ["a"], "skip_check_adv_addr": 1,
     }  # fmt: skip
     assert dumped["track_process"] == [
         {"process": "a", "param_match": "none", "min_processes": 2, "max_processes": 3, "have_quorum": True,

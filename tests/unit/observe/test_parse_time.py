@@ -22,6 +22,11 @@ def parse(since, until, now="2027-01-10 09:00"):
         ("22:00:07", "09 22:00:07", "09 22:00:07"),
         ("Yesterday", "09 00:00:00", "09 23:59:59"),
         ("yesterday 3:12", "09 03:12:00", "09 03:12:59"),
+        *((word, "10 00:00:00", "10 23:59:59") for word in ("today", "hoy")),
+        *((word, "03 09:00:00", "03 09:00:00") for word in ("1w", "7d", "168h", "10080m", "604800s")),
+        ("ayer 9:00", "09 09:00:00", "09 09:00:59"),
+        ("9:00", "10 09:00:00", "10 09:00:59"),
+        ("now", "10 09:00:00", "10 09:00:00"),
         ("2h", "10 07:00:00", "10 07:00:00"),
         ("1 h 30 min ago", "10 07:30:00", "10 07:30:00"),
         ("2027-01-08", "08 00:00:00", "08 23:59:59"),
@@ -33,6 +38,10 @@ def parse(since, until, now="2027-01-10 09:00"):
 )
 def test_value_covers_its_whole_day_minute_or_second(word, first, last):
     assert parse(word, word) == [f"{first}+01", f"{last}+01"]
+
+
+def test_fraction_of_a_second_covers_its_last_digit():
+    assert period(*["1970-01-02T00:00:07.25Z"] * 2, 1e9) == pytest.approx((86407.25, 86407.26), abs=1e-5, rel=0)
 
 
 def test_unfinished_period_ends_today():

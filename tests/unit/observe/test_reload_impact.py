@@ -115,9 +115,10 @@ def test_every_shared_setting_refers_to_existing_fields(settings, blocks):
 
 def test_changed_file_content_is_assessed_by_purpose():
     same = situation(Configuration(), Configuration())
-    purposes = ("web", "access", "auth_hmac", "future purpose")
-    certainties = [impact.certainty for purpose in purposes for impact in reload_impact.file_impact(purpose, "/f", same)]
-    assert certainties == [HARMLESS, NOT_KNOWN, NOT_KNOWN, NOT_KNOWN]
+    expected = {"access": Why.CHANGES_ACCESS, "auth_hmac": Why.MUST_AGREE, "lvs_sync_key": Why.SYNC_MUST_AGREE}
+    expected |= {"directors_key": Why.DIRECTORS_MUST_AGREE, "future purpose": Why.IMPACT_UNKNOWN, "web": Why.WEB_RESTARTS}
+    impacts = [(each.certainty, each.why.kind) for purpose in expected for each in reload_impact.file_impact(purpose, "/f", same)]
+    assert impacts == [(HARMLESS if purpose == "web" else NOT_KNOWN, why) for purpose, why in expected.items()]
 
 
 # -- virtual routers -----------------------------------------------------------------------------------------------------
@@ -214,6 +215,8 @@ CHANGES = [  # the old and the new text, the context, and each consequence with 
     ("weight 2", "weight 0", {"file": HASHED, "steps": [GAINS, LEAVES]}, "1 NOT_KNOWN IMPACT_UNKNOWN"),
     ("weight 2", "weight 3", {"file": HASHED, "steps": [LOSES]}, "1 HAPPENS ANOTHER_SERVER"),
     ("weight 0", "weight 2", {"file": FILE.replace("weight 2", "weight 0")}, "1 NOT_KNOWN SERVERS_NEED NAT NEEDS_ROUTE"),
+    ("weight 2", "weight 3\nnotify_up /u", {"steps": [GAINS, LEAVES]}, "1 NOT_KNOWN SCRIPT_NOT_RUN; 1 HARMLESS CONNECTIONS_STAY"),
+    ("{ 10.0.0.1 }", "{ 10.0.0.3 }", {}, "1 NOT_KNOWN ADDRESSES_MUST_AGREE"),
     ("wrr", "dh", {}, "1 HAPPENS ANOTHER_SERVER"),
     ("mh", "rr", {"file": HASHED}, "1 HAPPENS ANOTHER_SERVER"),
     ("wrr", "rr", {}, "1 HARMLESS CONNECTIONS_STAY"),
@@ -237,6 +240,9 @@ def test_change_has_exactly_its_consequences(old, new, context, expected):
 # -- checks --------------------------------------------------------------------------------------------------------------
 
 
+LOCAL = Result(Failure.LOCAL, "no address", local=True)
+
+
 def changed(old, new):
     return checks.changed_checks(model(FILE), model(FILE.replace(old, new)), other_tls_files=False)
 
@@ -244,17 +250,20 @@ def changed(old, new):
 @pytest.mark.parametrize(
     ("result", "certainty", "expected"),
     [
-        (Result(), HARMLESS, "passed"),
-        (Result(Failure.STATUS, "500"), HAPPENS, "500"),
-        (Result(Failure.LOCAL, "no address", local=True), NOT_KNOWN, "cannot run before the reload"),
-        (None, NOT_KNOWN, "did not finish"),
+        (Result(), HARMLESS, Reason(Why.CHECK_PASSES)),
+        (Result(Failure.STATUS, "500"), HAPPENS, Reason(Why.CHECK_FAILS, (Result(Failure.STATUS, "500").reason,))),
+        (LOCAL, NOT_KNOWN, Reason(Why.TRIAL_IMPOSSIBLE, (LOCAL.reason,))),
+        (None, NOT_KNOWN, Reason(Why.TRIAL_TIMED_OUT)),
     ],
 )
 def test_trial_result_of_changed_check_is_reported(result, certainty, expected):
     edited = changed("path /", "path /health")
     first, second = checks.trial_impact(edited, {checks.select_trials(edited)[0]: result})
-    assert (first.certainty, first.subjects) == (certainty, (f"{SERVICE} 10.0.0.5:80 HTTP_GET",))
-    assert expected in str(first.why)
+    down, _ = checks.trial_impact(edited, {edited[0].check: result}, [(SERVICE, edited[0].server.endpoint)])
+    assert (down.certainty, down.why) == (
+        (HAPPENS, Reason(Why.CHECK_PASSES_AGAIN)) if result == Result() else (certainty, expected)
+    )
+    assert (first.certainty, first.subjects, first.why) == (certainty, (f"{SERVICE} 10.0.0.5:80 HTTP_GET",), expected)
     assert (second.certainty, second.why.kind) == (NOT_KNOWN, Why.TRIAL_SKIPPED)
 
 
@@ -269,7 +278,7 @@ def test_trials_exclude_scripts_and_are_limited():
     assert checks.select_trials(scripted) == ()
     assert {impact.why.kind for impact in checks.trial_impact(scripted, {})} == {Why.SCRIPT_NOT_RUN}
     servers = "".join(f"real_server 10.0.1.{number} 80 {{ TCP_CHECK {{ }} }}\n" for number in range(1, 200))
-    assert len(checks.select_trials(changed("protocol TCP", f"protocol TCP\n{servers}"))) == checks.MAX_TRIALS
+    assert len(checks.select_trials(changed("protocol TCP", f"protocol TCP\n{servers}"))) == 64
 
 
 def test_unchanged_checks_are_run_only_if_tls_files_change():

@@ -8,7 +8,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
 from relevo.node.balancer.inputs import CountersRead
 from relevo.observe.snapshot import TrafficRates
-from relevo.observe.traffic_rates import MAX_AGE_S, RateMeter
+from relevo.observe.traffic_rates import RateMeter
 
 PROXY = CountersRead((), terminates=True)
 EBPF = replace(PROXY, terminates=False)
@@ -37,7 +37,7 @@ def test_increase_is_divided_by_the_time_between_readings() -> None:
 
 
 def test_readings_in_quick_succession_cause_no_spike() -> None:
-    assert rates((0, table(0)), (5, table(100)), (5.001, table(101)), (10, table(200))) == [None, 20, 20, 20]
+    assert rates((0, table(0)), (5, table(100)), (8.9, table(101)), (10, table(200))) == [None, 20, 20, 20]
 
 
 def test_counter_reset_makes_the_rate_unknown_for_one_reading() -> None:
@@ -52,7 +52,7 @@ def test_rate_is_unknown_if_the_counters_cannot_be_read() -> None:
     rate = RateMeter()
     rate.sample(replace(EBPF, observed=table(0)), 0)
     rate.sample(replace(EBPF, observed=table(100)), 5)
-    assert (rate.node(5 + MAX_AGE_S).connections, rate.node(6 + MAX_AGE_S)) == (20, None)
+    assert (rate.node(20).connections, rate.node(20.5)) == (20, None)
     rate.sample(replace(EBPF, observed=table(9000)), 600)
     assert rate.node(600) is None
 

@@ -1,6 +1,6 @@
 """Every field of the snapshots of VRRP instances and of peers has the value of its source."""
 
-from msgspec.structs import asdict, fields
+from msgspec.structs import asdict, astuple, fields
 
 from relevo.model import GarpPolicy, Tracked, TrackerKind, VirtualAddress
 from relevo.model.reason import Reason, Why
@@ -11,8 +11,9 @@ from relevo.observe import snapshot
 from relevo.observe.cluster_snapshot import members, unreachable_peers
 from relevo.observe.snapshot import DirectorPeerSnapshot, DroppedSnapshot, InstanceSnapshot, SilentDirectorSnapshot
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
+from relevo.wire.bfd import SessionState
 from relevo.wire.hello import Hello
-from tests.unit.node.vrrp.test_engine import PEER, instance, receive_advert, started
+from tests.unit.node.vrrp.test_engine import PEER, bfd_packet, instance, receive_advert, started, wait, with_session
 from tests.unit.observe.distinct_values import DistinctValues
 
 OFFSET = 70_000.0
@@ -39,6 +40,18 @@ def test_instance():
             ), **asdict(counters),
         ),
     )  # fmt: skip
+
+
+def test_bfd_session_and_its_tracker():
+    host = with_session()
+    wait(host, 2.0)
+    for state, ttl in ((SessionState.DOWN, 255), (SessionState.INIT, 255), (SessionState.DOWN, 255), (SessionState.UP, 1)):
+        bfd_packet(host, state, ttl=ttl)
+    shown, machine = vrrp_snapshot(host.engine, OFFSET, "", 2.0), host.engine.sessions.machines["B"]
+    assert [astuple(each) for each in shown.sessions] == [
+        ("B", "10.0.0.3", "DOWN", machine.reason, OFFSET + 2, machine.detection_s)
+    ]
+    assert (shown.refused_bfd, [(each.value, each.fault) for each in shown.instances[0].trackers]) == ({"hops": 1}, [(0, True)])
 
 
 def test_peers():

@@ -9,17 +9,10 @@ from msgspec.structs import replace
 from relevo.config import compile_text
 from relevo.model import Configuration
 from relevo.model.link import Link
-from relevo.observe.snapshot import (
-    BalancerSnapshot,
-    InstanceSnapshot,
-    ServerSnapshot,
-    ServiceSnapshot,
-    Snapshot,
-    TrackerSnapshot,
-    VrrpSnapshot,
-)
+from relevo.observe.snapshot import BalancerSnapshot, Snapshot, TrackerSnapshot, VrrpSnapshot
 from relevo.snmp.mibs import SUBTREES
 from relevo.snmp.node_state import CachedSnapshot, NodeState, Sample
+from tests.unit.observe import test_health
 
 FILE = """
 global_defs {
@@ -54,28 +47,13 @@ def compiled(text: str = FILE) -> Configuration:
 
 
 def vrrp_snapshot(state: str = "MASTER", **fields: Any) -> VrrpSnapshot:
-    instance = InstanceSnapshot(
-        name="VI_1", state=state, reason="", since_at=0.0, interface="eth0", virtual_router_id=51, version=2, priority=100,
-        base_priority=100, advert_interval_s=1.0, master_down_s=3.6, addresses=("192.0.2.80/32",), advertised=1,
-        own_address="192.0.2.1", master_address="", master_priority=0, **fields,
-    )  # fmt: skip
-    return VrrpSnapshot(instances=(instance,))
+    common = {"reason": "", "since_at": 0.0, "priority": 100, "base_priority": 100, "addresses": ("192.0.2.80/32",)}
+    return VrrpSnapshot(instances=(test_health.instance(state=state, **common, **fields),))
 
 
 def balancer_snapshot(up: tuple[bool, ...] = (True, True), **counters: int) -> BalancerSnapshot:
-    servers = tuple(
-        ServerSnapshot(
-            address=f"10.0.0.{number}", port=80, up=is_up, in_plane=is_up, weight=1, declared_weight=1, forwarding="NAT",
-            since_at=0.0, **counters,
-        )
-        for number, is_up in enumerate(up, 1)
-    )  # fmt: skip
-    service = ServiceSnapshot(
-        name=SERVICE, protocol="TCP", address="192.0.2.80", port=80, scheduler="wlc", persistence_timeout_s=0,
-        persistence_granularity=32, up=any(up), since_at=0.0, quorum=1, live_weight=sum(up), uses_sorry_server=False,
-        servers=servers,
-    )  # fmt: skip
-    return BalancerSnapshot(services=(service,))
+    servers = (test_health.server(n, up=is_up, in_plane=is_up, since_at=0.0, **counters) for n, is_up in enumerate(up, 1))
+    return BalancerSnapshot(services=(test_health.service(*servers, scheduler="wlc", since_at=0.0),))
 
 
 class SampleNode(NodeState):

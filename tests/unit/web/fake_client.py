@@ -7,95 +7,33 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.errors import ControlError
 from relevo.model.service_table import Trace, TraceDecision
 from relevo.observe.event_history import Event, EventKind
-from relevo.observe.snapshot import (
-    BalancerSnapshot,
-    CheckSnapshot,
-    InstanceSnapshot,
-    ServerSnapshot,
-    ServiceSnapshot,
-    Snapshot,
-    VrrpSnapshot,
-)
+from relevo.observe.snapshot import BalancerSnapshot, Snapshot
 from relevo.web.access_control import AccessPolicy
 from relevo.web.app import Application
+from tests.unit.observe.test_health import DOWN, NOW, REFUSED, node, router, server, service
 
 EVIL = "<script>alert(1)</script>\x1b[31m&\"'"
 """Text that a malicious configuration or server could inject."""
-NOW = 1_800_000_000.0
 OPEN = AccessPolicy()
 """No tokens: every client may read, and none may write."""
 
 
 def snapshot(servers: int = 2, services: int = 1) -> Snapshot:
-    """Return a node that is master of one instance, with malicious names and check results."""
-    check = CheckSnapshot(kind="TCP_CHECK", target="x", up=False, state="DOWN", failures=3, last_result=EVIL, last_at=NOW)
-    real = [
-        ServerSnapshot(
-            address=f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}",
-            port=80,
-            up=number > 0,
-            in_plane=number > 0,
-            weight=int(number > 0),
-            declared_weight=1,
-            forwarding="NAT",
-            since_at=NOW,
-            checks=(check,) if number == 0 else (),
-        )
-        for number in range(servers)
-    ]
-    virtual = [
-        ServiceSnapshot(
-            name=f"[192.0.2.{number}]:tcp:80",
-            protocol="TCP",
-            address=f"192.0.2.{number}",
-            port=80,
-            scheduler="wlc",
-            persistence_timeout_s=0,
-            persistence_granularity=32,
-            up=True,
-            since_at=NOW,
-            quorum=1,
-            live_weight=servers - 1,
-            uses_sorry_server=False,
-            servers=tuple(real),
-        )
-        for number in range(services)
-    ]
-    router = InstanceSnapshot(
-        name=EVIL,
-        state="MASTER",
-        reason=EVIL,
-        since_at=NOW,
-        interface="eth0",
-        virtual_router_id=51,
-        version=2,
-        priority=100,
-        base_priority=100,
-        advert_interval_s=1.0,
-        master_down_s=3.6,
-        addresses=("192.0.2.0/32",),
-        advertised=1,
-        own_address="192.0.2.9",
-        master_address="192.0.2.9",
-        master_priority=100,
-        refused={"ttl": 7},
-    )
-    return Snapshot(
-        version="1",
-        router_id=EVIL,
-        pid=1,
-        file="/etc/keepalived/keepalived.conf",
-        started_at=NOW,
-        taken_at=NOW,
-        reloaded_at=NOW,
-        director=VrrpSnapshot(instances=(router,)),
-        balancer=BalancerSnapshot(plane="memory", services=tuple(virtual)),
-    )
+    """Return a node that is master of one instance, with malicious names and check results. The first server is down."""
+    failed = DOWN | {"weight": 0, "checks": (replace(REFUSED, failures=3, last_result=EVIL),)}
+    real = [server(0, address=f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}", **{} if n else failed) for n in range(servers)]
+    common = {"scheduler": "wlc", "up": True, "since_at": NOW}
+    virtual = [service(*real, name=f"[192.0.2.{n}]:tcp:80", address=f"192.0.2.{n}", **common) for n in range(services)]
+    master = {"own_address": "192.0.2.9", "master_address": "192.0.2.9", "master_priority": 100, "refused": {"ttl": 7}}
+    vrrp = router(name=EVIL, reason=EVIL, since_at=NOW, priority=100, base_priority=100, addresses=("192.0.2.0/32",), **master)
+    balancer = BalancerSnapshot(plane="memory", services=tuple(virtual))
+    return replace(node(**vrrp), router_id=EVIL, started_at=NOW, reloaded_at=NOW, workers=(), balancer=balancer)
 
 
 class FakeDaemon:

@@ -85,6 +85,8 @@ def test_unknown_value_has_no_series_and_a_failure_is_zero() -> None:
     absent = "service_info", "service_outgoing_packets_total", "tracker_value", "sync_in_sync", "bgp_up"
     expected |= {name: [] for name in absent}
     assert {name: [value for _, value in samples(shown, f"relevo_{name}")] for name in expected} == expected
+    replied = node(service(server(1, forwarding="TUN", bytes_out=1), packets_out=2))
+    assert [value for _, value in samples(replied, "relevo_service_outgoing_packets_total")] == [2]
     assert samples(replace(shown, balancer=replace(shown.balancer, plane="proxy")), "relevo_service_incoming_packets_total") == []
 
 

@@ -17,7 +17,7 @@ from relevo.observe.event_history import Event, EventKind
 from relevo.observe.snapshot import CheckSnapshot, DirectorPeerSnapshot, TrafficRates, Usage
 from relevo.web.access_control import AccessPolicy
 from relevo.web.pages import PAGES
-from relevo.web.rows import service_rows
+from relevo.web.rows import service_rows, with_links
 from relevo.web.units import UNKNOWN
 from tests.unit.observe.test_health import REFUSED, node, router, server, service
 from tests.unit.web.fake_client import EVIL, NOW, FakeClient, FakeDaemon, snapshot
@@ -142,11 +142,33 @@ def test_problems_that_checks_do_not_detect_colour_their_server_and_service():
     refusing = problem(Kind.CLIENTS_REFUSED, Subject(SubjectKind.SERVICE, "TCP 192.0.2.80:80"))
     (row,) = service_rows(node(shop(checked(1), checked(2)), conditions=(failing,)))
     assert [row.state, *(each.state for each in row.servers)] == ["DEGRADED", "UP", "FAILING"]
-    assert service_rows(node(shop(checked(1)), conditions=(refusing,)))[0].state == "REFUSING"
+    assert [each.reason(NOW) for each in row.servers] == ["", Reason("handshakes_failing")]
+    links = with_links(
+        [refusing, problem(Kind.STARTING, Subject(SubjectKind.INSTANCE, "V")), replace(failing, owners=())], node(shop())
+    )
+    assert [link for _, link in links] == ["/service?name=TCP+192.0.2.80%3A80", "/cluster", ""]
     banner = (
         page(node(shop(checked(1), checked(2)), conditions=(failing,))).partition('class="problems"')[2].partition("</ul>")[0]
     )
     assert 'href="/server?service=TCP+192.0.2.80%3A80&amp;name=10.0.0.2%3A80"' in banner
+
+
+def test_rows_have_their_labels_reasons_and_the_worst_marks():
+    failed = server(1, up=False, in_plane=False, share=0.25, checks=(replace(REFUSED, up=True, last_result="ok"), REFUSED))
+    (row,), (unnamed,) = service_rows(node(shop(*[checked(2)] * 20, failed))), service_rows(node(service(checked(2), failed)))
+    boxes = [
+        (box.title, box.detail, box.share, box.in_use)
+        for box in (row.box(), unnamed.box(), *(each.box() for each in unnamed.marks))
+    ]
+    title = "TCP 192.0.2.80:80"
+    assert boxes == [
+        ("shop", title, None, True),
+        (title, "", None, True),
+        ("web2", "10.0.0.2:80", None, True),
+        ("10.0.0.1:80", "", 0.25, False),
+    ]
+    assert [each.state for each in row.marks] == ["DOWN"] + ["UP"] * 19
+    assert str(row.marks[0].reason(NOW)) == "TCP_CHECK: connection refused"
 
 
 def test_overview_shows_the_master_the_slowest_server_the_last_failover_and_the_nearest_limit():
