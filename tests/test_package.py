@@ -1,4 +1,4 @@
-"""The released package: a source distribution, a wheel built from it, and the eBPF programs in the wheel."""
+"""The released package: a source distribution, a wheel built from it, and the Debian package."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ import pytest
 from relevo.planes.ebpf.object_paths import PROGRAMS
 from relevo.planes.proxy.object_paths import ARCHITECTURES
 from tests.scale import sized
+from tests.system.conftest import package  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.slow
 
@@ -27,6 +28,25 @@ EPOCH = "1700000000"
 NO_ISOLATION = ("--no-isolation", "--skip-dependency-check")
 OBJECTS = {f"relevo/planes/ebpf/objects/{program}.bpf.o" for program in PROGRAMS}
 RELAYS = {f"relevo/planes/proxy/objects/relay-{machine}.elf" for machine in ARCHITECTURES}
+
+INSTALL_RUN_AND_PURGE = r"""
+dpkg --install relevo_*.deb >&2
+ip link set lo up
+ip link add eth0 up type veth peer name eth1
+ip link set eth1 up
+ip address add 192.168.6.250/24 dev eth0
+sed '1a data_plane ebpf' /usr/share/doc/relevo/examples/two-node-nat/master.conf >conf
+printf 'web {\n listen 127.0.0.1\n}\n' >>conf
+relevo run --log-console -f conf >&2 &
+until ip address | grep -q 192.168.6.240/ && curl -sf http://127.0.0.1:9165/ >page; do kill -0 $!; sleep 1; done
+grep -q LVS_EXAMPLE_01 page
+relevo status --json | python3 -c 'import json, sys; print("plane:", json.load(sys.stdin)["balancer"]["plane"])'
+echo users: $(ps -o user:20= -C relevo-director,relevo-balancer,relevo-web | sort)
+relevo stop >&2
+wait $!
+dpkg --purge relevo >&2
+echo left: $(ls -d /usr/lib/relevo /usr/sbin/relevo* /var/lib/relevo)
+"""
 
 
 def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
@@ -155,18 +175,6 @@ def test_wheel_build_is_reproducible(wheel: Path, requirements: Path, backend: d
     assert wheel.read_bytes() == again.read_bytes(), "the contents match, but timestamps or modes differ"
 
 
-@pytest.mark.usefixtures("ebpf")
-def test_ebpf_programs_of_a_wheel_load(wheel: Path, tmp_path: Path) -> None:
-    with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(tmp_path)
-    done = run("-c", "import relevo; print(relevo.__file__)", PYTHONPATH=str(tmp_path))
-    assert done.stdout.startswith(str(tmp_path)), "the checkout was tested, not the wheel"
-    done = run("-m", "relevo", "doctor", "--load", PYTHONPATH=str(tmp_path))
-    (line,) = [line for line in done.stdout.splitlines() if " plane ebpf " in line]
-    assert line.startswith("ok"), done.stdout
-    assert "accepted by the verifier" in line
-
-
 @pytest.mark.full
 def test_ebpf_compile_error_produces_a_wheel_without_ebpf_programs(
     requirements: Path, backend: dict[str, str], tmp_path: Path
@@ -178,3 +186,12 @@ def test_ebpf_compile_error_produces_a_wheel_without_ebpf_programs(
     assert {name for name in zipfile.ZipFile(wheel).namelist() if "/objects/" in name} == RELAYS
     assert "not today" in output
     assert "the package will have no ebpf plane" in output
+
+
+@pytest.mark.usefixtures("ebpf", "requirements")
+def test_debian_package_installs_runs_and_is_purged(package: Path) -> None:  # noqa: F811
+    """The tests in ``tests/system`` cover the systemd units, which need a booted system."""
+    command = [ROOT / "tests/system/in-overlay", package.parent, INSTALL_RUN_AND_PURGE]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=600)
+    expected = ["plane: ebpf", "users: relevo-check relevo-vrrp relevo-web", "left:"]
+    assert (done.returncode, done.stdout.splitlines()) == (0, expected), done.stderr[-5000:]

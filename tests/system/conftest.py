@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
+from tests.scale import sized
 from tests.system.booted import BootedSystem, make_root
 
 ROOT = Path(__file__).parents[2]
@@ -22,9 +23,9 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
     program("dpkg-deb")
     if not Path("/usr/bin/python3").exists():
         pytest.skip("the package needs Debian's Python")
-    built = subprocess.run(
-        [ROOT / "packaging" / "deb", tmp_path_factory.mktemp("deb")], capture_output=True, text=True, check=False
-    )
+    command = [ROOT / "packaging" / "deb", tmp_path_factory.mktemp("deb")]
+    environment = os.environ | sized({"DPKG_DEB_COMPRESSOR_LEVEL": "0"}, {})
+    built = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
     assert built.returncode == 0, built.stderr[-3000:]
     return Path(built.stdout.strip())
 
