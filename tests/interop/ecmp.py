@@ -1,4 +1,4 @@
-"""Four active directors behind the lab's router, which distributes connections over their BGP routes (ECMP)."""
+"""Active directors behind the lab's router, which distributes connections over their BGP routes (ECMP)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ from tests.netns.conftest import wait_until
 from tests.netns.load import Load
 
 PREFIX, SERVICE = "192.0.2.80/32", Endpoint("192.0.2.80", 80)
-DIRECTORS = [f"192.168.6.{number}" for number in range(1, 5)]
 CONF = """
 global_defs {{
     router_id director-{number}
@@ -73,7 +72,7 @@ NEIGHBOUR_FRR = """ neighbor {0} remote-as {1}
 class MixedCluster(Cluster):
     """A lab cluster with the routing daemon ``engine`` on its directors, and BIRD or FRR on its router."""
 
-    def __init__(self, topology: Topology, engine: str, router: str) -> None:
+    def __init__(self, topology: Topology, engine: str, router: str, bfd_ms: int) -> None:
         super().__init__(topology, NamespaceBackend())
         self._router = router
         self._directories = Path(tempfile.mkdtemp(prefix="relevo-bgp-"))  # shared by daemons that run as different users
@@ -82,7 +81,9 @@ class MixedCluster(Cluster):
         assert topology.router is not None
         for director in topology.directors:
             directory = self._directory_of(director)
-            self._routing_daemons[director.name] = RoutingDaemon(self, director, engine, directory, topology.router.address)
+            self._routing_daemons[director.name] = RoutingDaemon(
+                self, director, engine, directory, topology.router.address, bfd_ms
+            )
         self._started: set[str] = set()
 
     def _directory_of(self, host: Host) -> Path:
@@ -116,22 +117,23 @@ class MixedCluster(Cluster):
 
 
 class Rack:
-    """Four directors with the same configuration, three servers, and a client behind a router."""
+    """Directors with the same configuration, three servers, and a client behind a router."""
 
-    def __init__(self, *, sync: bool, engine: str = "bird", router: str = "bird") -> None:
+    def __init__(self, *, sync: bool, directors: int = 4, engine: str = "bird", router: str = "bird", bfd_ms: int = 20) -> None:
         try:
             cluster.bird_path()
         except LabError as error:
             pytest.skip(str(error))
         self._directory = Path(tempfile.mkdtemp(prefix="relevo-ecmp-"))
         servers = "\n    ".join(SERVER.format(number) for number in (101, 102, 103))
+        addresses = " ".join(f"192.168.6.{number}" for number in range(1, directors + 1))
         files = []
-        for number in range(1, len(DIRECTORS) + 1):
-            text = CONF.format(number=number, sync=SYNC if sync else "", directors=" ".join(DIRECTORS), servers=servers)
+        for number in range(1, directors + 1):
+            text = CONF.format(number=number, sync=SYNC if sync else "", directors=addresses, servers=servers)
             file = self._directory / f"{number}.conf"
             file.write_text(text)
             files.append((str(file), compile_text(text, str(file)).configuration))
-        self.cluster = MixedCluster(plan_topology(files), engine, router)
+        self.cluster = MixedCluster(plan_topology(files), engine, router, bfd_ms)
         self.directors = self.cluster.topology.directors
         self._client = Client(self.cluster.backend, self.cluster.topology.client)
 

@@ -22,7 +22,7 @@ BIRD = """
 router id {own};
 protocol device {{ scan time 1; }}
 include "{directory}/route*/relevo.conf";
-protocol bfd {{ interface "*" {{ min rx interval 20 ms; min tx interval 20 ms; multiplier 5; }}; }}
+protocol bfd {{ interface "*" {{ min rx interval {bfd_ms} ms; min tx interval {bfd_ms} ms; multiplier 5; }}; }}
 protocol bgp 'rack-1' {{
     local {own} as {own_as};
     neighbor {router} as {router_as};
@@ -34,8 +34,8 @@ FRR = """
 bfd
  profile fast
   detect-multiplier 5
-  receive-interval 20
-  transmit-interval 20
+  receive-interval {bfd_ms}
+  transmit-interval {bfd_ms}
  exit
 exit
 router bgp {own_as}
@@ -86,7 +86,7 @@ def run_frr(cluster: Cluster, host: Host, directory: Path, bgpd: str) -> None:
 class RoutingDaemon:
     """The routing daemon of one director. ``directory`` must be world-writable, because each daemon runs as its own user."""
 
-    def __init__(self, cluster: Cluster, host: Host, kind: str, directory: Path, router: str) -> None:
+    def __init__(self, cluster: Cluster, host: Host, kind: str, directory: Path, router: str, bfd_ms: int = 20) -> None:
         self.kind = kind
         self.directory = directory
         self._cluster = cluster
@@ -98,6 +98,7 @@ class RoutingDaemon:
             "router_as": ROUTER_AS,
             "directory": directory,
             "filter": EXPORT_FILTER,
+            "bfd_ms": bfd_ms,
         }
 
     @property

@@ -1,4 +1,4 @@
-"""Four active directors behind a router (ECMP): a connection stays open whichever director receives its packets."""
+"""Active directors behind a router (ECMP): a connection stays open whichever director receives its packets."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ import pytest
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from tests.interop.ecmp import Rack
+from tests.interop.ecmp import PREFIX, Rack
 from tests.netns.conftest import wait_for_log, wait_until
 
-pytestmark = [pytest.mark.full, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
 
 OPEN_CONNECTIONS = 1000
 MAX_LOST_FRACTION = 0.01
 """Fraction of open connections that may break without connection sync, because the hash table selects another server."""
 
 
-def racks(*, sync: bool, **daemons: str) -> Iterator[Rack]:
-    cluster = Rack(sync=sync, **daemons)
+def racks(*, sync: bool, **options) -> Iterator[Rack]:
+    cluster = Rack(sync=sync, **options)
     try:
         cluster.start()
         yield cluster
@@ -39,6 +39,23 @@ def rack() -> Iterator[Rack]:
 @pytest.fixture(scope="module")
 def synchronised() -> Iterator[Rack]:
     yield from racks(sync=True)
+
+
+@pytest.fixture
+def pair() -> Iterator[Rack]:
+    """Two directors without connection sync. BFD needs 2 s to detect a failure, so a busy host does not end a session."""
+    yield from racks(sync=False, directors=2, bfd_ms=400)
+
+
+def test_connections_of_a_crashed_director_continue_through_the_other_without_sync(pair: Rack) -> None:
+    def carries_connections(director) -> bool:
+        return any(server.active for server in pair.cluster.snapshot(director).balancer.servers)
+
+    held = pair.open_connections(40)
+    wait_until(lambda: all(map(carries_connections, pair.directors)), 30, "the router uses both directors")
+    pair.cluster.crash_director(pair.directors[0])
+    wait_until(lambda: pair.cluster.next_hops(PREFIX) == pair.directors[1:], 30, "the route is withdrawn")
+    assert pair.lost(held[::-1]) == 0  # in the original order, even round robin might select the same servers again
 
 
 def lost_in_crash_and_recovery(rack: Rack) -> tuple[int, int]:
@@ -59,22 +76,26 @@ def lost_in_crash_and_recovery(rack: Rack) -> tuple[int, int]:
     return lost, after - lost
 
 
+@pytest.mark.full
 def test_director_crash_and_recovery_lose_no_connections_with_sync(synchronised: Rack) -> None:
     assert lost_in_crash_and_recovery(synchronised) == (0, 0)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("engine", "router"), [("frr", "frr"), ("exabgp", "bird"), ("exabgp", "frr")])
 def test_no_connections_are_lost_with_frr_or_exabgp(engine: str, router: str) -> None:
     for cluster in racks(sync=True, engine=engine, router=router):
         assert lost_in_crash_and_recovery(cluster) == (0, 0)
 
 
+@pytest.mark.full
 def test_consistent_hashing_keeps_nearly_all_connections_without_sync(rack: Rack) -> None:
     lost_in_crash, lost_in_recovery = lost_in_crash_and_recovery(rack)
     assert lost_in_crash <= OPEN_CONNECTIONS * MAX_LOST_FRACTION
     assert lost_in_recovery == 0
 
 
+@pytest.mark.full
 def test_drain_marks_then_withdraws_the_route_without_failed_requests(rack: Rack) -> None:
     leaving = rack.directors[1]
     load, steps = rack.load(), []
@@ -95,6 +116,7 @@ def test_drain_marks_then_withdraws_the_route_without_failed_requests(rack: Rack
     wait_until(lambda: rack.next_hop_count() == 4, 10, "all routes are announced again")
 
 
+@pytest.mark.full
 def test_director_with_different_config_is_reported_and_withdraws_its_route(rack: Rack) -> None:
     mismatched = rack.directors[2]
     wait_until(lambda: len(rack.cluster.snapshot(mismatched).balancer.directors) == 4, 10, "the director has found all peers")
@@ -123,6 +145,7 @@ def test_director_with_different_config_is_reported_and_withdraws_its_route(rack
     wait_until(lambda: rack.next_hop_count() == 4, 15, "all routes are announced again")
 
 
+@pytest.mark.full
 def test_service_without_servers_is_withdrawn_by_all_directors(rack: Rack) -> None:
     for host in rack.cluster.topology.servers:
         for service in host.services:
