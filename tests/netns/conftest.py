@@ -59,13 +59,13 @@ def proxy_configs(directory: Path) -> tuple[str, ...]:
     return tuple(written)
 
 
-def run_all(cluster: Cluster) -> Cluster:
+def run_all(cluster: Cluster, *, backups: bool = True) -> Cluster:
     """Start all servers and directors that are not running, and wait until the first director is master."""
     if not cluster.all_running():
         cluster.start_servers()
-    for director in cluster.topology.directors:
+    master, *others = cluster.topology.directors[: None if backups else 1]
+    for director in (master, *others):
         cluster.start_director(director)
-    master, *others = cluster.topology.directors
     wait_for_state(cluster, master, "MASTER", START_LIMIT_S)
     for other in others:
         wait_for_state(cluster, other, "BACKUP", START_LIMIT_S)
@@ -109,18 +109,24 @@ def use_shared_cluster(shared_clusters: Clusters, stage: str, files: tuple[str, 
 
 
 @pytest.fixture
-def cluster(stage_name: str, shared_clusters: Clusters) -> Iterator[Cluster]:
-    """The two-node NAT example, with the first director as master."""
-    with use_shared_cluster(shared_clusters, stage_name, FILES, 20.0) as shared:
-        yield run_all(shared)
+def master_only() -> None:
+    """Make ``cluster`` and ``start_example`` leave out the backup, which halves the cost of a test that does not involve it."""
 
 
 @pytest.fixture
-def start_example(namespaces: None, shared_clusters: Clusters) -> Iterator[StartExample]:
+def cluster(request: pytest.FixtureRequest, stage_name: str, shared_clusters: Clusters) -> Iterator[Cluster]:
+    """The two-node NAT example, with the first director as master."""
+    with use_shared_cluster(shared_clusters, stage_name, FILES, 20.0) as shared:
+        yield run_all(shared, backups="master_only" not in request.fixturenames)
+
+
+@pytest.fixture
+def start_example(request: pytest.FixtureRequest, namespaces: None, shared_clusters: Clusters) -> Iterator[StartExample]:
     """A function that runs the two-node NAT example in namespaces with the given files. Call it once per test."""
     with contextlib.ExitStack() as stack:
 
         def run(files: tuple[str, ...] = FILES, speed_up: float = 20.0) -> Cluster:
-            return run_all(stack.enter_context(use_shared_cluster(shared_clusters, "namespaces", files, speed_up)))
+            shared = stack.enter_context(use_shared_cluster(shared_clusters, "namespaces", files, speed_up))
+            return run_all(shared, backups="master_only" not in request.fixturenames)
 
         yield run

@@ -24,7 +24,7 @@ from relevo.web.api_routes import BASE, STREAM
 from tests.conftest import program
 from tests.netns.conftest import StartExample, state_of, wait_until
 from tests.netns.test_dashboard import WEB_URL, with_web
-from tests.scale import sized
+from tests.scale import FRESH, sized
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -59,6 +59,7 @@ def worker(cluster: Cluster, role: str) -> int:
     return next(each.pid for each in cluster.snapshot(cluster.topology.directors[0]).workers if each.role == role)
 
 
+@pytest.mark.usefixtures("master_only")
 def test_only_the_control_socket_and_configured_connection_sync_listen(start_example: StartExample) -> None:
     cluster = start_example()
     master = cluster.topology.directors[0]
@@ -67,12 +68,12 @@ def test_only_the_control_socket_and_configured_connection_sync_listen(start_exa
     assert [(path.name, path.stat().st_mode & 0o777) for path in sockets] == [("control.sock", 0o600)]
 
 
-@pytest.mark.full
 def test_api_conforms_to_its_openapi_document(start_example: StartExample, tmp_path: Path) -> None:
     argv = [str(Path(sys.executable).with_name("schemathesis")), "run", f"{WEB_URL}/api/v1/openapi.json", "--no-color"]
     argv += ["--exclude-path", BASE + STREAM.path]  # the stream never ends
     argv += ["--header", "Authorization: Bearer change it", "--max-examples", str(sized(8, 20)), "--request-timeout", "60"]
     argv += ["--phases", sized("fuzzing", "examples,coverage,fuzzing,stateful")]
+    argv += ["--seed", str(FRESH), "--suppress-health-check", "too_slow"]  # data generation is slow on a busy host
     (tmp_path / "schemathesis.toml").write_text(RULES)
     cluster = start_example(with_web(tmp_path))
     with cluster.backend.inside(cluster.topology.directors[0]):
@@ -131,6 +132,7 @@ def test_hung_or_killed_web_process_does_not_affect_other_processes(start_exampl
     assert state_of(cluster, master) == "MASTER"
 
 
+@pytest.mark.usefixtures("master_only")
 def test_non_loopback_listener_uses_tls_and_requires_a_token(start_example: StartExample, tmp_path: Path) -> None:
     certificate = tmp_path / "certificate.pem"
     subject = ["-subj", "/CN=lb", "-addext", "subjectAltName=IP:192.168.6.251", "-days", "2"]
@@ -167,6 +169,7 @@ def test_non_loopback_listener_uses_tls_and_requires_a_token(start_example: Star
         assert connection.getresponse().status == 200
 
 
+@pytest.mark.usefixtures("master_only")
 def test_reload_keeps_http_connections_unless_the_tokens_change(start_example: StartExample, tmp_path: Path) -> None:
     cluster = start_example(with_web(tmp_path))
     master = cluster.topology.directors[0]

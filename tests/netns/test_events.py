@@ -17,7 +17,7 @@ from relevo.lab.cluster import Cluster
 from relevo.observe.event_history import Event
 from tests.netns.conftest import on_backends, wait_for_state, wait_until
 
-pytestmark = [pytest.mark.slow]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]
 
 
 def events(cluster: Cluster, *options: str) -> list[Event]:

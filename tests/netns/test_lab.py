@@ -239,6 +239,7 @@ def test_lab_dashboards_are_reachable_from_the_host_and_show_traffic(stage_name:
         process.communicate(timeout=60)
 
 
+@pytest.mark.usefixtures("master_only")
 def test_crashed_host_has_no_vip(start_example: StartExample) -> None:
     """Otherwise its kernel would answer for the VIPs until the daemon restarts, and the peer would report a conflict."""
     cluster = start_example()

@@ -26,6 +26,7 @@ def subjects(cluster: Cluster, name: int) -> list[str]:
 
 
 @on_backends("loopback")
+@pytest.mark.usefixtures("master_only")
 def test_alert_test_delivers_an_email_or_reports_the_error(cluster: Cluster) -> None:
     master = cluster.topology.directors[0]
     inbox = next(s for s in master.services if s.kind == "inbox")

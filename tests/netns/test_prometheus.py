@@ -54,7 +54,7 @@ def test_alert_rules_pass_promtool_checks_and_tests() -> None:
 
 @pytest.mark.slow
 @pytest.mark.namespaces
-@pytest.mark.usefixtures("namespaces")
+@pytest.mark.usefixtures("namespaces", "master_only")
 def test_prometheus_finds_every_series_of_the_dashboard_rules_and_keepalived_exporter(
     start_example: StartExample, tmp_path: Path
 ) -> None:

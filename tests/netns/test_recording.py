@@ -78,6 +78,7 @@ def test_replay_reproduces_a_master_crash_and_a_server_failure_on_both_nodes(sta
     ]
 
 
+@pytest.mark.usefixtures("master_only")
 def test_hung_or_killed_worker_is_still_recorded(start_example: StartExample, tmp_path: Path) -> None:
     cluster = start_example()
     director = cluster.topology.directors[0]

@@ -54,6 +54,7 @@ def test_equivalent_configuration_changes_nothing(cluster: Cluster) -> None:
     ids=["missing argument", "empty", "not text"],
 )
 @on_backends("loopback")
+@pytest.mark.usefixtures("master_only")
 def test_invalid_configuration_is_rejected_logged_and_changes_nothing(cluster: Cluster, edit: Callable[[str], str]) -> None:
     master = cluster.topology.directors[0]
     servers = len(web(cluster).servers)
@@ -66,6 +67,7 @@ def test_invalid_configuration_is_rejected_logged_and_changes_nothing(cluster: C
 
 
 @on_backends("namespaces")
+@pytest.mark.usefixtures("master_only")
 def test_reload_changes_a_weight_and_removes_a_server(cluster: Cluster) -> None:
     wait_until(lambda: all(s.in_plane for s in web(cluster).servers), 5.0, "the table is filled")
     reload(cluster, lambda text: text.replace("weight 2", "weight 7", 1))
@@ -103,6 +105,7 @@ def test_reload_adds_a_vip_while_master(cluster: Cluster) -> None:
 
 
 @on_backends("loopback")
+@pytest.mark.usefixtures("master_only")
 def test_reload_time_file_schedules_a_reload_and_reload_file_is_removed(cluster: Cluster, tmp_path: Path) -> None:
     master = cluster.topology.directors[0]
     times, marker = tmp_path / "at", tmp_path / "reading"

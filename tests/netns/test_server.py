@@ -16,7 +16,7 @@ from relevo.model import Endpoint, ServerMode
 from tests.netns.conftest import on_backends, wait_until
 from tests.netns.load import Load
 
-pytestmark = [pytest.mark.slow]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]
 
 WEB = Endpoint("192.168.6.240", 80)
 DRAINED = "192.168.6.5"
@@ -76,3 +76,5 @@ def test_drain_under_load_fails_no_request(cluster: Cluster) -> None:
         set_mode(cluster, str(WEB), DRAINED, ServerMode.READY)
         wait_until(lambda: weight_of(cluster, DRAINED) != 0, 10, "the server is ready")
     assert load.finish() > 100
+    with cluster.backend.inside(cluster.topology.client), netlink() as ip:  # a changed network would end the shared cluster
+        ip.route("del", dst=f"{WEB.address}/32")

@@ -12,6 +12,8 @@ from relevo.lab.cluster import Cluster
 from relevo.observe.snapshot import Snapshot, VrrpSnapshot
 from tests.netns.conftest import on_backends, wait_until
 
+pytestmark = pytest.mark.usefixtures("master_only")
+
 DUMPS = {
     signal.SIGUSR1: ("relevo.data.json", Snapshot),
     signal.SIGUSR2: ("relevo.stats.json", VrrpSnapshot),
@@ -19,18 +21,18 @@ DUMPS = {
 }
 
 
-@pytest.mark.parametrize("number", DUMPS, ids=lambda n: f"signal-{int(n)}")
 @on_backends("loopback")
-def test_dump_signal_writes_a_private_file_and_the_daemon_keeps_running(cluster: Cluster, number: int) -> None:
+def test_dump_signals_write_private_files_and_the_daemon_keeps_running(cluster: Cluster) -> None:
     director = cluster.topology.directors[0]
     pid = cluster.snapshot(director).pid
-    name, kind = DUMPS[number]
-    file = cluster.run_dir(director) / name
-    os.kill(pid, number)
-    wait_until(file.exists, 10.0, f"{file.name} is written")
-    assert file.stat().st_mode & 0o777 == 0o600
-    assert msgspec.json.decode(file.read_bytes(), type=kind) is not None
-    assert cluster.snapshot(director).pid == pid
+    for number, (name, kind) in DUMPS.items():
+        file = cluster.run_dir(director) / name
+        file.unlink(missing_ok=True)  # the run directory outlives the daemons of other tests
+        os.kill(pid, number)
+        wait_until(file.exists, 10.0, f"{file.name} is written")
+        assert file.stat().st_mode & 0o777 == 0o600
+        assert msgspec.json.decode(file.read_bytes(), type=kind) is not None
+        assert cluster.snapshot(director).pid == pid
 
 
 @on_backends("loopback")
