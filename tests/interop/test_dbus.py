@@ -107,7 +107,6 @@ def test_absent_or_restarted_bus_is_a_problem_until_it_is_back(host: BusHost) ->
     assert worker(host)["restarts"] == 0
 
 
-@pytest.mark.full
 def test_reloads_start_and_stop_the_service(tmp_path: Path) -> None:
     with bus_host(tmp_path, has_accounts=False) as host:
         host.start_bus()

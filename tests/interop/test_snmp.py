@@ -18,7 +18,7 @@ import pytest
 from tests.conftest import program, shell
 from tests.interop.net_snmp import CHECK, KEEPALIVED_MIB, RFC2787, RFC6527, VRRP, SnmpHost, many_servers
 
-pytestmark = [pytest.mark.full, pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
+pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
 
 SNMP = "enable_snmp_vrrp\nenable_snmp_checker\nenable_traps\nsnmp_socket SOCKET"
 INSTANCE = """
@@ -82,6 +82,7 @@ def host(tmp_path: Path, lone_host: None, request: pytest.FixtureRequest) -> Ite
         yield host
 
 
+@pytest.mark.full
 def test_subagent_survives_an_absent_and_a_restarted_snmpd(host: SnmpHost) -> None:
     host.start_daemon("relevo", configuration(INSTANCE))
     host.wait(lambda: "Entering MASTER" in host.log(), "the instance becomes master without snmpd")
@@ -101,6 +102,7 @@ def test_subagent_survives_an_absent_and_a_restarted_snmpd(host: SnmpHost) -> No
     assert host.get(f"{VRRP}.3.1.7.1") == "INTEGER: 100"
 
 
+@pytest.mark.full
 def test_reloads_start_and_stop_an_unprivileged_worker(host: SnmpHost) -> None:
     host.start_snmpd()
     host.start_daemon("relevo", configuration(INSTANCE, settings=""))
@@ -141,6 +143,7 @@ def test_command_line_options_enable_every_mib_and_override_the_address(host: Sn
     assert host.get(f"{CHECK}.3.1.38.1") == "Counter64: 1"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("host", ["udp:127.0.0.1:705"], indirect=True)
 def test_traps_are_sent_over_udp(host: SnmpHost) -> None:
     """Only traps are tested: snmpd 5.9 cannot forward queries over UDP to any subagent."""
@@ -149,6 +152,7 @@ def test_traps_are_sent_over_udp(host: SnmpHost) -> None:
     host.wait(lambda: instance_states(host) == ["INTEGER: 1", MASTER], "the traps arrive")
 
 
+@pytest.mark.full
 def test_hung_snmpd_is_a_problem_and_its_traps_arrive_later(host: SnmpHost) -> None:
     host.start_snmpd()
     host.start_daemon("relevo", configuration(INSTANCE))
@@ -161,6 +165,7 @@ def test_hung_snmpd_is_a_problem_and_its_traps_arrive_later(host: SnmpHost) -> N
     host.wait(lambda: FAULT in instance_states(host) and not problem(host), "the subagent recovers")
 
 
+@pytest.mark.full
 def test_walk_of_ten_thousand_servers_completes_during_failovers(host: SnmpHost) -> None:
     program("snmpbulkwalk")
     host.start_snmpd()

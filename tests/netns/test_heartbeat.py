@@ -90,7 +90,6 @@ def test_vip_lifetime_is_renewed_and_removed_when_a_reload_ends_the_yield_policy
         assert "adding it again" not in (rig.directory / "a.log").read_text()
 
 
-@pytest.mark.full
 def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_success(tmp_path):
     script = tmp_path / "fence"
     script.write_text(f'#!/bin/sh\necho "$1" >> {tmp_path}/runs\ntest -e {tmp_path}/works\n')

@@ -158,7 +158,6 @@ def test_command_for_all_nodes_reaches_the_peer_with_its_user_and_node(tmp_path:
         assert orders(rig, "lb1") == ["drain"]
 
 
-@pytest.mark.full
 def test_drain_on_the_backup_waits_for_a_connection_through_the_master(rig: Rig) -> None:
     start_pair(rig, "proxy")
     download, address = rig.connect(DOWNLOAD)

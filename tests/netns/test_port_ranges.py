@@ -183,7 +183,6 @@ def test_reloads_that_add_resize_and_remove_ranges_drop_no_connection(node: Node
             node.reload(small)
 
 
-@pytest.mark.full
 def test_commands_accept_any_port_of_a_range(node: Node) -> None:
     node.file.write_text(HEAD + port_range("media", VIP, "10000-65535"))
     node.start()
