@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host
 from tests.conftest import program
 
 if TYPE_CHECKING:
@@ -29,13 +27,6 @@ FLAGS = (
     "--hide-scrollbars",
     "--window-size=1400,900",
 )
-
-
-@contextmanager
-def browser(cluster: Cluster, host: Host, **options: Any) -> Iterator[Chrome]:
-    """Run Chromium on a lab host."""
-    with cluster.backend.inside(host), chromium(**options) as session:
-        yield session
 
 
 @contextmanager
@@ -60,6 +51,24 @@ def chromium(*, scripts: bool = True, dark: bool = False, language: str = "en") 
     finally:
         session.quit()
         shutil.rmtree(profile, ignore_errors=True)
+
+
+@contextmanager
+def fresh_tab(session: Chrome, origin: str) -> Iterator[None]:
+    """Use a new tab without the cookies, stored data, emulation settings and log entries of earlier tests."""
+    first = session.current_window_handle
+    session.switch_to.new_window("tab")
+    session.execute_cdp_cmd("Storage.clearDataForOrigin", {"origin": origin, "storageTypes": "all"})
+    emulate_colour_scheme(session, dark=False)
+    for log in session.log_types:
+        session.get_log(log)
+    try:
+        yield
+    finally:
+        for handle in set(session.window_handles) - {first}:
+            session.switch_to.window(handle)
+            session.close()
+        session.switch_to.window(first)
 
 
 def emulate_colour_scheme(session: Chrome, *, dark: bool) -> None:
