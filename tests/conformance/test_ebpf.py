@@ -118,6 +118,12 @@ class Director:
     def apply(self, *operations: Operation) -> list[Refused]:
         return self.run(lambda: self.plane.apply(operations))
 
+    def clear(self) -> None:
+        """Empty and close the data plane. Its programs stay loaded for the next test."""
+        self.apply(*(DeleteService(state.service.key) for state in self.run(self.plane.observe)))
+        self.run(lambda: self.plane.drop(ConnectionFilter()))
+        self.run(self.plane.close)
+
     def lo_forwarding(self) -> list[str]:
         """Return the IPv4 and the IPv6 forwarding sysctl of ``lo``."""
         with self._stage.inside("director"):
@@ -148,9 +154,7 @@ class TestEbpfHosts(HostSuite):
         created = Host(topology, director.apply, forwards_packets=True, refresh=lambda: director.run(director.plane.observe))
         yield created
         created.close()
-        director.apply(*(DeleteService(state.service.key) for state in director.run(director.plane.observe)))
-        director.run(lambda: director.plane.drop(ConnectionFilter()))
-        director.run(director.plane.close)
+        director.clear()
 
 
 @pytest.mark.usefixtures("ebpf")
@@ -158,10 +162,10 @@ class TestEbpfSelftest(SelftestSuite):
     """The kernel's selftest scenarios. This data plane needs IP forwarding for none of them."""
 
     @pytest.fixture
-    def director(self, topology: Topology) -> Iterator[Director]:
-        created = Director(topology)
+    def director(self, topology: Topology, loaded_programs: Path) -> Iterator[Director]:
+        created = Director(topology, loaded_programs)
         yield created
-        created.run(created.plane.remove)
+        created.clear()
 
     @pytest.fixture
     def apply(self, director: Director) -> Callable[..., list[Refused]]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import subprocess
 import sys
@@ -11,8 +10,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
+from relevo.api import schema
+from relevo.api.client import send_request
+from relevo.errors import ControlError
 from relevo.host.network.ping_group_range import SETTING
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from tests.conftest import program
@@ -132,12 +135,10 @@ class Daemon:
         os.replace(self.directory / f"{name}.new", self.directory / name)
 
     def server(self) -> dict[str, Any]:
-        argv = [sys.executable, "-m", "relevo", "status", "-j", "--run-dir", str(self.directory / "run")]
-        done = subprocess.run(argv, capture_output=True, text=True, timeout=20, check=False)
-        if done.returncode or not (services := json.loads(done.stdout)["balancer"]["services"]):
+        try:
+            return msgspec.to_builtins(send_request(self.directory / "run", schema.Status()).balancer.services[0].servers[0])
+        except (ControlError, IndexError):
             return {}
-        found: dict[str, Any] = services[0]["servers"][0]
-        return found
 
     def await_weight(self, weight: int | None) -> None:
         """Wait until the server has this weight in the data plane or, for ``None``, until it is removed."""

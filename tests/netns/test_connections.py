@@ -3,25 +3,23 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from relevo.cli import connections as cli
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from tests.netns.conftest import on_backends
 from tests.netns.test_workers import web
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]
 
 
 def connections(cluster: Cluster, *arguments: str, status: int = 0) -> str:
     directory = cluster.run_dir(cluster.topology.directors[0])
-    command = [Path(sys.executable).with_name("relevo"), "connections", "--run-dir", directory, *arguments]
-    done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=30)
-    assert done.returncode == status, done.stderr
+    done = CliRunner().invoke(cli.connections, ["--run-dir", str(directory), *arguments], catch_exceptions=False)
+    assert done.exit_code == status, done.stderr
     return done.stdout if not status else done.stderr
 
 

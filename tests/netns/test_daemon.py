@@ -147,7 +147,7 @@ def test_worker_that_keeps_dying_is_restarted_with_backoff(directory: Path) -> N
     log = directory / "log"
     with log.open("w") as file:
         process = daemon(directory, stderr=file)
-    wait_until(lambda: "VI_1: MASTER" in relevo(directory, "status").stdout, 15.0, "master")
+    wait_until(lambda: "Entering MASTER" in log.read_text(), 15.0, "master")
     children = Path(f"/proc/{process.pid}/task/{process.pid}/children")
     killed: set[str] = set()
 
@@ -172,7 +172,7 @@ def test_locked_memory_can_grow_without_privileges(directory: Path) -> None:
     text = f"global_defs {{\n vrrp_no_swap\n}}\n{CONF}"
     with log.open("w") as file:
         process = daemon(directory, text, stderr=file)
-    wait_until(lambda: "VI_1: MASTER" in relevo(directory, "status").stdout, 15.0, "master")
+    wait_until(lambda: "Entering MASTER" in log.read_text(), 15.0, "master")
     director = next(int(each) for each in Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split())
     locked = next(line for line in Path(f"/proc/{director}/status").read_text().splitlines() if line.startswith("VmLck"))
     assert int(locked.split()[1]) > 4096

@@ -6,10 +6,13 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import redirect_stderr, redirect_stdout
+from io import StringIO
 from pathlib import Path
 
 import pytest
 
+from relevo.compat.ipvsadm.program import main
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
@@ -32,16 +35,18 @@ TCP  192.168.6.240:80 wrr persistent 50
 """.format(" " * 9)
 
 
-def ipvsadm(cluster: Cluster, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-    master = cluster.topology.directors[0]
-    environment = os.environ | {"RELEVO_RUN_DIR": str(cluster.run_dir(master))}
+def run_program(cluster: Cluster, *words: str, stdin: str = "") -> tuple[int, str, str]:
+    environment = os.environ | {"RELEVO_RUN_DIR": str(cluster.run_dir(cluster.topology.directors[0]))}
     command = [str(Path(sys.executable).with_name("relevo-ipvsadm")), *words]
-    return subprocess.run(command, input=stdin, check=False, capture_output=True, text=True, timeout=60, env=environment)
-
-
-def outcome(cluster: Cluster, *words: str, stdin: str = "") -> tuple[int, str, str]:
-    done = ipvsadm(cluster, *words, stdin=stdin)
+    done = subprocess.run(command, input=stdin, check=False, capture_output=True, text=True, timeout=60, env=environment)
     return done.returncode, done.stdout, done.stderr
+
+
+def outcome(cluster: Cluster, *words: str) -> tuple[int, str, str]:
+    """Like ``run_program``, but in this process, which is a hundred times faster."""
+    with pytest.MonkeyPatch.context() as patch, redirect_stdout(StringIO()) as out, redirect_stderr(StringIO()) as err:
+        patch.setenv("RELEVO_RUN_DIR", str(cluster.run_dir(cluster.topology.directors[0])))
+        return main(list(words)), out.getvalue(), err.getvalue()
 
 
 @pytest.fixture(scope="module", params=["ebpf", "proxy"])
@@ -56,13 +61,13 @@ def cluster(
     elif not ipvs.unavailable_reason() or ebpf.unavailable_reason():
         pytest.skip("the cluster would not use the ebpf data plane")
     with build(NamespaceBackend(), files, speed_up=1.0) as made:
-        run_all(made)
-        wait_until(lambda: ipvsadm(made, "-Ln").stdout.partition("\n")[2] == FULL_LISTING, 10, "every server is in the table")
+        run_all(made, backups=False)
+        wait_until(lambda: outcome(made, "-Ln")[1].partition("\n")[2] == FULL_LISTING, 10, "every server is in the table")
         yield made
 
 
 def test_listing_has_the_ipvsadm_format(cluster: Cluster) -> None:
-    status, out, err = outcome(cluster, "-L", "-n")
+    status, out, err = run_program(cluster, "-L", "-n")
     head, _, rest = out.partition("\n")
     assert (status, rest, err) == (0, FULL_LISTING, "")
     assert head.startswith("IP Virtual Server version 1.2.1 (size=")
@@ -94,12 +99,12 @@ def test_manually_added_service_stays_and_configured_service_is_restored(cluster
     assert outcome(cluster, "-d", *service, *server) == (0, "", "")
     assert outcome(cluster, "-D", *service) == (0, "", "")
     assert outcome(cluster, "-D", *service)[2] == "No such service\n"
-    assert outcome(cluster, "-L", "-n", *service)[0] == 1
+    assert run_program(cluster, "-L", "-n", *service)[0] == 1
 
 
 def test_a_saved_table_is_restored(cluster: Cluster) -> None:
     lines = "-A -t 192.168.6.240:8081 -s wlc\n-a -t 192.168.6.240:8081 -r 192.168.6.5:80 -m -w 3\n"
-    assert outcome(cluster, "-R", stdin=lines) == (0, "", "")
+    assert run_program(cluster, "-R", stdin=lines) == (0, "", "")
     assert lines in outcome(cluster, "-S", "-n")[1]
     assert outcome(cluster, "-D", "-t", "192.168.6.240:8081") == (0, "", "")
 

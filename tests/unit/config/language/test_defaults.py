@@ -247,10 +247,14 @@ def patcher(monkeypatch: pytest.MonkeyPatch) -> Iterator[DefaultPatcher]:
     found.restore()
 
 
-def compiled(row: Keyword[Any]) -> tuple[Any, list[str]]:
-    """Compile ``FILE``. SNMP is on, so that its settings are in the model, unless ``row`` is a keyword that turns it on."""
-    found = compile_text(FILE, "f", environment=HostEnvironment(snmp=row not in ENABLE_SNMP))
+def compiled(snmp: bool) -> tuple[Any, list[str]]:
+    found = compile_text(FILE, "f", environment=HostEnvironment(snmp=snmp))
     return msgspec.to_builtins(found.configuration), [diagnostic.message for diagnostic in found.diagnostics]
+
+
+@pytest.fixture(scope="module")
+def unchanged():
+    return {snmp: compiled(snmp) for snmp in (False, True)}
 
 
 KEYWORDS = [
@@ -262,10 +266,11 @@ KEYWORDS = [
 
 
 @pytest.mark.parametrize(("block", "row"), KEYWORDS)
-def test_a_default_is_changed_in_one_place(block, row, patcher):
-    program, manual = compiled(row), entry(block, row).default
+def test_a_default_is_changed_in_one_place(block, row, patcher, unchanged):
+    snmp = row not in ENABLE_SNMP  # SNMP is on, so that its settings are in the model, unless this keyword turns it on
+    manual = entry(block, row).default
     patcher.change(default_declarations(block, row))
-    assert compiled(row) != program
+    assert compiled(snmp) != unchanged[snmp]
     assert entry(block, row).default != manual
 
 
