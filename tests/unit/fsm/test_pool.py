@@ -624,7 +624,7 @@ def test_slow_start_has_weight_0_only_if_drained_and_ends_with_a_failure():
     set_check(machine, 1, False)
     set_check(machine, 1, True, now=10.0)
     assert weights(machine)[at(1)] == 1
-    machine.set_override(at(1), ServerOverride("", "", ServerMode.DRAIN), 10.1)
+    machine.set_override(at(1), ServerOverride("", "", ServerMode.DRAIN, weight=7), 10.1)
     assert weights(machine)[at(1)] == 0
     set_check(machine, 1, False, now=10.2)
     assert machine.deadline() is None
