@@ -8,11 +8,23 @@ import pytest
 
 from relevo.sim.fault_events import Event, Fault
 from tests.conftest import program
-from tests.interop.failover_differential.compare import UNCERTAINTY_S
-from tests.interop.failover_differential.run_seeds import Trial, run_trials, trial_of
-from tests.interop.failover_differential.side_by_side import Action, Scenario, compare_scenarios, scenario_of
+from tests.difference_usage import DifferenceUsage
+from tests.interop.failover_differential.compare import UNCERTAINTY_S, compare_run
+from tests.interop.failover_differential.known_differences import Known
+from tests.interop.failover_differential.real_cluster import Edge, Record
+from tests.interop.failover_differential.run_seeds import Trial, run_trials, trial_of, usage_of
+from tests.interop.failover_differential.side_by_side import (
+    LIMITS,
+    Action,
+    Outcome,
+    Scenario,
+    compare_outcomes,
+    compare_scenarios,
+    scenario_of,
+)
 from tests.interop.failover_differential.switch import TUN
 from tests.scale import seeds
+from tests.sim.random_clusters import random_cluster
 
 pytestmark = [
     pytest.mark.slow,
@@ -21,24 +33,72 @@ pytestmark = [
     pytest.mark.skipif(not os.access(TUN, os.R_OK | os.W_OK), reason=f"no {TUN}"),
 ]
 
+PARTS = 3
+FAST_PAIR, VIP = 11, "2001:db8:1::100"
+"""The seed of two nodes with a sync group and unicast adverts every 0.5 s, and its first VIP."""
+AFTER_ANNOUNCEMENTS = Event(-5.0, Fault.DUPLICATES, "lb1", subject="eth0")
+"""A fault without effect, which delays the others until the first master has repeated its announcements."""
+EXAMPLES = {
+    Known.STATE_MASTER: (18, ()),
+    Known.GRACEFUL_STOP: (FAST_PAIR, (Event(0.0, Fault.STOP, "lb1", 2.5),)),
+    Known.RELOAD: (FAST_PAIR, (Event(0.0, Fault.CRASH, "lb1", 3.5), Event(0.8, Fault.RELOAD, "lb2"))),
+    Known.PAUSED_BACKUP: (FAST_PAIR, (Event(0.0, Fault.PAUSE, "lb2", 2.5),)),
+    Known.PAUSED_MASTER: (
+        FAST_PAIR,
+        (AFTER_ANNOUNCEMENTS, Event(0.0, Fault.PAUSE, "lb1", 3.0), Event(2.5, Fault.CRASH, "lb2", 1.0)),
+    ),
+    Known.SPLIT_BRAIN: (FAST_PAIR, tuple(Event(0.0, Fault.FILTER, "lb1", 2.5, link) for link in ("eth0", "eth1"))),
+    Known.ADDRESS_CONFLICT: (FAST_PAIR, (Event(0.0, Fault.ADDRESS_CLAIMED, "lb1", subject=VIP),)),
+    Known.VIP_REMOVED: (FAST_PAIR, (Event(0.0, Fault.ADDRESS_REMOVED, "lb1", subject=VIP),)),
+    Known.QUEUED_ADVERT: (20, (Event(0.0, Fault.LINK_DOWN, "lb1", 1.3, "eth0"),)),
+    Known.OWNER_GROUP: (21, ()),
+}
+"""A seed and events for each known difference, because random scenarios seldom have some of them."""
 
-def assert_agree(trials: list[Trial]) -> None:
+
+def assert_agree(trials: list[Trial]) -> list[Trial]:
     done = list(run_trials(trials))
-    assert not any(trial.differs for trial in done), "\n".join(str(trial) for trial in done if trial.differs)
-    for simulated_s, measured_s in (gap for trial in done if trial.agrees for gap in trial.results[-1].gaps):
+    differing = [str(trial) for trial in done if trial.result.differences]
+    assert not differing, "\n".join(differing)
+    for simulated_s, measured_s in (gap for trial in done for gap in trial.result.gaps):
         assert simulated_s == pytest.approx(measured_s, rel=0.05, abs=UNCERTAINTY_S)
-    if not all(trial.agrees for trial in done):
-        pytest.skip("this host is too busy to time a takeover")
+    return done
 
 
 def test_crash_and_recovery_match_the_simulator() -> None:
-    pair_with_short_timers, crash = 11, (Event(0.0, Fault.CRASH, "lb1", 2.5),)
-    assert_agree([Trial(pair_with_short_timers, crash, keepalived) for keepalived in ("", program("keepalived"))])
+    crash = (Event(0.0, Fault.CRASH, "lb1", 2.5),)
+    assert_agree([Trial(FAST_PAIR, crash, keepalived) for keepalived in ("", program("keepalived"))])
 
 
-def assert_no_worse(scenarios: list[Scenario]) -> None:
-    compared = compare_scenarios(scenarios, program("keepalived"))
-    assert {scenario: regressions for scenario, regressions in compared if regressions} == {}
+def test_known_difference_accepts_only_its_own_result(monkeypatch) -> None:
+    monkeypatch.setattr("tests.interop.failover_differential.compare.SIMULATIONS", 2)
+    cluster, stop = random_cluster(9), Event(0.0, Fault.STOP, "lb1")  # lb1 has priority 255, and the skew time of lb2 is 0.61 s
+    vip, starts = cluster.routers[0].address, [Edge(Event(0.0, Fault.CRASH, node), False, 0.0, 0.0) for node in cluster.nodes]
+
+    def compare(released_at, *, last_reply_at=3.0, is_keepalived=True):
+        record = Record([*starts, Edge(stop, True, 1.0, 1.0)], ends_at=3.0)
+        record.holds |= {("lb1", vip): [0.0, released_at], ("lb2", vip): [1.61]}
+        record.scripts |= {("lb1", "VI_1"): [(0, "MASTER"), (1, "STOP")], ("lb2", "VI_1"): [(0, "BACKUP"), (2, "MASTER")]}
+        record.replies[vip] = [at / 100 for at in range(round(last_reply_at * 100))]
+        result = compare_run(cluster, record, is_keepalived)
+        return [difference.text.partition(" for ")[0] for difference in result.differences], result.applied
+
+    assert compare(1.0) == ([], [Known.GRACEFUL_STOP])
+    assert compare(1.3) == ([f"lb1 holds {vip}"], [])
+    assert compare(1.0, last_reply_at=2.0) == ([f"{vip} does not reply"], [])
+    assert compare(1.0, is_keepalived=False) == ([f"lb1 does not hold {vip}"], [])
+    flush, theirs = Scenario(Action.FLUSH), Outcome(takeovers=["lb1"])
+    for takeovers, master, is_known in (("lb2 lb1", "lb1", True), ("lb2 lb1", "lb2", False), ("lb1 lb2 lb1", "lb1", False)):
+        _, regressions, applied = compare_outcomes(flush, Outcome({}, takeovers.split(), [master]), theirs)
+        assert (bool(regressions), bool(applied)) == (not is_known, is_known)
+
+
+def assert_no_worse(scenarios: list[Scenario]) -> DifferenceUsage:
+    compared, usage = list(compare_scenarios(scenarios, program("keepalived"))), DifferenceUsage("failover actions", LIMITS)
+    assert {scenario: regressions for scenario, regressions, _ in compared if regressions} == {}
+    for comparison in compared:
+        usage.add_case(comparison.applied)
+    return usage
 
 
 def test_script_timing_expired_arp_entry_and_address_flush_are_no_worse_than_with_keepalived() -> None:
@@ -53,11 +113,22 @@ def test_script_timing_expired_arp_entry_and_address_flush_are_no_worse_than_wit
 
 @pytest.mark.full
 @pytest.mark.alone  # its parallel clusters use both CPUs, which makes other tests time out
-def test_random_actions_are_no_worse_than_with_keepalived() -> None:
-    assert_no_worse([scenario_of(seed) for seed in seeds(0, 40)])
+@pytest.mark.parametrize("part", range(PARTS))
+def test_random_actions_are_no_worse_than_with_keepalived(part, check_usage) -> None:
+    check_usage(assert_no_worse([scenario_of(seed) for seed in seeds(0, 40)[part::PARTS]]))
 
 
 @pytest.mark.full
-@pytest.mark.alone  # its parallel clusters use both CPUs, which makes other tests time out
-def test_random_scenarios_match_the_simulator() -> None:
-    assert_agree([trial_of(seed, keepalived) for seed in seeds(0, 30) for keepalived in ("", program("keepalived"))])
+@pytest.mark.alone
+@pytest.mark.parametrize("part", range(PARTS))
+def test_random_scenarios_match_the_simulator(part, check_usage) -> None:
+    trials = [trial_of(seed, keepalived) for seed in seeds(0, 30)[part::PARTS] for keepalived in ("", program("keepalived"))]
+    check_usage(usage_of(assert_agree(trials)))
+
+
+@pytest.mark.full
+@pytest.mark.alone
+def test_example_of_each_known_difference_matches_the_simulator_with_both_programs(check_usage) -> None:
+    done = assert_agree([Trial(*EXAMPLES[known], keepalived) for keepalived in (program("keepalived"), "") for known in Known])
+    assert [known for known, trial in zip(Known, done, strict=False) if known not in trial.result.applied] == []
+    check_usage(usage_of(done))

@@ -3,8 +3,8 @@
     switch              the LAN, with link fault injection
     real_cluster        runs a scenario with Relevo or keepalived in network namespaces
     compare             compares a run with the simulator
-    known_differences   intended differences from keepalived, each with a row in docs/reference/keepalived-differences.md
-    run_seeds           runs scenarios in parallel, repeats runs disturbed by host load, and shrinks those that differ
+    known_differences   keepalived's intended differences, as changes to the simulated daemon
+    run_seeds           runs scenarios in parallel, and shrinks those that differ
     side_by_side        compares Relevo with keepalived directly, in situations that the simulator does not model
 
 ``python -m tests.interop.failover_differential 0-99`` tests 100 seeds with both programs. It requires root. With

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from tests.conftest import PATH
 from tests.interop.config_differential.__main__ import seeds
 from tests.interop.failover_differential import side_by_side
-from tests.interop.failover_differential.run_seeds import Trial, run_trials, shrink_trial, trial_of
+from tests.interop.failover_differential.run_seeds import Trial, run_trials, shrink_trial, trial_of, usage_of
 
 
 def main() -> int:
@@ -28,7 +28,8 @@ def main() -> int:
         parser.error("root and keepalived are required")
     if options.side_by_side:
         worse = 0
-        for scenario, regressions in side_by_side.compare_seeds(options.seeds, keepalived, options.relevo, options.at_once):
+        scenarios = map(side_by_side.scenario_of, options.seeds)
+        for scenario, regressions, _ in side_by_side.compare_scenarios(scenarios, keepalived, options.relevo, options.at_once):
             worse += bool(regressions)
             if regressions:
                 print(f"{scenario}: {'; '.join(regressions)}", flush=True)  # noqa: T201
@@ -37,23 +38,22 @@ def main() -> int:
     trials = []
     for trial in run_trials((trial_of(seed, program) for seed in options.seeds for program in ("", keepalived)), options.at_once):
         trials.append(trial)
-        if any(result.differences for result in trial.results):
-            print(shrink_trial(trial) if trial.differs and not options.whole else trial, flush=True)  # noqa: T201
-    print("\n".join(_summary(trials)))  # noqa: T201
-    return 0 if all(trial.agrees for trial in trials) else 1
+        if trial.result.differences:
+            print(trial if options.whole else shrink_trial(trial), flush=True)  # noqa: T201
+    print(*_summary(trials), usage_of(trials), sep="\n")  # noqa: T201
+    return 1 if any(trial.result.differences for trial in trials) else 0
 
 
 def _summary(trials: list[Trial]) -> Iterator[str]:
     for program in dict.fromkeys(trial.keepalived for trial in trials):
         own = [trial for trial in trials if trial.keepalived == program]
-        agreed, differing = [trial for trial in own if trial.agrees], sum(trial.differs for trial in own)
         yield (
-            f"{program or 'Relevo'}: {sum(len(trial.events) for trial in own)} events; {len(agreed)} seeds agree "
-            f"({sum(len(trial.results) > 1 for trial in agreed)} in the second run), {differing} differ, "
-            f"{len(own) - len(agreed) - differing} are inconclusive; time without replies while a reachable node held the VIP: "
-            f"{sum(trial.results[-1].avoidable_outage_s for trial in agreed):.0f} s"
+            f"{program or 'Relevo'}: {sum(len(trial.events) for trial in own)} events; "
+            f"{sum(bool(trial.result.differences) for trial in own)} of {len(own)} seeds differ; "
+            "time without replies while a reachable node held the VIP: "
+            f"{sum(trial.result.avoidable_outage_s for trial in own):.0f} s"
         )
-    if gaps := [gap for trial in trials if trial.agrees for gap in trial.results[-1].gaps]:
+    if gaps := [gap for trial in trials if not trial.result.differences for gap in trial.result.gaps]:
         errors, worst = [_relative_error(gap) for gap in gaps], max(gaps, key=_relative_error)
         yield (
             f"{len(gaps)} failover gaps: median simulation error {statistics.median(errors):.1%}, "

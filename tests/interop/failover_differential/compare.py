@@ -7,7 +7,7 @@ a few milliseconds, which can decide a race, so a run passes if any simulation w
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise
@@ -16,8 +16,7 @@ from random import Random
 from relevo.node.vrrp.effects import Effect, GroupChanged, GroupHandover, InstanceChanged, InstanceHandover
 from relevo.sim.cluster_description import Cluster, VirtualRouter
 from relevo.sim.fault_events import Fault
-from relevo.sim.fault_injection import SimulatedCluster
-from tests.interop.failover_differential import known_differences
+from tests.interop.failover_differential.known_differences import RESOLUTION_RETRY_S, RESOLUTION_S, ClusterWithDifferences, Known
 from tests.interop.failover_differential.real_cluster import PING_S, TOLERANCE_S, Edge, Record
 
 UNCERTAINTY_S = 0.03
@@ -44,24 +43,27 @@ class RunResult:
     avoidable_outage_s: float = 0.0
     """Seconds for which the client got no reply although a reachable node held the VIP."""
     timeline: str = ""
+    applied: list[Known] = field(default_factory=list)
+    """The known differences without which the run does not match its simulation."""
 
 
 def compare_run(cluster: Cluster, real: Record, is_keepalived: bool) -> RunResult:
     """Return the comparison with the simulation that best matches a real run."""
-    cluster, results = known_differences.as_keepalived(cluster) if is_keepalived else cluster, []
+    known, results = set(Known) if is_keepalived else set(), []
     for number in range(SIMULATIONS):
-        results.append(_Simulation(cluster, real, number, is_keepalived).compare())
-        if not results[-1].differences:
-            return results[-1]
+        results.append(result := _Simulation(cluster, real, number, known).compare())
+        if not result.differences:
+            result.applied = [one for one in known if _Simulation(cluster, real, number, known - {one}).compare().differences]
+            return result
     return max(results, key=lambda result: (round(result.differences[0].at), -len(result.differences)))
 
 
 class _Simulation:
     """One simulated run. Run 0 uses the measured times unchanged, so only its gaps are predictions."""
 
-    def __init__(self, cluster: Cluster, real: Record, number: int, is_keepalived: bool) -> None:
-        self._number, self._is_keepalived = number, is_keepalived
-        self._scenario, self._real, self._record = SimulatedCluster(cluster, number), real, Record()
+    def __init__(self, cluster: Cluster, real: Record, number: int, known: Collection[Known]) -> None:
+        self._predicts_gaps = number == 0 and not known
+        self._scenario, self._real, self._record = ClusterWithDifferences(cluster, number, known), real, Record()
         self._handovers: dict[tuple[str, str], str] = {}  # by node and name: the state whose scripts have run early
         self._lines: list[tuple[float, str]] = []
         self._served: dict[str, list[float]] = {router.address: [] for router in cluster.routers}
@@ -71,7 +73,8 @@ class _Simulation:
             host.listener = partial(self._record_effect, name)
         before: dict[str, float] = {}  # a node's events keep their order, except for lost adverts
         for edge in real.edges:
-            at = rng.uniform(edge.earliest - UNCERTAINTY_S, edge.latest + UNCERTAINTY_S) if number else edge.earliest
+            likely = edge.latest if edge.event.trouble in (Fault.RELOAD, Fault.EDIT) else edge.earliest  # after the compilation
+            at = rng.uniform(edge.earliest - UNCERTAINTY_S, edge.latest + UNCERTAINTY_S) if number else likely
             if edge.event.trouble is not Fault.CUT_OUT:
                 at = before[edge.event.node] = max(at, before.get(edge.event.node, 0.0))
             simulation.at(at, partial(self._apply_edge, edge))
@@ -86,23 +89,17 @@ class _Simulation:
     def _apply_edge(self, edge: Edge) -> None:
         if not edge.begins and edge.event not in self._scenario.active_faults:  # the first start
             self._scenario.active_faults.append(edge.event)
-        host, what = self._scenario.hosts[edge.event.node], (edge.event.trouble, edge.begins)
-        if self._is_keepalived and what == (Fault.PAUSE, False):
-            known_differences.ignore_pause(host)
-        renews = self._is_keepalived and what in ((Fault.RELOAD, True), (Fault.EDIT, True), (Fault.EDIT, False))
-        if renews:
-            known_differences.renew_timers(host)
-        if what in ((Fault.CRASH, True), (Fault.KILL, True)):
+        if edge.begins and edge.event.trouble in (Fault.CRASH, Fault.KILL):
             self._handovers = {key: state for key, state in self._handovers.items() if key[0] != edge.event.node}
         self._scenario.apply(edge.event, begins=edge.begins)
-        if renews:
-            known_differences.renew_timers(host)
         if description := edge.event.describe(begins=edge.begins):
             self._lines.append((self._scenario.simulation.now, f"{edge.event.node} {description}"))
 
     def _record_effect(self, node: str, effect: Effect) -> None:
         """Record the scripts that an effect starts. After a handover they do not run again for the change of state."""
         if not isinstance(effect, InstanceChanged | GroupChanged | InstanceHandover | GroupHandover):
+            return
+        if isinstance(effect, GroupChanged) and not self._scenario.runs_group_scripts:
             return
         key, now = (node, effect.name), self._scenario.simulation.now
         is_handover = isinstance(effect, InstanceHandover | GroupHandover)
@@ -117,8 +114,12 @@ class _Simulation:
         stage, address, now = self._scenario, router.address, self._scenario.simulation.now
         holders = [node for node, host in stage.hosts.items() if any(a.set.address == address for a in host.kernel.addresses)]
         reached = [node for node in holders if stage.hosts[node].has(address) and stage.reaches_clients(node, router)]
-        # The simulator does not model which of two VIP holders a client uses, or when the client repeats ARP by itself.
-        is_served = reached == holders == [stage.simulation.segment(router.segment).arp_cache.get(address)]
+        cache, before = stage.simulation.segment(router.segment).arp_cache, self._reached[address]
+        if reached and address in cache and len(before) % 2 == 0 and before and now - before[-1] > RESOLUTION_S:
+            # The client's entry may have failed meanwhile. Without an announcement, only its next request restores it.
+            stage.simulation.at(now + RESOLUTION_RETRY_S, partial(cache.setdefault, address, cache.pop(address)))
+        # The simulator does not model which of two VIP holders a client uses, or when the client replaces a wrong entry.
+        is_served = reached == holders == [cache.get(address)]
         facts = [(self._record.holds[node, address], node in holders) for node in stage.hosts]
         for changes, is_true in (*facts, (self._reached[address], bool(reached)), (self._served[address], is_served)):
             if is_true != len(changes) % 2:
@@ -140,20 +141,12 @@ class _Simulation:
             )
             for begins, ends in _spans(sorted((*simulated, *measured)), self._real.ends_at):
                 has = sum(at <= begins for at in measured) % 2
-                if ends - begins > TOLERANCE_S and (
-                    has or not (self._is_keepalived and known_differences.is_graceful_stop(node, begins, ends, self._real))
-                ):
+                if ends - begins > TOLERANCE_S:
                     yield Difference(begins, f"{node} {('does not hold', 'holds')[has]} {address} for {ends - begins:.2f} s")
 
     def _compare_scripts(self) -> Iterator[Difference]:
         for node, name in sorted({*self._record.scripts, *self._real.scripts}):
-            ran, simulated = self._real.scripts[node, name], [state for _, state in self._record.scripts[node, name]]
-            states = [state for _, state in ran]
-            if self._is_keepalived and (
-                known_differences.in_any_order(ran, simulated)
-                or known_differences.is_owner_group(self._scenario.cluster, node, name)
-            ):
-                continue
+            states, simulated = ([state for _, state in record.scripts[node, name]] for record in (self._real, self._record))
             if states != simulated:
                 text = f"{node} runs the script of {name} for {' '.join(states)}; simulated: {' '.join(simulated)}"
                 yield Difference(self._real.ends_at, text)
@@ -167,11 +160,9 @@ class _Simulation:
                 continue
             self._lines.append((begins, f"        real: no reply from {address} for {ends - begins:.2f} s"))
             result.avoidable_outage_s += _overlap_s(silence, reached, ends_at)
-            if self._is_keepalived:
-                continue
             if (unserved_s := _overlap_s(silence, served, ends_at)) > TOLERANCE_S:
                 result.differences.append(Difference(begins, f"{address} does not reply for {unserved_s:.2f} s"))
-            if not self._number:
+            if self._predicts_gaps:
                 result.gaps += [(gap[1] - gap[0], ends - begins) for gap in gaps if abs(gap[0] - begins) < TOLERANCE_S]
 
 

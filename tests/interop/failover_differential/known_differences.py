@@ -1,34 +1,143 @@
-"""Intended differences from keepalived. docs/reference/keepalived-differences.md has a row for each."""
+"""Intended differences from keepalived. docs/reference/keepalived-differences.md has a row for each.
+
+Relevo must match the simulator without any exception. For keepalived, each known difference changes one behaviour of the
+simulated daemon, and the whole run must then match that simulation.
+"""
 
 from __future__ import annotations
 
+import enum
+from collections.abc import Callable, Collection
+from functools import partial
+
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import GroupCommand, Reconfigure, State
+from relevo.fsm.base import ignored
+from relevo.fsm.vrrp import GroupCommand, Reconfigure, Restart, State, Symbol, VrrpMachine
+from relevo.model.reason import Reason, Why
 from relevo.model.vrrp import PRIORITY_OWNER
+from relevo.node.vrrp.router import Router
 from relevo.sim.build_cluster import build_cluster
 from relevo.sim.cluster_description import Cluster
 from relevo.sim.fault_events import Event, Fault
+from relevo.sim.fault_injection import SimulatedCluster
 from relevo.sim.host import Host
-from tests.interop.failover_differential.real_cluster import TOLERANCE_S, Record
+from relevo.wire.vrrp import PRIORITY_STOP
 
-QUEUED_S = 3.0
-"""How long the kernel queues a packet while it resolves a neighbour (arp(7), mcast_solicit)."""
-
-
-def is_comparable(event: Event, cluster: Cluster) -> bool:
-    """Whether both programs handle an event alike.
-
-    They do not for a VIP removed by another program, a short carrier loss with unicast peers, or a planned failover, which
-    keepalived does not have.
-    """
-    if event.trouble is Fault.LINK_DOWN and event.lasts_s < QUEUED_S:
-        return not any(instance.unicast_peers for instance in cluster.nodes[event.node].configuration.vrrp_instances)
-    return event.trouble not in (Fault.HAND_OVER, Fault.ADDRESS_REMOVED)
+ADDING_VIPS_S = 0.01
+"""How long keepalived takes to add its VIPs."""
+RESOLUTION_RETRY_S = 1.0
+RESOLUTION_S = 3.0
+"""The kernel requests a neighbour's MAC address every second, and queues packets until the third request fails (arp(7))."""
 
 
-def as_keepalived(cluster: Cluster) -> Cluster:
-    """Return the cluster as keepalived runs it: `state MASTER` with a priority below 255 waits like ``state BACKUP``."""
+class Known(enum.StrEnum):
+    """What keepalived does instead of the simulated behaviour."""
+
+    STATE_MASTER = "state MASTER with a priority below 255 waits like state BACKUP"
+    GRACEFUL_STOP = "a stopping master removes its VIPs immediately"
+    RELOAD = "a reload restarts the timers"
+    PAUSED_BACKUP = "a backup takes over when its paused host resumes"
+    PAUSED_MASTER = "a master announces nothing when its paused host resumes"
+    SPLIT_BRAIN = "a master that steps down sends no final advert"
+    ADDRESS_CONFLICT = "a master does not defend a VIP that another host announces"
+    VIP_REMOVED = "a master whose VIP is removed resigns, and waits for the skew time"
+    QUEUED_ADVERT = "priority 0 reaches unicast peers after a short carrier loss"
+    OWNER_GROUP = "a sync group runs no scripts when it starts with priority 255"
+
+
+LIMITS = dict.fromkeys(Known, 0.06) | {
+    Known.STATE_MASTER: 0.25,
+    Known.GRACEFUL_STOP: 0.3,
+    Known.ADDRESS_CONFLICT: 0.35,
+    Known.VIP_REMOVED: 0.15,
+    Known.PAUSED_BACKUP: 0.1,
+}
+"""The highest share of the random scenarios to which each may apply."""
+
+_IGNORED_INPUTS = {
+    Known.PAUSED_BACKUP: ignored(State.BACKUP, Symbol.STALL),
+    Known.PAUSED_MASTER: ignored(State.MASTER, Symbol.STALL),
+    Known.SPLIT_BRAIN: ignored(State.BACKUP, Symbol.FINAL_ADVERT_TIMER),
+    Known.ADDRESS_CONFLICT: ignored(State.MASTER, Symbol.CLAIM),
+}
+
+
+class ClusterWithDifferences(SimulatedCluster):
+    """A simulated cluster whose daemons behave like keepalived in the ``known`` differences, and otherwise like Relevo."""
+
+    def __init__(self, cluster: Cluster, seed: int, known: Collection[Known]) -> None:
+        super().__init__(_only_owners_start_as_master(cluster) if Known.STATE_MASTER in known else cluster, seed)
+        self._known = known
+        self.runs_group_scripts = True
+        """Whether a change of state that a sync group makes now starts its notify script."""
+        if Known.SPLIT_BRAIN in known:
+            self.simulation.announce = partial(self._announce, self.simulation.announce)
+
+    def _announce(self, announce: Callable[[Host, str, str], None], host: Host, segment: str, address: str) -> None:
+        """A new master adds its VIPs between its advert and its announcement, which may thus follow the other master's reply."""
+        now = self.simulation.now
+        is_takeover = any(router.machine.since == now for router in _routers(host))
+        self.simulation.at(now + ADDING_VIPS_S * is_takeover, partial(announce, host, segment, address))
+
+    def start(self, host: Host, *, booted: bool = True) -> None:
+        instances = self.cluster.nodes[host.name].configuration.vrrp_instances
+        self.runs_group_scripts = Known.OWNER_GROUP not in self._known or all(i.priority != PRIORITY_OWNER for i in instances)
+        super().start(host, booted=booted)
+        self.runs_group_scripts = True
+        rules = {pair: rule for known in self._known for pair, rule in _IGNORED_INPUTS.get(known, {}).items()}
+        for router in _routers(host):
+            router.machine.TRANSITIONS = VrrpMachine.TRANSITIONS | rules
+
+    def apply(self, event: Event, *, begins: bool) -> None:
+        host, what = self.hosts[event.node], (event.trouble, begins)
+        reloads = Known.RELOAD in self._known and (what == (Fault.RELOAD, True) or event.trouble is Fault.EDIT)
+        if reloads:
+            _restart_timers(host)
+        if what == (Fault.PAUSE, False):  # the daemon now sees the changes of its network
+            paused_at, host.paused_at = host.paused_at, None
+            self._react(host)
+            host.paused_at = paused_at
+        elif begins and host.paused_at is None:
+            self._react(host, event)
+        super().apply(event, begins=begins)
+        if reloads:
+            _restart_timers(host)
+        if what == (Fault.STOP, True) and Known.GRACEFUL_STOP in self._known:
+            host.stop()  # a second stop does not wait for the new master
+
+    def _react(self, host: Host, event: Event | None = None) -> None:
+        """Let each master react to a removed VIP or a lost carrier that Relevo has not seen yet, or that ``event`` will cause."""
+        fault = event and (event.trouble, event.subject)
+        for router in _routers(host):
+            vip, link = router.instance.addresses[0].address, router.instance.interface
+            if router.machine.state is not State.MASTER:
+                continue
+            if Known.VIP_REMOVED in self._known and (fault == (Fault.ADDRESS_REMOVED, vip) or not host.has(vip)):
+                self.runs_group_scripts = False
+                _resign(host, router)
+                self.runs_group_scripts = True
+            elif Known.QUEUED_ADVERT in self._known and (fault == (Fault.LINK_DOWN, link) or not host.kernel.links[link].up):
+                self._queue_priority_zero(host, router)
+
+    def _queue_priority_zero(self, host: Host, router: Router) -> None:
+        """Send priority 0 with the first request for the peer's MAC address that finds the carrier restored."""
+        queued = router.send(PRIORITY_STOP) if router.instance.unicast_peers else []
+
+        def resolve() -> None:
+            if host.kernel.links[router.instance.interface].up:
+                while queued:
+                    host._send(queued.pop())
+
+        for retry in range(1, round(RESOLUTION_S / RESOLUTION_RETRY_S)):
+            self.simulation.at(self.simulation.now + retry * RESOLUTION_RETRY_S, resolve)
+
+
+def _routers(host: Host) -> list[Router]:
+    return [] if host.engine is None else list(host.engine.routers.values())
+
+
+def _only_owners_start_as_master(cluster: Cluster) -> Cluster:
     files = {}
     for name, node in cluster.nodes.items():
         instances = (replace(i, starts_as_master=i.priority == PRIORITY_OWNER) for i in node.configuration.vrrp_instances)
@@ -36,20 +145,9 @@ def as_keepalived(cluster: Cluster) -> Cluster:
     return build_cluster(files)
 
 
-def is_graceful_stop(node: str, begins: float, ends: float, real: Record) -> bool:
-    """Whether an interval is part of a graceful stop, in which keepalived releases the VIPs up to a second before Relevo."""
-    stops = (edge for edge in real.edges if edge.begins and (edge.event.trouble, edge.event.node) == (Fault.STOP, node))
-    return any(stop.earliest - TOLERANCE_S < begins and ends < stop.latest + 1 + TOLERANCE_S for stop in stops)
-
-
-def ignore_pause(host: Host) -> None:
-    """Hide a pause of the host from a simulated backup, because keepalived does not detect it."""
-    host.paused_at = None
-
-
-def renew_timers(host: Host) -> None:
-    """Restart the timers as keepalived does on a reload. Its master also sends an advert before and after the reload."""
-    for router in host.engine.routers.values():
+def _restart_timers(host: Host) -> None:
+    """Restart the timers of a backup. A master sends an advert."""
+    for router in _routers(host):
         router.machine.preemption.reset()
         is_backup = router.machine.state is State.BACKUP
         event = GroupCommand(State.BACKUP) if is_backup else Reconfigure(router.instance, router.machine.grouped)
@@ -58,15 +156,14 @@ def renew_timers(host: Host) -> None:
     host.expire()
 
 
-def in_any_order(ran: list[tuple[float, str]], simulated: list[str]) -> bool:
-    """Whether the notify scripts match apart from their order. keepalived starts simultaneous ones concurrently."""
-    states = [state for _, state in ran]
-    ends = [n for n in range(1, len(ran)) if ran[n][0] - ran[n - 1][0] > TOLERANCE_S]
-    return all(sorted(states[:end]) == sorted(simulated[:end]) for end in (*ends, None))
-
-
-def is_owner_group(cluster: Cluster, node: str, name: str) -> bool:
-    """Whether this is a sync group that starts with priority 255, for which keepalived runs no scripts."""
-    configuration = cluster.nodes[node].configuration
-    is_owner = any(instance.priority == PRIORITY_OWNER for instance in configuration.vrrp_instances)
-    return is_owner and any(group.name == name for group in configuration.sync_groups)
+def _resign(host: Host, router: Router) -> None:
+    """Send priority 0 for a router and its sync group, and wait only for the skew time as backup."""
+    routers, now = host.engine.virtual_routers, host.simulation.now
+    members = [host.engine.routers[name] for name in host.engine.configuration.members_with(router.instance.name)]
+    effects = [packet for member in members if member is not router for packet in member.send(PRIORITY_STOP)]
+    effects += routers.feed(router, Restart(Reason(Why.STOPPED)), now)
+    for member in members:
+        member.machine._shorten_wait(member.machine.skew_s(), now)
+        routers.arm(member)
+    host._execute(effects)
+    host.observe()

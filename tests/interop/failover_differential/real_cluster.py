@@ -41,9 +41,17 @@ T = TypeVar("T")
 PING_S = 0.01
 TOLERANCE_S = 0.1
 """Tolerance for the times of a real run: one fifth of the shortest advert interval."""
+MAX_DELAY_S = TOLERANCE_S - 2 * PING_S
+"""The longest delay of the test process that cannot look like a gap between replies."""
+MAX_RUNS = 4
 LOSS_WINDOW_S = 0.03
 """A link that loses an advert drops all output for this long, because the simulator cannot drop a given single packet."""
 TIMEOUT_S = 60.0
+NICENESS = -10
+"""Niceness of a daemon that has started, so that other tests do not delay its signal handling, trackers and notify scripts."""
+REAL_TIME = (os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(1))
+CONCURRENT_PIDS = 100
+"""The greatest distance between the process IDs of concurrent scripts. A greater one means that the IDs have wrapped around."""
 CLIENT, FOREIGN_MAC = "client", bytes.fromhex("020000000099")
 DIE_WITH_PARENT = ("setpriv", "--pdeathsig", "TERM")
 """Command prefix that terminates a daemon when the test process dies."""
@@ -64,7 +72,7 @@ class Edge:
 
 @dataclass
 class Record:
-    """The observations of one run. ``max_delay_s`` is the longest scheduling delay of the test process."""
+    """The observations of one run."""
 
     edges: list[Edge] = field(default_factory=list)
     holds: dict[tuple[str, str], list[float]] = field(default_factory=partial(defaultdict, list))
@@ -74,7 +82,6 @@ class Record:
     replies: dict[str, list[float]] = field(default_factory=partial(defaultdict, list))
     """By VIP: the times at which the client received a reply."""
     ends_at: float = 0.0
-    max_delay_s: float = 0.0
 
 
 def run(seed: int, events: Sequence[Event], keepalived: str = "") -> Record:
@@ -84,15 +91,36 @@ def run(seed: int, events: Sequence[Event], keepalived: str = "") -> Record:
 
 
 def run_in_real_time(scenario: Callable[[contextlib.ExitStack], Awaitable[T]]) -> T:
-    """Run a scenario in an event loop, and then release everything that it has put on the stack."""
+    """Run a scenario in an event loop, and then release everything that it has put on the stack.
+
+    This process forwards all packets, so a run in which the host has delayed it is not a run of the scenario. It is replaced,
+    without a look at its result.
+    """
+    delays_s: list[float] = []
+
+    async def measure_delay() -> None:
+        while True:
+            due = time.monotonic() + PING_S
+            await asyncio.sleep(PING_S)
+            delays_s[-1] = max(delays_s[-1], time.monotonic() - due)
 
     async def run_scenario() -> T:
         with contextlib.ExitStack() as stack:
-            return await scenario(stack)
+            prepared = scenario(stack)  # with real-time priority, this and later computations would delay other clusters
+            with contextlib.suppress(PermissionError):
+                os.sched_setscheduler(0, *REAL_TIME)
+            stack.callback(asyncio.create_task(measure_delay()).cancel)
+            try:
+                return await prepared
+            finally:
+                os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
 
-    with contextlib.suppress(PermissionError):  # real-time priority, like the daemons
-        os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(1))
-    return asyncio.run(run_scenario())
+    for _ in range(MAX_RUNS):
+        delays_s.append(0.0)
+        result = asyncio.run(run_scenario())
+        if delays_s[-1] < MAX_DELAY_S:
+            return result
+    raise AssertionError(f"this host is too busy to time a takeover: it delayed the switch by {delays_s} s")
 
 
 class RealCluster:
@@ -115,6 +143,7 @@ class RealCluster:
         self._tables: dict[str, AddressTable] = {}
         self._daemons: dict[str, subprocess.Popen[bytes]] = {}
         self._notified_at: dict[str, float] = {}  # time of each node's last notify script
+        self._script_pids: dict[tuple[str, str], list[int]] = defaultdict(list)
         self._started = time.monotonic()
         stack.callback(lambda: [self._kill(node) for node in list(self._daemons)])
 
@@ -181,9 +210,7 @@ class RealCluster:
             for client in clients:
                 with contextlib.suppress(OSError):  # unreachable
                     client.send(requests[client.family])
-            due = self.now + PING_S
             await asyncio.sleep(PING_S)
-            self._record.max_delay_s = max(self._record.max_delay_s, self.now - due)
 
     def _receive_reply(self, client: socket.socket, address: str) -> None:
         with contextlib.suppress(OSError):
@@ -201,7 +228,7 @@ class RealCluster:
         os.mkfifo(fifo)
         self._stack.callback(os.close, descriptor := os.open(fifo, os.O_RDWR | os.O_CLOEXEC))
         self._when_readable(descriptor, partial(self._read_notifications, node, descriptor))
-        script.write_text(f'#!/bin/sh\necho "$2 $3" >{fifo}\n')
+        script.write_text(f'#!/bin/sh\necho "$2 $3 $$" >{fifo}\n')
         script.chmod(0o755)
 
     def _record_vips(self, node: str, netlink_socket: socket.socket) -> None:
@@ -214,8 +241,12 @@ class RealCluster:
 
     def _read_notifications(self, node: str, descriptor: int) -> None:
         self._notified_at[node] = self.now
-        for name, state in map(str.split, os.read(descriptor, 4096).decode().splitlines()):
-            self._record.scripts[node, name].append((self.now, state))
+        for name, state, pid in map(str.split, os.read(descriptor, 4096).decode().splitlines()):
+            pids = self._script_pids[node, name]
+            # keepalived runs scripts concurrently, so only their process IDs show the order in which it started them.
+            overtaken = sum(0 < other - int(pid) < CONCURRENT_PIDS for other in pids[-3:]) if self._keepalived else 0
+            self._record.scripts[node, name].insert(len(pids) - overtaken, (self.now, state))
+            pids.append(int(pid))
 
     def _when_readable(self, descriptor: int, read: Callable[[], None]) -> None:
         self._loop.add_reader(descriptor, read)
@@ -264,6 +295,12 @@ class RealCluster:
         # An instance in FAULT may have no socket.
         await self._wait_until(node, lambda: has_notified() or any(f":{VRRP:04X} " in table.read_text() for table in tables))
         opened_at = self.now
+        with contextlib.suppress(PermissionError):
+            os.setpriority(os.PRIO_PGRP, self._daemons[node].pid, NICENESS)
+            if (session := Path(f"/proc/{self._daemons[node].pid}/autogroup")).exists():  # sched(7): it has its own niceness
+                session.write_text(str(NICENESS))
+            if self._keepalived:  # Relevo does this by default
+                os.sched_setscheduler(int(Path(f"{own}.{spawned_at}.vrrp").read_text()), *REAL_TIME)
         await self._wait_until(node, has_notified)
         return opened_at
 

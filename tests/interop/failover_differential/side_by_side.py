@@ -15,17 +15,19 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from multiprocessing import get_context
 from random import Random
+from typing import NamedTuple
 
 from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.sim.fault_events import Event, Fault
+from tests.interop.failover_differential.known_differences import RESOLUTION_RETRY_S
 from tests.interop.failover_differential.real_cluster import TIMEOUT_S, TOLERANCE_S, RealCluster, run_in_real_time
 from tests.interop.failover_differential.run_seeds import STAGGER_S
 
 FIRST, SECOND = "lb1", "lb2"
 """The first node has the higher priority, and is master when the action begins."""
-RESOLUTION_RETRY_S = 1.0
-"""Seconds between the kernel's requests for an unresolved neighbour (arp(7), retrans_time_ms)."""
+SOURCE_ADDRESS_LOST = "a master that loses its source address enters FAULT, and preempts its successor afterwards"
+LIMITS = {SOURCE_ADDRESS_LOST: 0.2}
 
 
 class Action(enum.StrEnum):
@@ -102,55 +104,60 @@ class Outcome:
 
     script_leads_s: dict[str, float] = field(default_factory=dict)
     """By instance and group: seconds from the old master's script to the new master's."""
-    takeovers: int = 0
-    masters: int = 0
-    """The number of nodes that hold the VIP at the end."""
+    takeovers: list[str] = field(default_factory=list)
+    """The nodes that have become master, in order."""
+    masters: list[str] = field(default_factory=list)
+    """The nodes that hold the VIP at the end."""
     ip_succeeded: bool = True
     vip_is_primary: bool = False
 
 
-def regressions(ours: Outcome, theirs: Outcome) -> dict[str, str]:
-    """Return a description of each aspect in which Relevo's outcome is worse than keepalived's."""
-    found = {}
+class Comparison(NamedTuple):
+    scenario: Scenario
+    regressions: list[str]
+    """A description of each aspect in which Relevo's outcome is worse than keepalived's."""
+    applied: list[str]
+    """The known differences that explain the other aspects."""
+
+
+def compare_outcomes(scenario: Scenario, ours: Outcome, theirs: Outcome) -> Comparison:
+    found, applied = [], []
     for name, expected_s in theirs.script_leads_s.items():
         if (lead_s := ours.script_leads_s[name]) < expected_s - TOLERANCE_S:
-            found[name] = f"the old master's script of {name} leads by {lead_s:.2f} s instead of {expected_s:.2f} s"
-    if ours.takeovers > theirs.takeovers:
-        found["takeovers"] = f"{ours.takeovers} takeovers instead of {theirs.takeovers}"
-    if ours.masters != 1:
-        found["masters"] = f"{ours.masters} nodes hold the VIP at the end"
+            found.append(f"the old master's script of {name} leads by {lead_s:.2f} s instead of {expected_s:.2f} s")
+    if len(ours.takeovers) > len(theirs.takeovers):
+        loses_source = scenario.action in (Action.FLUSH, Action.RENUMBER) and scenario.vip_link == "eth0"
+        # Both master-down timers may expire at once, so the takeovers have no fixed order.
+        if loses_source and (sorted(ours.takeovers), ours.masters, len(theirs.takeovers)) == ([FIRST, SECOND], [FIRST], 1):
+            applied.append(SOURCE_ADDRESS_LOST)
+        else:
+            found.append(f"takeovers by {ours.takeovers} instead of {theirs.takeovers}")
+    if len(ours.masters) != 1:
+        found.append(f"{len(ours.masters)} nodes hold the VIP at the end")
     if theirs.ip_succeeded and not ours.ip_succeeded:
-        found["ip"] = "ip(8) fails"
+        found.append("ip(8) fails")
     if ours.vip_is_primary and not theirs.vip_is_primary:
-        found["primary"] = "the VIP is the primary address of its subnet"
-    return found
-
-
-def compare_seeds(seeds: Iterable[int], keepalived: str, relevo: str, parallel: int) -> Iterator[tuple[Scenario, list[str]]]:
-    return compare_scenarios(map(scenario_of, seeds), keepalived, relevo, parallel)
+        found.append("the VIP is the primary address of its subnet")
+    return Comparison(scenario, found, applied)
 
 
 def compare_scenarios(
     scenarios: Iterable[Scenario], keepalived: str, relevo: str = "", parallel: int = 4
-) -> Iterator[tuple[Scenario, list[str]]]:
-    """Yield each scenario with its regressions. ``relevo`` is the command to test, if it is not that of this checkout."""
+) -> Iterator[Comparison]:
+    """Run each scenario with both programs. ``relevo`` is the command to test, if it is not that of this checkout."""
     with ProcessPoolExecutor(parallel, get_context("fork")) as pool:
         futures = []
         for scenario in scenarios:
             time.sleep(STAGGER_S * (0 < len(futures) < parallel))
-            futures.append((scenario, pool.submit(_compare, scenario, keepalived, relevo)))
-        yield from ((scenario, future.result()) for scenario, future in futures)
+            futures.append(pool.submit(_compare, scenario, keepalived, relevo))
+        yield from (future.result() for future in futures)
 
 
-def _compare(scenario: Scenario, keepalived: str, relevo: str) -> list[str]:
-    """Return the regressions that occur in two runs: a busy host can cause any of them once."""
-
+def _compare(scenario: Scenario, keepalived: str, relevo: str) -> Comparison:
     def outcome(program: str) -> Outcome:
         return run_in_real_time(lambda stack: _Pair(scenario, program, relevo, stack).run_action())
 
-    first = regressions(outcome(""), outcome(keepalived))
-    second = regressions(outcome(""), outcome(keepalived)) if first else {}
-    return [text for aspect, text in first.items() if aspect in second]
+    return compare_outcomes(scenario, outcome(""), outcome(keepalived))
 
 
 class _Pair(RealCluster):
@@ -180,15 +187,13 @@ class _Pair(RealCluster):
             case Action.FLUSH | Action.RENUMBER:
                 outcome.ip_succeeded = await self._replace_own_address()
         await asyncio.sleep(RESOLUTION_RETRY_S + 5 * scenario.interval_s)  # every takeover that the action causes is due by then
-        scripts = (script for node in self._files for script in self._record.scripts[node, "VI_1"])
-        # Without its own address a master resigns, and a race decides whether its priority 0 still finds a source address.
-        if scenario.action not in (Action.FLUSH, Action.RENUMBER) or scenario.vip_link != "eth0":
-            outcome.takeovers = sum(at > begins_at and state == "MASTER" for at, state in scripts)
+        scripts = sorted((*script, node) for node in self._files for script in self._record.scripts[node, "VI_1"])
+        outcome.takeovers = [node for at, state, node in scripts if at > begins_at and state == "MASTER"]
         vips = [
-            observed for table in self._tables.values() for observed in table.addresses({}) if observed.set.address == self._vip
+            (node, one) for node, table in self._tables.items() for one in table.addresses({}) if one.set.address == self._vip
         ]
-        outcome.masters = len(vips)
-        outcome.vip_is_primary = not scenario.ipv6 and not all(observed.secondary for observed in vips)
+        outcome.masters = [node for node, _ in vips]
+        outcome.vip_is_primary = not scenario.ipv6 and not all(observed.secondary for _, observed in vips)
         return outcome
 
     async def _wait_for(self, node: str, *states: str) -> None:
