@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 from scapy.layers.inet import IP, TCP
 from scapy.layers.inet6 import IPv6
@@ -211,7 +213,12 @@ def test_full_translation_map_evicts_only_a_closed_fullnat_connection(
     translations = director.instance.maps["translations"]
     count = translations.max_entries - len(director._keys("translations"))
     others = b"".join(number.to_bytes(translations.key_size, "little") for number in range(count))
-    translations.update_many(others, NOWHERE.to_bytes(4, "little") * count, count)
+    while len(director._keys("translations")) < translations.max_entries:
+        try:
+            translations.update_many(others, NOWHERE.to_bytes(4, "little") * count, count)
+        except OSError as error:  # User-Mode Linux refills the map's allocator only at a timer tick
+            if error.errno != errno.ENOMEM:
+                raise
     assert director.tc(to_port(4, OTHER_PORT)).reasons == ({} if freed else {Reason.DROP_NO_LOCAL_PORT: 1})
     assert len(director.entries()) == 15
     translations.delete_many(others, count)
