@@ -24,7 +24,6 @@ from tests.scale import FRESH, FULL
 # A loaded host must not fail a test. Hypothesis would ignore the seed of the run if it detected CI.
 settings.register_profile("any-pace", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False)
 settings.load_profile("any-pace")
-gc.disable()  # until collection ends: the thousands of test items are never freed, so scanning them repeatedly wastes time
 
 PATH = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
 
@@ -37,6 +36,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Seed Hypothesis, and give each xdist worker its own network namespace: all use the same addresses and ports."""
     config.option.hypothesis_seed = FRESH
+    gc.disable()  # until collection ends: the thousands of test items are never freed, so scanning them repeatedly wastes time
     for variable in ("http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"):  # a proxy cannot reach the test servers
         os.environ.pop(variable, None)
     if "PYTEST_XDIST_WORKER" in os.environ:
