@@ -9,26 +9,50 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.interop.packet_differential.compare import Ipvs, compare_seeds
-from tests.interop.packet_differential.known_differences import KNOWN_DIFFERENCES
+from tests.interop.packet_differential.compare import Ipvs, Report, compare, compare_batches, random_batches
+from tests.interop.packet_differential.examples import EXAMPLES, HOST
+from tests.interop.packet_differential.known_differences import Known
+from tests.interop.packet_differential.player import Batch
 from tests.scale import sized
 
 DIFFERENCES = Path(__file__).parents[2] / "docs" / "reference" / "keepalived-differences.md"
+PARTS = sized([range(4, 8)], [range(first, first + 25) for first in range(0, 500, 25)])
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("ebpf", "modprobe")
-def test_clients_and_servers_receive_the_same_packets_as_with_ipvs() -> None:
+@pytest.fixture
+def ipvs(ebpf, modprobe):
     program("iptables-legacy")
     if os.geteuid() != 0:
         pytest.skip("not root: user-mode Linux would have only this user's access to the files")
-    hosts, dialogues = sized((range(4, 8), 50), (range(500), 20))
-    with contextlib.closing(Ipvs(program("linux.uml"))) as ipvs:
-        report = compare_seeds(ipvs, hosts, dialogues, max_kinds=1)
+    with contextlib.closing(Ipvs(program("linux.uml"))) as started:
+        yield started
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hosts", PARTS, ids=lambda hosts: f"{hosts[0]}-{hosts[-1]}")
+def test_clients_and_servers_receive_the_same_packets_as_with_ipvs(ipvs, check_usage, hosts) -> None:
+    report = compare_batches(ipvs, random_batches(hosts, sized(50, 20)), max_kinds=1)
     assert not report.unexpected, f"\n{report}"
-    assert report.steps > 10 * report.scenarios, f"too little was compared: {report}"
+    assert report.steps > 10 * report.usage.cases, f"too little was compared: {report}"
+    check_usage(report.usage)
+
+
+@pytest.mark.slow
+def test_every_known_difference_applies_to_its_example_and_hides_no_other_difference(ipvs, check_usage) -> None:
+    results = ipvs.run_both(Batch(HOST, list(EXAMPLES.values())))
+    assert set(EXAMPLES) == set(Known)
+    usage = Report().usage
+    for (name, scenario), (expected, ours) in zip(EXAMPLES.items(), results, strict=True):
+        difference, known = compare(HOST, scenario, expected, ours)
+        assert difference is None, f"\n{difference}"
+        assert name in known
+        usage.add_case(known)
+        for at in range(len(ours)):  # an additional packet in each step, and an additional entry in the table
+            falsified = [*ours[:at], sorted([*ours[at], ours[-1][0]]), *ours[at + 1 :]]
+            assert compare(HOST, scenario, expected, falsified)[0].at == at
+    check_usage(usage)
 
 
 def test_every_known_difference_is_documented() -> None:
     rows = {line.split(" | ")[0].removeprefix("| ") for line in DIFFERENCES.read_text().splitlines()}
-    assert [reason.row for reason in KNOWN_DIFFERENCES if reason.row not in rows] == []
+    assert set(Known) <= rows

@@ -11,7 +11,7 @@ import sys
 from relevo.lab.namespaces import mount_private_bpffs
 from tests.conftest import PATH
 from tests.interop.config_differential.__main__ import seeds
-from tests.interop.packet_differential.compare import Ipvs, compare_seeds
+from tests.interop.packet_differential.compare import Ipvs, compare_batches, random_batches
 
 
 def main() -> int:
@@ -27,9 +27,9 @@ def main() -> int:
     os.environ["PATH"] = PATH
     mount_private_bpffs()
     with contextlib.closing(Ipvs(kernel)) as ipvs:
-        report = compare_seeds(ipvs, options.seeds, options.dialogues, options.faults, shrink=not options.whole)
+        report = compare_batches(ipvs, random_batches(options.seeds, options.dialogues), options.faults, shrink=not options.whole)
     print(report)  # noqa: T201
-    return 1 if report.unexpected else 0
+    return 1 if report.unexpected or report.usage.excesses() else 0
 
 
 if __name__ == "__main__":

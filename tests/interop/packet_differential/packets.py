@@ -47,6 +47,10 @@ class ReceivedPacket(msgspec.Struct, frozen=True, order=True):
     content: str = ""
     intact: bool = True
 
+    @property
+    def is_error(self) -> bool:
+        return self.what.startswith("error")
+
     def __str__(self) -> str:
         return f"{self.at}: {self.what} {self.source} > {self.destination} {self.content}" + " WRONG CHECKSUM" * (not self.intact)
 
@@ -104,6 +108,16 @@ def _without_df(source: Endpoint, destination: Endpoint, protocol: Protocol, for
         else:
             sent += fragment6(IPv6(**ends, hlim=60) / IPv6ExtHdrFragment(id=identification) / transport, 1280)
     return sent
+
+
+def bare_segment(source: Endpoint, destination: Endpoint, flags: str) -> Packet:
+    """Return a TCP segment without data. Its sequence number is the one that the segments of all steps acknowledge."""
+    header = (IPv6 if ":" in source.address else IP)(src=source.address, dst=destination.address)
+    return _decoded(bytes(header / TCP(sport=source.port, dport=destination.port, flags=flags, seq=7)))
+
+
+def has_options(packet: Packet) -> bool:
+    return IPv6ExtHdrDestOpt in packet if isinstance(packet, IPv6) else bool(packet.options)
 
 
 def join_segments(arrived: list[tuple[Packet, bool]]) -> list[tuple[Packet, bool]]:
@@ -219,6 +233,6 @@ def _transport(datagram: bytes) -> tuple[int, bytes]:
     if datagram[0] >> 4 == 4:
         return datagram[9], datagram[(datagram[0] & 15) * 4 :]
     protocol, rest = datagram[6], datagram[40:]
-    while protocol in (44, 60):  # fragment and destination options headers, 8 bytes each in these tests
-        protocol, rest = rest[0], rest[8:]
+    while protocol in (44, 60):  # fragment and destination options headers
+        protocol, rest = rest[0], rest[8 + 8 * rest[1] :]
     return protocol, rest

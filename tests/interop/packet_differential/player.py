@@ -1,9 +1,6 @@
 """Runs scenarios through one data plane. This process acts as all clients, routers and servers on the director's links.
 
-    clients 10.7.0.x ── routers 10.1.0.2, .3 ── outside │ director │ inside ── servers 10.2.0.11, .12
-
-``python -m tests.interop.packet_differential.player DIRECTORY`` runs the requests in a directory through IPVS. The directory is
-shared with user-mode Linux.
+clients 10.7.0.x ── routers 10.1.0.2, .3 ── outside │ director │ inside ── servers 10.2.0.11, .12
 """
 
 from __future__ import annotations
@@ -11,14 +8,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
+import errno
 import fcntl
 import itertools
 import os
+import re
 import socket
 import struct
 import subprocess
-import sys
-import time
+import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
@@ -33,6 +31,7 @@ from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.service_table import (
     AddServer,
     AddService,
+    Connection,
     DeleteServer,
     DeleteService,
     Desired,
@@ -44,7 +43,6 @@ from relevo.model.service_table import (
 )
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.planes.interface import Plane
-from relevo.planes.ipvs.plane import IpvsPlane
 from tests.interop.packet_differential import offloads, packets
 from tests.interop.packet_differential.generate import (
     DEVICES,
@@ -61,10 +59,13 @@ from tests.interop.packet_differential.generate import (
 from tests.interop.packet_differential.packets import ReceivedPacket
 
 DIRECTOR: Final = bytes.fromhex("020000000001")
-NEIGHBOURS: Final = {2: "router", 3: "second router", 11: "server 1", 12: "server 2"}
+LINKS: Final = ("outside", "inside")
+ROUTER: Final = 2
+NEIGHBOURS: Final = {ROUTER: "router", 3: "second router", 11: "server 1", 12: "server 2"}
 """Keyed by the last byte of the IP address, which is also the last byte of the MAC address."""
 ADDRESSES: Final = """
-sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1 net.ipv4.icmp_ratelimit=0 net.ipv6.icmp.ratelimit=0
+cd /proc/sys/net; echo 1 >ipv4/ip_forward; echo 1 >ipv6/conf/all/forwarding
+echo 0 >ipv4/icmp_ratelimit; echo 0 >ipv6/icmp/ratelimit
 ip -batch - <<END
 link set lo up
 link set outside address 02:00:00:00:00:01 up
@@ -80,7 +81,6 @@ route add fd00:7::/64 via fd00:1::2
 {neighbours}
 END
 """
-PAUSE_S: Final = 0.03
 RANGE_OFFSETS: Final = (0, 1500, 3000)
 """The port of each client in a port range, relative to the first port."""
 IDLE_S: Final = 2.5
@@ -93,11 +93,10 @@ _ARP_REQUEST: Final = bytes(
 
 
 class Batch(msgspec.Struct, frozen=True):
-    """A batch of scenarios for one host. ``slowly`` adds a pause after each step."""
+    """A batch of scenarios for one host."""
 
     host: Host
     scenarios: list[Scenario]
-    slowly: bool = False
 
 
 Transcript = list[list[ReceivedPacket]]
@@ -109,12 +108,23 @@ def address(version: int, network: int, host: int) -> str:
     return f"10.{network}.0.{host}" if version == 4 else f"fd00:{network}::{host}"
 
 
+def _reinjectors() -> list[int]:
+    """Return the IDs of the data plane's threads that forward the datagrams that the kernel has reassembled for a firewall."""
+    return [thread.native_id for thread in threading.enumerate() if thread.name == "late packets"]
+
+
+async def _wait_for_reinjection() -> None:
+    for thread in _reinjectors():
+        async with asyncio.timeout(10):
+            while "poll" not in Path(f"/proc/self/task/{thread}/wchan").read_text():
+                await asyncio.sleep(0.001)
+
+
 class Links:
     """The peer ends of the director's two links."""
 
-    def __init__(self, *, slowly: bool) -> None:
-        self._slowly = slowly
-        self._ends = {name: socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) for name in ("outside", "inside")}
+    def __init__(self) -> None:
+        self._ends = {name: socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) for name in LINKS}
         for name, end in self._ends.items():
             end.bind((name, _ETH_P_ALL))
             end.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
@@ -129,14 +139,16 @@ class Links:
         """Send packets from a neighbour; return what each neighbour has received once no packet is in flight."""
         link, addresses = self._ends["inside" if sender > 10 else "outside"], DIRECTOR + DIRECTOR[:5] + bytes((sender,))
         for header, packet in offloads.merge(sent) if offloaded else [(offloads.NO_OFFLOADS, bytes(each)) for each in sent]:
-            with contextlib.suppress(OSError):  # exceeds the director's MTU: a real link would drop it silently
+            try:
                 link.send(header + addresses + (b"\x08\x00" if packet[0] >> 4 == 4 else b"\x86\xdd") + packet)
-        await asyncio.sleep(PAUSE_S if self._slowly or offloaded or len(sent) > 2 else 0)  # fragments may pass through user space
+            except OSError as error:
+                if error.errno != errno.ENOBUFS:  # the frame exceeds the director's MTU: a real link would drop it silently
+                    raise
         frames, outside = [], self._ends["outside"]
         # A CPU has one backlog queue for all devices, and no IP filter blocks ARP. Each ARP reply therefore proves that the
-        # packets have advanced two more hops. The path through ``lo`` has five.
-        for _ in range(3):
-            await asyncio.sleep(0)  # let the data plane work, for example on packets that filters have queued
+        # packets have advanced two more hops. The path through ``lo`` has five, and fragments may take it twice.
+        for _ in range(6 if offloaded or len(sent) > 2 else 3):
+            await _wait_for_reinjection()
             outside.send(offloads.NO_OFFLOADS + _ARP_REQUEST)
             while (wire := offloads.on_the_wire(outside.recv(9000)))[0][12:14] != _ARP_REQUEST[12:14]:
                 frames += wire
@@ -154,27 +166,29 @@ class Links:
 class ScenarioRunner:
     """Runs one scenario with its own service and ports."""
 
-    def __init__(self, plane: Plane, links: Links, scenario: Scenario, number: int) -> None:
+    is_reference = False
+
+    def __init__(self, plane: Plane, links: Links, batch: Batch, number: int) -> None:
+        scenario = batch.scenarios[number]
         self._plane, self._links, self._scenario = plane, links, scenario
-        version, forwarding = scenario.version, scenario.forwarding
+        self.version = version = scenario.version
+        forwarding = scenario.forwarding
         if forwarding not in plane.capabilities().forwarding:
             forwarding = Forwarding.NAT
-        self._is_reference = isinstance(plane, IpvsPlane)
-        self._server_version = 10 - version if scenario.mixed_versions and not self._is_reference else version
+        self._server_version = 10 - version if scenario.mixed_versions and not self.is_reference else version
         vip = address(version, 2, 1) if scenario.own_address else address(version, 1, 240)
         first = Endpoint(vip, (MARKED_PORTS if scenario.by_mark else 1000) + number)
+        self._clients = [Endpoint(address(version, 7, host), 20_000 + 3 * number + at) for at, host in enumerate((2, 2, 66))]
         self._virtuals = [Endpoint(vip, first.port + offset * bool(scenario.last_port)) for offset in RANGE_OFFSETS]
         self._key = ServiceKey(scenario.protocol, first, last_port=scenario.last_port)
-        self._mark_rule = ""
+        self.mark_rule = ""
         if scenario.last_port and not plane.capabilities().port_ranges:
             self._key = ServiceKey.of_mark(1000 + number, ipv6=version == 6)
-            match = f"-d {vip} -p {scenario.protocol.lower()} --dport {first.port}:{scenario.last_port}"
-            self._mark_rule = (
-                f"ip{'6' * (version == 6)}tables-legacy -w -t mangle {{}} INPUT {match} -j MARK --set-mark {self._key.mark}"
-            )
+            ports = f"--sport {self._clients[0].port}:{self._clients[-1].port} --dport {first.port}:{scenario.last_port}"
+            self.mark_rule = f"-A INPUT -d {vip} -p {scenario.protocol.lower()} {ports} -j MARK --set-mark {self._key.mark}"
         if scenario.by_mark:
             self._key = ServiceKey(scenario.protocol, Endpoint("0.0.0.0" if version == 4 else "::", 0), MARK)
-        self._clients = [Endpoint(address(version, 7, host), 20_000 + 3 * number + at) for at, host in enumerate((2, 2, 66))]
+        self._is_fullnat = scenario.forwarding is Forwarding.FULLNAT
         self._translates = forwarding in (Forwarding.NAT, Forwarding.FULLNAT)
         # Use a unique port: IPVS restores a removed server with its connections if it recognises the address and port.
         port = 10_000 + number if self._translates else first.port
@@ -199,18 +213,20 @@ class ScenarioRunner:
         self._aliases: dict[str, Endpoint] = {}  # maps FULLNAT source endpoints to clients
         self._numbers = itertools.count(100 * number + 1)
 
-    async def run(self) -> Transcript:
-        if self._mark_rule:
-            _run(self._mark_rule.format("-A"))
+    async def run(self) -> list:
+        """Return the ``_result`` of each step, followed by that of the connection table."""
         await self._apply(AddService(self._service), *(AddServer(self._key, server) for server in self._servers.values()))
-        steps = [sorted(await self._run_step(step)) for step in self._scenario.steps]
-        listed = await self._plane.connections()
-        ours = [entry for entry in listed if entry.client in self._clients and not entry.template]
+        steps = [self._result(await self._run_step(step)) for step in self._scenario.steps]
+        ours = await self._table()
         await self._apply(*map(DeleteService, (self._key, *self._added)))
-        if self._mark_rule:
-            _run(self._mark_rule.format("-D"))
         table = (ReceivedPacket("the table", entry.state, str(entry.client), self._unmapped(str(entry.server))) for entry in ours)
-        return [*steps, sorted(table)]
+        return [*steps, self._result(list(table))]
+
+    def _result(self, seen: list[ReceivedPacket]) -> list:
+        return sorted(seen)
+
+    async def _table(self) -> list[Connection]:
+        return [entry for entry in await self._plane.connections() if entry.client in self._clients and not entry.template]
 
     async def _apply(self, *operations: Operation) -> None:
         refused = await self._plane.apply(operations)
@@ -222,27 +238,51 @@ class ScenarioRunner:
         number = next(self._numbers)
         match step.act:
             case Action.SYN | Action.SEND | Action.FIN | Action.RESET:
-                return await self._send(step, 2, packets.packets(client, virtual, protocol, step.act, step.form, number))
-            case Action.ACCEPT | Action.ANSWER | Action.SERVER_FIN | Action.SERVER_RESET if last and self._translates:
-                peer, own = packets.ends(last)  # with DR and TUN, replies bypass the director
-                return await self._send(step, server, packets.packets(own, peer, protocol, step.act, step.form, number))
-            case Action.CLOSED if last and self._translates:
-                return await self._send(step, server, [packets.error(last.dst, last, too_big=False)])
+                return await self._from_client(step, packets.packets(client, virtual, protocol, step.act, step.form, number))
+            case Action.ACCEPT | Action.ANSWER | Action.SERVER_FIN | Action.SERVER_RESET | Action.CLOSED:
+                # With DR and TUN, replies bypass the director. With FULLNAT, those of a removed server are addressed to its
+                # kernel, for which NAT is no reference.
+                if last and self._translates and not (self._is_fullnat and server in self._removed):
+                    return await self._from_server(step, server, last, number)
             case Action.TOO_BIG if last:
                 (direct,) = packets.packets(virtual, client, protocol, Action.ANSWER, Form.PLAIN, number)
-                reply = self._replies.get(step.client, direct)
-                return await self._send(step, 2, [packets.error(address(self._scenario.version, 7, 9), reply, too_big=True)])
+                return await self._report_too_big(step, self._replies.get(step.client, direct))
             case Action.SILENCE:
-                await self._plane.set_timeouts(PlaneTimeouts(1, 1, 1))  # applies to a connection from its next packet
-                seen = await self._run_step(Step(step.client, Action.SEND))
-                await self._plane.set_timeouts(KERNEL_TIMEOUTS)
-                await asyncio.sleep(IDLE_S)
-                await self._plane.observe()  # the balancer process polls continuously
-                self._served.pop(step.client, None)  # a reply without a connection is routed, not load-balanced
+                async with self._short_timeouts():
+                    seen = await self._run_step(Step(step.client, Action.SEND))
+                await self._idle(step.client)
                 return seen
             case _:
                 await self._change_table(step.act, server, last)
         return []
+
+    async def _from_client(self, step: Step, sent: list[Packet]) -> list[ReceivedPacket]:
+        seen = await self._send(step, ROUTER, sent)
+        if self._is_fullnat and not any(each.at.startswith("server") for each in seen):
+            self._served.pop(step.client, None)  # without a connection, a reply would go to the director, unlike with NAT
+        return seen
+
+    async def _from_server(self, step: Step, server: int, last: Packet, number: int) -> list[ReceivedPacket]:
+        """Send a server's reply to the packet ``last``."""
+        if step.act is Action.CLOSED:
+            return await self._send(step, server, [packets.error(last.dst, last, too_big=False)])
+        peer, own = packets.ends(last)
+        return await self._send(step, server, packets.packets(own, peer, self._scenario.protocol, step.act, step.form, number))
+
+    async def _report_too_big(self, step: Step, reply: Packet) -> list[ReceivedPacket]:
+        return await self._send(step, ROUTER, [packets.error(address(self._scenario.version, 7, 9), reply, too_big=True)])
+
+    @contextlib.asynccontextmanager
+    async def _short_timeouts(self) -> AsyncIterator[None]:
+        """Give a timeout of one second to the connections that receive a packet in this context."""
+        await self._plane.set_timeouts(PlaneTimeouts(1, 1, 1))
+        yield
+        await self._plane.set_timeouts(KERNEL_TIMEOUTS)
+
+    async def _idle(self, client: int) -> None:
+        await asyncio.sleep(IDLE_S)
+        await self._plane.observe()  # the balancer process polls continuously
+        self._served.pop(client, None)  # a reply without a connection is routed, not load-balanced
 
     async def _change_table(self, act: Action, server: int, last: Packet | None) -> None:
         """Apply a step that sends no packet. ``server`` has received ``last``, the last packet of the step's client."""
@@ -282,15 +322,16 @@ class ScenarioRunner:
     async def _send(self, step: Step, sender: int, sent: list[Packet]) -> list[ReceivedPacket]:
         seen = []
         offloaded = step.form in OFFLOADED
-        for receiver, datagrams in (await self._links.send(sender, sent, offloaded=offloaded and not self._is_reference)).items():
+        for receiver, datagrams in (await self._links.send(sender, sent, offloaded=offloaded and not self.is_reference)).items():
             arrived = packets.received(filter(packets.fits_narrow_path, datagrams) if self._scenario.narrow_paths else datagrams)
             for packet, tunnelled in packets.join_segments(arrived) if offloaded else arrived:
                 description = packets.describe(NEIGHBOURS[receiver] + " by tunnel" * tunnelled, packet)
-                if not description.what.startswith("error"):
+                if not description.is_error:
                     self._remember(step.client, sender, receiver, packet)
                 seen.append(self._undo_translation(receiver, self._undo_fullnat(description)))
         # A merged packet is rejected once, whereas its segments are rejected separately.
-        return list(set(seen)) if offloaded else seen
+        rejections = {each for each in seen if offloaded and (each.is_error or each.what == "reset")}
+        return [*rejections, *(each for each in seen if each not in rejections)]
 
     def _remember(self, client: int, sender: int, receiver: int, packet: Packet) -> None:
         if sender not in self._servers and receiver in self._servers:
@@ -312,8 +353,8 @@ class ScenarioRunner:
         """Return a packet as a server of the clients' IP version receives it."""
         if not self._scenario.mixed_versions or receiver not in self._servers:
             return seen
-        if seen.what.startswith("error"):  # the reporting router has no address of the other version
-            seen = msgspec.structs.replace(seen if self._is_reference else packets.in_other_version(seen), source="")
+        if seen.is_error:  # the reporting router has no address of the other version
+            seen = msgspec.structs.replace(seen if self.is_reference else packets.in_other_version(seen), source="")
         return msgspec.json.decode(self._unmapped(msgspec.json.encode(seen).decode()), type=ReceivedPacket)
 
     def _unmapped(self, text: str) -> str:
@@ -340,25 +381,29 @@ async def _host(batch: Batch) -> AsyncIterator[Links]:
         namespaces.create("director")
         ends = f"/proc/{os.getpid()}/fd/{namespaces.descriptor('ends')}"
         with namespaces.inside("director"):
-            _run(*(f"ip link add {name} type veth peer {name} netns {ends}" for name in ("outside", "inside")))
-            _disable_checksum_offload("outside", "inside")
+            shell("ip -batch - <<END", *(f"link add {name} type veth peer {name} netns {ends}" for name in LINKS), "END")
+            _disable_checksum_offload(*LINKS)
         with namespaces.inside("ends"):
-            _run("sysctl -w net.ipv6.conf.all.disable_ipv6=1 net.ipv6.conf.default.disable_ipv6=1")
-            _run("ip link set outside up", "ip link set inside up")
-            links = Links(slowly=batch.slowly)
+            Path("/proc/sys/net/ipv6/conf/all/disable_ipv6").write_text("1")
+            shell("ip -batch - <<END", *(f"link set {name} up" for name in LINKS), "END")
+            links = Links()
         with namespaces.inside("director"), contextlib.closing(links):
-            _run(
+            shell(
                 *devices,
                 ADDRESSES.format(neighbours="\n".join(neighbours)),
                 *(TRAITS[name] for name in batch.host if name in TRAITS),
             )
-            _run("for link in outside inside; do until ip link show $link | grep -q 'state UP'; do sleep 0.05; done; done")
+            async with asyncio.timeout(60):
+                while len(re.findall(r"^(?:out|in)side\S* +UP ", shell("ip -brief link"), re.MULTILINE)) < len(LINKS):
+                    await asyncio.sleep(0.2)
             yield links
 
 
-def _run(*commands: str) -> None:
+def shell(*commands: str) -> str:
+    """Run commands and return their output. Use few programs: starting one is slow in user-mode Linux."""
     done = subprocess.run(["sh", "-ec", "\n".join(commands)], capture_output=True, text=True, check=False, timeout=60)
     assert done.returncode == 0, f"{commands}: {done.stderr}"
+    return done.stdout
 
 
 def _disable_checksum_offload(*interfaces: str) -> None:
@@ -369,29 +414,21 @@ def _disable_checksum_offload(*interfaces: str) -> None:
             fcntl.ioctl(any_socket, _SIOCETHTOOL, struct.pack("16sP16x", name.encode(), ctypes.addressof(off)))
 
 
-async def run_batch(plane: Plane, batch: Batch) -> list[Transcript]:
+async def run_batch(plane: Plane, batch: Batch, runner: type[ScenarioRunner] = ScenarioRunner) -> list[list]:
     """Run all scenarios through a data plane that has not been opened yet, then remove it."""
     cpus = os.sched_getaffinity(0)
     async with _host(batch) as links:
         try:
             await plane.observe()
-            os.sched_setaffinity(0, {max(cpus)})  # see ``Links.send``
-            return [await ScenarioRunner(plane, links, scenario, number).run() for number, scenario in enumerate(batch.scenarios)]
+            runners = [runner(plane, links, batch, number) for number in range(len(batch.scenarios))]
+            for version, program in ((4, "iptables"), (6, "ip6tables")):
+                rules = [each.mark_rule for each in runners if each.mark_rule and each.version == version]
+                if rules:
+                    shell(f"{program}-legacy-restore -w --noflush <<END", "*mangle", *rules, "COMMIT", "END")
+            cpu = ctypes.CDLL(None).sched_getcpu()
+            for thread in (0, *_reinjectors()):
+                os.sched_setaffinity(thread, {cpu})  # see ``Links.send``
+            return [await each.run() for each in runners]
         finally:
             os.sched_setaffinity(0, cpus)
             await plane.remove()
-
-
-def serve_ipvs_requests(directory: Path) -> None:
-    """Process the request files ``play-0``, ``play-1`` … as they appear, until the guest is powered off."""
-    _run("modprobe -a ipv6 ip_vs")
-    for number in itertools.count():
-        while not (request := directory / f"play-{number}").exists():
-            time.sleep(0.02)
-        transcripts = asyncio.run(run_batch(IpvsPlane(PlaneTimeouts()), msgspec.json.decode(request.read_bytes(), type=Batch)))
-        (directory / "part").write_bytes(msgspec.json.encode(transcripts))
-        (directory / "part").rename(directory / f"transcripts-{number}")
-
-
-if __name__ == "__main__":
-    serve_ipvs_requests(Path(sys.argv[1]))
