@@ -4,14 +4,23 @@ import json
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.cli import failover
-from tests.unit.observe.test_health import node, server, service
+from relevo.observe.remaining_capacity import local_overrides
+from tests.unit.observe.test_health import PEER, node, server, service
 
 RESULT = schema.FailoverResult(
     True, (schema.MovedInstance("VI_1", ("10.0.0.9",), "10.0.0.2", "lb2"), schema.MovedInstance("VI_2", (), "10.0.1.2"))
 )
+
+
+def test_overrides_are_listed_up_to_five_unless_the_peers_have_the_same_table():
+    drained = [server(number, order="maint") for number in range(1, 7)]
+    assert [local_overrides(node(service(*drained[:count]))).split(", ")[5:] for count in (5, 6)] == [[], ["…"]]
+    pairs = [{"directors": (PEER, replace(PEER, table=table))} for table in (PEER.table, "other")]
+    assert [local_overrides(node(service(drained[0]), balancer=pair)) for pair in pairs] == ["", "10.0.0.1:80 maint"]
 
 
 def test_json_lists_the_moved_instances(monkeypatch):

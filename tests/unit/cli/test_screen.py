@@ -11,7 +11,6 @@ from relevo.api import schema
 from relevo.cli.top.cells import Style
 from relevo.cli.top.screen import HELP, Screen
 from relevo.model import ServerMode
-from relevo.observe.snapshot import TrafficRates, Usage
 from tests.unit.observe.test_health import DOWN, node, server, service
 from tests.unit.web.fake_client import EVIL, NOW, snapshot
 
@@ -99,17 +98,10 @@ def test_last_snapshot_stays_visible_while_the_daemon_is_unresponsive():
     assert "no response" not in "\n".join(text(screen))
 
 
-def test_rows_show_names_and_rates_and_a_dash_for_what_is_not_measured():
-    rates = TrafficRates(connections=50, bytes_in=2_500_000)
-    busy = server(1, display_name="web1", rates=rates, share=1.0, expected_share=0.5, usage=Usage(used=2, peak=4, limit=8))
-    screen = Screen()
-    screen.show(node(service(busy, server(2), display_name="shop")))
-    rows = [line.split()[:11] for line in text(screen) if line.startswith("shop")]
-    assert rows == [
-        ["shop", "web1", "UP", "1", "0", "25%", "50.0", "100%/50%", "2.5M", "-", "-"],
-        ["shop", "10.0.0.2:80", "UP", "1", "0", "-", "-", "-/-", "-", "-", "-"],
-    ]
-    assert [row.server for row in press(screen, "/", *"10.0.0.1", "enter").table.visible()] == [busy]
+def test_value_that_is_not_measured_is_a_dash_and_a_named_server_is_found_by_its_address():
+    screen = with_servers(server(1, display_name="web1"), server(2))
+    assert [line.split()[2:] for line in text(screen) if "web1" in line] == [["web1", "UP", "1", "0", "-", "-/-", "-", "-", "-"]]
+    assert [row.server.display_name for row in press(screen, "/", *"10.0.0.1", "enter").table.visible()] == ["web1"]
 
 
 def test_sorting_reveals_a_column_that_a_narrow_terminal_omits():

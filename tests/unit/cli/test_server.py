@@ -244,9 +244,9 @@ def test_activity_has_every_counter_and_searches_only_the_entries_of_the_server(
     assert str(RemainingCapacity("web", 1, 1, 1, False)).endswith("; 1 connection is still open")
 
 
-def activity_on_a_backup(shown_server, *, whole_cluster=True) -> ServerActivity:
-    shown = in_a_pair(service(shown_server))
-    backup = replace(shown.director.instances[0], state="BACKUP", addresses=("192.0.2.80/32",))
+def activity_on_a_backup(shown_server, *, whole_cluster=True, state="BACKUP") -> ServerActivity:
+    shown = in_a_pair(service(shown_server), workers=(replace(SILENT, answered=True), replace(SILENT, role="web")))
+    backup = replace(shown.director.instances[0], state=state, addresses=("192.0.2.79/32", "192.0.2.80/32"))
     shown = replace(shown, director=VrrpSnapshot(instances=(backup,)))
     return ActivityReader(shown, [ServerOverride(NAME, SERVER, ServerMode.DRAIN)], whole_cluster=whole_cluster).activity({})
 
@@ -255,6 +255,7 @@ def activity_on_a_backup(shown_server, *, whole_cluster=True) -> ServerActivity:
 def test_synchronised_connections_of_a_backup_do_not_block_a_wait_for_all_nodes(whole_cluster, counts):
     activity = activity_on_a_backup(replace(DRAINED, inactive=2), whole_cluster=whole_cluster)
     assert (activity.open, activity.unconfirmed) == counts
+    assert activity_on_a_backup(DRAINED, state="MASTER").open == 7
 
 
 @pytest.mark.parametrize("suspended", [False, True])

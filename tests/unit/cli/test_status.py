@@ -209,6 +209,12 @@ def test_port_range_is_merged_except_for_a_differing_port() -> None:
     lines = details(node(*ports))
     assert [line.split()[1][11:] for line in lines if line.startswith("TCP")] == ["80-83", "84", "85", "86", "87"]
     assert details(node(*(replace(virtual, port=n) for n in range(80, 84))))[-1].split()[0] == "10.0.0.1:80"
+    assert details(node(*ports[:3], replace(ports[3], servers=(server(1, port=83),))))[-1].split()[3:7] == [
+        "9",
+        "6",
+        "21",
+        "30.0",
+    ]
     assert lines[10:15] == [
         "connections/s: 160.0 new, refusals not measured",
         "in: not measured; out: not measured",

@@ -7,8 +7,9 @@ from msgspec.structs import replace
 
 from relevo.observe import chart_history
 from relevo.observe.chart_history import ChartHistory, Metric, SeriesKey
-from relevo.observe.snapshot import CheckSnapshot, TrafficRates, WorkerSnapshot
-from tests.unit.observe.test_health import node, router, server, service
+from relevo.observe.snapshot import CheckSnapshot, TrafficRates, VrrpSnapshot, WorkerSnapshot
+from tests.unit.observe.test_cluster_nodes import PEER, SILENT, hellos
+from tests.unit.observe.test_health import instance, node, router, server, service
 from tests.unit.web.fake_client import snapshot
 
 TITLE = "TCP 192.0.2.80:80"
@@ -57,10 +58,15 @@ def test_long_range_has_mean_rates_and_the_slowest_check_up_to_the_last_sample()
     assert values(history, DURATION, 320, range_s=86400) == [2.5, 0.5, 0.5]
 
 
-def test_roles_of_both_nodes_are_recorded_over_a_failover():
-    history = history_of(node(**router(state="BACKUP", master_address="192.0.2.2")), node(**router(state="MASTER")))
-    assert values(history, SeriesKey(Metric.MASTER), 10) == [0, 1]
-    assert values(history, SeriesKey(Metric.MASTER, peer="192.0.2.2"), 10) == [1, None]
+def test_roles_and_rates_of_both_nodes_are_recorded_over_a_failover():
+    shared = VrrpSnapshot(instances=(instance(), instance(name="B", state="FAULT", master_address=PEER)))
+    states = node(**router(state="FAULT", master_address=PEER)), node(director=shared, balancer=hellos(rate=3.0))
+    history = history_of(node(), *states, node(**router(state="INIT")), node(director=VrrpSnapshot(), balancer=SILENT))
+    assert {(series.key.metric, series.key.peer): series.values for series in history.query([], 35, 40, 0.0).series} == {
+        ("master", ""): [0, 0.5, None, 1], ("failed", ""): [1, 0, None, 0], ("connections", PEER): [None, 3, None, None],
+        ("master", PEER): [1, 0.5, None, 0], ("failed", PEER): [0, 0, None, 1],
+    }  # fmt: skip
+    assert values(history_of(with_rate(1)), RATE, 0, range_s=86400) == [1]
 
 
 def test_number_of_peers_is_limited():

@@ -36,7 +36,7 @@ def with_route(*, announced):
 
 
 CASES = {
-    "healthy pair": (node(balancer=hellos(), **router()), "MASTER lb2:BACKUP"),
+    "healthy pair": (node(balancer=hellos(why=Reason(Why.OF, ("x", "y"))), **router()), "MASTER lb2:BACKUP"),
     "peer in FAULT state": (node(balancer=hellos(why=IN_FAULT), **router()), "MASTER lb2:FAULT"),
     "split brain": (node(balancer=hellos(masters=("VI_1",)), **router()), "MASTER lb2:MASTER"),
     "hello from before the takeover": (

@@ -10,34 +10,20 @@ from relevo.model.secret import WithSecrets
 from relevo.observe.config_diff import differences
 from relevo.observe.redacted_config import SECRETS, without_secrets
 
-FILE = """
-global_defs {
-  router_id A
-}
+FILE = (
+    """
+global_defs { router_id A }
 vrrp_instance V {
-  interface eth0
-  virtual_router_id 1
-  authentication {
-    auth_type PASS
-    auth_pass secret
-  }
-  virtual_ipaddress {
-    10.0.0.1
-    10.0.0.2
-  }
+  interface eth0; virtual_router_id 1; authentication { auth_type PASS; auth_pass secret }
+  virtual_ipaddress { 10.0.0.1; 10.0.0.2 }
 }
 virtual_server 10.0.0.1 80 {
-  lb_algo rr
-  lb_kind NAT
-  protocol TCP
-  real_server 10.0.0.5 80 {
-    TCP_CHECK {
-    }
-  }
-  real_server 10.0.0.6 80 {
-  }
+  lb_algo rr; lb_kind NAT; protocol TCP; real_server 10.0.0.5 80 { TCP_CHECK { } }; real_server 10.0.0.6 80 { }
 }
-"""
+""".replace("; ", "\n")
+    .replace("{ ", "{\n")
+    .replace("}", "\n}")
+)
 
 
 def shown(previous: str, latter: str) -> list[str]:
@@ -60,11 +46,14 @@ def test_comments_order_and_aliases_are_ignored():
         ("10.0.0.6 80", "10.0.0.7 80", [
             "- virtual_servers 10.0.0.1:80 real_servers 10.0.0.6:80", "+ virtual_servers 10.0.0.1:80 real_servers 10.0.0.7:80",
         ]),
+        ("TCP_CHECK", "PING_CHECK", [
+            "~ virtual_servers 10.0.0.1:80 real_servers 10.0.0.5:80 checks #1 type: TCP_CHECK → PING_CHECK",
+        ]),
         ("router_id A", "", ['~ global_defs router_id: A → ""']),
         ("router_id 1", "router_id 1\nadvert_int 2", ["~ vrrp_instances V advert_interval_s: 1 → 2"]),
         ("router_id A", "router_id A\nheartbeat_timeout 2", ["+ global_defs directors heartbeat_timeout_s 2"]),
-        ("    10.0.0.2\n", "", ["- vrrp_instances V addresses 10.0.0.2"]),
-        ("    10.0.0.1\n    10.0.0.2\n", "    10.0.0.2\n    10.0.0.1\n", [
+        ("10.0.0.2", "", ["- vrrp_instances V addresses 10.0.0.2"]),
+        ("10.0.0.1\n10.0.0.2", "10.0.0.2\n10.0.0.1", [
             "~ vrrp_instances V addresses: 10.0.0.1 10.0.0.2 → 10.0.0.2 10.0.0.1",
         ]),
         ("lb_algo rr", "lb_algo rr\nalpha", [

@@ -114,6 +114,8 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (route(announced=True), [], "ANNOUNCED for 5.0 s. It has not been exported to any BGP neighbour yet."),
     (route(announced=True, neighbours=("a", "b")), route(announced=True), "10.9.0.0/24 is announced to a, b."),
     (virtual(server(2, weight=4), quorum=2), [], "UP for 30 s: total server weight 5, quorum 2."),
+    (virtual(server(2, unused=Reason(Why.OVERLOADED, ("8",))), live_weight=1), virtual(),
+     "1 of 2 servers receive no new connections: 10.0.0.2:80 its connections (active + inactive) have reached uthreshold 8."),
     (virtual(waits=True), virtual(), "It accepts no connections until the first health check results are available."),
     (virtual(server(2, weight=0), up=False), virtual(),
      "DOWN for 30 s: total server weight 1, quorum 1. The remaining servers receive the traffic because there is no sorry "

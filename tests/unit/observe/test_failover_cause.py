@@ -3,7 +3,7 @@
 import pytest
 
 from relevo.model.reason import Reason, Why, text_reason
-from relevo.node.vrrp.effects import PeerChanged
+from relevo.node.vrrp.effects import HostProbed, PeerChanged
 from relevo.node.vrrp.inputs import HelloReceived
 from relevo.node.vrrp.peer_table import PeerTable
 from relevo.observe.failover_cause import Takeovers, cause_of
@@ -118,3 +118,14 @@ def test_peer_events_carry_the_reason_from_its_last_hello():
     node.takeovers.begin("VI_1", VRID, TIMED_OUT, NOW)
     node.receive(MASTER, hello(DIED, 1e4, started_at=2.0), 160.0)
     assert reason(heard=True) == DIED
+
+
+def test_probes_and_icmp_errors_explain_a_timeout():
+    errors = [PeerChanged(MASTER, "", False, Reason(kind)) for kind in (Why.HOST_UNREACHABLE, Why.NO_VRRP_DAEMON)]
+    events = *errors, HostProbed(MASTER, False), HostProbed(MASTER, True)
+    for event, kind in zip(events, (Why.HOST_DOWN, Why.DAEMON_DOWN, Why.HOST_DOWN, Why.HOST_UP), strict=True):
+        takeovers = Observer().takeovers
+        takeovers.begin("other", VRID, Reason(TIMED_OUT.kind, ("192.0.2.9", *TIMED_OUT.values[1:])), NOW)
+        takeovers.begin("VI_1", VRID, TIMED_OUT, NOW)
+        amended, *passed_on = takeovers.explain(event, {}, NOW)
+        assert ([cause_of(new).kind for *_, new in amended.takeovers], passed_on) == ([kind], [event] * (event in errors))

@@ -56,4 +56,5 @@ def test_service_reaction_times_use_slowest_check() -> None:
         (40, "delay_loop 10 + connect_timeout 30"),
         (10, "delay_loop 10"),
     ]
+    assert reactions(service % (check % (2, 1, 3)))[1][1].endswith("1 + 3 * (delay_before_retry 2 + connect_timeout 1)")
     assert timers(compile_text(service % "real_server 10.0.0.1 80 {\n}\n", "file").configuration) == []

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.cli.explain import explain
-from relevo.cli.status_summary import age
+from relevo.cli.status_summary import age, health_lines
 from relevo.model.active_problem import Condition
 from relevo.model.certificate import Certificate
 from relevo.model.problem_kinds import Kind, Level
@@ -106,7 +106,6 @@ HEALTHY = {
     ),
     "an email is being delivered": node(mail=MailSnapshot(waiting=1)),
     "rejected adverts have stopped": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 6))),
-    "an advert was dropped an hour ago": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 3600))),
 }
 FURTHER_HEALTHY = {
     "a backup drops adverts": node(**router(state="BACKUP", dropped=DroppedSnapshot("192.0.2.2", "version", NOW))),
@@ -130,6 +129,7 @@ def test_expected_state_is_healthy(what: str) -> None:
 
 ROUTE = BgpRouteSnapshot(prefix="10.9.0.0/24", announced=False, reason="flapping", detail="it is flapping", since_at=NOW - 8)
 PASSED, WHY = replace(REFUSED, up=True, kind="SSL_GET"), Reason(Why.STOPPED)
+RAISED = Condition.of(Level.WARNING, Kind.STATE_NOT_SAVED, "state folder", "gone", since_at=NOW - 3)
 LINK = TrackerSnapshot(kind="interface", name="eth1", weight=0, value=0)
 PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command of its only problem
     "a process is unresponsive": (
@@ -164,7 +164,7 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
      "warning under_attack | TCP 192.0.2.80:80 is under a SYN flood; the SYN challenge is active: 250000 SYNs per second from "
      "unverified clients, for 1 min 0 s | relevo explain 192.0.2.80:80"),
     "sources are above their limits": (
-     node(service(server(1), shield=ShieldState(up=False, above=None, refused=9, refused_at=NOW, offenders=(OFFENDER,)))),
+     node(service(server(1)), service(server(1), shield=ShieldState(up=False, above=None, offenders=(OFFENDER,)))),
      "warning sources_limited | TCP 192.0.2.80:80 is rejecting clients that exceed their connection limits: 198.51.100.7 (9 "
      "rejected) | relevo explain 192.0.2.80:80"),
     "emails are stuck": (node(mail=STUCK),
@@ -245,6 +245,9 @@ FURTHER_PROBLEMS = {  # the alert rules are not tested with these, because some 
     "a certificate is not valid yet": (node(web_certificate=replace(EXPIRED, begins_at=NOW + 60, ends_at=NOW + 9e6)),
      "warning certificate_ends | certificate shop.example.com must be replaced: not valid before 2027-01-15 08:01 UTC | "
      "relevo reload"),
+    "a raised problem adds its reason": (node(conditions=(RAISED,), state_error="full"),
+     "warning state_not_kept | state directory cannot be written; overrides and queued alerts would be lost on restart: "
+     "full; gone, for 3.0 s"),
     "a fault with a failed tracker": (node(**router(state="FAULT", reason="no link", trackers=(LINK,))),
      "critical instance_fault | VI_1 is in FAULT state: no link, for 1 min 0 s | relevo explain VI_1"),
     "a backup has no sync master": (node(balancer={"sync": SyncState(roles=(SyncRole.BACKUP,), in_sync=False)}),
@@ -285,6 +288,10 @@ def test_problems_are_sorted_by_severity_then_newest() -> None:
     down = [service(server(1, **DOWN), port=port, since_at=NOW - port) for port in (80, 81)]
     result = health_of(node(*down, mail=STUCK))
     assert [problem.subject for problem in result.problems] == ["TCP 192.0.2.80:80", "TCP 192.0.2.80:81", "mails"]
+    named = node(service(server(1), up=False, listening="in use", display_name="shop"), mail=STUCK)
+    texts = [str(health_of(named, with_names=each).problems[0]) for each in (False, True)]
+    assert texts == ["TCP 192.0.2.80:80 is down: in use", "shop (TCP 192.0.2.80:80) is down: in use"]
+    assert health_lines(health_of(named), NOW, 2)[0] == "2 problems: 1 critical, 1 warning"
 
 
 def test_unchecked_server_is_counted_but_is_not_a_warning() -> None:

@@ -8,9 +8,7 @@ from relevo.fsm.pool import CheckWeight
 from relevo.model import ServerMode, ServerOverride
 from relevo.model.reload_diff import CheckName
 from relevo.node.balancer.inputs import UseOverrides
-from relevo.observe import explain
 from relevo.observe.balancer_snapshot import ServiceView
-from relevo.observe.snapshot import BalancerSnapshot
 from tests.unit.node.balancer.test_balancer import Scenario, at, server, service
 from tests.unit.observe.test_balancer_snapshot import service_snapshots
 
@@ -32,8 +30,6 @@ def test_without_quorum_sorry_server_is_used_and_not_counted(inhibit):
     (virtual,) = service_snapshots(Scenario(declared, dead=[at(2)]).wait(30.0))
     missing = "no quorum (weight 1, minimum 2), so the sorry server receives the traffic"
     assert reasons(virtual) == [missing, "", ""]
-    last = str([*explain.service(virtual, BalancerSnapshot(), 30.0)][-1])
-    assert last.startswith(f"2 of 2 servers receive no new connections: 10.0.0.1:80 {missing}; 10.0.0.2:80 TCP_CHECK")
 
 
 def test_without_sorry_server_remaining_servers_are_used():
@@ -61,11 +57,9 @@ def test_servers_of_waiting_service_report_pending_checks():
     assert reasons(virtual) == ["waiting for the first health check results"]
 
 
-def test_server_at_uthreshold_is_listed_in_service_explanation():
+def test_server_at_uthreshold_names_the_limit():
     virtual = with_first(Scenario(service(server(1, upper_threshold=50), server(2))).wait(12.0), overloaded=True)
-    assert str([*explain.service(virtual, BalancerSnapshot(), 12.0)][-1]) == (
-        "1 of 2 servers receive no new connections: 10.0.0.1:80 its connections (active + inactive) have reached uthreshold 50."
-    )
+    assert reasons(virtual) == ["its connections (active + inactive) have reached uthreshold 50", ""]
 
 
 @pytest.mark.parametrize(

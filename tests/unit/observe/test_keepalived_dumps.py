@@ -141,11 +141,19 @@ def test_node_holding_vips_is_dumped_as_master(state: str, name: str, number: in
     assert f"   State = {name}\n" in data_dump(snapshot(state))
 
 
+@pytest.mark.parametrize(("kind", "number", "name"), [("PASS", 1, "SIMPLE_PASSWORD"), ("AH", 2, "IPSEC_AH")])
+def test_authentication_is_dumped_without_its_password(kind: str, number: int, name: str) -> None:
+    secured = compiled(
+        f"vrrp_instance VI_1 {{ interface eth0; virtual_router_id 1; authentication {{ auth_type {kind}; auth_pass x }} }}"
+    )
+    data, dump = decoded_json(node(), secured)[0]["data"], dict(state_dumps(secured, node()))[""]
+    assert (data["auth_type"], data["auth_data"], re.findall("Authentication type = (.*)", dump)) == (number, "********", [name])
+
+
 def test_statistics_counters_are_in_keepalived_order() -> None:
     text = keepalived_dumps.statistics(Statistics().counters(snapshot("MASTER"))).partition("VRRP Instance: removed")[0]
     assert [int(word) for word in text.split() if word.isdigit()] == [1, 2, 3, 4, 11, 12, 13, 14, 5, 15, 0, 16, 6, 7]
-    counters = decoded_json(snapshot("MASTER"))[0]["stats"]
-    assert list(counters.values()) == [1, 2, 3, 4, 5, 6, 7, 11, 14, 12, 13, 15, 0, 16]
+    assert list(decoded_json(snapshot("MASTER"))[0]["stats"].values()) == [1, 2, 3, 4, 5, 6, 7, 11, 14, 12, 13, 15, 0, 16]
 
 
 def test_cleared_counters_start_again_from_zero_after_a_restart_of_the_vrrp_process() -> None:
@@ -153,10 +161,10 @@ def test_cleared_counters_start_again_from_zero_after_a_restart_of_the_vrrp_proc
         workers = (replace(node().workers[0], role="web"), replace(node().workers[0], pid=pid))
         return node(director=VrrpSnapshot(instances=(instance(adverts_sent=count),)), workers=workers)
 
-    statistics = Statistics()
-    statistics.clear(sent(10, pid=7))
-    counts = [statistics.counters(state)["VI_1"]["advert_sent"] for state in (sent(12, pid=7), sent(15, pid=8))]
-    assert counts == [2, 15]
+    for count, pid, expected in ((10, 7, 0), (12, 7, 2), (3, 7, 3), (15, 8, 15)):
+        statistics = Statistics()
+        statistics.clear(sent(10, pid=7))
+        assert statistics.counters(sent(count, pid))["VI_1"]["advert_sent"] == expected
 
 
 def test_json_dump_of_backup() -> None:

@@ -55,6 +55,8 @@ def test_selected_range_has_the_named_port_in_json(name: str) -> None:
 
 
 def test_connections_of_a_range_exclude_the_services_inside_it() -> None:
+    fixed = node(service(server(1, port=8080), port=450, first_port=400, last_port=500))
+    assert [(each.port, each.servers[0].port) for each in select(fixed, "192.0.2.80:400").balancer.services] == [(400, 8080)]
     assert served_ports(RANGE, NODE.balancer.services) == [(400, 442), (444, 500)]
 
 

@@ -158,6 +158,7 @@ def test_status_of_an_owner_shows_the_problem_at_the_same_level(kind: Kind, snap
 def test_status_of_an_unrelated_object_shows_no_problem() -> None:
     for kind, snapshot, _ in OWNED:
         assert [problems(snapshot, name) for name in BYSTANDERS] == [[], [], []], kind
+    assert [problems(snapshot, "VI_1") for _, snapshot, _ in SHARED] + [problems(cluster(web1=DOWN), "10.0.0.2")] == [[]] * 4
 
 
 def test_event_of_a_problem_is_found_by_its_owners() -> None:

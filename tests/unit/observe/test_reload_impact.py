@@ -43,7 +43,7 @@ virtual_server 10.0.0.1 80 {
 """
 SERVICE = "[10.0.0.1]:tcp:80"
 MASTER = replace(snapshot().director.instances[0], name="V")
-BACKUP = replace(MASTER, state="BACKUP", master_address="10.0.0.2", master_priority=150)
+BACKUP = replace(MASTER, state="BACKUP", master_address="10.0.0.2", master_priority=150, why=Reason(Why.STARTED))
 
 
 def model(text):
@@ -206,6 +206,7 @@ CHANGES = [  # the old and the new text, the context, and each consequence with 
     ("NAT", "TUN", {"plane": "ipvs"}, "2 NOT_KNOWN SERVERS_NEED TUN NEEDS_TUNNEL"),
     ("NAT", "DR", {"plane": "proxy"}, "2 NOT_KNOWN SERVERS_NEED DR NEEDS_SHARED_SOURCE"),
     ("lb_kind NAT", "lb_kind DR", {"file": SORRY}, "1 NOT_KNOWN SERVERS_NEED DR NEEDS_ADDRESS"),
+    ("lb_kind NAT", "lb_kind DR", {"file": SORRY.replace("protocol", "sorry_server_lvs_method NAT\nprotocol")}, ""),
     ("lb_kind NAT", "lb_kind DR", {"file": OWN_METHOD}, ""),
     ("weight 2", "weight 0", {}, "1 HARMLESS CONNECTIONS_STAY"),
     ("weight 2", "weight 0", {"services": ()}, "1 NOT_KNOWN IMPACT_UNKNOWN"),
@@ -265,6 +266,13 @@ def test_trial_result_of_changed_check_is_reported(result, certainty, expected):
     )
     assert (first.certainty, first.subjects, first.why) == (certainty, (f"{SERVICE} 10.0.0.5:80 HTTP_GET",), expected)
     assert (second.certainty, second.why.kind) == (NOT_KNOWN, Why.TRIAL_SKIPPED)
+
+
+def test_agent_check_has_a_known_impact_only_if_the_agent_reports_a_failure():
+    edited = changed("HTTP_GET { url { path / } }", "AGENT_CHECK { connect_port 82 }")
+    results = {edited[0].check: Result(detail="50%"), edited[1].check: Result(Failure.AGENT, "down")}
+    weighted, down = checks.trial_impact(edited, results)
+    assert (weighted.certainty, weighted.why, down.certainty) == (NOT_KNOWN, Reason(Why.AGENT_ANSWERED, ("50%",)), HAPPENS)
 
 
 def test_service_with_all_trials_failing_is_reported():

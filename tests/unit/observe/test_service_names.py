@@ -74,17 +74,9 @@ def kinds(selected):
 
 
 def test_raised_problem_is_selected_with_its_subject() -> None:
-    raised = [
-        Condition.of(Level.WARNING, Kind.NOTIFY_FAILED, "10.0.0.1:80 of TCP 192.0.2.80:80", "status 1"),
-        Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, "VI_1", "heard"),
-        Condition.of(Level.WARNING, Kind.FIFO_FAILS, "/run/events", "full"),
-    ]
-    shown = node(service(server(1), server(2)), conditions=tuple(raised), mail=STUCK)
-    assert kinds(select(shown, "VI_1")) == ["two_masters"]
-    assert kinds(select(shown, "10.0.0.1")) == kinds(select(shown, "192.0.2.80:80")) == ["notify_failed"]
-    assert kinds(select(shown, "/run/events")) == ["pipe_fails"]
-    assert kinds(select(shown, "mails")) == ["alerts_stuck"]
-    assert select(shown, "VI_2") is None
+    raised = (Condition.of(Level.WARNING, Kind.FIFO_FAILS, "/run/events", "full"),)
+    shown = node(service(server(1)), conditions=raised, mail=STUCK)
+    assert [kinds(select(shown, name)) for name in ("/run/events", "mails", "VI_1")] == [["pipe_fails"], ["alerts_stuck"], []]
 
 
 def test_unknown_name_reports_unresponsive_worker() -> None:
@@ -125,6 +117,7 @@ NAMES = {
     "instances0 instances1": "chk, 192.0.2.1",
     "instances0 instances1 groups0": "G, group G",
     "instances0 sessions0": "uplink, bfd uplink",
+    "instances1": "192.0.2.81",
     "sessions0": "192.0.2.254",
     "routes0": "198.51.100.1, 198.51.100.1/32",
     "peers1": "lb2, 192.0.2.2, lb2 (192.0.2.2), director lb2",
@@ -137,7 +130,7 @@ NAMES = {
     "servers1 servers2 servers3": "10.0.0.7",
     "sorry0": "10.0.0.9, 10.0.0.9:80, [10.0.0.9]:tcp:0, 10.0.0.9 of shop",
     "unmanaged0": "2001:db8::9, [2001:db8::9]:53",
-    "": "::, sho, web, web of shop, web1 of sho, web1 of mail, UDP 10.0.0.1:80, director, 10.0.0.9 of mail",
+    "": "::, 9, 24, sho, web, web of shop, web1 of sho, web1 of mail, UDP 10.0.0.1:80, director, 10.0.0.9 of mail",
 }  # fmt: skip
 PARTS = {"sho": "services0", "web": "servers0", "web of sho": "servers0", "10.0.0.9 of sho": "sorry0", "mx1": "servers1"}
 

@@ -333,10 +333,8 @@ def test_every_sample_of_the_histories_has_the_value_of_its_source():
     rates, charts, samples, expected = Rates(), ChartHistory(), {}, {}
     rates.add(BUSY)
     charts.add(BUSY, 0.0)
-    for name, services, measured_rates in (
-        ("", SERVICES, RATES),
-        *((f"TCP {each.endpoint}", [each], each.rates) for each in SERVICES),
-    ):
+    scopes = ("", SERVICES, RATES), *((f"TCP {each.endpoint}", [each], each.rates) for each in SERVICES)
+    for name, services, measured_rates in scopes:
         servers = [real for virtual in services for real in virtual.servers]
         counters = "connections", "bytes_in", "bytes_out"
         samples[name] = [Sample(NOW, active=total("active", servers), **{field: total(field, services) for field in counters})]

@@ -70,3 +70,4 @@ def test_field_that_an_older_daemon_omits_is_zero_or_false():
     structs = [each for each in vars(snapshot).values() if getattr(each, "__module__", "") == snapshot.__name__]
     defaults = [(each.name, each.default) for kind in structs for each in fields(kind) if isinstance(each.default, int | float)]
     assert [pair for pair in defaults if pair[1]] == [("pace_s", 1), ("rate_known", True), ("answered", True)]
+    assert snapshot.Usage(used=1, peak=1).fraction is None

@@ -85,8 +85,9 @@ def test_unknown_value_has_no_series_and_a_failure_is_zero() -> None:
     absent = "service_info", "service_outgoing_packets_total", "tracker_value", "sync_in_sync", "bgp_up"
     expected |= {name: [] for name in absent}
     assert {name: [value for _, value in samples(shown, f"relevo_{name}")] for name in expected} == expected
-    replied = node(service(server(1, forwarding="TUN", bytes_out=1), packets_out=2))
-    assert [value for _, value in samples(replied, "relevo_service_outgoing_packets_total")] == [2]
+    replied = node(service(server(1, forwarding="TUN", bytes_out=1), server(2), packets_out=2, mark=26))
+    ((series, value),) = samples(replied, "relevo_service_outgoing_packets_total")
+    assert (series["local_mark"], value) == ("0x0000001A", 2)
     assert samples(replace(shown, balancer=replace(shown.balancer, plane="proxy")), "relevo_service_incoming_packets_total") == []
 
 
@@ -96,10 +97,10 @@ def test_unknown_value_has_no_series_and_a_failure_is_zero() -> None:
 )
 def test_vrrp_state_and_scripts_of_a_node_that_is_not_master(state: str, master: str, number: int, known: int) -> None:
     trackers = replace(UNKNOWN, name="failed", value=0), UNKNOWN
-    excluded = {"addresses": ("::1/128",), "devices": ("lo",), "advertised": 0}
+    excluded = {"addresses": ("::1/128",), "devices": ("lo",), "advertised": 0, "interface_description": "vmac"}
     shown = node(**router(state=state, master_address=master, trackers=trackers, **excluded))
     names = "relevo_vrrp_state relevo_vrrp_master relevo_vrrp_master_known keepalived_exporter_check_script_status"
     values = [value for name in (*names.split(), "keepalived_script_status") for _, value in samples(shown, name)]
     assert values == [*(n == number for n in range(4)), 0, known, 0, 0, 0]
     states = samples(shown, "keepalived_vrrp_state") + samples(shown, "keepalived_vrrp_excluded_state")
-    assert [(each["intf"], each["ip_address"], value) for each, value in states] == [("eth0", "", number), ("lo", "::1", number)]
+    assert [(each["intf"], each["ip_address"], value) for each, value in states] == [("vmac", "", number), ("lo", "::1", number)]

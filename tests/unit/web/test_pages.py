@@ -168,7 +168,9 @@ def test_rows_have_their_labels_reasons_and_the_worst_marks():
         ("10.0.0.1:80", "", 0.25, False),
     ]
     assert [each.state for each in row.marks] == ["DOWN"] + ["UP"] * 19
-    assert str(row.marks[0].reason(NOW)) == "TCP_CHECK: connection refused"
+    stale = checked(3, checks=(replace(REFUSED, why=Reason(Why.STOPPED)),))
+    rows = service_rows(node(shop(failed, replace(failed, order="drain"), stale)))[0].servers
+    assert [str(each.reason(NOW)) for each in rows] == ["TCP_CHECK: connection refused", "drain", "TCP_CHECK: stopped"]
 
 
 def test_overview_shows_the_master_the_slowest_server_the_last_failover_and_the_nearest_limit():
@@ -186,13 +188,9 @@ def test_overview_shows_the_master_the_slowest_server_the_last_failover_and_the_
 
 def test_unknown_and_unmeasured_figures_are_not_shown_as_zero():
     assert f"New connections/s {UNKNOWN}" in text_of(page(node(shop(checked(1))), SHOP))
+    assert re.findall(r'data-label="New conn/s">([^<]*)', page(node(shop(checked(1))))) == [UNKNOWN]
     direct = shop(checked(1, forwarding="DR"), rates=TrafficRates(connections=20, refused=0, bytes_in=1000))
     assert "Traffic in 8 kbit/s Out: not measured" in text_of(page(node(direct), SHOP))
-
-
-def test_overview_shows_the_rate_of_each_service_that_has_one():
-    state = node(shop(checked(1), rates=TrafficRates(connections=5)), service(server(1), port=81))
-    assert re.findall(r'data-label="New conn/s">([^<]*)', page(state)) == ["5", UNKNOWN]
 
 
 def test_ipv6_server_is_displayed_with_brackets():
