@@ -96,6 +96,7 @@ def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_succes
     script.chmod(0o700)
     with Rig("relevo", extra_config=f"fence_script {script} root") as rig:
         rig.settle(0.5)
+        wait_until(lambda: takeover_by(rig, "b") == "fencing", 30, "b receives the heartbeats of the master")
         with rig.unplugged("a"):
             wait_until(
                 lambda: "is unreachable and has not been fenced" in rig.problems("b"), 10, "b reports that the script fails"
