@@ -162,6 +162,7 @@ def test_live_updates_preserve_selection_focus_and_checkboxes(web_cluster: Clust
     while time.monotonic() < ends:
         client.identify_server(WEB)
         seen.add(text(session))
+        time.sleep(0.1)  # the page changes once per second; a tight loop would occupy a CPU
     assert len(seen) > 3, "the page changes meanwhile"
     assert session.execute_script("return String(getSelection())") == "192.168.6.4:80"
     assert session.execute_script("return document.activeElement.value") == "half a wo"

@@ -8,7 +8,6 @@ import time
 
 import pytest
 
-from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client, Prober
 from relevo.lab.cluster import Cluster
 from relevo.model import Endpoint
@@ -45,9 +44,8 @@ def test_killed_worker_is_restarted_within_a_second(cluster: Cluster, role: str)
     assert took < 1.0
 
 
+@pytest.mark.parametrize("stage_name", ["namespaces"], indirect=True)  # the loopback backend does not add or remove VIPs
 def test_vip_stays_while_the_vrrp_process_is_restarted(cluster: Cluster) -> None:
-    if not isinstance(cluster.backend, NamespaceBackend):
-        pytest.skip("the loopback backend does not add or remove VIPs")
     import pyroute2
 
     master = cluster.topology.directors[0]
