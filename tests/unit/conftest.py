@@ -1,7 +1,11 @@
-"""Fixtures for a daemon on loopback addresses. Imports are lazy, so that only the tests that use them pay for them."""
+"""Runs ``async def`` tests, and has the fixtures for a daemon on loopback addresses.
+
+Imports are lazy, so that only the tests that use them pay for them.
+"""
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,6 +16,18 @@ from tests.conftest import free_ports
 
 if TYPE_CHECKING:
     from tests.unit.in_process_daemon import RunningDaemon
+
+
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Run an ``async def`` test in a new event loop, within its ``time_limit`` if it has that marker."""
+    if not inspect.iscoroutinefunction(pyfuncitem.obj):
+        return None
+    import asyncio
+
+    arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(pyfuncitem.obj).parameters}
+    limit = pyfuncitem.get_closest_marker("time_limit")
+    asyncio.run(asyncio.wait_for(pyfuncitem.obj(**arguments), limit.args[0] if limit else None))
+    return True
 
 
 @pytest.fixture

@@ -67,23 +67,19 @@ def test_scripts_of_one_subject_run_sequentially_in_event_order(tmp_path: Path) 
     assert (notifier.failed, lines) == (0, [])
 
 
-def test_scripts_of_different_subjects_run_concurrently(tmp_path: Path) -> None:
+async def test_scripts_of_different_subjects_run_concurrently(tmp_path: Path) -> None:
     """Each script waits until all of them are running."""
     meet = script(
         tmp_path,
         "meet",
         f"touch {tmp_path}/$1; until [ -e {tmp_path}/a -a -e {tmp_path}/b -a -e {tmp_path}/c ]; do sleep 0.01; done",
     )
-
-    async def work() -> int:
-        notifier = Notifier(FakeReporter())
-        notifier.configure(GlobalDefs(**SCRIPT_USER, script_timeout_s=10))  # type: ignore[arg-type]
-        for name in "abc":
-            notifier.run(name, meet, name)
-        await notifier.flush(10.0)
-        return notifier.failed
-
-    assert asyncio.run(work()) == 0
+    notifier = Notifier(FakeReporter())
+    notifier.configure(GlobalDefs(**SCRIPT_USER, script_timeout_s=10))  # type: ignore[arg-type]
+    for name in "abc":
+        notifier.run(name, meet, name)
+    await notifier.flush(10.0)
+    assert notifier.failed == 0
 
 
 def test_missing_script_is_ignored() -> None:
@@ -213,18 +209,14 @@ def test_scripts_beyond_the_queue_limit_are_dropped_and_counted(tmp_path: Path, 
     assert lines == [f"script {tmp_path}/one: not run: the queue is full (3 scripts)"] * 2
 
 
-def test_idle_notifier_runs_next_script(tmp_path: Path) -> None:
+async def test_idle_notifier_runs_next_script(tmp_path: Path) -> None:
     out = tmp_path / "out"
     one = script(tmp_path, "one", f"echo $1 >> {out}")
-
-    async def work() -> None:
-        notifier = Notifier(FakeReporter())
-        notifier.configure(GlobalDefs(**SCRIPT_USER))
-        for number in range(3):
-            notifier.run("VI_1", one, str(number))
-            await notifier.flush(5.0)
-
-    asyncio.run(work())
+    notifier = Notifier(FakeReporter())
+    notifier.configure(GlobalDefs(**SCRIPT_USER))
+    for number in range(3):
+        notifier.run("VI_1", one, str(number))
+        await notifier.flush(5.0)
     assert out.read_text() == "0\n1\n2\n"
 
 
@@ -282,35 +274,27 @@ def test_background_process_can_write_to_stderr_after_daemon_exits(tmp_path: Pat
     assert (tmp_path / "done").read_text() == "0\n"
 
 
-def test_failure_is_a_problem_until_next_state_or_script_removal() -> None:
+async def test_failure_is_a_problem_until_next_state_or_script_removal() -> None:
     reports, failing = FakeReporter(), shell("exit 1")
-
-    async def work() -> None:
-        notifier = Notifier(reports)
-        notifier.configure(GlobalDefs(**SCRIPT_USER))
-        for subject in ("VI_1", "VI_2", "VI_3"):
-            notifier.run(subject, failing)
-            notifier.run(subject, shell("exit 0"))  # notify, after notify_master
-        notifier.begin_state("VI_3")  # while its scripts are still queued
-        await notifier.flush(5.0)
-        assert sorted(line.split()[0] for line in reports.problems) == ["VI_1", "VI_2"]
-        notifier.begin_state("VI_1")
-        notifier.prune_failures({failing})
-        assert [line.split()[0] for line in reports.problems] == ["VI_2"]
-        notifier.prune_failures(set())
-        assert reports.problems == []
-
-    asyncio.run(work())
+    notifier = Notifier(reports)
+    notifier.configure(GlobalDefs(**SCRIPT_USER))
+    for subject in ("VI_1", "VI_2", "VI_3"):
+        notifier.run(subject, failing)
+        notifier.run(subject, shell("exit 0"))  # notify, after notify_master
+    notifier.begin_state("VI_3")  # while its scripts are still queued
+    await notifier.flush(5.0)
+    assert sorted(line.split()[0] for line in reports.problems) == ["VI_1", "VI_2"]
+    notifier.begin_state("VI_1")
+    notifier.prune_failures({failing})
+    assert [line.split()[0] for line in reports.problems] == ["VI_2"]
+    notifier.prune_failures(set())
+    assert reports.problems == []
 
 
-def test_failure_for_removed_subject_is_an_incident_not_a_problem() -> None:
+async def test_failure_for_removed_subject_is_an_incident_not_a_problem() -> None:
     reports = FakeReporter()
-
-    async def work() -> None:
-        notifier = Notifier(reports, owners_of=lambda subject: None)
-        notifier.configure(GlobalDefs(**SCRIPT_USER))
-        notifier.run("VI_1", shell("exit 1"))
-        await notifier.flush(5.0)
-
-    asyncio.run(work())
+    notifier = Notifier(reports, owners_of=lambda subject: None)
+    notifier.configure(GlobalDefs(**SCRIPT_USER))
+    notifier.run("VI_1", shell("exit 1"))
+    await notifier.flush(5.0)
     assert (reports, reports.problems) == (["script /bin/sh: exited with status 1"], [])

@@ -18,7 +18,9 @@ from relevo.fsm import mail_queue
 from relevo.host.sockets import tcp_connect
 from relevo.model import Endpoint
 from tests.unit.alerts.smtp import Inbox, Log, mail_server, no_password, outbox, settings, until
-from tests.unit.alerts.test_outbox import labelled, run, send
+from tests.unit.alerts.test_outbox import labelled, send
+
+pytestmark = pytest.mark.time_limit(20)
 
 DAY, NIGHT = "day@example.com", "night@example.com"
 
@@ -52,134 +54,112 @@ class SelectiveInbox(Inbox):
         return [subject.removeprefix("[LVS_1] ") for subject, envelope in mails if address in envelope.rcpt_tos]
 
 
-def test_deferred_recipient_gets_all_alerts_later_in_order(tmp_path: Path) -> None:
-    async def test() -> None:
-        inbox = SelectiveInbox(night="451 4.7.1 greylisted")
-        async with mail_server(inbox) as server:
-            box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
-            send(box, "a", "b", "c")
-            await until(lambda: box.delivered == 3, "delivery to the day shift")
-            assert (inbox.received_by(DAY), inbox.received_by(NIGHT), box.waiting) == (["a", "b", "c"], [], 3)
-            assert f"SMTP alert to {NIGHT} not sent (451 4.7.1 greylisted): retrying in 0.05 s" in log.text
-            assert "greylisted" in box.last_error
-            del inbox.to["night"]
-            await until(lambda: not box.waiting, "delivery to the night shift")
-        assert (inbox.received_by(DAY), inbox.received_by(NIGHT), box.last_error) == (["a", "b", "c"], ["a", "b", "c"], "")
-        assert list(tmp_path.iterdir()) == []
-
-    run(test())
+async def test_deferred_recipient_gets_all_alerts_later_in_order(tmp_path: Path) -> None:
+    inbox = SelectiveInbox(night="451 4.7.1 greylisted")
+    async with mail_server(inbox) as server:
+        box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
+        send(box, "a", "b", "c")
+        await until(lambda: box.delivered == 3, "delivery to the day shift")
+        assert (inbox.received_by(DAY), inbox.received_by(NIGHT), box.waiting) == (["a", "b", "c"], [], 3)
+        assert f"SMTP alert to {NIGHT} not sent (451 4.7.1 greylisted): retrying in 0.05 s" in log.text
+        assert "greylisted" in box.last_error
+        del inbox.to["night"]
+        await until(lambda: not box.waiting, "delivery to the night shift")
+    assert (inbox.received_by(DAY), inbox.received_by(NIGHT), box.last_error) == (["a", "b", "c"], ["a", "b", "c"], "")
+    assert list(tmp_path.iterdir()) == []
 
 
-def test_deferred_recipient_is_not_retried_immediately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_deferred_recipient_is_not_retried_immediately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 60.0)
-
-    async def test() -> None:
-        inbox = SelectiveInbox(night="452 4.2.2 mailbox full")
-        async with mail_server(inbox) as server:
-            box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
-            send(box, "a")
-            await until(lambda: "mailbox full" in log.text, "the deferral")
-            send(box, "b")
-            await until(lambda: box.delivered == 2, "delivery to the other recipient")
-            assert inbox.attempted == ["day", "night", "day"]
-
-    run(test())
+    inbox = SelectiveInbox(night="452 4.2.2 mailbox full")
+    async with mail_server(inbox) as server:
+        box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
+        send(box, "a")
+        await until(lambda: "mailbox full" in log.text, "the deferral")
+        send(box, "b")
+        await until(lambda: box.delivered == 2, "delivery to the other recipient")
+        assert inbox.attempted == ["day", "night", "day"]
 
 
-def test_restart_sends_backlog_of_one_recipient(tmp_path: Path) -> None:
-    async def test() -> None:
-        inbox = SelectiveInbox(night="451 later")
-        async with mail_server(inbox) as server:
-            options = {"recipients": (DAY, f"The Night Shift <{NIGHT}>")}
-            previous, _ = outbox(tmp_path, server, **options)
-            send(previous, "a", "b")
-            await until(lambda: previous.delivered == 2, "delivery to the day shift")
-            await previous.flush(1.0)
-            inbox.to.clear()
-            box = MailOutbox(Spool(tmp_path), Log(), no_password)
-            box.configure(settings(server, **options), "LVS_1")
-            box.recover()
-            await until(lambda: not box.waiting, "delivery to the night shift")
-        assert (inbox.received_by(DAY), inbox.received_by(NIGHT)) == (["a", "b"], ["a", "b"])
-
-    run(test())
+async def test_restart_sends_backlog_of_one_recipient(tmp_path: Path) -> None:
+    inbox = SelectiveInbox(night="451 later")
+    async with mail_server(inbox) as server:
+        options = {"recipients": (DAY, f"The Night Shift <{NIGHT}>")}
+        previous, _ = outbox(tmp_path, server, **options)
+        send(previous, "a", "b")
+        await until(lambda: previous.delivered == 2, "delivery to the day shift")
+        await previous.flush(1.0)
+        inbox.to.clear()
+        box = MailOutbox(Spool(tmp_path), Log(), no_password)
+        box.configure(settings(server, **options), "LVS_1")
+        box.recover()
+        await until(lambda: not box.waiting, "delivery to the night shift")
+    assert (inbox.received_by(DAY), inbox.received_by(NIGHT)) == (["a", "b"], ["a", "b"])
 
 
-def test_backlog_of_removed_recipient_is_dropped_and_corrupt_files_are_reported(tmp_path: Path) -> None:
-    async def test() -> None:
-        inbox = SelectiveInbox(night="451 later")
-        async with mail_server(inbox) as server:
-            box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
-            send(box, "a")
-            await until(lambda: box.waiting and box.delivered, "a deferred email")
-            box.configure(settings(server, recipients=(DAY,)), "LVS_1")
-            await until(lambda: not box.waiting, "it is dropped")
-            assert f"{NIGHT} is no longer in notification_email" in log.text
-            (tmp_path / "000000000001.late-0").write_bytes(b"{")
-            box.recover()
-        assert "1 queued alerts for one recipient were dropped: their files are corrupt" in log.text
-        assert list(tmp_path.iterdir()) == []
-
-    run(test())
+async def test_backlog_of_removed_recipient_is_dropped_and_corrupt_files_are_reported(tmp_path: Path) -> None:
+    inbox = SelectiveInbox(night="451 later")
+    async with mail_server(inbox) as server:
+        box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
+        send(box, "a")
+        await until(lambda: box.waiting and box.delivered, "a deferred email")
+        box.configure(settings(server, recipients=(DAY,)), "LVS_1")
+        await until(lambda: not box.waiting, "it is dropped")
+        assert f"{NIGHT} is no longer in notification_email" in log.text
+        (tmp_path / "000000000001.late-0").write_bytes(b"{")
+        box.recover()
+    assert "1 queued alerts for one recipient were dropped: their files are corrupt" in log.text
+    assert list(tmp_path.iterdir()) == []
 
 
-def test_permanently_rejected_recipient_is_reported_once(tmp_path: Path) -> None:
-    async def test() -> None:
-        inbox = SelectiveInbox(night="550 no such user")
-        async with mail_server(inbox) as server:
-            box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
-            send(box, "a", "b")
-            await until(lambda: box.delivered == 2, "both")
-        assert log.count(f"mails to {NIGHT} were rejected and are lost: 550 no such user") == 1
-        assert (box.waiting, box.last_error) == (0, f"{NIGHT}: 550 no such user")
-
-    run(test())
+async def test_permanently_rejected_recipient_is_reported_once(tmp_path: Path) -> None:
+    inbox = SelectiveInbox(night="550 no such user")
+    async with mail_server(inbox) as server:
+        box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
+        send(box, "a", "b")
+        await until(lambda: box.delivered == 2, "both")
+    assert log.count(f"mails to {NIGHT} were rejected and are lost: 550 no such user") == 1
+    assert (box.waiting, box.last_error) == (0, f"{NIGHT}: 550 no such user")
 
 
 @pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS")
-def test_rejected_password_is_retried_only_after_it_changes(tmp_path: Path) -> None:
+async def test_rejected_password_is_retried_only_after_it_changes(tmp_path: Path) -> None:
     passwords: list[bytes] = []
 
     def authenticate(server: SMTP, session: Session, envelope: Envelope, mechanism: str, data: LoginPassword) -> AuthResult:
         passwords.append(data.password)
         return AuthResult(success=data.password == b"secret", handled=False)
 
-    async def test() -> None:
-        inbox, file = Inbox(), tmp_path / "password"
-        file.write_text("expired")
-        options = {"authenticator": authenticate, "auth_required": True, "auth_require_tls": False}
-        async with mail_server(inbox, **options) as server:
-            box, log = outbox(tmp_path / "mail", server, user="relevo", password_file=str(file))
-            send(box, "a")
-            await until(lambda: box.machine.attempts, "a rejection")
-            tries = len(passwords)
-            box.configure(settings(server, user="relevo", password_file=str(file)), "other name")
-            for _ in range(3):  # as a stop does
-                await box.flush(0.1)
-            assert (tries, len(passwords)) == (2, 2), "PLAIN and LOGIN, once"
-            assert f"fix the password in {file} to retry immediately): retrying in 900 s" in log.text
-            send(box, "b")
-            box, log = outbox(tmp_path / "mail", server, user="relevo", password_file=str(file))
-            box.recover()
-            await until(lambda: box.machine.attempts, "a rejection after the restart")
-            file.write_text("secret")
-            await until(lambda: box.delivered == 2, "both mails")
-        assert inbox.subjects == labelled("a", "b")
-
-    run(test())
+    inbox, file = Inbox(), tmp_path / "password"
+    file.write_text("expired")
+    options = {"authenticator": authenticate, "auth_required": True, "auth_require_tls": False}
+    async with mail_server(inbox, **options) as server:
+        box, log = outbox(tmp_path / "mail", server, user="relevo", password_file=str(file))
+        send(box, "a")
+        await until(lambda: box.machine.attempts, "a rejection")
+        tries = len(passwords)
+        box.configure(settings(server, user="relevo", password_file=str(file)), "other name")
+        for _ in range(3):  # as a stop does
+            await box.flush(0.1)
+        assert (tries, len(passwords)) == (2, 2), "PLAIN and LOGIN, once"
+        assert f"fix the password in {file} to retry immediately): retrying in 900 s" in log.text
+        send(box, "b")
+        box, log = outbox(tmp_path / "mail", server, user="relevo", password_file=str(file))
+        box.recover()
+        await until(lambda: box.machine.attempts, "a rejection after the restart")
+        file.write_text("secret")
+        await until(lambda: box.delivered == 2, "both mails")
+    assert inbox.subjects == labelled("a", "b")
 
 
-def test_authentication_required_reply_loses_no_alert(tmp_path: Path) -> None:
-    async def test() -> None:
-        inbox = Inbox()
-        inbox.at_mail = ["530 5.7.0 Authentication required"]
-        async with mail_server(inbox) as server:
-            box, log = outbox(tmp_path, server)
-            send(box, "a")
-            await until(lambda: box.delivered == 1, "delivery on the retry")
-        assert "530 5.7.0 Authentication required" in log.text
-
-    run(test())
+async def test_authentication_required_reply_loses_no_alert(tmp_path: Path) -> None:
+    inbox = Inbox()
+    inbox.at_mail = ["530 5.7.0 Authentication required"]
+    async with mail_server(inbox) as server:
+        box, log = outbox(tmp_path, server)
+        send(box, "a")
+        await until(lambda: box.delivered == 1, "delivery on the retry")
+    assert "530 5.7.0 Authentication required" in log.text
 
 
 @pytest.fixture
@@ -203,7 +183,7 @@ def dead_address(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         yield
 
 
-def test_unreachable_address_only_briefly_delays_connection(dead_address: None, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unreachable_address_only_briefly_delays_connection(dead_address: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tcp_connect, "NEXT_ADDRESS_S", 0.01)
 
     async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -211,42 +191,33 @@ def test_unreachable_address_only_briefly_delays_connection(dead_address: None, 
         await reader.read()
         writer.close()
 
-    async def test() -> None:
-        async with await asyncio.start_server(greet, "127.0.0.1", 0) as server:
-            sock, address = await tcp_connect.connect("mail.example", server.sockets[0].getsockname()[1])
-            with sock:
-                assert address[0] == sock.getpeername()[0] == "127.0.0.1"
-                assert await asyncio.get_running_loop().sock_recv(sock, 100) == b"220 at once"
-
-    run(test())
+    async with await asyncio.start_server(greet, "127.0.0.1", 0) as server:
+        sock, address = await tcp_connect.connect("mail.example", server.sockets[0].getsockname()[1])
+        with sock:
+            assert address[0] == sock.getpeername()[0] == "127.0.0.1"
+            assert await asyncio.get_running_loop().sock_recv(sock, 100) == b"220 at once"
 
 
-def test_address_without_greeting_is_replaced_by_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def test() -> None:
-        inbox = Inbox()
-        async with mail_server(inbox) as server, await asyncio.start_server(lambda *_: None, "127.0.0.2", server.port):
-            both = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (f"127.0.0.{n}", server.port)) for n in (2, 1)]
-            monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: both)
-            box, log = outbox(tmp_path, Endpoint("mail.example", server.port), connect_timeout_s=0.1)
-            send(box, "a", "b")
-            await until(lambda: box.delivered == 2, "both mails")
-        assert log.text.count("not sent") == 1
-
-    run(test())
+async def test_address_without_greeting_is_replaced_by_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    inbox = Inbox()
+    async with mail_server(inbox) as server, await asyncio.start_server(lambda *_: None, "127.0.0.2", server.port):
+        both = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (f"127.0.0.{n}", server.port)) for n in (2, 1)]
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: both)
+        box, log = outbox(tmp_path, Endpoint("mail.example", server.port), connect_timeout_s=0.1)
+        send(box, "a", "b")
+        await until(lambda: box.delivered == 2, "both mails")
+    assert log.text.count("not sent") == 1
 
 
 @pytest.mark.parametrize("offered", [True, False])
-def test_only_non_ascii_recipient_requires_smtputf8(tmp_path: Path, offered: bool) -> None:
-    async def test() -> None:
-        inbox, other = SelectiveInbox(), "jörg@example.com"
-        async with mail_server(inbox, enable_SMTPUTF8=offered) as server:
-            box, log = outbox(tmp_path, server, recipients=(other, DAY))
-            send(box, "a")
-            await until(lambda: not box.waiting, "both queues")
-        assert (inbox.received_by(DAY), inbox.received_by(other)) == (["a"], ["a"] * offered)
-        assert [envelope.smtp_utf8 for envelope in inbox.envelopes] == [False, True][: 1 + offered]
-        assert f"To: {DAY}\r\n".encode() in inbox.raw[0]
-        assert (f"To: {other}, {DAY}".encode() in inbox.raw[-1]) == offered
-        assert (f"{other}: the server accepts only ASCII addresses" in log.text) != offered
-
-    run(test())
+async def test_only_non_ascii_recipient_requires_smtputf8(tmp_path: Path, offered: bool) -> None:
+    inbox, other = SelectiveInbox(), "jörg@example.com"
+    async with mail_server(inbox, enable_SMTPUTF8=offered) as server:
+        box, log = outbox(tmp_path, server, recipients=(other, DAY))
+        send(box, "a")
+        await until(lambda: not box.waiting, "both queues")
+    assert (inbox.received_by(DAY), inbox.received_by(other)) == (["a"], ["a"] * offered)
+    assert [envelope.smtp_utf8 for envelope in inbox.envelopes] == [False, True][: 1 + offered]
+    assert f"To: {DAY}\r\n".encode() in inbox.raw[0]
+    assert (f"To: {other}, {DAY}".encode() in inbox.raw[-1]) == offered
+    assert (f"{other}: the server accepts only ASCII addresses" in log.text) != offered

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from base64 import b64encode
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,8 @@ from relevo.alerts.webhook import WebhookOutbox
 from relevo.fsm import mail_queue
 from relevo.model import Mail
 from tests.unit.alerts.smtp import Log, no_password, queue, until
+
+pytestmark = pytest.mark.time_limit(20)
 
 
 @pytest.fixture(autouse=True)
@@ -55,14 +57,6 @@ async def listening(receiver: Receiver) -> AsyncIterator[str]:
         yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/hook?key=1"
 
 
-def run(test: Coroutine[object, object, None]) -> None:
-    async def bounded() -> None:
-        async with asyncio.timeout(20.0):
-            await test
-
-    asyncio.run(bounded())
-
-
 def outbox(directory: Path, url: str) -> tuple[WebhookOutbox, Log]:
     log = Log()
     box = WebhookOutbox(Spool(directory, ".webhook"), log, no_password)
@@ -74,146 +68,115 @@ def response(status: int) -> bytes:
     return f"HTTP/1.1 {status} x\r\nContent-Length: 0\r\n\r\n".encode()
 
 
-def test_alert_is_posted_with_text_and_structured_fields(tmp_path: Path) -> None:
-    async def test() -> None:
-        receiver = Receiver()
-        async with listening(receiver) as url:
-            box, log = outbox(tmp_path, url)
-            queue(box, Alert("VRRP Instance VI_1 - Entering MASTER state", "=> …"), 1_700_000_000.5)
-            await until(lambda: box.delivered == 1, "the alert")
-        (body,) = receiver.bodies
-        at = body["alerts"][0].pop("at")
-        assert at[14:23] == "13:20.500"
-        assert body == {
-            "text": "[LVS_1] VRRP Instance VI_1 - Entering MASTER state",
-            "router_id": "LVS_1",
-            "alerts": [{"subject": "VRRP Instance VI_1 - Entering MASTER state", "body": "=> …"}],
-        }
-        assert receiver.heads[0].startswith("POST /hook?key=1 HTTP/1.1\r\nHost: 127.0.0.1:")
-        assert log == ["Webhook alert successfully sent."]
-        assert list(tmp_path.iterdir()) == []
-
-    run(test())
+async def test_alert_is_posted_with_text_and_structured_fields(tmp_path: Path) -> None:
+    receiver = Receiver()
+    async with listening(receiver) as url:
+        box, log = outbox(tmp_path, url)
+        queue(box, Alert("VRRP Instance VI_1 - Entering MASTER state", "=> …"), 1_700_000_000.5)
+        await until(lambda: box.delivered == 1, "the alert")
+    (body,) = receiver.bodies
+    at = body["alerts"][0].pop("at")
+    assert at[14:23] == "13:20.500"
+    assert body == {
+        "text": "[LVS_1] VRRP Instance VI_1 - Entering MASTER state",
+        "router_id": "LVS_1",
+        "alerts": [{"subject": "VRRP Instance VI_1 - Entering MASTER state", "body": "=> …"}],
+    }
+    assert receiver.heads[0].startswith("POST /hook?key=1 HTTP/1.1\r\nHost: 127.0.0.1:")
+    assert log == ["Webhook alert successfully sent."]
+    assert list(tmp_path.iterdir()) == []
 
 
-def test_teams_connector_error_with_status_200_is_retried(tmp_path: Path) -> None:
-    async def test() -> None:
-        receiver = Receiver(
-            b"HTTP/1.1 200 OK\r\n\r\nMicrosoft Teams endpoint returned HTTP error 429 with ContextId", response(202)
-        )
-        async with listening(receiver) as url:
-            box, log = outbox(tmp_path, url.replace("/hook", "/webhookb2/x/IncomingWebhook/y"))
-            queue(box, Alert("a", ""))
-            await until(lambda: box.delivered == 1, "the alert")
-        assert [body["type"] for body in receiver.bodies] == ["message", "message"]
-        assert "not sent (status 429)" in log.text
-        assert box.last_status == 202
-
-    run(test())
+async def test_teams_connector_error_with_status_200_is_retried(tmp_path: Path) -> None:
+    receiver = Receiver(b"HTTP/1.1 200 OK\r\n\r\nMicrosoft Teams endpoint returned HTTP error 429 with ContextId", response(202))
+    async with listening(receiver) as url:
+        box, log = outbox(tmp_path, url.replace("/hook", "/webhookb2/x/IncomingWebhook/y"))
+        queue(box, Alert("a", ""))
+        await until(lambda: box.delivered == 1, "the alert")
+    assert [body["type"] for body in receiver.bodies] == ["message", "message"]
+    assert "not sent (status 429)" in log.text
+    assert box.last_status == 202
 
 
-def test_credentials_in_url_are_sent_as_basic_auth(tmp_path: Path) -> None:
-    async def test() -> None:
-        receiver = Receiver()
-        async with listening(receiver) as url:
-            box, _ = outbox(tmp_path, url.replace("//", "//me:pass%21@"))
-            queue(box, Alert("a", ""))
-            await until(lambda: box.delivered == 1, "the alert")
-        assert f"Authorization: Basic {b64encode(b'me:pass!').decode()}\r\n" in receiver.heads[0]
-        assert "\r\nHost: 127.0.0.1:" in receiver.heads[0]
-
-    run(test())
+async def test_credentials_in_url_are_sent_as_basic_auth(tmp_path: Path) -> None:
+    receiver = Receiver()
+    async with listening(receiver) as url:
+        box, _ = outbox(tmp_path, url.replace("//", "//me:pass%21@"))
+        queue(box, Alert("a", ""))
+        await until(lambda: box.delivered == 1, "the alert")
+    assert f"Authorization: Basic {b64encode(b'me:pass!').decode()}\r\n" in receiver.heads[0]
+    assert "\r\nHost: 127.0.0.1:" in receiver.heads[0]
 
 
-def test_after_failures_alerts_arrive_once_and_in_order(tmp_path: Path) -> None:
-    async def test() -> None:
-        receiver = Receiver(
-            response(503), b"HTTP/1.1 100 Continue\r\n\r\n" + response(500), b"", b"no http\r\n\r\n", response(401)
-        )
-        async with listening(receiver) as url:
-            box, log = outbox(tmp_path, url)
-            for number in range(30):
-                queue(box, Alert(f"{number}", ""))
-            await until(lambda: box.delivered == 30, "thirty alerts")
-        accepted = [alert["subject"] for body in receiver.bodies[5:] for alert in body["alerts"]]
-        assert accepted == [f"{number}" for number in range(30)]
-        assert [text for text in ("status 503", "status 500", "status 401") if text not in log.text] == []
-
-    run(test())
+async def test_after_failures_alerts_arrive_once_and_in_order(tmp_path: Path) -> None:
+    receiver = Receiver(response(503), b"HTTP/1.1 100 Continue\r\n\r\n" + response(500), b"", b"no http\r\n\r\n", response(401))
+    async with listening(receiver) as url:
+        box, log = outbox(tmp_path, url)
+        for number in range(30):
+            queue(box, Alert(f"{number}", ""))
+        await until(lambda: box.delivered == 30, "thirty alerts")
+    accepted = [alert["subject"] for body in receiver.bodies[5:] for alert in body["alerts"]]
+    assert accepted == [f"{number}" for number in range(30)]
+    assert [text for text in ("status 503", "status 500", "status 401") if text not in log.text] == []
 
 
-def test_status_303_counts_as_delivered_and_other_redirects_are_retried(tmp_path: Path) -> None:
-    async def test() -> None:
-        receiver = Receiver(response(303), response(307))
-        async with listening(receiver) as url:
-            box, _ = outbox(tmp_path, url)
-            for subject in "ab":
-                queue(box, Alert(subject, ""))
-            await until(lambda: box.delivered == 2, "both alerts")
-        assert receiver.subjects == ["a", "b", "b"]
-
-    run(test())
+async def test_status_303_counts_as_delivered_and_other_redirects_are_retried(tmp_path: Path) -> None:
+    receiver = Receiver(response(303), response(307))
+    async with listening(receiver) as url:
+        box, _ = outbox(tmp_path, url)
+        for subject in "ab":
+            queue(box, Alert(subject, ""))
+        await until(lambda: box.delivered == 2, "both alerts")
+    assert receiver.subjects == ["a", "b", "b"]
 
 
-def test_retry_after_is_honoured(tmp_path: Path) -> None:
-    async def test() -> None:
-        receiver = Receiver(b"HTTP/1.1 429 x\r\nRetry-After: 30\r\nContent-Length: 0\r\n\r\n")
-        async with listening(receiver) as url:
-            box, log = outbox(tmp_path, url)
-            queue(box, Alert("a", ""))
-            await until(lambda: box.machine.attempts, "a rejection")
-            await box.flush(0.0)
-        assert "Webhook alert not sent (status 429): retrying in 30 s, 1 queued" in log.text
-
-    run(test())
+async def test_retry_after_is_honoured(tmp_path: Path) -> None:
+    receiver = Receiver(b"HTTP/1.1 429 x\r\nRetry-After: 30\r\nContent-Length: 0\r\n\r\n")
+    async with listening(receiver) as url:
+        box, log = outbox(tmp_path, url)
+        queue(box, Alert("a", ""))
+        await until(lambda: box.machine.attempts, "a rejection")
+        await box.flush(0.0)
+    assert "Webhook alert not sent (status 429): retrying in 30 s, 1 queued" in log.text
 
 
-def test_rejected_credentials_are_not_retried_soon(tmp_path: Path) -> None:
-    async def test() -> None:
-        receiver = Receiver(response(401), response(401))
-        async with listening(receiver) as url:
-            box, log = outbox(tmp_path, url.replace("//", "//me:secret@"))
-            queue(box, Alert("a", ""))
-            await until(lambda: box.machine.attempts, "a rejection")
-            await box.flush(1.0)
-            assert len(receiver.heads) == 1
-            assert "retrying in 900 s" in log.text
-            assert "secret" not in log.text
-
-    run(test())
+async def test_rejected_credentials_are_not_retried_soon(tmp_path: Path) -> None:
+    receiver = Receiver(response(401), response(401))
+    async with listening(receiver) as url:
+        box, log = outbox(tmp_path, url.replace("//", "//me:secret@"))
+        queue(box, Alert("a", ""))
+        await until(lambda: box.machine.attempts, "a rejection")
+        await box.flush(1.0)
+        assert len(receiver.heads) == 1
+        assert "retrying in 900 s" in log.text
+        assert "secret" not in log.text
 
 
-def test_permanent_status_drops_only_that_alert(tmp_path: Path) -> None:
-    async def test() -> None:
-        receiver = Receiver(response(400))
-        async with listening(receiver) as url:
-            box, log = outbox(tmp_path, url)
-            queue(box, Alert("a", ""))
-            queue(box, Alert("b", ""))
-            await until(lambda: box.delivered == 1, "the second")
-        assert (receiver.subjects, box.dropped) == (["a", "b"], 1)
-        assert log[:2] == ["Webhook alert dropped: status 400", "webhook alerts were rejected and are lost: status 400"]
-
-    run(test())
+async def test_permanent_status_drops_only_that_alert(tmp_path: Path) -> None:
+    receiver = Receiver(response(400))
+    async with listening(receiver) as url:
+        box, log = outbox(tmp_path, url)
+        queue(box, Alert("a", ""))
+        queue(box, Alert("b", ""))
+        await until(lambda: box.delivered == 1, "the second")
+    assert (receiver.subjects, box.dropped) == (["a", "b"], 1)
+    assert log[:2] == ["Webhook alert dropped: status 400", "webhook alerts were rejected and are lost: status 400"]
 
 
-def test_restart_posts_previous_queue_and_reports_corrupt_alert(tmp_path: Path) -> None:
-    async def test() -> None:
-        before, _ = outbox(tmp_path, "http://127.0.0.1:1/")
-        queue(before, Alert("left", ""))
-        await before.flush(0.0)
-        (tmp_path / "000000000002.webhook").write_bytes(b"[1]")
-        receiver = Receiver()
-        async with listening(receiver) as url:
-            box, _ = outbox(tmp_path, url)
-            box.recover()
-            await until(lambda: box.delivered == 2, "both")
-        assert receiver.subjects == ["left", "An alert that was damaged on the disk"]
-
-    run(test())
+async def test_restart_posts_previous_queue_and_reports_corrupt_alert(tmp_path: Path) -> None:
+    before, _ = outbox(tmp_path, "http://127.0.0.1:1/")
+    queue(before, Alert("left", ""))
+    await before.flush(0.0)
+    (tmp_path / "000000000002.webhook").write_bytes(b"[1]")
+    receiver = Receiver()
+    async with listening(receiver) as url:
+        box, _ = outbox(tmp_path, url)
+        box.recover()
+        await until(lambda: box.delivered == 2, "both")
+    assert receiver.subjects == ["left", "An alert that was damaged on the disk"]
 
 
-def test_unresponsive_receiver_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unresponsive_receiver_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(webhooks, "REQUEST_TIMEOUT_S", 0.1)
 
     async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -221,12 +184,9 @@ def test_unresponsive_receiver_times_out(tmp_path: Path, monkeypatch: pytest.Mon
             await reader.read(100)
         writer.close()
 
-    async def test() -> None:
-        server = await asyncio.start_server(silent, "127.0.0.1", 0)
-        async with server:
-            box, log = outbox(tmp_path, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/")
-            queue(box, Alert("a", ""))
-            await until(lambda: "no response within 0.1 s" in log.text, "the timeout")
-            await box.flush(0.0)
-
-    run(test())
+    server = await asyncio.start_server(silent, "127.0.0.1", 0)
+    async with server:
+        box, log = outbox(tmp_path, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/")
+        queue(box, Alert("a", ""))
+        await until(lambda: "no response within 0.1 s" in log.text, "the timeout")
+        await box.flush(0.0)

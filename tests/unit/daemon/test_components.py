@@ -99,23 +99,19 @@ def serve(sock: socket.socket) -> None:
     asyncio.run(run())
 
 
-def test_new_worker_needs_only_its_package_and_a_list_entry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_new_worker_needs_only_its_package_and_a_list_entry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The worker is started, listed, restarted and stopped, although nothing else in the daemon refers to it."""
     monkeypatch.setattr(supervisors, "COMPONENTS", (*COMPONENTS, IDLER))
     idle = Configuration(global_defs=GlobalDefs(router_id="idle"))
-
-    async def work() -> None:
-        supervisor = supervisors.Supervisor(Options("-", tmp_path, tmp_path), Configuration())
-        supervisor.starting = False
-        assert [step.name for step in (await supervisor._apply(idle)).steps] == ["idler"]
-        component = supervisor.find(IdlerComponent)
-        (first,) = (await supervisor.snapshot()).workers
-        await until(lambda: component._ready)
-        component.force_stop()
-        await until(lambda: component.process is not None and component.process.pid != first.pid)
-        (second,) = (await supervisor.snapshot()).workers
-        assert (first.role, first.restarts, second.restarts) == ("idler", 0, 1)
-        await supervisor._apply(Configuration())
-        await until(lambda: component.process is None)
-
-    asyncio.run(work())
+    supervisor = supervisors.Supervisor(Options("-", tmp_path, tmp_path), Configuration())
+    supervisor.starting = False
+    assert [step.name for step in (await supervisor._apply(idle)).steps] == ["idler"]
+    component = supervisor.find(IdlerComponent)
+    (first,) = (await supervisor.snapshot()).workers
+    await until(lambda: component._ready)
+    component.force_stop()
+    await until(lambda: component.process is not None and component.process.pid != first.pid)
+    (second,) = (await supervisor.snapshot()).workers
+    assert (first.role, first.restarts, second.restarts) == ("idler", 0, 1)
+    await supervisor._apply(Configuration())
+    await until(lambda: component.process is None)

@@ -163,28 +163,24 @@ def test_messages_from_a_killed_sender_survive_a_failed_write() -> None:
     assert ours.fileno() == -1
 
 
-def test_messages_flow_both_ways_including_those_sent_before_open() -> None:
+async def test_messages_flow_both_ways_including_those_sent_before_open() -> None:
     ours, theirs = socket.socketpair()
-
-    async def exchange() -> None:
-        here: AsyncChannel[FromWorker] = AsyncChannel(ours, FromWorker)
-        there: AsyncChannel[ToWorker] = AsyncChannel(theirs, ToWorker)
-        there.send(Ready())
-        there.send(Log("early"))
-        await there.open()
-        await here.open()
-        messages = here.messages()
-        assert [await anext(messages), await anext(messages)] == [Ready(), Log("early")]
-        big = Reload(1, Configuration(global_defs=GlobalDefs(router_id="x" * 3_000_000)))
-        here.send(big)
-        back = there.messages()
-        assert await anext(back) == big
-        there.close()
-        assert [m async for m in messages] == []
-        here.send(Stop())  # without an error: its end was reported
-        here.close()
-
-    asyncio.run(exchange())
+    here: AsyncChannel[FromWorker] = AsyncChannel(ours, FromWorker)
+    there: AsyncChannel[ToWorker] = AsyncChannel(theirs, ToWorker)
+    there.send(Ready())
+    there.send(Log("early"))
+    await there.open()
+    await here.open()
+    messages = here.messages()
+    assert [await anext(messages), await anext(messages)] == [Ready(), Log("early")]
+    big = Reload(1, Configuration(global_defs=GlobalDefs(router_id="x" * 3_000_000)))
+    here.send(big)
+    back = there.messages()
+    assert await anext(back) == big
+    there.close()
+    assert [m async for m in messages] == []
+    here.send(Stop())  # without an error: its end was reported
+    here.close()
 
 
 def test_message_for_another_worker_is_reported_and_skipped() -> None:

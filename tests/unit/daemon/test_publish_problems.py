@@ -1,6 +1,5 @@
 """Raised and cleared problems reach the event history, the alert recipients and the peers."""
 
-import asyncio
 import time
 from types import SimpleNamespace
 
@@ -43,98 +42,79 @@ class ProblemsDaemon(FakeDaemon):
         return [(event.name, event.state, event.reason) for event in self.history_store.history.latest(999)]
 
 
-@pytest.fixture
-def run(tmp_path, monkeypatch):
+@pytest.fixture(autouse=True)
+def short_delays(monkeypatch):
     for name, seconds in {"FAST_POLL_S": 0.01, "MIN_DURATION_S": 0.05, "BATCH_S": 0.01, "POLL_CPU_SHARE": 1.0}.items():
         monkeypatch.setattr(publish_problems, name, seconds)
     monkeypatch.setattr(alert_debounce, "ALL_CLEAR_S", 0.01)
 
-    async def watched(scenario):
-        await scenario(ProblemsDaemon(tmp_path))
 
-    return lambda scenario: asyncio.run(watched(scenario))
-
-
-def test_problems_with_one_cause_produce_one_event_and_alert_when_raised_and_cleared(run):
-    async def scenario(daemon):
-        for number in range(1000):
-            daemon.report(RaiseProblem(Kind.NOTIFY_FAILED, f"VI_{number}", "status 1"))
-        await until(lambda: daemon.alerts)
-        daemon.report(ClearProblem(Kind.NOTIFY_FAILED))
-        await until(lambda: len(daemon.alerts) == 2)
-        what = "has a failed notify script"
-        assert daemon.events() == [("VI_0", state, f"{what} (1000 affected in total): status 1") for state in ("WARNING", "OVER")]
-        assert daemon.alerts == [(f"Problem {state} - VI_0 has a script that failed", True) for state in ("WARNING", "OVER")]
-
-    run(scenario)
+async def test_problems_with_one_cause_produce_one_event_and_alert_when_raised_and_cleared(tmp_path):
+    daemon = ProblemsDaemon(tmp_path)
+    for number in range(1000):
+        daemon.report(RaiseProblem(Kind.NOTIFY_FAILED, f"VI_{number}", "status 1"))
+    await until(lambda: daemon.alerts)
+    daemon.report(ClearProblem(Kind.NOTIFY_FAILED))
+    await until(lambda: len(daemon.alerts) == 2)
+    what = "has a failed notify script"
+    assert daemon.events() == [("VI_0", state, f"{what} (1000 affected in total): status 1") for state in ("WARNING", "OVER")]
+    assert daemon.alerts == [(f"Problem {state} - VI_0 has a script that failed", True) for state in ("WARNING", "OVER")]
 
 
-def test_no_email_without_smtp_alert_or_for_an_email_problem(run):
-    async def scenario(daemon):
-        daemon.report(RaiseProblem(Kind.ALERTS_LOST, MAILS, "554"))
-        await until(lambda: daemon.alerts)
-        daemon.configuration = Configuration()
-        daemon.report(RaiseProblem(Kind.FIFO_FAILS, "/run/events", "full"))
-        await until(lambda: len(daemon.alerts) == 2)
-        assert [mail for _, mail in daemon.alerts] == [False, False]
-
-    run(scenario)
+async def test_no_email_without_smtp_alert_or_for_an_email_problem(tmp_path):
+    daemon = ProblemsDaemon(tmp_path)
+    daemon.report(RaiseProblem(Kind.ALERTS_LOST, MAILS, "554"))
+    await until(lambda: daemon.alerts)
+    daemon.configuration = Configuration()
+    daemon.report(RaiseProblem(Kind.FIFO_FAILS, "/run/events", "full"))
+    await until(lambda: len(daemon.alerts) == 2)
+    assert [mail for _, mail in daemon.alerts] == [False, False]
 
 
-def test_lasting_snapshot_problem_is_published_and_not_duplicated(run):
-    async def scenario(daemon):
-        daemon.state = node(reload_error="line 3")
-        await until(daemon.events)
-        snapshot = await daemon.snapshot()
-        assert (snapshot.conditions, list(snapshot.noticed_at)) == ((), [f"reload_refused {snapshot.file}"])
-        daemon.state = node()
-        await until(lambda: len(daemon.events()) == 2)
-        assert [state for _, state, _ in daemon.events()] == ["WARNING", "OVER"]
-
-    run(scenario)
+async def test_lasting_snapshot_problem_is_published_and_not_duplicated(tmp_path):
+    daemon = ProblemsDaemon(tmp_path)
+    daemon.state = node(reload_error="line 3")
+    await until(daemon.events)
+    snapshot = await daemon.snapshot()
+    assert (snapshot.conditions, list(snapshot.noticed_at)) == ((), [f"reload_refused {snapshot.file}"])
+    daemon.state = node()
+    await until(lambda: len(daemon.events()) == 2)
+    assert [state for _, state, _ in daemon.events()] == ["WARNING", "OVER"]
 
 
-def test_clock_step_preserves_the_age_of_a_problem(run, monkeypatch):
-    async def scenario(daemon):
-        daemon.report(RaiseProblem(Kind.FIFO_FAILS, "/run/events", "full"))
-        later = time.time() + 86_400
-        monkeypatch.setattr(time, "time", lambda: later)
-        (condition,) = (await daemon.snapshot()).conditions
-        assert 0 <= later - condition.since_at < 60
-
-    run(scenario)
+async def test_clock_step_preserves_the_age_of_a_problem(tmp_path, monkeypatch):
+    daemon = ProblemsDaemon(tmp_path)
+    daemon.report(RaiseProblem(Kind.FIFO_FAILS, "/run/events", "full"))
+    later = time.time() + 86_400
+    monkeypatch.setattr(time, "time", lambda: later)
+    (condition,) = (await daemon.snapshot()).conditions
+    assert 0 <= later - condition.since_at < 60
 
 
-def test_frequent_state_changes_raise_a_flapping_problem(run):
-    async def scenario(daemon):
-        for number in range(MAX_CHANGES):
-            assert daemon.problems.active() == []
-            daemon.broadcast(InstanceChanged("VI_1", ("FAULT", "BACKUP")[number % 2], 100, text_reason("a file")))
-        assert [(problem.kind, problem.subject) for problem in daemon.problems.active()] == [(Kind.FLAPPING, "VI_1")]
-
-    run(scenario)
+async def test_frequent_state_changes_raise_a_flapping_problem(tmp_path):
+    daemon = ProblemsDaemon(tmp_path)
+    for number in range(MAX_CHANGES):
+        assert daemon.problems.active() == []
+        daemon.broadcast(InstanceChanged("VI_1", ("FAULT", "BACKUP")[number % 2], 100, text_reason("a file")))
+    assert [(problem.kind, problem.subject) for problem in daemon.problems.active()] == [(Kind.FLAPPING, "VI_1")]
 
 
-def test_incidents_are_events_and_are_rate_limited_per_kind(run):
-    async def scenario(daemon):
-        for number in range(1000):
-            daemon.report(Incident(f"packet {number}", kind=IncidentKind.IGNORED))
-        daemon.report(Incident("restored", kind=IncidentKind.RESTORED))
-        assert daemon.events()[MAX_PUBLISHED - 1 :] == [
-            ("left_out", "PAST", f"packet {MAX_PUBLISHED - 1}"),
-            ("set_right", "PAST", "restored"),
-        ]
-        assert len(daemon.lines) == 1001
-
-    run(scenario)
+async def test_incidents_are_events_and_are_rate_limited_per_kind(tmp_path):
+    daemon = ProblemsDaemon(tmp_path)
+    for number in range(1000):
+        daemon.report(Incident(f"packet {number}", kind=IncidentKind.IGNORED))
+    daemon.report(Incident("restored", kind=IncidentKind.RESTORED))
+    assert daemon.events()[MAX_PUBLISHED - 1 :] == [
+        ("left_out", "PAST", f"packet {MAX_PUBLISHED - 1}"),
+        ("set_right", "PAST", "restored"),
+    ]
+    assert len(daemon.lines) == 1001
 
 
-def test_problem_is_not_cleared_while_its_worker_is_unresponsive(run):
-    async def scenario(daemon):
-        daemon.state = node(balancer={"plane_error": "gone"})
-        await until(daemon.events)
-        daemon.state = node(workers=(replace(daemon.state.workers[0], answered=False),))
-        await until(lambda: len(daemon.events()) == 2)
-        assert [(name, state) for name, state, _ in daemon.events()[1:]] == [("process director", "CRITICAL")]
-
-    run(scenario)
+async def test_problem_is_not_cleared_while_its_worker_is_unresponsive(tmp_path):
+    daemon = ProblemsDaemon(tmp_path)
+    daemon.state = node(balancer={"plane_error": "gone"})
+    await until(daemon.events)
+    daemon.state = node(workers=(replace(daemon.state.workers[0], answered=False),))
+    await until(lambda: len(daemon.events()) == 2)
+    assert [(name, state) for name, state, _ in daemon.events()[1:]] == [("process director", "CRITICAL")]

@@ -69,19 +69,16 @@ def test_worker_started_during_a_snapshot_is_not_included(tmp_path: Path) -> Non
     assert asyncio.run(work()) == ["balancer"]
 
 
-def test_burst_of_script_exits_loses_no_signal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def work() -> None:
-        supervisor = supervisor_in(tmp_path)
-        stopped = asyncio.Event()
-        monkeypatch.setattr(supervisor, "stop", lambda _: stopped.set())
-        supervisor._handle_signals(asyncio.get_running_loop())
-        for _ in range(BURST):
-            os.waitpid(os.posix_spawn("/bin/true", ["true"], {}), 0)
-        os.kill(os.getpid(), signal.SIGTERM)
-        async with asyncio.timeout(30):
-            await stopped.wait()
-
-    asyncio.run(work())
+async def test_burst_of_script_exits_loses_no_signal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    supervisor = supervisor_in(tmp_path)
+    stopped = asyncio.Event()
+    monkeypatch.setattr(supervisor, "stop", lambda _: stopped.set())
+    supervisor._handle_signals(asyncio.get_running_loop())
+    for _ in range(BURST):
+        os.waitpid(os.posix_spawn("/bin/true", ["true"], {}), 0)
+    os.kill(os.getpid(), signal.SIGTERM)
+    async with asyncio.timeout(30):
+        await stopped.wait()
 
 
 @pytest.mark.parametrize("ignore_sigint", [False, True])
@@ -121,26 +118,22 @@ def test_reload_removes_a_server_before_its_maint_override(tmp_path: Path) -> No
     assert asyncio.run(work()) == [Reload, UseOverrides]
 
 
-def test_worker_is_replaced_only_after_the_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_worker_is_replaced_only_after_the_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The web process may have a client that is waiting for the reload to finish."""
     service = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(SERVER,))
     served = Configuration(virtual_servers=(service,))
-
-    async def work() -> None:
-        supervisor = supervisor_in(tmp_path, served)
-        supervisor.starting = False
-        component, process, replaced = supervisor.find(BalancerComponent), FakeProcess(), asyncio.Event()
-        component.process = process.as_process()
-        monkeypatch.setattr(component, "reloaded", replaced.set)
-        monkeypatch.setattr(component, "start", lambda: None)
-        reload = asyncio.create_task(supervisor._apply(served))
-        await until(lambda: any(isinstance(message, Reload) for message in process.sent))
-        assert not replaced.is_set()
-        process.requests.resolve_all(ReloadSteps(1))
-        await reload
-        assert replaced.is_set()
-
-    asyncio.run(work())
+    supervisor = supervisor_in(tmp_path, served)
+    supervisor.starting = False
+    component, process, replaced = supervisor.find(BalancerComponent), FakeProcess(), asyncio.Event()
+    component.process = process.as_process()
+    monkeypatch.setattr(component, "reloaded", replaced.set)
+    monkeypatch.setattr(component, "start", lambda: None)
+    reload = asyncio.create_task(supervisor._apply(served))
+    await until(lambda: any(isinstance(message, Reload) for message in process.sent))
+    assert not replaced.is_set()
+    process.requests.resolve_all(ReloadSteps(1))
+    await reload
+    assert replaced.is_set()
 
 
 @pytest.mark.parametrize(

@@ -118,7 +118,7 @@ def test_message_handler_error_is_logged_and_the_next_message_is_processed(tmp_p
     assert len(received) == 2
 
 
-def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its VIPs are not left in place without adverts, and the daemon still retries the start."""
     real, refused = child_process.fork_connected, []
 
@@ -128,23 +128,20 @@ def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, monkeyp
             raise BlockingIOError(11, "Resource temporarily unavailable")
         return real(*how)
 
-    async def work() -> None:
-        daemon = FakeDaemon(tmp_path)
-        daemon.configuration = ONE_INSTANCE
-        component = VrrpComponent(daemon)
-        monkeypatch.setattr(child_process, "fork_connected", refuse_once)
-        monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.01)
-        monkeypatch.setattr(component, "entry_point", lambda: lambda sock: signal.pause())
-        component.start()
-        assert daemon.news[0] == WorkerGivenUp("director")
-        async with asyncio.timeout(10):
-            while component.process is None:
-                await asyncio.sleep(0.01)
-            daemon.stopping = True
-            component.process.kill()
-            await component.process.ended.wait()
-
-    asyncio.run(work())
+    daemon = FakeDaemon(tmp_path)
+    daemon.configuration = ONE_INSTANCE
+    component = VrrpComponent(daemon)
+    monkeypatch.setattr(child_process, "fork_connected", refuse_once)
+    monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.01)
+    monkeypatch.setattr(component, "entry_point", lambda: lambda sock: signal.pause())
+    component.start()
+    assert daemon.news[0] == WorkerGivenUp("director")
+    async with asyncio.timeout(10):
+        while component.process is None:
+            await asyncio.sleep(0.01)
+        daemon.stopping = True
+        component.process.kill()
+        await component.process.ended.wait()
 
 
 def test_failed_restart_is_not_recorded_as_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -166,49 +163,43 @@ def test_failed_restart_is_not_recorded_as_restarted(tmp_path: Path, monkeypatch
     assert asyncio.run(work()) == []
 
 
-def test_unneeded_worker_is_not_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def work() -> None:
-        daemon = FakeDaemon(tmp_path)
-        daemon.configuration = ONE_INSTANCE
-        component = VrrpComponent(daemon)
-        monkeypatch.setattr(component, "entry_point", lambda: lambda sock: sock.recv(1))
-        component.start()
-        monkeypatch.setattr(component, "fixed_settings", lambda: "another configuration")
-        component.reloaded()
-        daemon.configuration = Configuration()  # another reload before the worker has exited
-        try:
-            await until(lambda: component.process is None)
-        finally:
-            component.force_stop()
-
-    asyncio.run(work())
+async def test_unneeded_worker_is_not_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    daemon = FakeDaemon(tmp_path)
+    daemon.configuration = ONE_INSTANCE
+    component = VrrpComponent(daemon)
+    monkeypatch.setattr(component, "entry_point", lambda: lambda sock: sock.recv(1))
+    component.start()
+    monkeypatch.setattr(component, "fixed_settings", lambda: "another configuration")
+    component.reloaded()
+    daemon.configuration = Configuration()  # another reload before the worker has exited
+    try:
+        await until(lambda: component.process is None)
+    finally:
+        component.force_stop()
 
 
 @pytest.mark.parametrize("needed", [True, False])
-def test_reload_supersedes_the_pending_retry_of_a_failed_worker(
+async def test_reload_supersedes_the_pending_retry_of_a_failed_worker(
     needed: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def work() -> None:
-        daemon, started, tried = FakeDaemon(tmp_path), [], asyncio.Event()
-        component = VrrpComponent(daemon)
+    daemon, started, tried = FakeDaemon(tmp_path), [], asyncio.Event()
+    component = VrrpComponent(daemon)
 
-        def spawn() -> None:
-            component.process = FakeProcess().as_process()
-            started.append(component.process)
-
-        monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.0)
-        monkeypatch.setattr(component, "_spawn", spawn)
+    def spawn() -> None:
         component.process = FakeProcess().as_process()
-        component._give_up("it died")
-        if needed:
-            daemon.configuration = ONE_INSTANCE
-            component.start()
-            assert started == [component.process]
-        asyncio.get_running_loop().call_later(0.001, tried.set)
-        await tried.wait()
-        assert [component.process] == (started if needed else [None])
+        started.append(component.process)
 
-    asyncio.run(work())
+    monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.0)
+    monkeypatch.setattr(component, "_spawn", spawn)
+    component.process = FakeProcess().as_process()
+    component._give_up("it died")
+    if needed:
+        daemon.configuration = ONE_INSTANCE
+        component.start()
+        assert started == [component.process]
+    asyncio.get_running_loop().call_later(0.001, tried.set)
+    await tried.wait()
+    assert [component.process] == (started if needed else [None])
 
 
 def test_worker_exit_is_handled_after_its_last_messages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

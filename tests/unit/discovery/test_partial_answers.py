@@ -144,7 +144,7 @@ def test_auth_error_without_a_token_has_a_hint(monkeypatch, collect, module, sta
 
 @pytest.mark.parametrize("old", ["old", ""])
 @pytest.mark.parametrize(("status", "times"), [(401, 1), (403, 1), (503, 30)])
-def test_rejected_request_is_retried_when_the_token_changes(monkeypatch, status, times, old):
+async def test_rejected_request_is_retried_when_the_token_changes(monkeypatch, status, times, old):
     token, pauses = [old], []
 
     async def sleep(seconds, real=asyncio.sleep):
@@ -153,17 +153,16 @@ def test_rejected_request_is_retried_when_the_token_changes(monkeypatch, status,
             token[0] = "new"
         await real(0)
 
-    async def scenario():
-        server = FakeHttpServer(monkeypatch, *[(status, {}, {})] * 40)
-        monkeypatch.setattr(asyncio, "sleep", sleep)
-        source = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
-        async with asyncio.timeout(5), contextlib.aclosing(http.watch(source, lambda: token[0])) as answers:
-            async for _ in answers:
-                if token[0] == "new":
-                    break
-        return [headers.get("Authorization", "").removeprefix("Bearer ") for _, headers, _ in server.requests]
-
-    assert asyncio.run(scenario()) == [old] * times + ["new"]
+    server = FakeHttpServer(monkeypatch, *[(status, {}, {})] * 40)
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    source = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
+    async with asyncio.timeout(5), contextlib.aclosing(http.watch(source, lambda: token[0])) as answers:
+        async for _ in answers:
+            if token[0] == "new":
+                break
+    assert [headers.get("Authorization", "").removeprefix("Bearer ") for _, headers, _ in server.requests] == [old] * times + [
+        "new"
+    ]
 
 
 # -- etcd --------------------------------------------------------------------------------------------------------------

@@ -204,17 +204,14 @@ def test_deleted_etcd_server_stays_deleted_when_the_watch_fails(watched, delays,
     assert results[2].servers == results[1]
 
 
-def test_first_change_is_immediate_and_later_ones_are_batched():
+async def test_first_change_is_immediate_and_later_ones_are_batched():
     async def found():
         for number in range(4):
             yield number
             for _ in range(10):
                 await asyncio.sleep(0)
 
-    async def scenario():
-        return [batch async for batch in json_stream.batched(found())]
-
-    assert asyncio.run(scenario()) == [[0], [1, 2, 3]]
+    assert [batch async for batch in json_stream.batched(found())] == [[0], [1, 2, 3]]
 
 
 def test_stream_error_is_raised_after_the_pending_events(monkeypatch):

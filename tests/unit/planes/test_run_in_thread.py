@@ -6,7 +6,7 @@ import threading
 from relevo.planes.run_in_thread import in_thread
 
 
-def test_cancelled_caller_holds_lock_until_thread_finishes():
+async def test_cancelled_caller_holds_lock_until_thread_finishes():
     """Otherwise the next caller would use the same netlink socket concurrently."""
     begun, go = threading.Event(), threading.Event()
 
@@ -18,29 +18,23 @@ def test_cancelled_caller_holds_lock_until_thread_finishes():
         async with lock:
             await in_thread(work)
 
-    async def test():
-        lock = asyncio.Lock()
-        task = asyncio.create_task(first(lock))
-        await asyncio.to_thread(begun.wait, 10)
-        task.cancel()
-        for _ in range(20):
-            await asyncio.sleep(0)
-        assert lock.locked()
-        go.set()
-        await asyncio.wait({task}, timeout=10)
-        assert task.cancelled()
-        assert not lock.locked()
-
-    asyncio.run(test())
+    lock = asyncio.Lock()
+    task = asyncio.create_task(first(lock))
+    await asyncio.to_thread(begun.wait, 10)
+    task.cancel()
+    for _ in range(20):
+        await asyncio.sleep(0)
+    assert lock.locked()
+    go.set()
+    await asyncio.wait({task}, timeout=10)
+    assert task.cancelled()
+    assert not lock.locked()
 
 
-def test_results_and_exceptions_are_propagated():
-    async def test():
-        assert await in_thread(int, "7") == 7
-        try:
-            await in_thread(int, "x")
-        except ValueError:
-            return
-        raise AssertionError
-
-    asyncio.run(test())
+async def test_results_and_exceptions_are_propagated():
+    assert await in_thread(int, "7") == 7
+    try:
+        await in_thread(int, "x")
+    except ValueError:
+        return
+    raise AssertionError

@@ -209,42 +209,34 @@ def test_a_thousand_probes_leave_no_descriptor_open() -> None:
         assert len(os.listdir("/proc/self/fd")) == before
 
 
-def test_engine_polls_by_timer_after_an_event_until_closed() -> None:
+async def test_engine_polls_by_timer_after_an_event_until_closed() -> None:
     """Under load, a wake-up costs more than an event."""
-
-    async def work() -> None:
-        done = asyncio.Event()
-        probes: Engine[str] = Engine(lambda _: done.set())
-        with server(lambda sock: None) as target:
-            probes.start("a", tcp(target))
-            await done.wait()
-        assert probes._tick is not None
-        assert not asyncio.get_running_loop().remove_reader(probes._epoll.fileno())
-        probes.close()
-        assert probes._tick.cancelled()
-
-    asyncio.run(work())
+    done = asyncio.Event()
+    probes: Engine[str] = Engine(lambda _: done.set())
+    with server(lambda sock: None) as target:
+        probes.start("a", tcp(target))
+        await done.wait()
+    assert probes._tick is not None
+    assert not asyncio.get_running_loop().remove_reader(probes._epoll.fileno())
+    probes.close()
+    assert probes._tick.cancelled()
 
 
-def test_ten_thousand_probes_that_fail_immediately_all_report_a_result(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_ten_thousand_probes_that_fail_immediately_all_report_a_result(monkeypatch: pytest.MonkeyPatch) -> None:
     class Unreachable(socket.SocketType):
         def connect_ex(self, _address: object) -> int:
             return errno.ENETUNREACH
 
     monkeypatch.setattr(probe_socket.socket, "SocketType", Unreachable)
-
-    async def work() -> int:
-        done: list[int] = []
-        running: Engine[int] = Engine(lambda results: done.extend(key for key, _ in results))
-        for key in range(10_000):
-            running.start(key, tcp(Endpoint(ADDRESS, 1)))
-        async with asyncio.timeout(20.0):
-            while len(done) < 10_000:
-                await asyncio.sleep(0.001)
-        running.close()
-        return len(set(done))
-
-    assert asyncio.run(work()) == 10_000
+    done: list[int] = []
+    running: Engine[int] = Engine(lambda results: done.extend(key for key, _ in results))
+    for key in range(10_000):
+        running.start(key, tcp(Endpoint(ADDRESS, 1)))
+    async with asyncio.timeout(20.0):
+        while len(done) < 10_000:
+            await asyncio.sleep(0.001)
+    running.close()
+    assert len(set(done)) == 10_000
 
 
 def test_cancelled_probe_has_no_result_and_frees_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,6 +1,7 @@
 """The BIRD driver, tested against a fake BIRD that processes our file as 2.0.12 does."""
 
 import asyncio
+import contextlib
 import re
 
 import pytest
@@ -90,21 +91,19 @@ class FakeBird:
                 yield f"1012-\tBGP.community:{communities}{SHUTDOWN if (prefix, '2') in on else ''}\n"
 
 
-@pytest.fixture
-def run_scenario(tmp_path):
-    async def run(scenario):
-        fake = FakeBird(tmp_path / "routes.conf")
-        async with await asyncio.start_unix_server(fake.serve, tmp_path / "ctl"):
-            speaker = Bird(str(tmp_path / "ctl"), str(fake.file), "relevo-1")
-            speaker.prepare(ALL)
-            await scenario(speaker, fake)
-
-    return lambda scenario: asyncio.run(run(scenario))
+@contextlib.asynccontextmanager
+async def driver(tmp_path):
+    """Yield the driver and a fake BIRD."""
+    fake = FakeBird(tmp_path / "routes.conf")
+    async with await asyncio.start_unix_server(fake.serve, tmp_path / "ctl"):
+        speaker = Bird(str(tmp_path / "ctl"), str(fake.file), "relevo-1")
+        speaker.prepare(ALL)
+        yield speaker, fake
 
 
 @pytest.mark.parametrize("dead", [{ONE}, {NETWORK}, {IPV6_ROUTE}, ALL], ids=["address", "network", "IPv6", "all"])
-def test_routes_are_withdrawn_and_restored_while_bird_conf_is_broken(run_scenario, dead):
-    async def scenario(speaker, fake):
+async def test_routes_are_withdrawn_and_restored_while_bird_conf_is_broken(tmp_path, dead):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce(ALL)
         assert await speaker.routes() == ALL
         fake.broken = True
@@ -117,11 +116,9 @@ def test_routes_are_withdrawn_and_restored_while_bird_conf_is_broken(run_scenari
         fake.broken = False
         await speaker.announce(ALL)
 
-    run_scenario(scenario)
 
-
-def test_one_configure_covers_all_possible_routes(run_scenario):
-    async def scenario(speaker, fake):
+async def test_one_configure_covers_all_possible_routes(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         for wanted in ((), {ONE}, ALL, {ONE.with_graceful_shutdown(), IPV6_ROUTE}, (), {OTHER}):
             await speaker.announce(wanted)
             assert await speaker.routes() == frozenset(wanted)
@@ -134,11 +131,9 @@ def test_one_configure_covers_all_possible_routes(run_scenario):
         assert await speaker.routes() == {ONE, later}
         assert (fake.loads, fake.applied) == (2, "unfinished")
 
-    run_scenario(scenario)
 
-
-def test_unconfirmed_configuration_is_not_replaced(run_scenario):
-    async def scenario(speaker, fake):
+async def test_unconfirmed_configuration_is_not_replaced(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({ONE})
         later = BgpRoute("192.0.2.3/32")
         fake.admin_config = "a mistake"
@@ -156,33 +151,27 @@ def test_unconfirmed_configuration_is_not_replaced(run_scenario):
         await speaker.announce({ONE, later})
         assert await speaker.routes() == {ONE, later}
 
-    run_scenario(scenario)
 
-
-def test_routes_are_restored_after_an_undo_of_our_configure(run_scenario):
-    async def scenario(speaker, fake):
+async def test_routes_are_restored_after_an_undo_of_our_configure(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({ONE})
         fake.reply("configure undo")
         assert await speaker.routes() == frozenset()
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
 
-    run_scenario(scenario)
 
-
-def test_error_in_bird_conf_does_not_discard_the_undo_configuration(run_scenario):
-    async def scenario(speaker, fake):
+async def test_error_in_bird_conf_does_not_discard_the_undo_configuration(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         fake.reply("configure")
         fake.broken = True
         with pytest.raises(SpeakerRefusal, match="syntax error"):
             await speaker.announce({ONE})
         assert fake.previous is not None
 
-    run_scenario(scenario)
 
-
-def test_configuration_without_the_include_is_loaded_only_once(run_scenario):
-    async def scenario(speaker, fake):
+async def test_configuration_without_the_include_is_loaded_only_once(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         fake.includes = False
         for _ in range(3):
             with pytest.raises(SpeakerRefusal, match="does not include"):
@@ -193,11 +182,9 @@ def test_configuration_without_the_include_is_loaded_only_once(run_scenario):
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
 
-    run_scenario(scenario)
 
-
-def test_manual_edits_of_our_file_are_reverted(run_scenario):
-    async def scenario(speaker, fake):
+async def test_manual_edits_of_our_file_are_reverted(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({ONE})
         fake.file.write_text(fake.file.read_text().replace("route 192.0.2.2/32 via", "route 192.0.2.9/32 via"))
         fake.reply("configure timeout")
@@ -207,29 +194,22 @@ def test_manual_edits_of_our_file_are_reverted(run_scenario):
         await speaker.announce(ALL)
         assert await speaker.routes() == ALL
 
-    run_scenario(scenario)
 
-
-def test_new_configuration_is_detected(run_scenario, monkeypatch):
+async def test_new_configuration_is_detected(tmp_path, monkeypatch):
     monkeypatch.setattr("relevo.speakers.bird.POLL_INTERVAL_S", 0.001)
-
-    async def scenario(speaker, fake):
+    async with driver(tmp_path) as (speaker, fake):
         changed = asyncio.create_task(speaker.wait_for_change())
         await asyncio.wait({changed}, timeout=0.05)
         assert not changed.done()
         fake.reply("configure")
         await asyncio.wait_for(changed, 10)
 
-    run_scenario(scenario)
 
-
-def test_unparsed_lines_are_recorded_after_the_worker_has_collected_some(run_scenario):
-    async def scenario(speaker, fake):
+async def test_unparsed_lines_are_recorded_after_the_worker_has_collected_some(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         answer = fake.reply
         for line in ("first oddity", "second oddity"):
             fake.reply = lambda command, line=line: f"{line}\n{answer(command)}"
             await speaker.routes()
             unparsed, speaker.unparsed_lines = speaker.unparsed_lines, set()
             assert unparsed == {line}
-
-    run_scenario(scenario)

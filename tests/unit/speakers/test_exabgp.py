@@ -69,25 +69,21 @@ class FakeExaBgp:
         return ["done"]
 
 
-@pytest.fixture
-def run_scenario(tmp_path):
-    """Run a scenario with the driver and a connected fake ExaBGP."""
-
-    async def run(scenario):
-        path = str(tmp_path / "s")
-        speaker, fake = ExaBgp(path), FakeExaBgp(path)
-        with pytest.raises(SpeakerError, match="has not started"):
-            await speaker.routes()
-        await fake.connect()
-        async with asyncio.timeout(10):
-            await wait_until_connected(speaker)
-            fake.received.clear()
-            await scenario(speaker, fake)
-            await speaker.close()
-            fake.replying.set()
-            await asyncio.gather(*fake.relays)
-
-    return lambda scenario: asyncio.run(run(scenario))
+@contextlib.asynccontextmanager
+async def driver(tmp_path):
+    """Yield the driver and a connected fake ExaBGP."""
+    path = str(tmp_path / "s")
+    speaker, fake = ExaBgp(path), FakeExaBgp(path)
+    with pytest.raises(SpeakerError, match="has not started"):
+        await speaker.routes()
+    await fake.connect()
+    async with asyncio.timeout(10):
+        await wait_until_connected(speaker)
+        fake.received.clear()
+        yield speaker, fake
+        await speaker.close()
+        fake.replying.set()
+        await asyncio.gather(*fake.relays)
 
 
 async def wait_until_connected(speaker):
@@ -97,8 +93,8 @@ async def wait_until_connected(speaker):
         await asyncio.sleep(0.001)
 
 
-def test_administrator_routes_are_kept_and_not_reported_as_ours(run_scenario):
-    async def scenario(speaker, fake):
+async def test_administrator_routes_are_kept_and_not_reported_as_ours(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({ONE, OTHER})
         assert await speaker.routes() == {ONE, OTHER}
         fake.routes[THIRD.prefix] = ""  # by a reload of ExaBGP's file
@@ -108,11 +104,9 @@ def test_administrator_routes_are_kept_and_not_reported_as_ours(run_scenario):
         await speaker.announce(())
         assert fake.routes.keys() == {ADMIN_PREFIX, THIRD.prefix}
 
-    run_scenario(scenario)
 
-
-def test_new_neighbour_gets_the_existing_routes(run_scenario):
-    async def scenario(speaker, fake):
+async def test_new_neighbour_gets_the_existing_routes(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({ONE, OTHER})
         fake.neighbours["10.0.0.3"] = {ONE.prefix, OTHER.prefix}
         assert await speaker.routes() == frozenset()
@@ -122,11 +116,9 @@ def test_new_neighbour_gets_the_existing_routes(run_scenario):
         fake.neighbours["10.0.0.2"].add(ONE.prefix)  # the administrator changed this neighbour
         assert await speaker.routes() == {OTHER}
 
-    run_scenario(scenario)
 
-
-def test_route_is_announced_once_to_a_neighbour_without_its_address_family(run_scenario):
-    async def scenario(speaker, fake):
+async def test_route_is_announced_once_to_a_neighbour_without_its_address_family(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({ONE})
         fake.neighbours["2001:db8::2"] = {ONE.prefix}
         assert await speaker.routes() == frozenset()
@@ -134,23 +126,19 @@ def test_route_is_announced_once_to_a_neighbour_without_its_address_family(run_s
         fake.neighbours["2001:db8::2"] = {ONE.prefix}
         assert await speaker.routes() == {ONE}
 
-    run_scenario(scenario)
-
 
 @pytest.mark.parametrize("showing", [{}, {"10.0.0.3": set()}], ids=["alone", "with another"])
-def test_route_is_withdrawn_even_if_it_is_not_listed(run_scenario, showing):
-    async def scenario(speaker, fake):
+async def test_route_is_withdrawn_even_if_it_is_not_listed(tmp_path, showing):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({ONE, OTHER})
         await speaker.routes()
         fake.neighbours = {"10.0.0.2": {ONE.prefix, OTHER.prefix}, **showing}
         await speaker.announce({OTHER})
         assert fake.routes.keys() == {ADMIN_PREFIX, OTHER.prefix}
 
-    run_scenario(scenario)
 
-
-def test_unlisted_routes_make_the_export_query_fail(run_scenario):
-    async def scenario(speaker, fake):
+async def test_unlisted_routes_make_the_export_query_fail(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({ONE})
         fake.neighbours["10.0.0.2"].add(ONE.prefix)  # adj-rib-out false
         with pytest.raises(SpeakerError, match="cannot determine which neighbours get the routes"):
@@ -158,33 +146,27 @@ def test_unlisted_routes_make_the_export_query_fail(run_scenario):
         await speaker.announce(())
         assert await speaker.exports(()) == ({"10.0.0.2": True}, {})
 
-    run_scenario(scenario)
 
-
-def test_rejected_route_is_not_withdrawn(run_scenario):
-    async def scenario(speaker, fake):
+async def test_rejected_route_is_not_withdrawn(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         fake.rejected_prefix = ADMIN_PREFIX
         with pytest.raises(SpeakerError, match="rejected"):
             await speaker.announce({BgpRoute(ADMIN_PREFIX)})
         await speaker.announce(())
         assert ADMIN_PREFIX in fake.routes
 
-    run_scenario(scenario)
 
-
-def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(run_scenario):
-    async def scenario(speaker, fake):
+async def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({THIRD})
         fake.rejected_prefix = ONE.prefix
         with pytest.raises(SpeakerError, match="rejected 'announce route"):
             await speaker.announce({ONE, OTHER})
         assert fake.routes.keys() == {ADMIN_PREFIX, OTHER.prefix}
 
-    run_scenario(scenario)
 
-
-def test_late_reply_is_discarded_and_withdraws_nothing(run_scenario, monkeypatch):
-    async def scenario(speaker, fake):
+async def test_late_reply_is_discarded_and_withdraws_nothing(tmp_path, monkeypatch):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({ONE})
         fake.replying.clear()
         with monkeypatch.context() as patched:
@@ -196,13 +178,10 @@ def test_late_reply_is_discarded_and_withdraws_nothing(run_scenario, monkeypatch
         assert await speaker.routes() == {ONE}
         assert ONE.prefix in fake.routes
 
-    run_scenario(scenario)
 
-
-def test_route_is_ours_even_if_its_announcement_was_cancelled(run_scenario):
+async def test_route_is_ours_even_if_its_announcement_was_cancelled(tmp_path):
     """The administrator has the same route, so the table cannot show whose it is."""
-
-    async def scenario(speaker, fake):
+    async with driver(tmp_path) as (speaker, fake):
         answer, route = fake._reply, BgpRoute(ADMIN_PREFIX)
 
         def cancel_and_reply(command):
@@ -215,11 +194,9 @@ def test_route_is_ours_even_if_its_announcement_was_cancelled(run_scenario):
         await asyncio.wait({announcing})
         assert await speaker.routes() == {route}
 
-    run_scenario(scenario)
 
-
-def test_request_after_a_cancelled_one_gets_its_own_reply(run_scenario):
-    async def scenario(speaker, fake):
+async def test_request_after_a_cancelled_one_gets_its_own_reply(tmp_path):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({ONE})
         fake.replying.clear()
         fake.received.clear()
@@ -229,12 +206,10 @@ def test_request_after_a_cancelled_one_gets_its_own_reply(run_scenario):
         fake.replying.set()
         assert await speaker.routes() == {ONE}
 
-    run_scenario(scenario)
-
 
 @pytest.mark.parametrize("unread", [0, 8 << 20])
-def test_new_connection_replaces_one_with_a_pending_request(run_scenario, unread):
-    async def scenario(speaker, fake):
+async def test_new_connection_replaces_one_with_a_pending_request(tmp_path, unread):
+    async with driver(tmp_path) as (speaker, fake):
         fake.replying.clear()
         request = asyncio.create_task(speaker.routes())
         await fake.received.wait()
@@ -245,8 +220,6 @@ def test_new_connection_replaces_one_with_a_pending_request(run_scenario, unread
         fake.replying.set()
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
-
-    run_scenario(scenario)
 
 
 def connected_as(user):
@@ -261,11 +234,10 @@ def connected_as(user):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="not root")
-def test_shared_account_is_accepted_only_while_no_other_account_is_connected(run_scenario, tmp_path, monkeypatch):
+async def test_shared_account_is_accepted_only_while_no_other_account_is_connected(tmp_path, monkeypatch):
     tmp_path.chmod(0o711)
     monkeypatch.chdir(tmp_path)
-
-    async def scenario(speaker, fake):
+    async with driver(tmp_path) as (speaker, fake):
         await speaker.announce({ONE})
         await speaker.wait_for_change()
         reader, writer = await asyncio.open_unix_connection(sock=connected_as("nobody"))
@@ -281,5 +253,3 @@ def test_shared_account_is_accepted_only_while_no_other_account_is_connected(run
         await speaker.wait_for_change()
         await speaker.announce({OTHER})
         assert OTHER.prefix in fake.routes
-
-    run_scenario(scenario)

@@ -48,21 +48,19 @@ class FakeDaemon:
         return ""
 
 
-@pytest.fixture
-def run_scenario(tmp_path):
-    async def run(scenario):
-        bgpd, staticd = FakeDaemon(), FakeDaemon()
-        async with (
-            await asyncio.start_unix_server(bgpd.serve, tmp_path / "bgpd.vty"),
-            await asyncio.start_unix_server(staticd.serve, tmp_path / "staticd.vty"),
-        ):
-            await scenario(Frr(str(tmp_path), "relevo-1"), bgpd, staticd)
-
-    return lambda scenario: asyncio.run(run(scenario))
+@contextlib.asynccontextmanager
+async def driver(tmp_path):
+    """Yield the driver and the fake bgpd and staticd."""
+    bgpd, staticd = FakeDaemon(), FakeDaemon()
+    async with (
+        await asyncio.start_unix_server(bgpd.serve, tmp_path / "bgpd.vty"),
+        await asyncio.start_unix_server(staticd.serve, tmp_path / "staticd.vty"),
+    ):
+        yield Frr(str(tmp_path), "relevo-1"), bgpd, staticd
 
 
-def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(run_scenario):
-    async def scenario(speaker, _, staticd):
+async def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(tmp_path):
+    async with driver(tmp_path) as (speaker, _, staticd):
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
         staticd.rejected_text = "ip route 192.0.2.2/32"  # the administrator has a blackhole there
@@ -70,31 +68,25 @@ def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(run_scenario
             await speaker.announce({OTHER, THIRD})
         assert await speaker.routes() == {THIRD}
 
-    run_scenario(scenario)
 
-
-def test_rejected_route_map_entry_does_not_block_withdrawals(run_scenario):
-    async def scenario(speaker, bgpd, _):
+async def test_rejected_route_map_entry_does_not_block_withdrawals(tmp_path):
+    async with driver(tmp_path) as (speaker, bgpd, _):
         await speaker.announce({ONE, OTHER})
         bgpd.rejected_text = "set metric"
         with pytest.raises(SpeakerError, match="FRR rejected 'set metric 20'"):
             await speaker.announce({OTHER, THIRD})
         assert await speaker.routes() == {OTHER}
 
-    run_scenario(scenario)
 
-
-def test_number_of_a_duplicate_entry_is_not_reused(run_scenario):
-    async def scenario(speaker, bgpd, _):
+async def test_number_of_a_duplicate_entry_is_not_reused(tmp_path):
+    async with driver(tmp_path) as (speaker, bgpd, _):
         bgpd.lines += ["route-map relevo permit 1", "route-map relevo permit 2"]
         await speaker.announce({THIRD})
         assert "route-map relevo permit 3" in bgpd.lines
 
-    run_scenario(scenario)
 
-
-def test_static_routes_are_sent_to_mgmtd_since_frr_9(run_scenario, tmp_path):
-    async def scenario(speaker, _, staticd):
+async def test_static_routes_are_sent_to_mgmtd_since_frr_9(tmp_path):
+    async with driver(tmp_path) as (speaker, _, staticd):
         mgmtd = FakeDaemon()
         async with await asyncio.start_unix_server(mgmtd.serve, tmp_path / "mgmtd.vty"):
             await speaker.announce({ONE})
@@ -102,14 +94,11 @@ def test_static_routes_are_sent_to_mgmtd_since_frr_9(run_scenario, tmp_path):
         assert mgmtd.lines
         assert not staticd.lines
 
-    run_scenario(scenario)
-
 
 @pytest.mark.parametrize("what", ["entry", "route"])
-def test_removal_of_our_routes_is_detected(run_scenario, monkeypatch, what):
+async def test_removal_of_our_routes_is_detected(tmp_path, monkeypatch, what):
     monkeypatch.setattr("relevo.speakers.frr.POLL_INTERVAL_S", 0.001)
-
-    async def scenario(speaker, bgpd, _):
+    async with driver(tmp_path) as (speaker, bgpd, _):
         await speaker.announce({ONE})
         changed = asyncio.create_task(speaker.wait_for_change())
         await asyncio.wait({changed}, timeout=0.05)
@@ -120,24 +109,19 @@ def test_removal_of_our_routes_is_detected(run_scenario, monkeypatch, what):
             bgpd.routes.clear()
         await asyncio.wait_for(changed, 10)
 
-    run_scenario(scenario)
 
-
-def test_own_changes_are_not_reported_as_external(run_scenario, monkeypatch):
+async def test_own_changes_are_not_reported_as_external(tmp_path, monkeypatch):
     monkeypatch.setattr("relevo.speakers.frr.POLL_INTERVAL_S", 0.001)
-
-    async def scenario(speaker, bgpd, _):
+    async with driver(tmp_path) as (speaker, *_):
         changed = asyncio.create_task(speaker.wait_for_change())
         await speaker.announce({ONE})
         await asyncio.wait({changed}, timeout=0.05)
         assert not changed.done()
         changed.cancel()
 
-    run_scenario(scenario)
-
 
 @pytest.mark.parametrize(("protocol", "refused"), [("connected", True), ("static", False)])
-def test_prefix_on_a_local_interface_is_reported_as_not_announced(run_scenario, tmp_path, protocol, refused):
+async def test_prefix_on_a_local_interface_is_reported_as_not_announced(tmp_path, protocol, refused):
     async def zebra(reader, writer):
         with contextlib.suppress(asyncio.IncompleteReadError):
             while command := (await reader.readuntil(b"\0"))[:-1].decode():
@@ -145,10 +129,7 @@ def test_prefix_on_a_local_interface_is_reported_as_not_announced(run_scenario, 
                 writer.write((rib_json if command == "show ip route 192.0.2.1/32 json" else "").encode() + bytes(4))
         writer.close()
 
-    async def scenario(speaker, *_):
-        async with await asyncio.start_unix_server(zebra, tmp_path / "zebra.vty"):
-            with pytest.raises(SpeakerRefusal, match="FRR does not announce") if refused else contextlib.nullcontext():
-                await speaker.announce({ONE})
-            assert await speaker.routes() == {ONE}
-
-    run_scenario(scenario)
+    async with driver(tmp_path) as (speaker, *_), await asyncio.start_unix_server(zebra, tmp_path / "zebra.vty"):
+        with pytest.raises(SpeakerRefusal, match="FRR does not announce") if refused else contextlib.nullcontext():
+            await speaker.announce({ONE})
+        assert await speaker.routes() == {ONE}

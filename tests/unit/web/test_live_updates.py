@@ -35,7 +35,7 @@ def random_text(random_: random.Random) -> str:
     return "\n".join(random_.choice(["", "a", "b", "c"]) for _ in range(random_.randrange(9)))
 
 
-def test_random_changes_keep_every_browser_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_random_changes_keep_every_browser_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live_updates, "RENDER_INTERVAL_S", 0.0)
     random_ = random.Random(7)
     current = {"one": "", "two": ""}
@@ -43,16 +43,13 @@ def test_random_changes_keep_every_browser_up_to_date(monkeypatch: pytest.Monkey
     async def render(_: View) -> Mapping[str, str]:
         return current
 
-    async def scenario() -> None:
-        pages = LiveUpdates(render, "1")
-        browsers = [Browser() for _ in range(3)]
-        for _ in range(300):
-            current[random_.choice(["one", "two"])] = random_text(random_)
-            browser = random_.choice(browsers)
-            browser.apply(await pages.changes(VIEW, browser.seen))
-            assert {name: "\n".join(lines) for name, lines in browser.texts.items()} == current
-
-    asyncio.run(scenario())
+    pages = LiveUpdates(render, "1")
+    browsers = [Browser() for _ in range(3)]
+    for _ in range(300):
+        current[random_.choice(["one", "two"])] = random_text(random_)
+        browser = random_.choice(browsers)
+        browser.apply(await pages.changes(VIEW, browser.seen))
+        assert {name: "\n".join(lines) for name, lines in browser.texts.items()} == current
 
 
 def test_recent_state_gets_edits_and_expired_state_gets_the_whole_page(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -76,7 +73,7 @@ def test_recent_state_gets_edits_and_expired_state_gets_the_whole_page(monkeypat
     asyncio.run(scenario())
 
 
-def test_equal_views_share_one_rendering_and_all_receive_its_error(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_equal_views_share_one_rendering_and_all_receive_its_error(monkeypatch: pytest.MonkeyPatch) -> None:
     renderings = 0
 
     async def render(_: View) -> Mapping[str, str]:
@@ -86,12 +83,9 @@ def test_equal_views_share_one_rendering_and_all_receive_its_error(monkeypatch: 
             raise ControlError("away")
         return {"part": str(renderings)}
 
-    async def scenario() -> None:
-        pages = LiveUpdates(render, "1")
-        responses = await asyncio.gather(*(pages.changes(VIEW, "") for _ in range(9)))
-        assert ({answer.parts["part"] for answer in responses}, renderings) == ({"1"}, 1)
-        monkeypatch.setattr(live_updates, "RENDER_INTERVAL_S", 0.0)
-        failed = await asyncio.gather(*(pages.changes(VIEW, responses[0].at) for _ in range(2)), return_exceptions=True)
-        assert list(map(str, failed)) == ["away"] * 2
-
-    asyncio.run(scenario())
+    pages = LiveUpdates(render, "1")
+    responses = await asyncio.gather(*(pages.changes(VIEW, "") for _ in range(9)))
+    assert ({answer.parts["part"] for answer in responses}, renderings) == ({"1"}, 1)
+    monkeypatch.setattr(live_updates, "RENDER_INTERVAL_S", 0.0)
+    failed = await asyncio.gather(*(pages.changes(VIEW, responses[0].at) for _ in range(2)), return_exceptions=True)
+    assert list(map(str, failed)) == ["away"] * 2

@@ -97,15 +97,11 @@ def test_malformed_request_is_rejected(sent: bytes) -> None:
     assert response.partition(b"\r\n")[0] in (b"", b"HTTP/1.1 400 Bad Request", b"HTTP/1.1 400 ", b"HTTP/1.1 501 Not Implemented")
 
 
-def test_server_without_sockets_runs_until_it_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_server_without_sockets_runs_until_it_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logging.getLogger("uvicorn.error"), "disabled", False)  # ``stop`` sets it
-
-    async def test() -> None:
-        server = HttpServer([])
-        running = asyncio.create_task(server.run())
-        await asyncio.sleep(0)
-        assert not running.done()
-        server.stop()
-        await asyncio.wait_for(running, 5)
-
-    asyncio.run(test())
+    server = HttpServer([])
+    running = asyncio.create_task(server.run())
+    await asyncio.sleep(0)
+    assert not running.done()
+    server.stop()
+    await asyncio.wait_for(running, 5)

@@ -132,109 +132,87 @@ def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("relevo.host.libc.freeze_and_trim_memory", lambda: None)
 
 
-def test_server_is_removed_between_the_batches_of_a_large_reload() -> None:
-    async def scenario() -> None:
-        async with running(plane := LimitedPlane()) as supervisor:
-            plane.before_apply = lambda number: supervisor.remove_server(SERVERS[0]) if number == 2 else None
-            response = await supervisor.response(Reload(1, configuration(20)))
-            assert plane.batches[3][0] == REMOVAL
-            assert sum(isinstance(operation, AddService) for batch in plane.batches for operation in batch) == 20
-            assert (response.error, response.rejections, len(plane.table.services)) == ("", (), 21)
-            assert supervisor.problems() == {}
-
-    asyncio.run(scenario())
+async def test_server_is_removed_between_the_batches_of_a_large_reload() -> None:
+    async with running(plane := LimitedPlane()) as supervisor:
+        plane.before_apply = lambda number: supervisor.remove_server(SERVERS[0]) if number == 2 else None
+        response = await supervisor.response(Reload(1, configuration(20)))
+        assert plane.batches[3][0] == REMOVAL
+        assert sum(isinstance(operation, AddService) for batch in plane.batches for operation in batch) == 20
+        assert (response.error, response.rejections, len(plane.table.services)) == ("", (), 21)
+        assert supervisor.problems() == {}
 
 
 @pytest.mark.parametrize(("address", "loses_quorum"), [("192.0.2.1", False), ("192.0.2.2", True)])
-def test_route_follows_quorum_but_not_pending_services_during_a_large_reload(address: str, loses_quorum: bool) -> None:
-    async def scenario() -> None:
-        async with running(plane := LimitedPlane()) as supervisor:
-            seen = []
+async def test_route_follows_quorum_but_not_pending_services_during_a_large_reload(address: str, loses_quorum: bool) -> None:
+    async with running(plane := LimitedPlane()) as supervisor:
+        seen = []
 
-            def before_apply(number: int) -> None:
-                seen.append(supervisor.routes())
-                if number == 2:
-                    supervisor.remove_server(*SERVERS[: 1 + loses_quorum])
+        def before_apply(number: int) -> None:
+            seen.append(supervisor.routes())
+            if number == 2:
+                supervisor.remove_server(*SERVERS[: 1 + loses_quorum])
 
-            plane.before_apply = before_apply
-            await supervisor.response(Reload(1, configuration(20, address)))
-            assert seen[5] == [("192.0.2.1/32", True), ("192.0.2.1/32", False)][: 1 + loses_quorum]
-
-    asyncio.run(scenario())
+        plane.before_apply = before_apply
+        await supervisor.response(Reload(1, configuration(20, address)))
+        assert seen[5] == [("192.0.2.1/32", True), ("192.0.2.1/32", False)][: 1 + loses_quorum]
 
 
-def test_services_that_do_not_fit_fail_plan_and_reload_and_withhold_only_their_route() -> None:
-    async def scenario() -> None:
-        async with running(plane := LimitedPlane(size=4)) as supervisor:
-            assert (await supervisor.response(DryRun(1, configuration(8)))).rejections == (TOO_MANY,)
-            assert (await supervisor.response(Reload(2, configuration(8)))).rejections == (TOO_MANY,)
-            assert len(plane.table.services) == 4
-            assert supervisor.routes() == [("192.0.2.1/32", True), ("192.0.2.2/32", False)]
-            assert supervisor.problems() == {"data plane": TOO_MANY.removeprefix("cannot apply ")}
-            services = (await supervisor.worker.snapshot()).services
-            assert [service.listening for service in services] == [""] * 4 + ["too many services"] * 5
+async def test_services_that_do_not_fit_fail_plan_and_reload_and_withhold_only_their_route() -> None:
+    async with running(plane := LimitedPlane(size=4)) as supervisor:
+        assert (await supervisor.response(DryRun(1, configuration(8)))).rejections == (TOO_MANY,)
+        assert (await supervisor.response(Reload(2, configuration(8)))).rejections == (TOO_MANY,)
+        assert len(plane.table.services) == 4
+        assert supervisor.routes() == [("192.0.2.1/32", True), ("192.0.2.2/32", False)]
+        assert supervisor.problems() == {"data plane": TOO_MANY.removeprefix("cannot apply ")}
+        services = (await supervisor.worker.snapshot()).services
+        assert [service.listening for service in services] == [""] * 4 + ["too many services"] * 5
 
-            assert (await supervisor.response(Reload(3, configuration(3)))).rejections == ()
-            assert (supervisor.problems(), supervisor.routes()[2:]) == ({}, [("192.0.2.2/32", True)])
-
-    asyncio.run(scenario())
+        assert (await supervisor.response(Reload(3, configuration(3)))).rejections == ()
+        assert (supervisor.problems(), supervisor.routes()[2:]) == ({}, [("192.0.2.2/32", True)])
 
 
-def test_unsupported_service_fails_plan_and_reload_with_its_first_cause() -> None:
-    async def scenario() -> None:
-        async with running(LimitedPlane()) as supervisor:
-            sctp = configuration(1, protocol=Protocol.SCTP)
-            (predicted,) = (await supervisor.response(DryRun(1, sctp))).rejections
-            assert "does not support SCTP" in predicted
-            rejections = (await supervisor.response(Reload(2, sctp))).rejections
-            assert rejections == ("cannot apply SCTP 192.0.2.2:1: SCTP services require the ipvs data plane",)
-
-    asyncio.run(scenario())
+async def test_unsupported_service_fails_plan_and_reload_with_its_first_cause() -> None:
+    async with running(LimitedPlane()) as supervisor:
+        sctp = configuration(1, protocol=Protocol.SCTP)
+        (predicted,) = (await supervisor.response(DryRun(1, sctp))).rejections
+        assert "does not support SCTP" in predicted
+        rejections = (await supervisor.response(Reload(2, sctp))).rejections
+        assert rejections == ("cannot apply SCTP 192.0.2.2:1: SCTP services require the ipvs data plane",)
 
 
-def test_server_is_removed_while_a_reload_waits_for_a_resize() -> None:
-    async def scenario() -> None:
-        async with running(plane := LimitedPlane(size=4, max_size=100)) as supervisor:
-            assert (await supervisor.response(DryRun(1, configuration(8)))).rejections == ()
-            supervisor.outbox.put_nowait(Reload(2, configuration(8)))
-            await until(lambda: supervisor.of(PrepareResize))
-            supervisor.remove_server(SERVERS[0])
-            await until(lambda: any(REMOVAL in batch for batch in plane.batches))
-            assert len(supervisor.of(ReloadSteps)) == 1
+async def test_server_is_removed_while_a_reload_waits_for_a_resize() -> None:
+    async with running(plane := LimitedPlane(size=4, max_size=100)) as supervisor:
+        assert (await supervisor.response(DryRun(1, configuration(8)))).rejections == ()
+        supervisor.outbox.put_nowait(Reload(2, configuration(8)))
+        await until(lambda: supervisor.of(PrepareResize))
+        supervisor.remove_server(SERVERS[0])
+        await until(lambda: any(REMOVAL in batch for batch in plane.batches))
+        assert len(supervisor.of(ReloadSteps)) == 1
 
-            supervisor.outbox.put_nowait(ResizePrepared())
-            assert ((await supervisor.response()).rejections, len(plane.table.services)) == ((), 9)
-            assert supervisor.routes() == [("192.0.2.1/32", True), ("192.0.2.2/32", True)]
-            assert not supervisor.of(RaiseProblem)
-
-    asyncio.run(scenario())
+        supervisor.outbox.put_nowait(ResizePrepared())
+        assert ((await supervisor.response()).rejections, len(plane.table.services)) == ((), 9)
+        assert supervisor.routes() == [("192.0.2.1/32", True), ("192.0.2.2/32", True)]
+        assert not supervisor.of(RaiseProblem)
 
 
-def test_stop_does_not_wait_for_a_resize() -> None:
-    async def scenario() -> None:
-        async with running(LimitedPlane(size=4, max_size=100)) as supervisor:
-            supervisor.outbox.put_nowait(Reload(1, configuration(8)))
-            await until(lambda: supervisor.of(PrepareResize))
-        assert [response.rejections for response in supervisor.of(ReloadSteps)] == [(TOO_MANY,)]
-        assert len(supervisor.of(PrepareResize)) == 1
-
-    asyncio.run(scenario())
+async def test_stop_does_not_wait_for_a_resize() -> None:
+    async with running(LimitedPlane(size=4, max_size=100)) as supervisor:
+        supervisor.outbox.put_nowait(Reload(1, configuration(8)))
+        await until(lambda: supervisor.of(PrepareResize))
+    assert [response.rejections for response in supervisor.of(ReloadSteps)] == [(TOO_MANY,)]
+    assert len(supervisor.of(PrepareResize)) == 1
 
 
-def test_failed_resize_is_a_problem_until_a_retry_succeeds(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_resize_is_a_problem_until_a_retry_succeeds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plane_capacity, "RESIZE_RETRY_S", 0.0)
+    async with running(plane := LimitedPlane(size=4, max_size=100)) as supervisor:
+        supervisor.outbox.put_nowait(Reload(1, configuration(8)))
+        await until(lambda: supervisor.of(PrepareResize))
+        supervisor.outbox.put_nowait(ResizePrepared("out of memory"))
+        assert (await supervisor.response()).rejections == (f"{TOO_MANY}; cannot resize the data plane: out of memory",)
+        assert supervisor.problems().keys() == {"data plane", "data plane memory (capacity)"}
 
-    async def scenario() -> None:
-        async with running(plane := LimitedPlane(size=4, max_size=100)) as supervisor:
-            supervisor.outbox.put_nowait(Reload(1, configuration(8)))
-            await until(lambda: supervisor.of(PrepareResize))
-            supervisor.outbox.put_nowait(ResizePrepared("out of memory"))
-            assert (await supervisor.response()).rejections == (f"{TOO_MANY}; cannot resize the data plane: out of memory",)
-            assert supervisor.problems().keys() == {"data plane", "data plane memory (capacity)"}
-
-            await until(lambda: len(supervisor.of(PrepareResize)) == 2)
-            supervisor.outbox.put_nowait(ResizePrepared())
-            await until(lambda: not supervisor.problems())
-            assert len(plane.table.services) == 9
-
-    asyncio.run(scenario())
+        await until(lambda: len(supervisor.of(PrepareResize)) == 2)
+        supervisor.outbox.put_nowait(ResizePrepared())
+        await until(lambda: not supervisor.problems())
+        assert len(plane.table.services) == 9

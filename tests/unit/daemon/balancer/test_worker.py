@@ -11,7 +11,7 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from relevo.api.schema import Table, TableAnswer
+from relevo.api.schema import Table
 from relevo.daemon.balancer import ROLES
 from relevo.daemon.balancer.ipc_messages import Start
 from relevo.daemon.balancer.plane_calls import change_table
@@ -204,67 +204,53 @@ def test_routes_are_not_evaluated_while_a_reload_is_pending(reloads: bool, monke
     assert bool(evaluations) is not reloads
 
 
-def test_speaker_report_updates_the_route_state() -> None:
+async def test_speaker_report_updates_the_route_state() -> None:
     route = BgpRoute("192.0.2.1/32")
 
     class SpeakerChannel(FakeChannel):
         async def messages(self) -> AsyncIterator[Any]:
             yield SpeakerReport(present=SpeakerState(frozenset((route,))))
 
-    async def work() -> frozenset[BgpRoute]:
-        worker = BalancerWorker(Start(Configuration()), cast(Any, SpeakerChannel()), MemoryPlane(), bytearray(SIZE))
-        await worker._receive_messages()
-        return worker.balancer.routes._installed
-
-    assert asyncio.run(work()) == {route}
+    worker = BalancerWorker(Start(Configuration()), cast(Any, SpeakerChannel()), MemoryPlane(), bytearray(SIZE))
+    await worker._receive_messages()
+    assert worker.balancer.routes._installed == {route}
 
 
-def test_reload_that_arrives_during_another_stays_pending(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def work() -> None:
-        worker = BalancerWorker(
-            Start(Configuration()), cast(Any, channel := FakeChannel()), plane := MemoryPlane(), bytearray(SIZE)
-        )
-        before, apply = BalancerBefore(worker.balancer), plane.apply
-        effects = worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
-        worker._reload, second = PendingReload(7, before, effects), PendingReload(8, before, [])
+async def test_reload_that_arrives_during_another_stays_pending(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker = BalancerWorker(Start(Configuration()), cast(Any, channel := FakeChannel()), plane := MemoryPlane(), bytearray(SIZE))
+    before, apply = BalancerBefore(worker.balancer), plane.apply
+    effects = worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
+    worker._reload, second = PendingReload(7, before, effects), PendingReload(8, before, [])
 
-        async def reload_meanwhile(operations: Any, retained: Any = None) -> Any:
-            worker._reload = second
-            return await apply(operations, retained)
+    async def reload_meanwhile(operations: Any, retained: Any = None) -> Any:
+        worker._reload = second
+        return await apply(operations, retained)
 
-        monkeypatch.setattr(plane, "apply", reload_meanwhile)
-        await worker._reconcile()
-        await asyncio.gather(*worker._tasks)
-        assert [each.number for each in channel.answers()] == [7]
-        assert worker._reload is second
-
-    asyncio.run(work())
+    monkeypatch.setattr(plane, "apply", reload_meanwhile)
+    await worker._reconcile()
+    await asyncio.gather(*worker._tasks)
+    assert [each.number for each in channel.answers()] == [7]
+    assert worker._reload is second
 
 
-def test_unsupported_scheduler_changes_nothing() -> None:
-    async def work() -> TableAnswer:
-        worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), MemoryPlane(), bytearray(SIZE))
-        keys = (ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", port)) for port in (80, 81))
-        first, other = (ServiceEntry(key=key, scheduler="rr") for key in keys)
-        wrong = msgspec.structs.replace(first, scheduler="nonsense")
-        operations: list[Operation] = [AddService(first), EditService(wrong), AddService(other)]
-        answer = await change_table(Table(operations=operations), worker.plane, worker.balancer.table.manual)
-        assert answer.table is not None
-        assert [state.service for state in answer.table.services] == [first, other]
-        return answer
-
-    answer = asyncio.run(work())
+async def test_unsupported_scheduler_changes_nothing() -> None:
+    worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), MemoryPlane(), bytearray(SIZE))
+    keys = (ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", port)) for port in (80, 81))
+    first, other = (ServiceEntry(key=key, scheduler="rr") for key in keys)
+    wrong = msgspec.structs.replace(first, scheduler="nonsense")
+    operations: list[Operation] = [AddService(first), EditService(wrong), AddService(other)]
+    answer = await change_table(Table(operations=operations), worker.plane, worker.balancer.table.manual)
+    assert answer.table is not None
+    assert [state.service for state in answer.table.services] == [first, other]
     assert (answer.refused, answer.kinds) == (["", "no such scheduler", ""], ["", Kind.NO_SCHEDULER, ""])
 
 
-def test_only_the_second_of_two_equal_operations_is_rejected() -> None:
-    async def work() -> TableAnswer:
-        worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), MemoryPlane(), bytearray(SIZE))
-        key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
-        twice = [AddService(ServiceEntry(key=key, scheduler="rr")) for _ in range(2)]
-        return await change_table(Table(operations=[*twice]), worker.plane, worker.balancer.table.manual)
-
-    assert asyncio.run(work()).kinds == ["", Kind.SERVICE_EXISTS]
+async def test_only_the_second_of_two_equal_operations_is_rejected() -> None:
+    worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), MemoryPlane(), bytearray(SIZE))
+    key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
+    twice = [AddService(ServiceEntry(key=key, scheduler="rr")) for _ in range(2)]
+    answer = await change_table(Table(operations=[*twice]), worker.plane, worker.balancer.table.manual)
+    assert answer.kinds == ["", Kind.SERVICE_EXISTS]
 
 
 @pytest.mark.parametrize("error", [PlaneError("it cannot be loaded"), OSError("it cannot be loaded")])

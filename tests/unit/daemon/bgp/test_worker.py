@@ -60,131 +60,106 @@ def rig(monkeypatch):
     return lambda: Harness(monkeypatch)
 
 
-def test_routes_are_announced_and_withdrawn_at_stop(rig):
-    async def scenario():
-        async with rig() as harness:
-            harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
-            await harness.until(lambda: harness.speaker.present == {ONE, OTHER})
-            await harness.until(lambda: "192.0.2.1/32 is announced to neighbour" in harness.lines)
-        assert harness.speaker.present == frozenset()
-
-    asyncio.run(scenario())
+async def test_routes_are_announced_and_withdrawn_at_stop(rig):
+    async with rig() as harness:
+        harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
+        await harness.until(lambda: harness.speaker.present == {ONE, OTHER})
+        await harness.until(lambda: "192.0.2.1/32 is announced to neighbour" in harness.lines)
+    assert harness.speaker.present == frozenset()
 
 
 @pytest.mark.parametrize(
     ("changed_routes", "what"), [(frozenset(), "192.0.2.1/32 missing"), ({ONE, OTHER}, "192.0.2.2/32 unexpected")]
 )
-def test_external_change_is_reverted_and_reported(rig, changed_routes, what):
-    async def scenario():
-        async with rig() as harness:
-            harness.supervisor.send(AnnounceRoutes((ONE,)))
-            await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
-            harness.speaker.present = changed_routes
-            await harness.until(lambda: harness.speaker.present == {ONE})
-            await harness.until(lambda: f"the routes in memory were changed externally ({what}): restoring them" in harness.lines)
-
-    asyncio.run(scenario())
+async def test_external_change_is_reverted_and_reported(rig, changed_routes, what):
+    async with rig() as harness:
+        harness.supervisor.send(AnnounceRoutes((ONE,)))
+        await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
+        harness.speaker.present = changed_routes
+        await harness.until(lambda: harness.speaker.present == {ONE})
+        await harness.until(lambda: f"the routes in memory were changed externally ({what}): restoring them" in harness.lines)
 
 
-def test_error_and_recovery_are_each_logged_once(rig):
-    async def scenario():
-        async with rig() as harness:
-            harness.speaker.error = "no answer"
-            harness.supervisor.send(AnnounceRoutes((ONE,)))
-            await harness.until(lambda: "no answer" in harness.lines)
-            harness.speaker.error = ""
-            await harness.until(lambda: "memory accepts Relevo's routes again" in harness.lines)
-            await harness.until(lambda: harness.speaker.present == {ONE})
-            assert harness.lines.count("no answer") == 1
-
-    asyncio.run(scenario())
+async def test_error_and_recovery_are_each_logged_once(rig):
+    async with rig() as harness:
+        harness.speaker.error = "no answer"
+        harness.supervisor.send(AnnounceRoutes((ONE,)))
+        await harness.until(lambda: "no answer" in harness.lines)
+        harness.speaker.error = ""
+        await harness.until(lambda: "memory accepts Relevo's routes again" in harness.lines)
+        await harness.until(lambda: harness.speaker.present == {ONE})
+        assert harness.lines.count("no answer") == 1
 
 
-def test_routes_that_the_speaker_alters_are_not_reannounced_in_a_loop(rig, monkeypatch):
+async def test_routes_that_the_speaker_alters_are_not_reannounced_in_a_loop(rig, monkeypatch):
     """Each announcement would send an update to the neighbours."""
+    async with rig() as harness:
+        told, announce = [], harness.speaker.announce
 
-    async def scenario():
-        async with rig() as harness:
-            told, announce = [], harness.speaker.announce
+        async def alter_routes(routes):
+            told.append(routes)
+            await announce({BgpRoute(route.prefix, med=1) for route in routes})
 
-            async def alter_routes(routes):
-                told.append(routes)
-                await announce({BgpRoute(route.prefix, med=1) for route in routes})
+        harness.speaker.announce = alter_routes
+        monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 0.001)
+        monkeypatch.setattr("relevo.daemon.bgp.worker.INITIAL_BACKOFF_S", 60)
+        harness.supervisor.send(AnnounceRoutes((ONE,)))
+        await harness.until(
+            lambda: "memory does not accept Relevo's routes: 192.0.2.1/32 with different attributes" in harness.lines
+        )
+        reads, routes = [], harness.speaker.routes
 
-            harness.speaker.announce = alter_routes
-            monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 0.001)
-            monkeypatch.setattr("relevo.daemon.bgp.worker.INITIAL_BACKOFF_S", 60)
-            harness.supervisor.send(AnnounceRoutes((ONE,)))
-            await harness.until(
-                lambda: "memory does not accept Relevo's routes: 192.0.2.1/32 with different attributes" in harness.lines
-            )
-            reads, routes = [], harness.speaker.routes
+        async def counted():
+            reads.append(1)
+            return await routes()
 
-            async def counted():
-                reads.append(1)
-                return await routes()
-
-            harness.speaker.routes = counted
-            before = len(told)
-            await harness.until(lambda: len(reads) > 20)
-            assert len(told) == before
-            harness.speaker.present = frozenset()  # something has changed
-            await harness.until(lambda: len(told) > before)
-
-    asyncio.run(scenario())
+        harness.speaker.routes = counted
+        before = len(told)
+        await harness.until(lambda: len(reads) > 20)
+        assert len(told) == before
+        harness.speaker.present = frozenset()  # something has changed
+        await harness.until(lambda: len(told) > before)
 
 
-def test_report_after_a_rejection_has_the_error_and_the_existing_routes(rig):
-    async def scenario():
-        async with rig() as harness:
-            harness.supervisor.send(AnnounceRoutes((ONE,)))
-            await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
+async def test_report_after_a_rejection_has_the_error_and_the_existing_routes(rig):
+    async with rig() as harness:
+        harness.supervisor.send(AnnounceRoutes((ONE,)))
+        await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
 
-            async def refuse(routes):
-                raise SpeakerRefusal("not that one")
+        async def refuse(routes):
+            raise SpeakerRefusal("not that one")
 
-            announce, harness.speaker.announce = harness.speaker.announce, refuse
-            harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
-            await harness.until(lambda: harness.reports[-1].error == "not that one")
-            assert harness.reports[-1].present.routes == {ONE}
-            harness.speaker.announce = announce
-
-    asyncio.run(scenario())
+        announce, harness.speaker.announce = harness.speaker.announce, refuse
+        harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
+        await harness.until(lambda: harness.reports[-1].error == "not that one")
+        assert harness.reports[-1].present.routes == {ONE}
+        harness.speaker.announce = announce
 
 
-def test_speaker_change_notification_triggers_reconciliation(rig, monkeypatch):
-    async def scenario():
-        async with rig() as harness:
-            monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 3600)
-            harness.supervisor.send(AnnounceRoutes((ONE,)))
-            await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
-            harness.speaker.present = frozenset()
-            harness.speaker.touched.set()
-            await harness.until(lambda: harness.speaker.present == {ONE})
-
-    asyncio.run(scenario())
+async def test_speaker_change_notification_triggers_reconciliation(rig, monkeypatch):
+    async with rig() as harness:
+        monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 3600)
+        harness.supervisor.send(AnnounceRoutes((ONE,)))
+        await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
+        harness.speaker.present = frozenset()
+        harness.speaker.touched.set()
+        await harness.until(lambda: harness.speaker.present == {ONE})
 
 
-def test_unparsable_line_is_logged_once(rig):
-    async def scenario():
-        async with rig() as harness:
-            for line in ("odd", "odd", "strange"):
-                harness.speaker.unparsed_lines = {line}
-                await harness.until(lambda: not harness.speaker.unparsed_lines)
-            await harness.until(lambda: any("'strange'" in line for line in harness.lines))
-            assert sum("'odd'" in line for line in harness.lines) == 1
-
-    asyncio.run(scenario())
+async def test_unparsable_line_is_logged_once(rig):
+    async with rig() as harness:
+        for line in ("odd", "odd", "strange"):
+            harness.speaker.unparsed_lines = {line}
+            await harness.until(lambda: not harness.speaker.unparsed_lines)
+        await harness.until(lambda: any("'strange'" in line for line in harness.lines))
+        assert sum("'odd'" in line for line in harness.lines) == 1
 
 
-def test_first_report_is_always_sent_to_clear_the_previous_error(rig):
+async def test_first_report_is_always_sent_to_clear_the_previous_error(rig):
     async def told(_routes):
         return {}, {}
 
-    async def scenario():
-        harness = rig()
-        harness.speaker.exports = told
-        async with harness:
-            await harness.until(lambda: harness.reports == [SpeakerReport()])
-
-    asyncio.run(scenario())
+    harness = rig()
+    harness.speaker.exports = told
+    async with harness:
+        await harness.until(lambda: harness.reports == [SpeakerReport()])

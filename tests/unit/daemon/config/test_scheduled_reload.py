@@ -100,25 +100,18 @@ def at(seconds):
     return datetime.fromtimestamp(NOW + seconds, UTC).strftime("%Y-%m-%d %H:%M:%SZ\n")
 
 
-def run(scenario):
-    asyncio.run(scenario)
-
-
-def test_creating_changing_and_removing_the_file_updates_the_schedule(tmp_path):
-    async def scenario():
-        path = tmp_path / "at"
-        harness = Harness(path)
-        assert harness.scheduled.at is None
-        path.write_text(at(500))
-        await harness.until(lambda: harness.scheduled.at == NOW + 500)
-        path.write_text(at(600))
-        await harness.until(lambda: harness.scheduled.at == NOW + 600)
-        path.unlink()
-        await harness.until(lambda: harness.scheduled.at is None)
-        assert [line.split(" ")[0] for line in harness.daemon.lines] == ["Scheduling", "Reload", "Cancelling"]
-        await harness.scheduled.shutdown()
-
-    run(scenario())
+async def test_creating_changing_and_removing_the_file_updates_the_schedule(tmp_path):
+    path = tmp_path / "at"
+    harness = Harness(path)
+    assert harness.scheduled.at is None
+    path.write_text(at(500))
+    await harness.until(lambda: harness.scheduled.at == NOW + 500)
+    path.write_text(at(600))
+    await harness.until(lambda: harness.scheduled.at == NOW + 600)
+    path.unlink()
+    await harness.until(lambda: harness.scheduled.at is None)
+    assert [line.split(" ")[0] for line in harness.daemon.lines] == ["Scheduling", "Reload", "Cancelling"]
+    await harness.scheduled.shutdown()
 
 
 DATED, DAILY = at(1), at(1).partition(" ")[2]
@@ -128,91 +121,73 @@ DATED, DAILY = at(1), at(1).partition(" ")[2]
     ("line", "repeat", "stays"),
     [(DATED, False, False), (DATED, True, False), (DAILY, False, False), (DAILY, True, True)],
 )
-def test_reload_runs_on_time_and_removes_the_file_unless_it_repeats(tmp_path, line, repeat, stays):
-    async def scenario():
-        path = tmp_path / "at"
-        path.write_text(line)
-        harness = Harness(path, repeat=repeat)
-        assert harness.scheduled.at == NOW + 1
-        harness.now = NOW + 1
-        await harness.until(harness.daemon.reloaded.is_set)
-        assert harness.daemon.reloads == 1
-        assert path.exists() is stays
-        assert harness.scheduled.at == (NOW + 86_401 if stays else None)
-        await harness.scheduled.shutdown()
-
-    run(scenario())
+async def test_reload_runs_on_time_and_removes_the_file_unless_it_repeats(tmp_path, line, repeat, stays):
+    path = tmp_path / "at"
+    path.write_text(line)
+    harness = Harness(path, repeat=repeat)
+    assert harness.scheduled.at == NOW + 1
+    harness.now = NOW + 1
+    await harness.until(harness.daemon.reloaded.is_set)
+    assert harness.daemon.reloads == 1
+    assert path.exists() is stays
+    assert harness.scheduled.at == (NOW + 86_401 if stays else None)
+    await harness.scheduled.shutdown()
 
 
 @pytest.mark.parametrize("make", [os.mkfifo, os.mkdir, lambda path: os.symlink("/nonexistent", path)])
-def test_non_regular_file_is_ignored(tmp_path, make):
-    async def scenario():
-        make(tmp_path / "at")
-        harness = Harness(tmp_path / "at")
-        assert harness.scheduled.at is None
-        assert harness.daemon.lines == []
-        await harness.scheduled.shutdown()
-
-    run(scenario())
+async def test_non_regular_file_is_ignored(tmp_path, make):
+    make(tmp_path / "at")
+    harness = Harness(tmp_path / "at")
+    assert harness.scheduled.at is None
+    assert harness.daemon.lines == []
+    await harness.scheduled.shutdown()
 
 
-def test_invalid_time_is_reported_once(tmp_path):
-    async def scenario():
-        path = tmp_path / "at"
-        path.write_text("tomorrow\n")
-        harness = Harness(path)
-        harness.configure(time_file=str(path))
-        assert len(harness.daemon.lines) == 1
-        assert "invalid time 'tomorrow'" in harness.daemon.lines[0]
-        await harness.scheduled.shutdown()
-
-    run(scenario())
+async def test_invalid_time_is_reported_once(tmp_path):
+    path = tmp_path / "at"
+    path.write_text("tomorrow\n")
+    harness = Harness(path)
+    harness.configure(time_file=str(path))
+    assert len(harness.daemon.lines) == 1
+    assert "invalid time 'tomorrow'" in harness.daemon.lines[0]
+    await harness.scheduled.shutdown()
 
 
-def test_without_the_keyword_nothing_is_watched(tmp_path):
-    async def scenario():
-        harness = Harness(tmp_path / "at")
-        (tmp_path / "at").write_text(at(500))
-        harness.configure()
-        assert harness.scheduled.at is None
-        await harness.scheduled.shutdown()
-
-    run(scenario())
+async def test_without_the_keyword_nothing_is_watched(tmp_path):
+    harness = Harness(tmp_path / "at")
+    (tmp_path / "at").write_text(at(500))
+    harness.configure()
+    assert harness.scheduled.at is None
+    await harness.scheduled.shutdown()
 
 
-def test_reload_runs_even_if_the_file_cannot_be_removed(tmp_path, monkeypatch):
+async def test_reload_runs_even_if_the_file_cannot_be_removed(tmp_path, monkeypatch):
     def refuse(path):
         raise OSError(errno.EROFS, os.strerror(errno.EROFS))
 
-    async def scenario():
-        path = tmp_path / "at"
-        path.write_text(DATED)
-        harness = Harness(path)
-        monkeypatch.setattr(os, "unlink", refuse)
-        harness.now = NOW + 1
-        await harness.until(harness.daemon.reloaded.is_set)
-        assert any(f"cannot remove reload_time_file {path}: Read-only file system" in line for line in harness.daemon.lines)
-        await harness.scheduled.shutdown()
-
-    run(scenario())
+    path = tmp_path / "at"
+    path.write_text(DATED)
+    harness = Harness(path)
+    monkeypatch.setattr(os, "unlink", refuse)
+    harness.now = NOW + 1
+    await harness.until(harness.daemon.reloaded.is_set)
+    assert any(f"cannot remove reload_time_file {path}: Read-only file system" in line for line in harness.daemon.lines)
+    await harness.scheduled.shutdown()
 
 
-def test_time_that_passes_during_a_reload_is_not_missed(tmp_path):
-    async def scenario():
-        path = tmp_path / "at"
-        path.write_text(DAILY)
-        harness = Harness(path)
-        harness.now = NOW + 2
-        harness.configure(time_file=str(path))
-        await asyncio.wait_for(harness.daemon.reloaded.wait(), 10)
-        assert harness.daemon.reloads == 1
-        assert not path.exists()
-        await harness.scheduled.shutdown()
-
-    run(scenario())
+async def test_time_that_passes_during_a_reload_is_not_missed(tmp_path):
+    path = tmp_path / "at"
+    path.write_text(DAILY)
+    harness = Harness(path)
+    harness.now = NOW + 2
+    harness.configure(time_file=str(path))
+    await asyncio.wait_for(harness.daemon.reloaded.wait(), 10)
+    assert harness.daemon.reloads == 1
+    assert not path.exists()
+    await harness.scheduled.shutdown()
 
 
-def test_invalid_time_is_a_problem_until_the_keyword_is_removed(tmp_path):
+async def test_invalid_time_is_a_problem_until_the_keyword_is_removed(tmp_path):
     (tmp_path / "time").write_text("after lunch\n")
 
     async def raised_subjects():
@@ -222,7 +197,4 @@ def test_invalid_time_is_a_problem_until_the_keyword_is_removed(tmp_path):
             component.configure(Configuration(global_defs=GlobalDefs(reload=ReloadSettings(time_file=file))))
             yield [condition.subject for condition in daemon.problems.active()]
 
-    async def scenario():
-        return [subjects async for subjects in raised_subjects()]
-
-    assert asyncio.run(scenario()) == [["reload_time_file"], []]
+    assert [subjects async for subjects in raised_subjects()] == [["reload_time_file"], []]

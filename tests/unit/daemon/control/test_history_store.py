@@ -27,14 +27,11 @@ from relevo.observe.event_history import EventKind
         (Events(after=2, started_at=1.0), "abc"),
     ],
 )
-def test_query_waits_only_if_up_to_date_and_a_stale_number_gets_all_events(request_: Events, names: str) -> None:
-    async def query() -> str:
-        store = HistoryStore()
-        for name in "abc":
-            store.add(EventKind.INSTANCE, name, "MASTER")
-        asyncio.get_running_loop().call_soon(store.add, EventKind.INSTANCE, "d", "MASTER")
-        answer = await store.query(request_)
-        assert answer.started_at == store.started_at
-        return "".join(event.name for event in answer.events)
-
-    assert asyncio.run(query()) == names
+async def test_query_waits_only_if_up_to_date_and_a_stale_number_gets_all_events(request_: Events, names: str) -> None:
+    store = HistoryStore()
+    for name in "abc":
+        store.add(EventKind.INSTANCE, name, "MASTER")
+    asyncio.get_running_loop().call_soon(store.add, EventKind.INSTANCE, "d", "MASTER")
+    answer = await store.query(request_)
+    assert answer.started_at == store.started_at
+    assert "".join(event.name for event in answer.events) == names

@@ -11,111 +11,93 @@ from relevo.daemon.control.snapshot_cache import SnapshotCache
 
 
 @pytest.mark.parametrize(("hangs_s", "later_get"), [(3600.0, 2), (0.0, 1)])
-def test_concurrent_clients_share_a_snapshot_and_later_ones_get_a_new_one_unless_it_hung(monkeypatch, hangs_s, later_get):
+async def test_concurrent_clients_share_a_snapshot_and_later_ones_get_a_new_one_unless_it_hung(monkeypatch, hangs_s, later_get):
     monkeypatch.setattr(snapshot_cache, "HUNG_S", hangs_s)
+    begun, gate = 0, asyncio.Event()
 
-    async def work() -> None:
-        begun, gate = 0, asyncio.Event()
+    async def collect() -> int:
+        nonlocal begun
+        begun += 1
+        number = begun
+        await gate.wait()
+        return number
 
-        async def collect() -> int:
-            nonlocal begun
-            begun += 1
-            number = begun
-            await gate.wait()
-            return number
-
-        snapshots = SnapshotCache(collect)
-        first = [asyncio.create_task(snapshots.get()) for _ in range(5)]
-        while not begun:
-            await asyncio.sleep(0)
-        # The first collection has started, and may be out of date for these.
-        later = [asyncio.create_task(snapshots.get()) for _ in range(5)]
-        for _ in range(10):
-            await asyncio.sleep(0)
-        assert begun == 1
-        gate.set()
-        assert await asyncio.gather(*first) == [1] * 5
-        assert await asyncio.gather(*later) == [later_get] * 5
-        assert await snapshots.get() == later_get + 1
-
-    asyncio.run(work())
+    snapshots = SnapshotCache(collect)
+    first = [asyncio.create_task(snapshots.get()) for _ in range(5)]
+    while not begun:
+        await asyncio.sleep(0)
+    # The first collection has started, and may be out of date for these.
+    later = [asyncio.create_task(snapshots.get()) for _ in range(5)]
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert begun == 1
+    gate.set()
+    assert await asyncio.gather(*first) == [1] * 5
+    assert await asyncio.gather(*later) == [later_get] * 5
+    assert await snapshots.get() == later_get + 1
 
 
-def test_client_that_accepts_an_older_snapshot_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_that_accepts_an_older_snapshot_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_cache, "MAX_PAUSE_S", 3600.0)
     monkeypatch.setattr(snapshot_cache, "PAUSE_FACTOR", 10**9)
+    begun, gate = 0, asyncio.Event()
 
-    async def work() -> None:
-        begun, gate = 0, asyncio.Event()
+    async def collect() -> int:
+        nonlocal begun
+        begun += 1
+        await gate.wait()
+        return begun
 
-        async def collect() -> int:
-            nonlocal begun
-            begun += 1
-            await gate.wait()
-            return begun
-
-        snapshots = SnapshotCache(collect)
-        first = asyncio.create_task(snapshots.get())
-        while not begun:
-            await asyncio.sleep(0)
-        joining = asyncio.create_task(snapshots.get(60.0))
-        gate.set()
-        async with asyncio.timeout(10):
-            assert await asyncio.gather(first, joining) == [1, 1]
-            assert await snapshots.get(60.0) == 1
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0.01):
-                await snapshots.get(1e-9)
-
-    asyncio.run(work())
+    snapshots = SnapshotCache(collect)
+    first = asyncio.create_task(snapshots.get())
+    while not begun:
+        await asyncio.sleep(0)
+    joining = asyncio.create_task(snapshots.get(60.0))
+    gate.set()
+    async with asyncio.timeout(10):
+        assert await asyncio.gather(first, joining) == [1, 1]
+        assert await snapshots.get(60.0) == 1
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0.01):
+            await snapshots.get(1e-9)
 
 
-def test_slow_collection_is_followed_by_a_pause() -> None:
-    async def work() -> float:
-        async def collect() -> None:
-            await asyncio.sleep(0.01)
+async def test_slow_collection_is_followed_by_a_pause() -> None:
+    async def collect() -> None:
+        await asyncio.sleep(0.01)
 
-        snapshots = SnapshotCache(collect)
-        loop = asyncio.get_running_loop()
-        await snapshots.get()
-        begun = loop.time()
-        await snapshots.get()
-        return loop.time() - begun
-
-    assert asyncio.run(work()) >= 0.19
+    snapshots = SnapshotCache(collect)
+    loop = asyncio.get_running_loop()
+    await snapshots.get()
+    begun = loop.time()
+    await snapshots.get()
+    assert loop.time() - begun >= 0.19
 
 
 @pytest.mark.parametrize("age_s", [0.0, 60.0])
-def test_failed_collection_affects_only_its_own_clients(age_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_collection_affects_only_its_own_clients(age_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_cache, "PAUSE_FACTOR", 0)
+    results = [RuntimeError("once"), None]
 
-    async def work() -> None:
-        results = [RuntimeError("once"), None]
+    async def collect() -> str:
+        error = results.pop(0)
+        if error is not None:
+            raise error
+        return "fine"
 
-        async def collect() -> str:
-            error = results.pop(0)
-            if error is not None:
-                raise error
-            return "fine"
-
-        snapshots = SnapshotCache(collect)
-        with pytest.raises(RuntimeError, match="once"):
-            await snapshots.get()
-        assert await snapshots.get(age_s) == "fine"
-
-    asyncio.run(work())
+    snapshots = SnapshotCache(collect)
+    with pytest.raises(RuntimeError, match="once"):
+        await snapshots.get()
+    assert await snapshots.get(age_s) == "fine"
 
 
-def test_cancelled_client_does_not_affect_the_others() -> None:
-    async def work() -> None:
-        async def collect() -> str:
-            await asyncio.sleep(0.02)
-            return "fine"
+async def test_cancelled_client_does_not_affect_the_others() -> None:
+    async def collect() -> str:
+        await asyncio.sleep(0.02)
+        return "fine"
 
-        snapshots = SnapshotCache(collect)
-        one, other = asyncio.create_task(snapshots.get()), asyncio.create_task(snapshots.get())
-        await asyncio.sleep(0.005)
-        one.cancel()
-        assert await other == "fine"
-
-    asyncio.run(work())
+    snapshots = SnapshotCache(collect)
+    one, other = asyncio.create_task(snapshots.get()), asyncio.create_task(snapshots.get())
+    await asyncio.sleep(0.005)
+    one.cancel()
+    assert await other == "fine"

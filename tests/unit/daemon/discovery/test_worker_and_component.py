@@ -39,42 +39,38 @@ class Unreadable:
         Unreadable(),
     ],
 )
-def test_malformed_result_is_reported_and_the_next_one_is_processed(monkeypatch, malformed):
+async def test_malformed_result_is_reported_and_the_next_one_is_processed(monkeypatch, malformed):
     monkeypatch.setattr("relevo.daemon.discovery.worker.MIN_REPORT_INTERVAL_S", 0)
+    received = asyncio.Event()
 
-    async def scenario():
-        received = asyncio.Event()
+    async def watch(_source, _token):
+        for answer in ((ONE,), malformed, (OTHER,)):
+            received.clear()
+            yield answer
+            await received.wait()
+        await asyncio.Event().wait()
 
-        async def watch(_source, _token):
-            for answer in ((ONE,), malformed, (OTHER,)):
-                received.clear()
-                yield answer
-                await received.wait()
-            await asyncio.Event().wait()
-
-        ours, theirs = socket.socketpair()
-        supervisor = AsyncChannel(ours, FromWorker)
-        await supervisor.open()
-        running = asyncio.create_task(DiscoveryWorker({SOURCE: watch}, {}, AsyncChannel(theirs, ToWorker)).run())
-        answers = []
-        async with asyncio.timeout(5):
-            async for message in supervisor.messages():
-                if isinstance(message, SourceResult):
-                    answers.append(message)
-                    received.set()
-                if len(answers) == 3:
-                    break
-            supervisor.send(Stop())
-            await running
-        supervisor.close()
-        return answers
-
-    first, reported, last = asyncio.run(scenario())
+    ours, theirs = socket.socketpair()
+    supervisor = AsyncChannel(ours, FromWorker)
+    await supervisor.open()
+    running = asyncio.create_task(DiscoveryWorker({SOURCE: watch}, {}, AsyncChannel(theirs, ToWorker)).run())
+    answers = []
+    async with asyncio.timeout(5):
+        async for message in supervisor.messages():
+            if isinstance(message, SourceResult):
+                answers.append(message)
+                received.set()
+            if len(answers) == 3:
+                break
+        supervisor.send(Stop())
+        await running
+    supervisor.close()
+    first, reported, last = answers
     assert (first.servers, last.servers) == ((ONE,), (OTHER,))
     assert reported.problem or reported.servers[0].address not in ("10.0.0.1", None)
 
 
-def test_source_uses_the_current_token(monkeypatch):
+async def test_source_uses_the_current_token(monkeypatch):
     monkeypatch.setattr("relevo.daemon.discovery.worker.MIN_REPORT_INTERVAL_S", 0)
     source = msgspec.structs.replace(SOURCE, token_file="/etc/token")
 
@@ -83,24 +79,21 @@ def test_source_uses_the_current_token(monkeypatch):
             yield f"refused: {token()}"
             await asyncio.sleep(0.001)
 
-    async def scenario():
-        ours, theirs = socket.socketpair()
-        supervisor = AsyncChannel(ours, FromWorker)
-        await supervisor.open()
-        worker = DiscoveryWorker({source: watch}, {"/etc/token": "one"}, AsyncChannel(theirs, ToWorker))
-        running = asyncio.create_task(worker.run())
-        async with asyncio.timeout(5):
-            async for message in supervisor.messages():
-                if isinstance(message, SourceResult) and message.problem == "refused: one":
-                    supervisor.send(Tokens({"/etc/token": "two"}))
-                elif isinstance(message, SourceResult):
-                    break
-            supervisor.send(Stop())
-            await running
-        supervisor.close()
-        return message.problem
-
-    assert asyncio.run(scenario()) == "refused: two"
+    ours, theirs = socket.socketpair()
+    supervisor = AsyncChannel(ours, FromWorker)
+    await supervisor.open()
+    worker = DiscoveryWorker({source: watch}, {"/etc/token": "one"}, AsyncChannel(theirs, ToWorker))
+    running = asyncio.create_task(worker.run())
+    async with asyncio.timeout(5):
+        async for message in supervisor.messages():
+            if isinstance(message, SourceResult) and message.problem == "refused: one":
+                supervisor.send(Tokens({"/etc/token": "two"}))
+            elif isinstance(message, SourceResult):
+                break
+        supervisor.send(Stop())
+        await running
+    supervisor.close()
+    assert message.problem == "refused: two"
 
 
 CONF = """
@@ -165,23 +158,19 @@ def test_slow_disk_does_not_block_and_stores_the_latest_servers(monkeypatch, tmp
     assert concurrency == [1, 1], "writes are serialised, and outdated lists are skipped"
 
 
-def test_invalid_command_output_can_be_encoded_in_the_snapshot(monkeypatch, tmp_path):
+async def test_invalid_command_output_can_be_encoded_in_the_snapshot(monkeypatch, tmp_path):
     async def output_of(*_):
         return b'["\\ud800"]'
 
     monkeypatch.setattr(component, "prepare", lambda *_: None)
     monkeypatch.setattr(component, "run_for_output", output_of)
-
-    async def scenario():
-        harness = Harness(tmp_path, 'command "/bin/true"')
-        async with asyncio.timeout(5):
-            while not harness.daemon.lines:
-                await asyncio.sleep(0.001)
-        (shown,) = (await harness.component.snapshot())["sources"]
-        assert msgspec.json.decode(msgspec.json.encode(shown))["problem"] == "entry 1: invalid server '\\ud800'"
-        await harness.component.shutdown()
-
-    asyncio.run(scenario())
+    harness = Harness(tmp_path, 'command "/bin/true"')
+    async with asyncio.timeout(5):
+        while not harness.daemon.lines:
+            await asyncio.sleep(0.001)
+    (shown,) = (await harness.component.snapshot())["sources"]
+    assert msgspec.json.decode(msgspec.json.encode(shown))["problem"] == "entry 1: invalid server '\\ud800'"
+    await harness.component.shutdown()
 
 
 class FakeBalancer:
@@ -197,31 +186,27 @@ class FakeBalancer:
         self.started.set()
 
 
-def test_first_balancer_waits_until_every_service_has_servers(monkeypatch, tmp_path):
+async def test_first_balancer_waits_until_every_service_has_servers(monkeypatch, tmp_path):
     monkeypatch.setattr(component, "MIN_UPDATE_INTERVAL_S", 0)
     text = CONF % "http http://192.0.2.1/" + CONF.replace("192.0.2.1 80", "192.0.2.2 80") % "http http://192.0.2.2/"
-
-    async def scenario():
-        daemon = FakeDaemon(tmp_path, balancer := FakeBalancer())
-        daemon.starting = True
-        discovery = DiscoveryComponent(daemon)
-        configuration = compile_text(text, "a.conf").configuration
-        discovery.configure(discovery.augment(configuration))
-        one, other = (service.discovery.sources[0] for service in configuration.virtual_servers)
-        discovery.handle_message(SourceResult(one, (ONE,)))
-        await until(lambda: daemon.news != [])  # the first servers have been broadcast
-        await asyncio.sleep(0.01)
-        assert balancer.awaits_servers
-        assert not balancer.started.is_set()
-        discovery.handle_message(SourceResult(other, (OTHER,)))
-        async with asyncio.timeout(5):
-            await balancer.started.wait()
-        await discovery.shutdown()
-
-    asyncio.run(scenario())
+    daemon = FakeDaemon(tmp_path, balancer := FakeBalancer())
+    daemon.starting = True
+    discovery = DiscoveryComponent(daemon)
+    configuration = compile_text(text, "a.conf").configuration
+    discovery.configure(discovery.augment(configuration))
+    one, other = (service.discovery.sources[0] for service in configuration.virtual_servers)
+    discovery.handle_message(SourceResult(one, (ONE,)))
+    await until(lambda: daemon.news != [])  # the first servers have been broadcast
+    await asyncio.sleep(0.01)
+    assert balancer.awaits_servers
+    assert not balancer.started.is_set()
+    discovery.handle_message(SourceResult(other, (OTHER,)))
+    async with asyncio.timeout(5):
+        await balancer.started.wait()
+    await discovery.shutdown()
 
 
-def test_new_token_reaches_the_worker_and_a_missing_one_is_logged_once(monkeypatch, tmp_path):
+async def test_new_token_reaches_the_worker_and_a_missing_one_is_logged_once(monkeypatch, tmp_path):
     monkeypatch.setattr(component, "TOKEN_REFRESH_S", 0.001)
     file, reads = tmp_path / "token", []
     file.write_text("one\n")
@@ -232,24 +217,20 @@ def test_new_token_reaches_the_worker_and_a_missing_one_is_logged_once(monkeypat
         return real(path)
 
     monkeypatch.setattr(component, "read_token", read_token)
-
-    async def scenario():
-        harness, sent = Harness(tmp_path, f"http http://192.0.2.1/ token file:{file}"), []
-        monkeypatch.setattr(harness.component, "send", sent.append)
-        harness.component.entry_point()
-        file.write_text("two\n")
-        await until(lambda: Tokens({str(file): "two"}) in sent)
-        file.unlink()
-        await until(lambda: Tokens({}) in sent)
-        seen = len(reads)
-        await until(lambda: len(reads) > seen + 2)
-        assert len([line for line in harness.daemon.lines if str(file) in str(line)]) == 1
-        await harness.component.shutdown()
-
-    asyncio.run(scenario())
+    harness, sent = Harness(tmp_path, f"http http://192.0.2.1/ token file:{file}"), []
+    monkeypatch.setattr(harness.component, "send", sent.append)
+    harness.component.entry_point()
+    file.write_text("two\n")
+    await until(lambda: Tokens({str(file): "two"}) in sent)
+    file.unlink()
+    await until(lambda: Tokens({}) in sent)
+    seen = len(reads)
+    await until(lambda: len(reads) > seen + 2)
+    assert len([line for line in harness.daemon.lines if str(file) in str(line)]) == 1
+    await harness.component.shutdown()
 
 
-def test_command_runs_again_after_any_error(monkeypatch, tmp_path):
+async def test_command_runs_again_after_any_error(monkeypatch, tmp_path):
     runs = []
 
     async def output_of(*_):
@@ -259,13 +240,9 @@ def test_command_runs_again_after_any_error(monkeypatch, tmp_path):
     monkeypatch.setattr(component, "prepare", lambda *_: None)
     monkeypatch.setattr(component, "run_for_output", output_of)
     monkeypatch.setattr(component, "poll_interval", lambda _: 0.001)
-
-    async def scenario():
-        harness = Harness(tmp_path, 'command "/bin/true"')
-        await until(lambda: len(runs) > 1)
-        await harness.component.shutdown()
-
-    asyncio.run(scenario())
+    harness = Harness(tmp_path, 'command "/bin/true"')
+    await until(lambda: len(runs) > 1)
+    await harness.component.shutdown()
 
 
 def test_sandbox_covers_symlink_targets_and_directories_created_later(tmp_path):
@@ -276,30 +253,24 @@ def test_sandbox_covers_symlink_targets_and_directories_created_later(tmp_path):
     assert set(_directories(str(tmp_path / "later" / "servers"))) == {tmp_path}
 
 
-def test_delayed_acceptance_of_a_result_is_logged(monkeypatch, tmp_path):
-    async def scenario():
-        harness = Harness(tmp_path, "http http://192.0.2.1/")
-        monkeypatch.setattr(harness.component._discovered, "expire", lambda _: [Log("it names 2 servers")])
-        harness.component._publish()
-        await harness.component.shutdown()
-        assert "it names 2 servers" in harness.daemon.lines
-
-    asyncio.run(scenario())
+async def test_delayed_acceptance_of_a_result_is_logged(monkeypatch, tmp_path):
+    harness = Harness(tmp_path, "http http://192.0.2.1/")
+    monkeypatch.setattr(harness.component._discovered, "expire", lambda _: [Log("it names 2 servers")])
+    harness.component._publish()
+    await harness.component.shutdown()
+    assert "it names 2 servers" in harness.daemon.lines
 
 
-def test_reload_from_static_servers_to_discovery_keeps_the_servers(tmp_path):
-    async def scenario():
-        daemon = FakeDaemon(tmp_path)
-        daemon.configuration = compile_text(CONF.replace("discover %s", "").replace("*", "10.0.0.1"), "a.conf").configuration
-        discovery, new = DiscoveryComponent(daemon), compile_text(CONF % "file /etc/servers", "a.conf").configuration
-        for dry_run in (True, False):
-            (service,) = discovery.augment(new, dry_run=dry_run).virtual_servers
-            assert [(str(server.endpoint), server.weight) for server in service.real_servers] == [("10.0.0.1:80", 1)]
-
-    asyncio.run(scenario())
+async def test_reload_from_static_servers_to_discovery_keeps_the_servers(tmp_path):
+    daemon = FakeDaemon(tmp_path)
+    daemon.configuration = compile_text(CONF.replace("discover %s", "").replace("*", "10.0.0.1"), "a.conf").configuration
+    discovery, new = DiscoveryComponent(daemon), compile_text(CONF % "file /etc/servers", "a.conf").configuration
+    for dry_run in (True, False):
+        (service,) = discovery.augment(new, dry_run=dry_run).virtual_servers
+        assert [(str(server.endpoint), server.weight) for server in service.real_servers] == [("10.0.0.1:80", 1)]
 
 
-def test_command_with_host_names_is_reported_again_after_being_readded(monkeypatch, tmp_path):
+async def test_command_with_host_names_is_reported_again_after_being_readded(monkeypatch, tmp_path):
     async def output_of(*_):
         return b"web.example"
 
@@ -308,24 +279,20 @@ def test_command_with_host_names_is_reported_again_after_being_readded(monkeypat
 
     monkeypatch.setattr(component, "prepare", lambda *_: None)
     monkeypatch.setattr(component, "run_for_output", output_of)
-
-    async def scenario():
-        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)
-        ours, theirs = socket.socketpair()
-        supervisor = AsyncChannel(ours, FromWorker)
-        await supervisor.open()
-        running = asyncio.create_task(DiscoveryWorker({}, {}, AsyncChannel(theirs, ToWorker)).run())
-        harness = Harness(tmp_path, 'command "/bin/true"')
-        monkeypatch.setattr(harness.component, "send", supervisor.send)
-        answers = (message async for message in supervisor.messages() if isinstance(message, SourceResult))
-        async with asyncio.timeout(5):
-            first = await anext(answers)
-            harness.component.augment(compile_text(CONF % "file /etc/servers", "a.conf").configuration)
-            harness.component.augment(harness.configuration)
-            assert await anext(answers) == first
-            supervisor.send(Stop())
-            await running
-        await harness.component.shutdown()
-        supervisor.close()
-
-    asyncio.run(scenario())
+    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)
+    ours, theirs = socket.socketpair()
+    supervisor = AsyncChannel(ours, FromWorker)
+    await supervisor.open()
+    running = asyncio.create_task(DiscoveryWorker({}, {}, AsyncChannel(theirs, ToWorker)).run())
+    harness = Harness(tmp_path, 'command "/bin/true"')
+    monkeypatch.setattr(harness.component, "send", supervisor.send)
+    answers = (message async for message in supervisor.messages() if isinstance(message, SourceResult))
+    async with asyncio.timeout(5):
+        first = await anext(answers)
+        harness.component.augment(compile_text(CONF % "file /etc/servers", "a.conf").configuration)
+        harness.component.augment(harness.configuration)
+        assert await anext(answers) == first
+        supervisor.send(Stop())
+        await running
+    await harness.component.shutdown()
+    supervisor.close()

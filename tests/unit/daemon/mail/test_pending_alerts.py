@@ -8,7 +8,6 @@ import ssl
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable
 from importlib.machinery import ModuleSpec
 from pathlib import Path
 from typing import Any
@@ -29,20 +28,14 @@ from tests.unit.alerts.smtp import Inbox, Log, authenticator, mail_server, serve
 from tests.unit.alerts.test_webhook import Receiver, listening
 from tests.unit.probes.certificates import self_signed
 
+pytestmark = pytest.mark.time_limit(30)
+
 
 @pytest.fixture(autouse=True)
 def short_retries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 0.05)
     monkeypatch.setattr(mail_queue, "MAX_RETRY_S", 0.2)
     monkeypatch.setattr(mailboxes, "RESTART_S", 0.05)
-
-
-def run(test: Callable[[], Awaitable[None]]) -> None:
-    async def bounded() -> None:
-        async with asyncio.timeout(30.0):
-            await test()
-
-    asyncio.run(bounded())
 
 
 def mailbox(directory: Path, server: Endpoint, **mail: object) -> tuple[PendingAlerts, Log]:
@@ -57,23 +50,19 @@ def process_of(box: PendingAlerts) -> int:
     return box._process.pid
 
 
-def test_alerts_arrive_in_order_and_the_idle_process_exits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_alerts_arrive_in_order_and_the_idle_process_exits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mailer, "IDLE_S", 0.1)
-
-    async def test() -> None:
-        inbox = Inbox()
-        async with mail_server(inbox) as server:
-            box, _ = mailbox(tmp_path, server)
-            for subject in "abc":
-                box.send(Alert(subject, "body"))
-            await until(lambda: len(inbox.subjects) == 3 and box._process is None, "three emails, and the exit of the process")
-            assert inbox.subjects == ["[LVS_1] a", "[LVS_1] b", "[LVS_1] c"]
-            assert os.listdir(tmp_path / "mail") == []
-            box.send(Alert("d", "body"))
-            await until(lambda: box.mail_snapshot().delivered == 4, "a fourth, by another process")
-            await box.flush(1.0)
-
-    run(test)
+    inbox = Inbox()
+    async with mail_server(inbox) as server:
+        box, _ = mailbox(tmp_path, server)
+        for subject in "abc":
+            box.send(Alert(subject, "body"))
+        await until(lambda: len(inbox.subjects) == 3 and box._process is None, "three emails, and the exit of the process")
+        assert inbox.subjects == ["[LVS_1] a", "[LVS_1] b", "[LVS_1] c"]
+        assert os.listdir(tmp_path / "mail") == []
+        box.send(Alert("d", "body"))
+        await until(lambda: box.mail_snapshot().delivered == 4, "a fourth, by another process")
+        await box.flush(1.0)
 
 
 async def arrives_and_logs(directory: Path, line: str) -> None:
@@ -87,7 +76,7 @@ async def arrives_and_logs(directory: Path, line: str) -> None:
         await box.flush(1.0)
 
 
-def test_fork_failure_delays_an_alert(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fork_failure_delays_an_alert(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fork, refused = child_process.fork_connected, []
 
     def refuse_once(*how: Any) -> Any:
@@ -98,17 +87,17 @@ def test_fork_failure_delays_an_alert(tmp_path: Path, monkeypatch: pytest.Monkey
 
     monkeypatch.setattr(child_process, "fork_connected", refuse_once)
 
-    run(lambda: arrives_and_logs(tmp_path, "mail process failed to start (Resource temporarily unavailable): retrying in 0.05 s"))
+    await arrives_and_logs(tmp_path, "mail process failed to start (Resource temporarily unavailable): retrying in 0.05 s")
 
 
-def test_alerts_are_sent_with_a_read_only_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_alerts_are_sent_with_a_read_only_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise OSError(30, "Read-only file system")
 
     monkeypatch.setattr(sandbox, "chown_to_role", refuse)
     monkeypatch.setattr(Spool, "_write", lambda *_: False)
 
-    run(lambda: arrives_and_logs(tmp_path, "Read-only file system"))
+    await arrives_and_logs(tmp_path, "Read-only file system")
 
 
 def test_process_changes_to_root_directory_if_the_queue_is_unusable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -120,7 +109,7 @@ def test_process_changes_to_root_directory_if_the_queue_is_unusable(tmp_path: Pa
     assert Path.cwd() == Path("/")
 
 
-def test_process_that_lingers_after_closing_its_channel_does_not_delay_the_stop(
+async def test_process_that_lingers_after_closing_its_channel_does_not_delay_the_stop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def linger(directory: Path, sock: Any) -> None:
@@ -130,159 +119,131 @@ def test_process_that_lingers_after_closing_its_channel_does_not_delay_the_stop(
         sock.close()
         time.sleep(60)  # a thread waits for a name server
 
-    async def test() -> None:
-        box, _ = mailbox(tmp_path, Endpoint("127.0.0.1", 1))
-        monkeypatch.setattr(mailer, "serve", linger)
-        box.send(Alert("a", "body"))
-        async with asyncio.timeout(10):
-            await box.flush(3600.0)
-
-    run(test)
+    box, _ = mailbox(tmp_path, Endpoint("127.0.0.1", 1))
+    monkeypatch.setattr(mailer, "serve", linger)
+    box.send(Alert("a", "body"))
+    async with asyncio.timeout(10):
+        await box.flush(3600.0)
 
 
-def test_alert_is_sent_by_the_replacement_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_alert_is_sent_by_the_replacement_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     serve = mailer.serve
 
     def die(directory: Path, sock: Any) -> None:
         monkeypatch.setattr(mailer, "serve", serve)  # in the child alone
         os.kill(os.getpid(), 9)
 
-    async def test() -> None:
-        inbox = Inbox()
-        async with mail_server(inbox) as server:
-            box, log = mailbox(tmp_path, server)
-            monkeypatch.setattr(mailer, "serve", die)
-            box.send(Alert("a", "body"))
-            monkeypatch.setattr(mailer, "serve", serve)
-            await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
-            assert "was killed by signal 9" in log.text
-            await box.flush(1.0)
-
-    run(test)
+    inbox = Inbox()
+    async with mail_server(inbox) as server:
+        box, log = mailbox(tmp_path, server)
+        monkeypatch.setattr(mailer, "serve", die)
+        box.send(Alert("a", "body"))
+        monkeypatch.setattr(mailer, "serve", serve)
+        await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
+        assert "was killed by signal 9" in log.text
+        await box.flush(1.0)
 
 
 @pytest.mark.parametrize("data", [b"\xff" * 64, b"\0\0\0\1\xc1", b"\0\0\0\2\x93\1"])
-def test_process_that_sends_an_invalid_message_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data: bytes) -> None:
+async def test_process_that_sends_an_invalid_message_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data: bytes
+) -> None:
     serve = mailer.serve
 
     def send_garbage(directory: Path, sock: Any) -> None:
         sock.sendall(data)
         time.sleep(60)
 
-    async def test() -> None:
-        inbox = Inbox()
-        async with mail_server(inbox) as server:
-            box, log = mailbox(tmp_path, server)
-            monkeypatch.setattr(mailer, "serve", send_garbage)
-            box.send(Alert("a", "body"))
-            monkeypatch.setattr(mailer, "serve", serve)
-            await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
-            assert "killed after sending an invalid message" in log.text
-            await box.flush(1.0)
-
-    run(test)
+    inbox = Inbox()
+    async with mail_server(inbox) as server:
+        box, log = mailbox(tmp_path, server)
+        monkeypatch.setattr(mailer, "serve", send_garbage)
+        box.send(Alert("a", "body"))
+        monkeypatch.setattr(mailer, "serve", serve)
+        await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
+        assert "killed after sending an invalid message" in log.text
+        await box.flush(1.0)
 
 
-def test_stop_sends_the_alerts_of_a_dead_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stop_sends_the_alerts_of_a_dead_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     serve = mailer.serve
     monkeypatch.setattr(mailboxes, "RESTART_S", 3600.0)
-
-    async def test() -> None:
-        inbox = Inbox()
-        async with mail_server(inbox) as server:
-            box, _ = mailbox(tmp_path, server)
-            monkeypatch.setattr(mailer, "serve", lambda directory, sock: os.kill(os.getpid(), 9))
-            box.send(Alert("a", "body"))
-            monkeypatch.setattr(mailer, "serve", serve)
-            await until(lambda: box._process is None, "the death of the process")
-            await box.flush(10.0)
-            assert inbox.subjects == ["[LVS_1] a"]
-
-    run(test)
+    inbox = Inbox()
+    async with mail_server(inbox) as server:
+        box, _ = mailbox(tmp_path, server)
+        monkeypatch.setattr(mailer, "serve", lambda directory, sock: os.kill(os.getpid(), 9))
+        box.send(Alert("a", "body"))
+        monkeypatch.setattr(mailer, "serve", serve)
+        await until(lambda: box._process is None, "the death of the process")
+        await box.flush(10.0)
+        assert inbox.subjects == ["[LVS_1] a"]
 
 
-def test_alerts_beyond_the_limit_are_dropped_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_alerts_beyond_the_limit_are_dropped_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mailboxes, "MAX_UNSTORED", 3)
-
-    async def test() -> None:
-        box, log = mailbox(tmp_path, Endpoint("127.0.0.1", 9))
-        monkeypatch.setattr(mailer, "serve", lambda directory, sock: time.sleep(60))
-        for _ in range(10):
-            box.send(Alert("a", "body"))
-        assert (box.mail_snapshot().waiting, box.mail_snapshot().dropped) == (3, 7)
-        assert log.text.count("SMTP alert dropped") == 1
-        await box.flush(0.1)
-
-    run(test)
+    box, log = mailbox(tmp_path, Endpoint("127.0.0.1", 9))
+    monkeypatch.setattr(mailer, "serve", lambda directory, sock: time.sleep(60))
+    for _ in range(10):
+        box.send(Alert("a", "body"))
+    assert (box.mail_snapshot().waiting, box.mail_snapshot().dropped) == (3, 7)
+    assert log.text.count("SMTP alert dropped") == 1
+    await box.flush(0.1)
 
 
-def test_queued_emails_are_sent_after_a_crash_and_after_a_restart(tmp_path: Path) -> None:
-    async def test() -> None:
-        inbox = Inbox()
+async def test_queued_emails_are_sent_after_a_crash_and_after_a_restart(tmp_path: Path) -> None:
+    inbox = Inbox()
+    inbox.answers = ["451 later"] * 3
+    async with mail_server(inbox) as server:
+        box, _ = mailbox(tmp_path, server)
+        box.send(Alert("a", "body"))
+        await until(lambda: box.mail_snapshot().last_error != "", "a rejection")
+        os.kill(process_of(box), 9)
+        await until(lambda: box._process is None, "its exit")
+        inbox.answers.clear()
+        await until(lambda: inbox.subjects == ["[LVS_1] a"], "the mail, by the next process")
         inbox.answers = ["451 later"] * 3
-        async with mail_server(inbox) as server:
-            box, _ = mailbox(tmp_path, server)
-            box.send(Alert("a", "body"))
-            await until(lambda: box.mail_snapshot().last_error != "", "a rejection")
-            os.kill(process_of(box), 9)
-            await until(lambda: box._process is None, "its exit")
-            inbox.answers.clear()
-            await until(lambda: inbox.subjects == ["[LVS_1] a"], "the mail, by the next process")
-            inbox.answers = ["451 later"] * 3
-            box.send(Alert("b", "body"))
-            await box.flush(0.2)
-            inbox.answers.clear()
-            later, _ = mailbox(tmp_path, server)
-            later.recover()
-            await until(lambda: inbox.subjects[1:] == ["[LVS_1] b"], "the email of the previous daemon")
-            await later.flush(1.0)
-
-    run(test)
+        box.send(Alert("b", "body"))
+        await box.flush(0.2)
+        inbox.answers.clear()
+        later, _ = mailbox(tmp_path, server)
+        later.recover()
+        await until(lambda: inbox.subjects[1:] == ["[LVS_1] b"], "the email of the previous daemon")
+        await later.flush(1.0)
 
 
-def test_queue_files_of_the_first_release_are_sent(tmp_path: Path) -> None:
-    async def test() -> None:
-        inbox = Inbox()
-        async with mail_server(inbox) as server:
-            box, _ = mailbox(tmp_path, server)
-            headers = "Date: Mon, 21 Dec 2026 03:13:04 +0000\nSubject: [X] a\nMessage-ID: <1@a>\nContent-Type: text/plain"
-            box._directory.mkdir(exist_ok=True)
-            (box._directory / "000000000001.eml").write_text(f"{headers}\n\nbody\n")
-            box.recover()
-            await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
-            await box.flush(1.0)
-        assert list(tmp_path.rglob("*.eml")) == []
-
-    run(test)
-
-
-def test_no_process_starts_with_an_empty_queue(tmp_path: Path) -> None:
-    async def test() -> None:
-        box, _ = mailbox(tmp_path, Endpoint("127.0.0.1", 9))
+async def test_queue_files_of_the_first_release_are_sent(tmp_path: Path) -> None:
+    inbox = Inbox()
+    async with mail_server(inbox) as server:
+        box, _ = mailbox(tmp_path, server)
+        headers = "Date: Mon, 21 Dec 2026 03:13:04 +0000\nSubject: [X] a\nMessage-ID: <1@a>\nContent-Type: text/plain"
+        box._directory.mkdir(exist_ok=True)
+        (box._directory / "000000000001.eml").write_text(f"{headers}\n\nbody\n")
         box.recover()
-        assert box._process is None
-        await box.flush(0.1)
+        await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
+        await box.flush(1.0)
+    assert list(tmp_path.rglob("*.eml")) == []
 
-    run(test)
+
+async def test_no_process_starts_with_an_empty_queue(tmp_path: Path) -> None:
+    box, _ = mailbox(tmp_path, Endpoint("127.0.0.1", 9))
+    box.recover()
+    assert box._process is None
+    await box.flush(0.1)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root has privileges to give up")
-def test_process_and_queue_belong_to_the_mail_user(tmp_path: Path) -> None:
+async def test_process_and_queue_belong_to_the_mail_user(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
-
-    async def test() -> None:
-        box, _ = mailbox(tmp_path, Endpoint("127.0.0.1", 9))
-        box.send(Alert("a", "body"))
-        await until(lambda: box.mail_snapshot().last_error != "", "a connection that is refused")
-        number, _ = sandbox.identity(ROLE)
-        known = dict(line.split(":\t", 1) for line in Path(f"/proc/{process_of(box)}/status").read_text().splitlines())
-        assert set(known["Uid"].split()) == set(known["Gid"].split()) == {str(number)}
-        assert {known[name] for name in ("Groups", "CapPrm", "CapEff", "CapBnd")} <= {" ", "", "0" * 16}
-        (mail,) = (tmp_path / "mail").iterdir()
-        assert mail.stat().st_uid == number
-        await box.flush(1.0)
-
-    run(test)
+    box, _ = mailbox(tmp_path, Endpoint("127.0.0.1", 9))
+    box.send(Alert("a", "body"))
+    await until(lambda: box.mail_snapshot().last_error != "", "a connection that is refused")
+    number, _ = sandbox.identity(ROLE)
+    known = dict(line.split(":\t", 1) for line in Path(f"/proc/{process_of(box)}/status").read_text().splitlines())
+    assert set(known["Uid"].split()) == set(known["Gid"].split()) == {str(number)}
+    assert {known[name] for name in ("Groups", "CapPrm", "CapEff", "CapBnd")} <= {" ", "", "0" * 16}
+    (mail,) = (tmp_path / "mail").iterdir()
+    assert mail.stat().st_uid == number
+    await box.flush(1.0)
 
 
 def test_nothing_is_imported_inside_the_sandbox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -323,69 +284,61 @@ def _deliver_with_everything(tmp_path: Path, context: ssl.SSLContext) -> None:
             assert inbox.subjects == ["[LVS_1] a"], log.text
             await box.flush(1.0)
 
-    run(test)
+    asyncio.run(asyncio.wait_for(test(), 30))
 
 
-def test_webhook_url_is_read_from_a_private_file(tmp_path: Path) -> None:
-    async def test() -> None:
-        receiver = Receiver()
-        async with listening(receiver) as url:
-            secret = tmp_path / "webhook"
-            secret.write_text(f"{url}\n")
-            secret.chmod(0o600)
-            log = Log()
-            box = PendingAlerts(tmp_path / "mail", log)
-            box.configure(Mail(webhook=f"file:{secret}"), "LVS_1")
-            box.send(Alert("a", "body"))
-            await until(lambda: box.webhook_snapshot().delivered == 1, "the alert")
-            assert (receiver.subjects, box.mail_snapshot()) == (["a"], MailSnapshot())
-            await box.flush(1.0)
-        assert "127.0.0.1" not in log.text
-
-    run(test)
+async def test_webhook_url_is_read_from_a_private_file(tmp_path: Path) -> None:
+    receiver = Receiver()
+    async with listening(receiver) as url:
+        secret = tmp_path / "webhook"
+        secret.write_text(f"{url}\n")
+        secret.chmod(0o600)
+        log = Log()
+        box = PendingAlerts(tmp_path / "mail", log)
+        box.configure(Mail(webhook=f"file:{secret}"), "LVS_1")
+        box.send(Alert("a", "body"))
+        await until(lambda: box.webhook_snapshot().delivered == 1, "the alert")
+        assert (receiver.subjects, box.mail_snapshot()) == (["a"], MailSnapshot())
+        await box.flush(1.0)
+    assert "127.0.0.1" not in log.text
 
 
 @pytest.mark.parametrize(("content", "mode"), [("https://example.com/", 0o644), ("example.com", 0o600), ("", 0o600)])
-def test_alert_waits_until_the_webhook_file_is_valid_and_private(tmp_path: Path, content: str, mode: int) -> None:
-    async def test() -> None:
-        receiver, log, file = Receiver(), Log(), tmp_path / "webhook"
-        async with listening(receiver) as url:
-            file.write_text(content)
-            file.chmod(mode)
-            box = PendingAlerts(tmp_path / "mail", log)
-            box.configure(Mail(webhook=f"file:{file}"), "LVS_1")
-            box.send(Alert("a", "body"))
-            await until(lambda: "Webhook alert not sent" in log.text, "a failure")
-            assert str(file) in log.text
-            file.write_text(url)
-            file.chmod(0o600)
-            await until(lambda: box.webhook_snapshot().delivered == 1, "the alert")
-            await box.flush(1.0)
-        assert receiver.subjects == ["a"]
-
-    run(test)
+async def test_alert_waits_until_the_webhook_file_is_valid_and_private(tmp_path: Path, content: str, mode: int) -> None:
+    receiver, log, file = Receiver(), Log(), tmp_path / "webhook"
+    async with listening(receiver) as url:
+        file.write_text(content)
+        file.chmod(mode)
+        box = PendingAlerts(tmp_path / "mail", log)
+        box.configure(Mail(webhook=f"file:{file}"), "LVS_1")
+        box.send(Alert("a", "body"))
+        await until(lambda: "Webhook alert not sent" in log.text, "a failure")
+        assert str(file) in log.text
+        file.write_text(url)
+        file.chmod(0o600)
+        await until(lambda: box.webhook_snapshot().delivered == 1, "the alert")
+        await box.flush(1.0)
+    assert receiver.subjects == ["a"]
 
 
-def test_alerts_that_no_process_stored_are_sent_once_by_the_next_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_alerts_that_no_process_stored_are_sent_once_by_the_next_daemon(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """An upgrade of Python removes the standard library, without which no mail process starts."""
     saved = tmp_path / mailboxes.SAVED_NAME
-
-    async def test() -> None:
-        inbox = Inbox()
-        async with mail_server(inbox) as server:
-            with monkeypatch.context() as broken:
-                broken.setattr(mailer, "serve", lambda *_: os._exit(1))
-                box, _ = mailbox(tmp_path, server)
-                box.send(Alert("a", "body"))
-                await until(saved.exists, "the file, which a killed daemon would leave too")
-                box.send(Alert("b", "body"))
-                await box.flush(1.0)
-            saved.write_bytes(saved.read_bytes() + b'{"type": "QueueAlert", "subj')
-            box, log = mailbox(tmp_path, server)
-            box.recover()
-            await until(lambda: inbox.subjects == ["[LVS_1] a", "[LVS_1] b"] and not saved.exists(), "both emails")
+    inbox = Inbox()
+    async with mail_server(inbox) as server:
+        with monkeypatch.context() as broken:
+            broken.setattr(mailer, "serve", lambda *_: os._exit(1))
+            box, _ = mailbox(tmp_path, server)
+            box.send(Alert("a", "body"))
+            await until(saved.exists, "the file, which a killed daemon would leave too")
+            box.send(Alert("b", "body"))
             await box.flush(1.0)
-            assert f"{saved}:3: invalid alert" in log.text
-            assert not saved.exists()
-
-    run(test)
+        saved.write_bytes(saved.read_bytes() + b'{"type": "QueueAlert", "subj')
+        box, log = mailbox(tmp_path, server)
+        box.recover()
+        await until(lambda: inbox.subjects == ["[LVS_1] a", "[LVS_1] b"] and not saved.exists(), "both emails")
+        await box.flush(1.0)
+        assert f"{saved}:3: invalid alert" in log.text
+        assert not saved.exists()

@@ -45,19 +45,16 @@ def start_of(component: VrrpComponent) -> Any:
 
 
 @pytest.mark.parametrize("how", ["undone", "master again"])
-def test_planned_failover_persists_until_undone_or_master_again(how: str, tmp_path: Path) -> None:
-    async def work() -> None:
-        component = VrrpComponent(FakeDaemon(tmp_path, FakeTrackers()))
+async def test_planned_failover_persists_until_undone_or_master_again(how: str, tmp_path: Path) -> None:
+    component = VrrpComponent(FakeDaemon(tmp_path, FakeTrackers()))
+    component.handle_message(InstanceChanged("V", "MASTER", 150, text_reason("")))
+    failover = asyncio.create_task(component.fail_over("V", "anna"))
+    await asyncio.sleep(0)
+    component.handle_message(InstanceChanged("V", "BACKUP", 150, text_reason("")))
+    await failover
+    assert start_of(component).handed_over == {"V"}
+    if how == "undone":
+        component.undo_failover("V")
+    else:
         component.handle_message(InstanceChanged("V", "MASTER", 150, text_reason("")))
-        failover = asyncio.create_task(component.fail_over("V", "anna"))
-        await asyncio.sleep(0)
-        component.handle_message(InstanceChanged("V", "BACKUP", 150, text_reason("")))
-        await failover
-        assert start_of(component).handed_over == {"V"}
-        if how == "undone":
-            component.undo_failover("V")
-        else:
-            component.handle_message(InstanceChanged("V", "MASTER", 150, text_reason("")))
-        assert start_of(component).handed_over == set()
-
-    asyncio.run(work())
+    assert start_of(component).handed_over == set()

@@ -44,17 +44,14 @@ def component_with(directory: Path, monkeypatch: pytest.MonkeyPatch, handle: Any
     return component, process
 
 
-def test_concurrent_requests_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_concurrent_requests_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def never(*_: Any) -> None:
         await asyncio.Event().wait()
 
-    async def send_requests() -> list[int]:
-        component, process = component_with(tmp_path, monkeypatch, never)
-        for number in range(MAX_CALLS + 3):
-            component.handle_message(ApiCall(number, schema.Status()))
-        return [each.number for each in process.sent]
-
-    assert asyncio.run(send_requests()) == [MAX_CALLS, MAX_CALLS + 1, MAX_CALLS + 2]
+    component, process = component_with(tmp_path, monkeypatch, never)
+    for number in range(MAX_CALLS + 3):
+        component.handle_message(ApiCall(number, schema.Status()))
+    assert [each.number for each in process.sent] == [MAX_CALLS, MAX_CALLS + 1, MAX_CALLS + 2]
 
 
 def test_request_is_attributed_to_the_web_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -80,19 +80,15 @@ def test_status_0_succeeds_without_a_reason() -> None:
     assert (result.succeeded, result.reason) == (True, "")
 
 
-def test_command_that_exited_during_a_stall_does_not_time_out(tmp_path: Path) -> None:
+async def test_command_that_exited_during_a_stall_does_not_time_out(tmp_path: Path) -> None:
     """Runs several commands, because the loop may detect one exit in time."""
-
-    async def work() -> list[CommandResult]:
-        argvs = [["/bin/sh", "-c", f"mkdir {tmp_path}/$$; exit 3"] for _ in range(8)]
-        running = [asyncio.create_task(run_command(argv, timeout_s=TIMEOUT_S)) for argv in argvs]
-        while len(os.listdir(tmp_path)) < len(running):
-            await asyncio.sleep(0.001)
-        assert wait_until(lambda: not any(alive(int(pid)) for pid in os.listdir(tmp_path)))  # blocks the event loop
-        advance_clock(TIMEOUT_S)
-        return await asyncio.gather(*running)
-
-    assert {result.number for result in asyncio.run(work())} == {3}
+    argvs = [["/bin/sh", "-c", f"mkdir {tmp_path}/$$; exit 3"] for _ in range(8)]
+    running = [asyncio.create_task(run_command(argv, timeout_s=TIMEOUT_S)) for argv in argvs]
+    while len(os.listdir(tmp_path)) < len(running):
+        await asyncio.sleep(0.001)
+    assert wait_until(lambda: not any(alive(int(pid)) for pid in os.listdir(tmp_path)))  # blocks the event loop
+    advance_clock(TIMEOUT_S)
+    assert {result.number for result in await asyncio.gather(*running)} == {3}
 
 
 @pytest.mark.parametrize("status", [1, 2, 255])
@@ -269,7 +265,7 @@ def test_background_children_are_killed_when_output_is_captured(tmp_path: Path) 
     assert wait_until(lambda: not alive(number))
 
 
-def test_semaphore_limits_concurrent_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_semaphore_limits_concurrent_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     starting, peak = [], 0
 
     async def start(*argv: str, real: Callable[..., Any] = asyncio.create_subprocess_exec, **how: Any) -> Any:
@@ -283,12 +279,8 @@ def test_semaphore_limits_concurrent_starts(monkeypatch: pytest.MonkeyPatch) -> 
             starting.pop()
 
     monkeypatch.setattr(asyncio, "create_subprocess_exec", start)
-
-    async def many() -> None:
-        allowed = asyncio.Semaphore(2)
-        await asyncio.gather(*(run_command(["/bin/true"], timeout_s=10.0, starting=allowed) for _ in range(6)))
-
-    asyncio.run(many())
+    allowed = asyncio.Semaphore(2)
+    await asyncio.gather(*(run_command(["/bin/true"], timeout_s=10.0, starting=allowed) for _ in range(6)))
     assert peak == 2
 
 

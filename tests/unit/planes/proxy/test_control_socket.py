@@ -212,39 +212,32 @@ async def answer_with(data: bytes, path: Path) -> asyncio.Server:
     [b"", b"\0", LENGTH.pack(10), LENGTH.pack(MAX_BODY + 1), LENGTH.pack(1) + b"\xc1", LENGTH.pack(2) + b"\x81\xa8"],
     ids=["nothing", "half a length", "no body", "too long", "garbage", "truncated"],
 )
-def test_invalid_reply_raises_plane_error_and_next_call_reconnects(tmp_path: Path, data: bytes) -> None:
-    async def check() -> None:
-        path = tmp_path / "socket"
-        plane = ProxyPlane(str(path))
-        server = await answer_with(data, path)
-        with pytest.raises(PlaneError):
-            await plane.observe()
-        server.close()
-        path.unlink()
-        server = await answer_with(pack(Reply()), path)
-        assert await plane.observe() == []
-        server.close()
-        await plane.close()
-
-    asyncio.run(check())
+async def test_invalid_reply_raises_plane_error_and_next_call_reconnects(tmp_path: Path, data: bytes) -> None:
+    path = tmp_path / "socket"
+    plane = ProxyPlane(str(path))
+    server = await answer_with(data, path)
+    with pytest.raises(PlaneError):
+        await plane.observe()
+    server.close()
+    path.unlink()
+    server = await answer_with(pack(Reply()), path)
+    assert await plane.observe() == []
+    server.close()
+    await plane.close()
 
 
-def test_request_timeout_raises_plane_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_request_timeout_raises_plane_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from relevo.planes.proxy import control_client as client
 
     monkeypatch.setattr(client, "TIMEOUT_S", 0.05)
-
-    async def check() -> None:
-        with socket.socket(socket.AF_UNIX) as listener:
-            listener.bind(str(tmp_path / "socket"))
-            listener.listen()
-            with pytest.raises(PlaneError, match="no response from the proxy data plane: timed out"):
-                await ProxyPlane(str(tmp_path / "socket")).observe()
-
-    asyncio.run(check())
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(tmp_path / "socket"))
+        listener.listen()
+        with pytest.raises(PlaneError, match="no response from the proxy data plane: timed out"):
+            await ProxyPlane(str(tmp_path / "socket")).observe()
 
 
-def test_the_reply_of_a_cancelled_call_is_not_read_by_the_next_one(tmp_path: Path) -> None:
+async def test_the_reply_of_a_cancelled_call_is_not_read_by_the_next_one(tmp_path: Path) -> None:
     entry = ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80)))
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -256,20 +249,17 @@ def test_the_reply_of_a_cancelled_call_is_not_read_by_the_next_one(tmp_path: Pat
             else:
                 writer.write(pack(Reply(error="applied")))
 
-    async def check() -> None:
-        server = await asyncio.start_unix_server(serve, tmp_path / "socket")
-        plane = ProxyPlane(str(tmp_path / "socket"))
-        task = asyncio.create_task(plane.observe())
-        await asyncio.sleep(0.02)
-        task.cancel()
-        await asyncio.wait({task})
-        try:
-            assert (await plane._request(Apply((AddService(entry),)))).error == "applied"
-        finally:
-            await plane.close()
-            server.close()
-
-    asyncio.run(check())
+    server = await asyncio.start_unix_server(serve, tmp_path / "socket")
+    plane = ProxyPlane(str(tmp_path / "socket"))
+    task = asyncio.create_task(plane.observe())
+    await asyncio.sleep(0.02)
+    task.cancel()
+    await asyncio.wait({task})
+    try:
+        assert (await plane._request(Apply((AddService(entry),)))).error == "applied"
+    finally:
+        await plane.close()
+        server.close()
 
 
 CLIENT_COUNT = 30
