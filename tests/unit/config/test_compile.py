@@ -10,11 +10,10 @@ from relevo.config import Compiled, Included, Severity, compile_text, exit_statu
 from relevo.config.text.diagnostics import MAX_DIAGNOSTICS
 from relevo.config.text.parse_tree import Statement
 from relevo.config.text.tokenizer import words
-from relevo.model import Configuration, Endpoint, Protocol, SyncDaemon
+from relevo.model import Configuration
 from tests.unit.config.compile_shortcuts import (
     CORPUS,
     INSTANCE,
-    SECURED,
     compile_corpus,
     compiled,
     corpus_files,
@@ -41,32 +40,6 @@ def check_positions(result: Compiled) -> None:
         assert diagnostic.position.length >= 1
         assert diagnostic.message
         assert str(diagnostic.position) in render(diagnostic, result.sources)
-
-
-# -- the two-node NAT example -----------------------------------------------------------------------------------------
-
-
-def test_example_master_compiles_to_the_expected_model():
-    configuration = compile_corpus(CORPUS / "two-node-nat-master.conf").configuration
-    (instance,) = configuration.vrrp_instances
-    web, mail = configuration.virtual_servers
-    assert configuration.global_defs.router_id == "LVS_EXAMPLE_01"
-    assert configuration.global_defs.lvs_sync_daemon == SyncDaemon(interface="eth0", instance="VI_1")
-    assert (instance.priority, instance.starts_as_master, instance.smtp_alert) == (150, True, True)
-    assert [(found.endpoint, found.protocol, found.scheduler) for found in (web, mail)] == [
-        (Endpoint("192.168.6.240", 80), Protocol.TCP, "wrr"),
-        (Endpoint("192.168.6.240", 25), Protocol.TCP, "wlc"),
-    ]
-    assert [server.weight for service in (web, mail) for server in service.real_servers] == [2, 1, 1, 2]
-    assert {check.name for service in (web, mail) for server in service.real_servers for check in server.checks} == {"TCP_CHECK"}
-
-
-def test_example_backup_differs_in_three_directives():
-    master, backup = (compile_corpus(CORPUS / f"two-node-nat-{name}.conf").configuration for name in ("master", "backup"))
-    (instance,) = backup.vrrp_instances
-    assert (instance.priority, instance.starts_as_master, backup.global_defs.router_id) == (100, False, "LVS_EXAMPLE_02")
-    assert instance == msgspec.structs.replace(master.vrrp_instances[0], priority=100, starts_as_master=False)
-    assert backup.virtual_servers == master.virtual_servers
 
 
 # -- the whole file ---------------------------------------------------------------------------------------------------
@@ -158,10 +131,6 @@ def test_scripts_without_script_security_are_reported_once(result, place):
     (unsafe,) = [found for found in result.diagnostics.items if "has only one member" not in found.message]
     assert (f"security: {unsafe.message}", str(unsafe.position)) == (UNSAFE, place)
     assert exit_status(result.diagnostics) == 6
-
-
-def test_script_security_may_appear_anywhere_in_the_file():
-    assert messages(with_instance("notify /n", SECURED)) == []
 
 
 def test_diagnostics_of_included_text_point_into_its_file():

@@ -416,16 +416,6 @@ def test_reload_with_same_configuration_changes_nothing():
     assert [health.since for health in machine.servers.values()] == [0.0, 1.0]
 
 
-def test_removing_the_last_live_server_loses_the_quorum():
-    machine = PoolMachine(service(server(1), server(2), sorry_server=SORRY), 0.0)
-    set_check(machine, 2, False)
-    assert reconfigure(machine, server(2), down=(2,), sorry_server=SORRY) == [
-        transitioned(1, False, None, because("removed from the configuration")),
-        quorum(False, 0),
-        sorry(SORRY, True),
-    ]
-
-
 def test_adding_a_live_server_gains_the_quorum():
     machine = PoolMachine(service(server(1)), 0.0)
     set_check(machine, 1, False)

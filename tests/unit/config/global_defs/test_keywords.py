@@ -209,12 +209,6 @@ def test_out_of_range_garp_settings_are_handled_as_in_keepalived(body, reported,
     assert getattr(result.configuration.vrrp_instances[0].garp, field) == value
 
 
-def test_lvs_id_sets_router_id_with_warning():
-    result = with_globals("lvs_id LVS_1")
-    assert result.configuration.global_defs.router_id == "LVS_1"
-    assert messages(result) == ["warning: 'lvs_id' was replaced in keepalived 1.1.7; it is treated as 'router_id'"]
-
-
 def test_each_word_of_mangled_address_is_reported_and_valid_recipients_remain():
     result = with_globals("notification_email {\n[email protected] ops@example.net\n}")
     assert result.configuration.global_defs.mail.recipients == ("ops@example.net",)

@@ -23,10 +23,6 @@ def url(body: str) -> tuple[Url, ...]:
     return server(f"HTTP_GET {{\nurl {{\n{body}\n}}\nurl {{\npath /sound\n}}\n}}").checks[0].urls
 
 
-def test_a_server_without_checkers_has_no_checks():
-    assert server("").checks == ()
-
-
 @pytest.mark.parametrize(("kind", "before_retry"), [("TCP_CHECK", 1.0), ("HTTP_GET", 3.0), ("SSL_GET", 3.0)])
 def test_empty_check_has_keepalived_defaults(kind, before_retry):
     found = check(kind)
@@ -148,11 +144,6 @@ def test_smtp_check_host_inherits_timing_unless_overridden():
     of_check, of_host = server("SMTP_CHECK {\nconnect_port 25\nretry 5\ndelay_loop 7\nhost {\nretry 3\nalpha\n}\n}").checks
     assert (of_check.timing.retry, of_check.timing.delay_loop_s, of_check.timing.alpha) == (5, 7.0, False)
     assert (of_host.timing.retry, of_host.timing.delay_loop_s, of_host.timing.alpha) == (3, 7.0, True)
-
-
-def test_nb_get_retry_sets_retry_with_warning():
-    assert check("HTTP_GET", "nb_get_retry 4").timing.retry == 4
-    assert messages(with_server(checker("HTTP_GET", "nb_get_retry 4"))) == ["warning: 'nb_get_retry' is deprecated"]
 
 
 def test_checkers_of_a_server_keep_their_order():

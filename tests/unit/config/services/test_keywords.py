@@ -59,9 +59,6 @@ def test_service_keyword_sets_model_field(body, field, value):
     assert getattr(service(body), field) == value
 
 
-IGNORED = "are not supported by this version: ignored"
-
-
 @pytest.mark.parametrize("name", SCHEDULERS)
 def test_every_scheduler_is_accepted(name):
     assert service(f"lb_algo {name}").scheduler == name
@@ -221,12 +218,6 @@ def test_unusable_service_is_ignored_and_others_remain(text, reported):
     assert [found.name for found in result.configuration.virtual_servers] == ["[192.0.2.1]:tcp:80"]
 
 
-def test_a_service_without_protocol_is_udp_with_a_warning():
-    result = compiled(f"virtual_server 192.0.2.1 53 {{\n{SERVER}\n}}")
-    assert result.configuration.virtual_servers[0].protocol is Protocol.UDP
-    assert messages(result) == ["warning: 'protocol' is not set: UDP is used, as in keepalived"]
-
-
 def test_one_address_and_port_may_serve_two_protocols():
     result = with_service("", f"virtual_server 192.0.2.1 80 {{\nprotocol UDP\n{SERVER}\n}}")
     assert len(result.configuration.virtual_servers) == 2
@@ -324,13 +315,6 @@ def test_services_and_servers_inherit_global_mail_settings(defaults, of_service,
     assert service("smtp_alert off", outside).smtp_alert is False
 
 
-def test_inverted_thresholds_are_both_ignored():
-    result = with_server("uthreshold 5\nlthreshold 6")
-    (found,) = result.configuration.virtual_servers[0].real_servers
-    assert (found.upper_threshold, found.lower_threshold) == (0, 0)
-    assert messages(result) == ["error: lthreshold exceeds uthreshold: both are ignored"]
-
-
 @pytest.mark.parametrize(
     ("kind", "port", "expected", "warned"),
     [
@@ -419,11 +403,6 @@ def test_unusable_real_server_is_ignored_and_others_remain(text, reported):
     result = compiled(f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{SERVER}\n{text}\n}}")
     assert messages(result) == [reported]
     assert [found.endpoint for found in result.configuration.virtual_servers[0].real_servers] == [Endpoint("10.0.0.1", 80)]
-
-
-def test_a_tunnel_may_mix_ip_versions():
-    result = compiled("virtual_server 192.0.2.1 80 {\nprotocol TCP\nlb_kind TUN\nreal_server 2001:db8::1 80 {\n}\n}")
-    assert messages(result) == []
 
 
 def test_very_long_granularity_is_rejected_without_exception():

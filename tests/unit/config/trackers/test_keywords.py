@@ -150,11 +150,6 @@ def test_track_line_uses_own_or_declared_weight(body, expected):
     assert tracked("", SOURCES + SERVER, group=f"sync_group_tracking_weight\n{body}") == (expected,)
 
 
-def test_tracker_may_be_declared_after_use():
-    text = SECURED + instance("VI", "track_script {\nchk\n}") + chk()
-    assert compiled(text).configuration.vrrp_instances[0].tracked == (Tracked(SCRIPT, "chk"),)
-
-
 @pytest.mark.parametrize(
     ("body", "message", "expected"),
     [

@@ -117,6 +117,9 @@ def test_instance_keyword_sets_model_field(body, field, value):
             "2001:DB8::1/64 home mngtmpaddr noprefixroute autojoin home",
             VirtualAddress(address="2001:db8::1", prefix_length=64, options=("home", "mngtmpaddr", "noprefixroute", "autojoin")),
         ),
+        ("10.0.0.1 peer 10.0.0.2", VirtualAddress(address="10.0.0.1", prefix_length=32, peer="10.0.0.2")),
+        ("10.0.0.1/24 peer 10.9.0.2/16", VirtualAddress(address="10.0.0.1", prefix_length=16, peer="10.9.0.2")),
+        ("10.0.0.1 dev eth1 no_track", VirtualAddress(address="10.0.0.1", device="eth1", tracked=False)),
         ("10.0.0.1 noprefixroute", VirtualAddress(address="10.0.0.1", options=("noprefixroute",))),
         ("2001:DB8::1/64", VirtualAddress(address="2001:db8::1", prefix_length=64)),
     ],
@@ -172,6 +175,12 @@ BARE = VirtualAddress(address="10.0.0.1")
             "warning: label 'sixteen-letters0' is too long: Relevo ignores the label, keepalived the whole address",
             BARE,
         ),
+        (
+            "10.0.0.1 track_group G",
+            "note: 'track_group' has no effect: it applies only to static addresses, routes and rules",
+            BARE,
+        ),
+        ("10.0.0.1 metric", "warning: unknown address option 'metric': ignored", BARE),
         ("10.0.0.1 scope near", "error: invalid scope 'near': ignored", BARE),
         ("10.0.0.1 scope 256", "error: invalid scope '256': ignored", BARE),
         ("10.0.0.1 brd +", "warning: a /32 has no broadcast address: the option is ignored", BARE),
@@ -243,19 +252,6 @@ def test_repeated_lists_are_merged():
     assert found.unicast_peers == ("10.0.0.2", "10.0.0.3")
 
 
-@pytest.mark.parametrize(
-    ("line", "peer", "length"), [("10.0.0.1 peer 10.0.0.2", "10.0.0.2", 32), ("10.0.0.1/24 peer 10.9.0.2/16", "10.9.0.2", 16)]
-)
-def test_point_to_point_address_has_peer(line, peer, length):
-    (found,) = instance(f"virtual_ipaddress_excluded {{\n{line}\n}}").excluded_addresses
-    assert found == VirtualAddress(address="10.0.0.1", prefix_length=length, peer=peer)
-
-
-def test_no_track_disables_tracking_of_address_interface():
-    (found,) = instance("virtual_ipaddress_excluded {\n10.0.0.1 dev eth1 no_track\n}").excluded_addresses
-    assert found == VirtualAddress(address="10.0.0.1", device="eth1", tracked=False)
-
-
 def test_unicast_peer_has_ttl_limits():
     found = instance("unicast_peer {\n10.0.0.2 min_ttl 250\n10.0.0.3\n10.0.0.4 min_ttl 9 max_ttl 3\n}")
     assert found.unicast_peers == ("10.0.0.2", "10.0.0.3", "10.0.0.4")
@@ -267,19 +263,6 @@ def test_ttl_limits_are_ignored_with_udp_transport():
     (found,) = result.configuration.vrrp_instances
     assert (found.unicast_peers, found.peer_limits) == (("10.0.0.2",), ())
     assert any("min_ttl and max_ttl have no effect with the UDP transport" in message for message in messages(result))
-
-
-@pytest.mark.parametrize(
-    ("line", "reported"),
-    [
-        ("10.0.0.1 track_group G", "note: 'track_group' has no effect: it applies only to static addresses, routes and rules"),
-        ("10.0.0.1 metric", "warning: unknown address option 'metric': ignored"),
-    ],
-)
-def test_unknown_or_ineffective_option_keeps_address(line, reported):
-    result = with_instance(f"virtual_ipaddress_excluded {{\n{line}\n}}")
-    assert messages(result) == [reported]
-    assert result.configuration.vrrp_instances[0].excluded_addresses == (VirtualAddress(address="10.0.0.1"),)
 
 
 @pytest.mark.parametrize(
