@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
+from tests.processes import alive
 
 VALID = """\
 virtual_server 127.0.9.1 80 {
@@ -88,13 +89,6 @@ def wait_until(condition: Callable[[], bool], limit_s: float = 30.0) -> None:
     while not condition():
         assert time.monotonic() < ends
         time.sleep(0.02)
-
-
-def alive(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
 
 
 CONF = """

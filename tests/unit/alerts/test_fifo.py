@@ -16,6 +16,7 @@ from relevo.alerts import fifo
 from relevo.alerts.fifo import Fifos
 from relevo.model import GlobalDefs, Script
 from relevo.model.process import NotifyFifo, NotifyFifos
+from tests.processes import write_script
 from tests.unit.fake_reporter import FakeReporter
 
 SCRIPT_USER = {"script_user": "root"} if os.geteuid() == 0 else {}
@@ -143,8 +144,7 @@ def test_replaced_reader_gets_no_lines_after_reload(tmp_path: Path) -> None:
 
     def reader(name: str) -> Script:
         script = tmp_path / name
-        script.write_text(f'#!/bin/sh\nexec <"$1"\nwhile read -r line; do echo "$line" >>{script}.lines; done\n')
-        script.chmod(0o755)
+        write_script(script, f'exec <"$1"\nwhile read -r line; do echo "$line" >>{script}.lines; done')
         return Script((str(script),))
 
     def lines(name: str) -> list[str]:
@@ -172,8 +172,7 @@ def test_reload_restarts_unchanged_reader_and_loses_no_line(
     monkeypatch.setattr(fifo, "EXIT_TIMEOUT_S", 0.2)
     table, done, script = tmp_path / "table", tmp_path / "done", tmp_path / "reader"
     loop = f'while read -r line; do echo "$action $line" >>{done}; done <"$1"'
-    script.write_text(f"#!/bin/sh\ntrap '{on_exit}; exit' TERM\naction=$(cat {table})\n{loop}\n")
-    script.chmod(0o755)
+    write_script(script, f"trap '{on_exit}; exit' TERM\naction=$(cat {table})\n{loop}")
     declared = NotifyFifo(path=str(tmp_path / "pipe"), script=Script((str(script),)))
 
     async def work(harness: Harness) -> None:
@@ -194,8 +193,7 @@ def test_reload_restarts_unchanged_reader_and_loses_no_line(
 
 def test_reader_finishes_a_recent_line_before_a_reload_restarts_it(tmp_path: Path) -> None:
     started, done, script = tmp_path / "started", tmp_path / "done", tmp_path / "reader"
-    script.write_text(f'#!/bin/sh\nwhile read -r line; do : >{started}; sleep 0.1; echo "$line" >>{done}; done <"$1"\n')
-    script.chmod(0o755)
+    write_script(script, f'while read -r line; do : >{started}; sleep 0.1; echo "$line" >>{done}; done <"$1"')
     declared = NotifyFifo(path=str(tmp_path / "pipe"), script=Script((str(script),)))
 
     async def work(harness: Harness) -> None:
@@ -239,8 +237,7 @@ def test_fifo_removed_by_reload_is_deleted_at_stop(tmp_path: Path, monkeypatch: 
 
 def test_reader_script_receives_all_lines(tmp_path: Path) -> None:
     path, copy, script = tmp_path / "pipe", tmp_path / "copy", tmp_path / "reader"
-    script.write_text(f'#!/bin/sh\necho "$1" > {copy}\nexec cat "$2" >> {copy}\n')
-    script.chmod(0o755)
+    write_script(script, f'echo "$1" > {copy}\nexec cat "$2" >> {copy}')
 
     async def work(harness: Harness) -> None:
         harness.configure(vrrp=NotifyFifo(path=str(path), script=Script((str(script), "word"))))
@@ -255,8 +252,7 @@ def test_reader_script_receives_all_lines(tmp_path: Path) -> None:
 def test_reader_script_is_restarted_after_exit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fifo, "RESTART_DELAY_S", 0.01)
     path, copy, script = tmp_path / "pipe", tmp_path / "copy", tmp_path / "reader"
-    script.write_text(f'#!/bin/sh\nread line < "$1"\necho "$line" >> {copy}\n')
-    script.chmod(0o755)
+    write_script(script, f'read line < "$1"\necho "$line" >> {copy}')
 
     async def work(harness: Harness) -> None:
         harness.configure(vrrp=NotifyFifo(path=str(path), script=Script((str(script),))))

@@ -6,7 +6,6 @@ import asyncio
 import os
 import signal
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -15,6 +14,7 @@ from relevo.alerts import notify_scripts
 from relevo.alerts.notify_scripts import Notifier
 from relevo.host.processes import run_command
 from relevo.model import GlobalDefs, Script
+from tests.processes import alive, assert_exit, write_script
 from tests.unit.fake_reporter import FakeReporter
 
 SCRIPT_USER = {"script_user": "root"} if os.geteuid() == 0 else {}
@@ -22,10 +22,7 @@ SCRIPT_USER = {"script_user": "root"} if os.geteuid() == 0 else {}
 
 
 def script(directory: Path, name: str, body: str) -> Script:
-    path = directory / name
-    path.write_text(f"#!/bin/sh\n{body}\n")
-    path.chmod(0o755)
-    return Script((str(path),))
+    return Script((write_script(directory / name, body),))
 
 
 def run(*jobs: tuple[Script | None, tuple[str, ...]], limit_s: float = 5.0, **globals_: object) -> tuple[Notifier, list[str]]:
@@ -41,21 +38,6 @@ def run(*jobs: tuple[Script | None, tuple[str, ...]], limit_s: float = 5.0, **gl
         return notifier
 
     return asyncio.run(work()), [line.removeprefix("VI_1 has a failed notify script: ") for line in lines]
-
-
-def alive(pid: int) -> bool:
-    """Whether a process exists and is not a zombie."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] not in "ZX"
-    except OSError:
-        return False
-
-
-def wait_until(check: Callable[[], bool], limit_s: float = 5.0) -> bool:
-    ends = time.monotonic() + limit_s
-    while not check() and time.monotonic() < ends:
-        time.sleep(0.01)
-    return check()
 
 
 def test_scripts_of_one_subject_run_sequentially_in_event_order(tmp_path: Path) -> None:
@@ -141,7 +123,7 @@ def test_timed_out_script_is_killed_with_children_and_next_one_runs(tmp_path: Pa
     assert lines == [f"script {tmp_path}/hanging: timed out after 0.2 s and was killed"]
     assert notifier.failed == 1
     assert out.read_text() == "ran\n"
-    assert wait_until(lambda: not any(alive(int(pid)) for pid in pids.read_text().split()))
+    assert_exit(*map(int, pids.read_text().split()), within_s=5.0)
 
 
 def test_script_that_ignores_sigterm_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -159,12 +141,7 @@ def test_child_that_ignores_sigterm_is_killed_after_script_exits(tmp_path: Path,
     child = script(tmp_path, "child", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
     parent = script(tmp_path, "parent", f"{child.argv[0]} & wait")
     run((parent, ()), script_timeout_s=0.3)
-    number = int(pid.read_text())
-    try:
-        assert wait_until(lambda: not alive(number), 1.0)
-    finally:
-        if alive(number):
-            os.kill(number, signal.SIGKILL)
+    assert_exit(int(pid.read_text()), within_s=1.0)
 
 
 def test_background_process_of_script_keeps_running(tmp_path: Path) -> None:
@@ -188,17 +165,12 @@ def test_flush_timeout_terminates_script(tmp_path: Path) -> None:
     hanging = script(tmp_path, "hanging", f"echo $$ > {pid}; exec sleep 60")
     after = script(tmp_path, "after", "exit 0")
     notifier, lines = run((hanging, ()), (after, ()), limit_s=0.3)
-    number = int(pid.read_text())
     assert notifier.failed == 2
     assert lines == [
         f"script {tmp_path}/hanging: terminated: still running when the daemon stopped",
         f"script {tmp_path}/after: not run: the daemon is stopping",
     ]
-    try:
-        assert wait_until(lambda: not alive(number), 1.0)
-    finally:
-        if alive(number):
-            os.kill(number, signal.SIGKILL)
+    assert_exit(int(pid.read_text()), within_s=1.0)
 
 
 def test_scripts_beyond_the_queue_limit_are_dropped_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

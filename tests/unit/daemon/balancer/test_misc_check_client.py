@@ -17,6 +17,7 @@ from relevo.fsm.check import Failure, Result, Weight
 from relevo.host.processes.run_command import use_pidfd_watcher
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, Script, VirtualServer
 from relevo.model.checks import CheckTiming, MiscCheck
+from tests.processes import write_script
 from tests.unit.fake_reporter import FakeReporter
 
 TIMING = CheckTiming(delay_loop_s=5.0, retry=0, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
@@ -74,13 +75,6 @@ def test_cancelled_check_has_no_result_and_does_not_affect_the_next() -> None:
 # -- the supervisor -------------------------------------------------------------------------------------------------------
 
 
-def script(directory: Path, text: str) -> str:
-    path = directory / "check"
-    path.write_text(f"#!/bin/sh\n{text}\n")
-    path.chmod(0o755)
-    return str(path)
-
-
 def run(configuration: Configuration, *requests: RunCheck | CancelCheck, answers: int = 1) -> tuple[list[CheckEnded], list[str]]:
     """Send these messages to a supervisor, and return its responses and log lines."""
     sent: list[CheckEnded] = []
@@ -107,7 +101,7 @@ def run_request(number: int = 1, check: int = 0) -> RunCheck:
 
 
 def test_exit_status_is_reported(tmp_path: Path) -> None:
-    path = script(tmp_path, "exit $1")
+    path = write_script(tmp_path / "check", "exit $1")
     configuration = file(misc(path, "0"), misc(path, "7"))
     sent, lines = run(configuration, run_request(1, 0), run_request(2, 1), answers=2)
     assert sorted(sent, key=lambda each: each.number) == [CheckEnded(1, 0), CheckEnded(2, 7, "exited with status 7")]
@@ -125,19 +119,19 @@ def test_exit_status_is_reported(tmp_path: Path) -> None:
     ],
 )
 def test_failure_includes_the_last_line_of_output_as_bounded_text(tmp_path: Path, text: str, detail: str) -> None:
-    check, checks = misc(script(tmp_path, text)), MiscChecks(lambda _: None)
+    check, checks = misc(write_script(tmp_path / "check", text)), MiscChecks(lambda _: None)
     checks.start(KEY, check)
     (response,), _ = run(file(check), run_request())
     assert [result.detail for _, result in checks.ended(response)] == [detail]
 
 
 def test_command_is_killed_after_its_timeout(tmp_path: Path) -> None:
-    sent, _ = run(file(misc(script(tmp_path, "sleep 100 & wait"), timeout_s=0.2)), run_request())
+    sent, _ = run(file(misc(write_script(tmp_path / "check", "sleep 100 & wait"), timeout_s=0.2)), run_request())
     assert (sent[0].status, sent[0].reason) == (-1, "timed out after 0.2 s and was killed")
 
 
 def test_command_killed_by_a_signal_fails(tmp_path: Path) -> None:
-    sent, _ = run(file(misc(script(tmp_path, "kill -9 $$"))), run_request())
+    sent, _ = run(file(misc(write_script(tmp_path / "check", "kill -9 $$"))), run_request())
     assert sent == [CheckEnded(1, -1, "killed by signal 9")]
 
 
@@ -152,7 +146,7 @@ def test_unusable_command_is_reported_once_and_does_not_fail_the_check(tmp_path:
 
 def test_only_configured_commands_run(tmp_path: Path) -> None:
     """A compromised balancer can run configured checks, and nothing else."""
-    configuration = file(misc(script(tmp_path, f"touch {tmp_path}/ran")))
+    configuration = file(misc(write_script(tmp_path / "check", f"touch {tmp_path}/ran")))
     requests = [run_request(1, 1), RunCheck(2, "another", str(SERVER), 0), RunCheck(3, KEY[0], f"{tmp_path}/check", 0)]
     sent, _ = run(configuration, *requests, answers=3)
     assert {each.reason for each in sent} == {"the check is no longer configured"}
@@ -160,13 +154,13 @@ def test_only_configured_commands_run(tmp_path: Path) -> None:
 
 
 def test_concurrent_commands_are_limited_to_two_per_check(tmp_path: Path) -> None:
-    configuration = file(misc(script(tmp_path, "sleep 100")))
+    configuration = file(misc(write_script(tmp_path / "check", "sleep 100")))
     sent, _ = run(configuration, *map(run_request, range(1, 21)), answers=18)
     assert {each.reason for each in sent} == {"too many check commands are running"}
 
 
 def test_cancelled_command_is_killed(tmp_path: Path) -> None:
-    path = script(tmp_path, f"echo $$ > {tmp_path}/pid; sleep 100")
+    path = write_script(tmp_path / "check", f"echo $$ > {tmp_path}/pid; sleep 100")
     pid_file = tmp_path / "pid"
 
     async def work() -> list[CheckEnded]:
@@ -193,7 +187,7 @@ def test_check_cancelled_before_its_start_leaves_no_task(tmp_path: Path) -> None
         use_pidfd_watcher()
         sent: list[CheckEnded] = []
         scripts = MiscCommands(sent.append, FakeReporter())
-        scripts.configure(file(misc(script(tmp_path, "exit 0"))))
+        scripts.configure(file(misc(write_script(tmp_path / "check", "exit 0"))))
         for number in range(5):
             scripts.handle(run_request(number))
             scripts.handle(CancelCheck(number))
@@ -211,7 +205,7 @@ def test_check_cancelled_before_its_start_leaves_no_task(tmp_path: Path) -> None
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can run it as another user")
 def test_command_runs_as_its_configured_user(tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
-    check = misc(script(tmp_path, "test $(id -u) = 65534"))
+    check = misc(write_script(tmp_path / "check", "test $(id -u) = 65534"))
     user = Script(check.script.argv, "nobody")
     for directory in tmp_path.parents:
         if directory.stat().st_uid == 0 and directory != Path("/"):

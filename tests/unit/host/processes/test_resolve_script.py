@@ -19,7 +19,8 @@ from relevo.host.processes.resolve_script import (
     start_error,
 )
 from relevo.model import GlobalDefs, Script
-from tests.unit.host.processes.test_run_command import ROOT_ONLY, script
+from tests.processes import write_script
+from tests.unit.host.processes.test_run_command import ROOT_ONLY
 
 
 @ROOT_ONLY
@@ -47,7 +48,7 @@ def test_parent_directories_and_symlink_target_must_be_owned_by_root(tmp_path: P
     inner = tmp_path / "inner"
     inner.mkdir()
     inner.chmod(0o777)
-    safe = script(inner, "safe", "exit 0")
+    safe = write_script(inner / "safe", "exit 0")
     assert security_error(safe, None) == f"{inner} is writable by users other than root"
     inner.chmod(0o755)
     os.chown(safe, 65_534, -1)
@@ -62,7 +63,7 @@ def test_parent_directories_and_symlink_target_must_be_owned_by_root(tmp_path: P
 def test_script_in_sticky_root_directory_is_secure_as_in_keepalived(tmp_path: Path) -> None:
     shared = tmp_path / "shared"
     shared.mkdir()
-    safe = script(shared, "safe", "exit 0")
+    safe = write_script(shared / "safe", "exit 0")
     shared.chmod(0o1777)
     assert security_error(safe, None) == ""
     Path(safe).chmod(0o1777)
@@ -73,7 +74,7 @@ def test_script_in_sticky_root_directory_is_secure_as_in_keepalived(tmp_path: Pa
 
 @ROOT_ONLY
 def test_script_writable_by_non_root_group_is_insecure(tmp_path: Path) -> None:
-    one = script(tmp_path, "one", "exit 0")
+    one = write_script(tmp_path / "one", "exit 0")
     Path(one).chmod(0o775)
     os.chown(one, 0, 65_534)
     assert security_error(one, None) == f"{one} is writable by users other than root"
@@ -83,7 +84,7 @@ def test_script_writable_by_non_root_group_is_insecure(tmp_path: Path) -> None:
 def test_system_binary_and_non_root_script_pass_security_check(tmp_path: Path) -> None:
     assert security_error("/bin/sh", None) == ""
     assert security_error("/bin/sh", Identity(0, 0)) == ""
-    one = script(tmp_path, "one", "exit 0")
+    one = write_script(tmp_path / "one", "exit 0")
     Path(one).chmod(0o777)
     assert security_error(one, Identity(65_534, 65_534)) == ""
 

@@ -24,16 +24,10 @@ from relevo.host.processes.run_command import CommandResult, Outcome, run_comman
 from relevo.model import GlobalDefs, Script
 from relevo.non_utf8 import decode_lossless
 from tests.forked import in_child
+from tests.processes import alive, assert_exit, write_script
 
 TIMEOUT_S = 60.0
 ROOT_ONLY = pytest.mark.skipif(os.geteuid() != 0, reason="not root: commands keep this user")
-
-
-def script(directory: Path, name: str, body: str) -> str:
-    path = directory / name
-    path.write_text(f"#!/bin/sh\n{body}\n")
-    path.chmod(0o755)
-    return str(path)
 
 
 def run(*argv: str, limit_s: float = 10.0, identity: Identity | None = None) -> CommandResult:
@@ -59,21 +53,6 @@ def advance_clock(seconds: float) -> None:
     loop.time = lambda: time.monotonic() + seconds  # type: ignore[method-assign]
 
 
-def alive(pid: int) -> bool:
-    """Whether a process exists and is not a zombie."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] not in "ZX"
-    except OSError:
-        return False
-
-
-def wait_until(check: Callable[[], bool], limit_s: float = 10.0) -> bool:
-    ends = time.monotonic() + limit_s
-    while not check() and time.monotonic() < ends:
-        time.sleep(0.01)
-    return check()
-
-
 def test_status_0_succeeds_without_a_reason() -> None:
     result = run("/bin/sh", "-c", "exit 0")
     assert result == CommandResult(Outcome.EXITED)
@@ -86,7 +65,7 @@ async def test_command_that_exited_during_a_stall_does_not_time_out(tmp_path: Pa
     running = [asyncio.create_task(run_command(argv, timeout_s=TIMEOUT_S)) for argv in argvs]
     while len(os.listdir(tmp_path)) < len(running):
         await asyncio.sleep(0.001)
-    assert wait_until(lambda: not any(alive(int(pid)) for pid in os.listdir(tmp_path)))  # blocks the event loop
+    assert_exit(*map(int, os.listdir(tmp_path)))  # blocks the event loop
     advance_clock(TIMEOUT_S)
     assert {result.number for result in await asyncio.gather(*running)} == {3}
 
@@ -119,7 +98,7 @@ def test_start_failure_has_a_reason(tmp_path: Path) -> None:
 def test_arguments_are_passed_without_shell_expansion(tmp_path: Path) -> None:
     out = tmp_path / "out"
     hostile = ("$(touch pwned)", "; touch pwned", "`touch pwned`", "a b", "", "*", "'\"\\", "| cat", "é\n2", "--help", "&&")
-    assert run(script(tmp_path, "odd; name $(x) &", f"printf '%s\\n' \"$@\" > {out}"), *hostile).succeeded
+    assert run(write_script(tmp_path / "odd; name $(x) &", f"printf '%s\\n' \"$@\" > {out}"), *hostile).succeeded
     assert out.read_text() == "".join(f"{argument}\n" for argument in hostile)
     assert not list(tmp_path.glob("**/pwned"))
     assert not Path("pwned").exists()
@@ -139,7 +118,7 @@ def test_non_utf_8_program_and_arguments_are_preserved(tmp_path: Path) -> None:
 
 def test_stdin_is_empty_and_output_is_discarded(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     out = tmp_path / "out"
-    noisy = script(tmp_path, "noisy", f"cat > {out}; yes | head -c 300000; yes | head -c 300000 >&2; echo done >> {out}")
+    noisy = write_script(tmp_path / "noisy", f"cat > {out}; yes | head -c 300000; yes | head -c 300000 >&2; echo done >> {out}")
     assert run(noisy).succeeded
     assert out.read_text() == "done\n"
     assert capfd.readouterr() == ("", "")
@@ -169,15 +148,17 @@ def test_command_is_a_session_leader(tmp_path: Path) -> None:
 
 def test_timeout_kills_command_and_its_children(tmp_path: Path) -> None:
     pids = tmp_path / "pids"
-    result = run_until_timeout(pids, script(tmp_path, "hanging", f"sleep 60 & echo $! $$ > {pids}; wait"))
+    result = run_until_timeout(pids, write_script(tmp_path / "hanging", f"sleep 60 & echo $! $$ > {pids}; wait"))
     assert result == CommandResult(Outcome.TIMED_OUT, 0, "timed out after 60 s and was killed")
     assert not result.succeeded
-    assert wait_until(lambda: not any(alive(int(pid)) for pid in pids.read_text().split()))
+    assert_exit(*map(int, pids.read_text().split()))
 
 
 def test_command_can_clean_up_on_sigterm(tmp_path: Path) -> None:
     out, ready = tmp_path / "out", tmp_path / "ready"
-    tidy = script(tmp_path, "tidy", f"trap 'echo cleaned > {out}; exit 0' TERM; echo > {ready}; while :; do sleep 0.02; done")
+    tidy = write_script(
+        tmp_path / "tidy", f"trap 'echo cleaned > {out}; exit 0' TERM; echo > {ready}; while :; do sleep 0.02; done"
+    )
     assert run_until_timeout(ready, tidy).outcome is Outcome.TIMED_OUT
     assert out.read_text() == "cleaned\n"
 
@@ -185,7 +166,7 @@ def test_command_can_clean_up_on_sigterm(tmp_path: Path) -> None:
 def test_command_that_ignores_sigterm_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "KILL_AFTER_S", 0.1)
     pid = tmp_path / "pid"
-    stubborn = script(tmp_path, "stubborn", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
+    stubborn = write_script(tmp_path / "stubborn", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
     assert run_until_timeout(pid, stubborn).outcome is Outcome.TIMED_OUT
     assert not alive(int(pid.read_text()))
 
@@ -193,19 +174,14 @@ def test_command_that_ignores_sigterm_is_killed(tmp_path: Path, monkeypatch: pyt
 def test_child_that_ignores_sigterm_is_killed_after_its_parent_exits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "KILL_AFTER_S", 0.1)
     pid = tmp_path / "pid"
-    child = script(tmp_path, "child", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
-    assert run_until_timeout(pid, script(tmp_path, "parent", f"{child} & wait")).outcome is Outcome.TIMED_OUT
-    number = int(pid.read_text())
-    try:
-        assert wait_until(lambda: not alive(number))
-    finally:
-        if alive(number):
-            os.kill(number, signal.SIGKILL)
+    child = write_script(tmp_path / "child", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
+    assert run_until_timeout(pid, write_script(tmp_path / "parent", f"{child} & wait")).outcome is Outcome.TIMED_OUT
+    assert_exit(int(pid.read_text()))
 
 
 def test_background_child_survives_normal_exit(tmp_path: Path) -> None:
     pid = tmp_path / "pid"
-    assert run(script(tmp_path, "starter", f"sleep 30 & echo $! > {pid}")).succeeded
+    assert run(write_script(tmp_path / "starter", f"sleep 30 & echo $! > {pid}")).succeeded
     number = int(pid.read_text())
     assert alive(number)
     os.kill(number, signal.SIGKILL)
@@ -213,7 +189,7 @@ def test_background_child_survives_normal_exit(tmp_path: Path) -> None:
 
 def test_cancellation_kills_the_command(tmp_path: Path) -> None:
     pid = tmp_path / "pid"
-    hanging = script(tmp_path, "hanging", f"echo $$ > {pid}; exec sleep 60")
+    hanging = write_script(tmp_path / "hanging", f"echo $$ > {pid}; exec sleep 60")
 
     async def work() -> None:
         task = asyncio.create_task(run_command((hanging,), timeout_s=60.0))
@@ -224,12 +200,7 @@ def test_cancellation_kills_the_command(tmp_path: Path) -> None:
             await task
 
     asyncio.run(work())
-    number = int(pid.read_text())
-    try:
-        assert wait_until(lambda: not alive(number))
-    finally:
-        if alive(number):
-            os.kill(number, signal.SIGKILL)
+    assert_exit(int(pid.read_text()))
 
 
 @ROOT_ONLY
@@ -260,9 +231,9 @@ def test_command_times_out_without_cap_kill() -> None:
 
 def test_background_children_are_killed_when_output_is_captured(tmp_path: Path) -> None:
     """Otherwise they would accumulate with each run."""
-    command = Command([script(tmp_path, "lister", "sleep 30 > /dev/null & echo $!")], None)
+    command = Command([write_script(tmp_path / "lister", "sleep 30 > /dev/null & echo $!")], None)
     number = int(asyncio.run(run_for_output(command, 10.0)))
-    assert wait_until(lambda: not alive(number))
+    assert_exit(number)
 
 
 async def test_semaphore_limits_concurrent_starts(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -286,7 +257,7 @@ async def test_semaphore_limits_concurrent_starts(monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.parametrize("first", ["", "\n#!/bin/sh\n", "#/bin/bash\n", "!#/bin/bash\n", "\ufeff#!/bin/sh\n", "#!\n"])
 def test_script_without_shebang_is_run_by_the_shell(tmp_path: Path, first: str) -> None:
-    path = Path(script(tmp_path, "check", ""))
+    path = Path(write_script(tmp_path / "check", ""))
     path.write_text(f'{first}test "$1" = "a; b" && exit 7\n')
     assert start_error(Command((str(path),), None)) == ""
     assert run(str(path), "a; b").number == 7
@@ -294,7 +265,7 @@ def test_script_without_shebang_is_run_by_the_shell(tmp_path: Path, first: str) 
 
 @pytest.mark.parametrize("first", ["#!/bin/sh", "\ufeff#!/bin/sh", "true"])
 def test_script_with_crlf_line_endings_is_rejected(tmp_path: Path, first: str) -> None:
-    path = Path(script(tmp_path, "check", ""))
+    path = Path(write_script(tmp_path / "check", ""))
     path.write_bytes(f"{first}\r\nexit 0\r\n".encode())
     assert start_error(Command((str(path),), None)).endswith("has Windows (CRLF) line endings")
 

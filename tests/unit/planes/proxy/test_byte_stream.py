@@ -169,7 +169,7 @@ class Side:
         self.rng = random.Random(2 * scenario.seed + is_client)
         self.outcome = Outcome()
         self.header = b""  # the part of the PROXY header that it has not received yet
-        self.connected = self.closed = self.flooding = self.finished_writing = self.was_reset = False
+        self.connected = self.closed = self.flooding = self.was_reset = False
 
     def configure(self, sock: socket.socket) -> socket.socket:
         """Set the options of a socket before the handshake. An accepted socket inherits them."""
@@ -203,7 +203,6 @@ class Side:
                 yield from self._send(PAYLOAD[start : start + (size or 1)], socket.MSG_OOB if size == URGENT else 0)
             if number == self.behaviour.half_close_in:
                 self.sock.shutdown(socket.SHUT_WR)
-        self.finished_writing = True
         yield from self._close() if self.closes else self._send_to_closing_peer()
 
     def _send(self, data: memoryview, flags: int = 0) -> Task:

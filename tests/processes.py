@@ -1,0 +1,32 @@
+"""Shell scripts for tests, and the state of the processes that they start."""
+
+import os
+import signal
+import time
+from pathlib import Path
+
+
+def write_script(path: Path, body: str) -> str:
+    """Write an executable shell script, and return its path."""
+    path.write_text(f"#!/bin/sh\n{body}\n")
+    path.chmod(0o755)
+    return str(path)
+
+
+def alive(pid: int) -> bool:
+    """Whether a process exists and is not a zombie."""
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] not in "ZX"
+    except OSError:
+        return False
+
+
+def assert_exit(*pids: int, within_s: float = 10.0) -> None:
+    """Assert that the processes exit in time. Kill those that do not, so that a failed test leaves none behind."""
+    ends = time.monotonic() + within_s
+    while any(map(alive, pids)) and time.monotonic() < ends:
+        time.sleep(0.01)
+    survivors = list(filter(alive, pids))
+    for pid in survivors:
+        os.kill(pid, signal.SIGKILL)
+    assert not survivors, f"still running after {within_s:g} s: {survivors}"
