@@ -149,6 +149,12 @@ def test_status_is_kept_across_reload(up, state):
     assert CheckMachine(timing(alpha=True), 0.0, up=up).state is state
 
 
+def test_new_timing_applies_from_the_next_probe():
+    machine = after(PASSED)
+    machine.reconfigure(timing(retry=0), 4.0)
+    assert probe(machine, REFUSED, 4.0) == [CheckStatus(False, because(WHY))]
+
+
 def test_retries_apply_immediately_to_status_kept_across_reload():
     machine = CheckMachine(timing(), 0.0, up=True)
     assert probe(machine, REFUSED, 0.0) == [ProbeFailed(1, because(WHY))]

@@ -490,7 +490,7 @@ def with_max_unavailable(count=4, percent=50, **changes):
 
 def test_max_unavailable_limits_removed_servers():
     machine = with_max_unavailable(sorry_server=SORRY)
-    assert [type(set_check(machine, number, False)[0]) for number in (2, 4)] == [ServerChanged] * 2
+    assert [set_check(machine, n, False) for n in (2, 4)] == [[transitioned(n, False, TCP, "timeout")] for n in (2, 4)]
     assert set_check(machine, 1, False) == [changed(1, False, TCP, because("timeout"))]
     assert set_check(machine, 3, False) == [changed(3, False, TCP, because("timeout"))]
     assert (up(machine), machine.state, machine.uses_sorry) == ([1, 3], State.UP, False)
@@ -591,7 +591,7 @@ def test_slow_start_raises_weight_in_steps():
 
 def test_quorum_uses_full_weight_during_slow_start():
     machine = slow(quorum=200)
-    set_check(machine, 1, False)
+    assert machine.receive(CheckUpdate(at(1), TCP, False), 1.0)[0].text.endswith("from VS [192.0.2.1]:tcp:80")
     assert machine.state is State.DOWN
     set_check(machine, 1, True, now=10.0)
     assert (machine.state, machine.live_weight()) == (State.UP, 200)
