@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 from aiosmtpd.smtp import SMTP
 
-from relevo.alerts import credentials
 from relevo.alerts.alert_texts import Alert, server_alert
 from relevo.alerts.mail_outbox import MailOutbox
 from relevo.alerts.spool import Spool
@@ -36,14 +35,7 @@ from tests.unit.alerts.smtp import (
 )
 from tests.unit.probes.certificates import self_signed
 
-pytestmark = pytest.mark.time_limit(20)
-
-
-@pytest.fixture(autouse=True)
-def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 0.05)
-    monkeypatch.setattr(mail_queue, "MAX_RETRY_S", 0.2)
-    monkeypatch.setattr(credentials, "POLL_INTERVAL_S", 0.02)
+pytestmark = [pytest.mark.time_limit(20), pytest.mark.usefixtures("short_delays")]
 
 
 @pytest.fixture

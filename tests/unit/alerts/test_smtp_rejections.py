@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session
 
-from relevo.alerts import credentials
 from relevo.alerts.mail_outbox import MailOutbox
 from relevo.alerts.spool import Spool
 from relevo.fsm import mail_queue
@@ -20,16 +19,9 @@ from relevo.model import Endpoint
 from tests.unit.alerts.smtp import Inbox, Log, mail_server, no_password, outbox, settings, until
 from tests.unit.alerts.test_outbox import labelled, send
 
-pytestmark = pytest.mark.time_limit(20)
+pytestmark = [pytest.mark.time_limit(20), pytest.mark.usefixtures("short_delays")]
 
 DAY, NIGHT = "day@example.com", "night@example.com"
-
-
-@pytest.fixture(autouse=True)
-def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 0.05)
-    monkeypatch.setattr(mail_queue, "MAX_RETRY_S", 0.2)
-    monkeypatch.setattr(credentials, "POLL_INTERVAL_S", 0.02)
 
 
 class SelectiveInbox(Inbox):

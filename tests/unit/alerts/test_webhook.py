@@ -16,17 +16,10 @@ from relevo.alerts import webhook as webhooks
 from relevo.alerts.alert_texts import Alert
 from relevo.alerts.spool import Spool
 from relevo.alerts.webhook import WebhookOutbox
-from relevo.fsm import mail_queue
 from relevo.model import Mail
 from tests.unit.alerts.smtp import Log, no_password, queue, until
 
-pytestmark = pytest.mark.time_limit(20)
-
-
-@pytest.fixture(autouse=True)
-def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 0.05)
-    monkeypatch.setattr(mail_queue, "MAX_RETRY_S", 0.2)
+pytestmark = [pytest.mark.time_limit(20), pytest.mark.usefixtures("short_delays")]
 
 
 class Receiver:
