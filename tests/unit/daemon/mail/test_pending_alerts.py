@@ -8,6 +8,7 @@ import ssl
 import sys
 import tempfile
 import time
+from functools import partial
 from importlib.machinery import ModuleSpec
 from pathlib import Path
 from typing import Any
@@ -126,42 +127,36 @@ async def test_process_that_lingers_after_closing_its_channel_does_not_delay_the
         await box.flush(3600.0)
 
 
-async def test_alert_is_sent_by_the_replacement_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    serve = mailer.serve
-
-    def die(directory: Path, sock: Any) -> None:
-        monkeypatch.setattr(mailer, "serve", serve)  # in the child alone
-        os.kill(os.getpid(), 9)
-
-    inbox = Inbox()
-    async with mail_server(inbox) as server:
-        box, log = mailbox(tmp_path, server)
-        monkeypatch.setattr(mailer, "serve", die)
-        box.send(Alert("a", "body"))
-        monkeypatch.setattr(mailer, "serve", serve)
-        await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
-        assert "was killed by signal 9" in log.text
-        await box.flush(1.0)
+def die(directory: Path, sock: Any) -> None:
+    os.kill(os.getpid(), 9)
 
 
-@pytest.mark.parametrize("data", [b"\xff" * 64, b"\0\0\0\1\xc1", b"\0\0\0\2\x93\1"])
-async def test_process_that_sends_an_invalid_message_is_replaced(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data: bytes
+def send_garbage(data: bytes, directory: Path, sock: Any) -> None:
+    sock.sendall(data)
+    time.sleep(60)
+
+
+@pytest.mark.parametrize(
+    ("faulty_serve", "logged"),
+    [
+        (die, "was killed by signal 9"),
+        (partial(send_garbage, b"\xff" * 64), "killed after sending an invalid message"),
+        (partial(send_garbage, b"\0\0\0\1\xc1"), "killed after sending an invalid message"),
+        (partial(send_garbage, b"\0\0\0\2\x93\1"), "killed after sending an invalid message"),
+    ],
+)
+async def test_process_that_dies_or_sends_an_invalid_message_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, faulty_serve: Any, logged: str
 ) -> None:
     serve = mailer.serve
-
-    def send_garbage(directory: Path, sock: Any) -> None:
-        sock.sendall(data)
-        time.sleep(60)
-
     inbox = Inbox()
     async with mail_server(inbox) as server:
         box, log = mailbox(tmp_path, server)
-        monkeypatch.setattr(mailer, "serve", send_garbage)
+        monkeypatch.setattr(mailer, "serve", faulty_serve)
         box.send(Alert("a", "body"))
         monkeypatch.setattr(mailer, "serve", serve)
         await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
-        assert "killed after sending an invalid message" in log.text
+        assert logged in log.text
         await box.flush(1.0)
 
 
