@@ -23,6 +23,12 @@ def opened(servers: int = 5) -> Screen:
     return screen
 
 
+def with_servers(*servers) -> Screen:
+    screen = Screen()
+    screen.show(node(service(*servers)))
+    return screen
+
+
 def text(screen: Screen, width: int = WIDTH, height: int = HEIGHT) -> list[str]:
     return ["".join(part for part, _ in line) for line in screen.lines(width, height, NOW)]
 
@@ -110,8 +116,7 @@ def test_sorting_reveals_a_column_that_a_narrow_terminal_omits():
 
 
 def test_narrow_terminal_shows_problems_and_reasons():
-    screen = Screen()
-    screen.show(node(service(server(1), server(2, **DOWN))))
+    screen = with_servers(server(1), server(2, **DOWN))
     lines = ["".join(text for text, _ in line) for line in screen.lines(80, 24, NOW)]
     assert any(line.startswith("WARNING TCP 192.0.2.80:80 is degraded") for line in lines)
     (row,) = [line for line in lines if "10.0.0.2:80 " in line and "DOWN" in line]
@@ -134,16 +139,9 @@ def test_the_help_fits_a_small_terminal_that_is_full_of_problems():
 
 
 def test_cursor_stays_visible_among_two_line_rows():
-    screen = Screen()
-    screen.show(node(service(*(server(number, **DOWN) for number in range(1, 60)))))
+    screen = with_servers(*(server(number, **DOWN) for number in range(1, 60)))
     for _ in range(60):
         assert any(line and line[0][1] is Style.CURSOR for line in press(screen, "down").lines(79, 24, NOW))
-
-
-def with_servers(*servers) -> Screen:
-    screen = Screen()
-    screen.show(node(service(*servers)))
-    return screen
 
 
 def test_drain_prompts_with_the_remaining_capacity():
@@ -184,16 +182,14 @@ def test_undo_clears_a_drain():
 
 
 def test_drain_user_and_reason_are_shown():
-    screen = Screen()
     drained = server(1, order="drain", ordered_by="anna", ordered_at=NOW - 720, order_reason="disk swap", weight=0)
-    screen.show(node(service(drained, server(2))))
+    screen = with_servers(drained, server(2))
     assert any(line.rstrip().endswith("drained by anna, 12 min 0 s ago: disk swap") for line in text(screen))
 
 
 def test_double_width_characters_do_not_overflow_the_terminal():
-    screen = Screen()
     drained = server(1, order="drain", ordered_by="anna", ordered_at=NOW, order_reason="磁盘更换" * 50)
-    screen.show(node(service(drained, server(2))))
+    screen = with_servers(drained, server(2))
     shown = text(screen, 100, 24) + text(press(screen, "/", *"磁盘更换" * 50), 100, 24)
     wide = [line for line in shown if "磁" in line]
     assert len(wide) == 3

@@ -94,6 +94,17 @@ def configuration_of(*services, **changes):
     return Configuration(virtual_servers=services, **changes)
 
 
+def configure(balancer, *services, now=0.0, **changes):
+    balancer.receive(UseConfiguration(configuration_of(*services, **changes)), now)
+
+
+def configured(*services, **changes):
+    """Return a balancer that started with these services at 0 s, and whose random delays are 0."""
+    balancer = Balancer(lambda: 0.0)
+    configure(balancer, *services, **changes)
+    return balancer
+
+
 class Scenario:
     """A balancer on a virtual clock, and servers that go up and down."""
 
@@ -167,7 +178,7 @@ def test_second_failing_check_is_an_event_without_a_transition():
 
 def test_first_checks_are_spread_by_the_warm_up():
     balancer = Balancer(lambda: 0.5)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1, tcp(1, warmup_s=4.0))))), 0.0)
+    configure(balancer, service(server(1, tcp(1, warmup_s=4.0))))
     assert balancer.deadline() == 3.0
     assert balancer.expire(2.9) == []
     [probe] = balancer.expire(3.0)
@@ -180,14 +191,13 @@ def test_checks_due_in_the_same_slot_start_together(delay_loop_s, together_at):
     draws = iter((0.001, 0.002, 0.004))
     balancer = Balancer(lambda: next(draws))
     servers = (server(number, tcp(number, delay_loop_s=delay_loop_s, warmup_s=1.0)) for number in (1, 2, 3))
-    balancer.receive(UseConfiguration(configuration_of(service(*servers))), 0.0)
+    configure(balancer, service(*servers))
     assert balancer.deadline() == together_at
     assert len(balancer.expire(together_at)) == 3
 
 
 def test_the_result_of_a_cancelled_probe_is_ignored():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
+    balancer = configured(service(server(1)))
     [probe] = balancer.expire(1.0)
     assert balancer.receive(ProbeFinished(("gone", at(9), ("TCP_CHECK", 0)), Result()), 1.0) == []
     balancer.receive(ProbeFinished(probe.key, Result()), 1.1)
@@ -210,13 +220,12 @@ def test_edited_checks_skip_the_warm_up_and_are_staggered():
     balancer, slow = Balancer(lambda: 0.9), {"delay_loop_s": 60.0, "warmup_s": 60.0}
     for retry in (1, 2):
         servers = [server(number, tcp(number, retry=retry, **slow)) for number in range(1, 101)]
-        balancer.receive(UseConfiguration(configuration_of(service(*servers))), 0.0)
+        configure(balancer, service(*servers))
     assert [len(probes(balancer, now)) for now in (1.0, 1.1)] == [1, 99]
 
 
 def test_probe_with_old_settings_is_cancelled():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
+    balancer = configured(service(server(1)))
     [probe] = balancer.expire(1.0)
     assert CancelProbe(probe.key) in balancer.receive(
         UseConfiguration(configuration_of(service(server(1, tcp(1, retry=3))))), 1.05
@@ -228,22 +237,20 @@ def test_probe_with_old_settings_is_cancelled():
 def test_repeated_reloads_do_not_postpone_a_check():
     balancer = Balancer(lambda: 0.0)
     for tenth in range(8):
-        balancer.receive(UseConfiguration(configuration_of(service(server(1, tcp(1, retry=tenth % 2))))), tenth / 10)
+        configure(balancer, service(server(1, tcp(1, retry=tenth % 2))), now=tenth / 10)
     assert balancer.deadline() == 1.0
 
 
 def test_removed_check_leaves_no_deadline():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
-    balancer.receive(UseConfiguration(configuration_of()), 0.5)
+    balancer = configured(service(server(1)))
+    configure(balancer, now=0.5)
     assert balancer.deadline() is None
 
 
 def test_dry_run_does_not_affect_the_check_schedule():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
+    balancer = configured(service(server(1)))
     clone = balancer.copy()
-    clone.receive(UseConfiguration(configuration_of()), 0.5)
+    configure(clone, now=0.5)
     assert clone.deadline() is None
     assert balancer.deadline() == 1.0
 
@@ -356,13 +363,12 @@ OTHER = VirtualServer(endpoint=Endpoint("192.0.2.9", 80), protocol=Protocol.TCP)
 
 
 def test_shared_table_keeps_foreign_services_and_removes_owned_ones():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
+    balancer = configured(service(server(1)))
     observed = [state(OTHER), state()]
     assert balancer.table.operations(observed, shared=True) == [
         AddServer(observed[1].service.key, balancer.table.desired()[0].servers[0])
     ]
-    balancer.receive(UseConfiguration(configuration_of()), 1.0)
+    configure(balancer, now=1.0)
     assert balancer.table.operations(observed, shared=True) == [DeleteService(observed[1].service.key)]
     assert balancer.table.removals(observed, shared=True) == [DeleteService(observed[1].service.key)]
 
@@ -370,7 +376,7 @@ def test_shared_table_keeps_foreign_services_and_removes_owned_ones():
 def test_restarted_balancer_removes_services_dropped_by_a_reload():
     balancer = Balancer(lambda: 0.0)
     balancer.table.adopt(frozenset(service().keys))
-    balancer.receive(UseConfiguration(configuration_of(global_defs=GlobalDefs(lvs_flush=True))), 0.0)
+    configure(balancer, global_defs=GlobalDefs(lvs_flush=True))
     assert balancer.table.operations([state(OTHER), state()], shared=True) == [DeleteService(service().keys[0])]
 
 
@@ -421,18 +427,15 @@ def test_results_omit_unproven_checks_and_those_that_are_up_by_default():
 
 
 def test_lvs_flush_removes_foreign_services_at_startup_or_shutdown():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(global_defs=GlobalDefs(lvs_flush=True))), 0.0)
+    balancer = configured(global_defs=GlobalDefs(lvs_flush=True))
     assert balancer.table.operations([state(OTHER)], shared=True) == [DeleteService(OTHER)]
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(global_defs=GlobalDefs(lvs_flush_on_stop=True))), 0.0)
+    balancer = configured(global_defs=GlobalDefs(lvs_flush_on_stop=True))
     assert balancer.table.operations([state(OTHER)], shared=True) == []
     assert balancer.table.removals([state(OTHER)], shared=True) == [DeleteService(OTHER)]
 
 
 def test_manual_services_in_a_private_table_are_kept():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of()), 0.0)
+    balancer = configured()
     balancer.table.manual.record(AddService(ServiceEntry(key=OTHER)), "")
     assert balancer.table.operations([state(OTHER), state()], shared=False) == [DeleteService(service().keys[0])]
 
@@ -442,9 +445,9 @@ def test_manual_service_is_owned_once_it_is_configured(only_planned):
     balancer = Balancer(lambda: 0.0)
     balancer.table.manual.record(AddService(state().service), "")
     declaring = balancer.copy() if only_planned else balancer
-    declaring.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
+    configure(declaring, service(server(1)))
     declaring.table.operations([state()], shared=False)
-    balancer.receive(UseConfiguration(configuration_of()), 1.0)
+    configure(balancer, now=1.0)
     assert balancer.table.operations([state()], shared=False) == ([] if only_planned else [DeleteService(service().keys[0])])
 
 
@@ -478,19 +481,16 @@ def test_data_plane_failure_and_recovery_are_logged_once():
 def test_settings_are_applied_only_when_they_change():
     balancer = Balancer(lambda: 0.0)
     sysctl = Sysctl("sloppy_tcp", (1,))
-    balancer.receive(
-        UseConfiguration(configuration_of(global_defs=GlobalDefs(lvs_timeouts=PlaneTimeouts(tcp_s=100), lvs_sysctls=(sysctl,)))),
-        0.0,
-    )
+    configure(balancer, global_defs=GlobalDefs(lvs_timeouts=PlaneTimeouts(tcp_s=100), lvs_sysctls=(sysctl,)))
     assert balancer.table.pending_timeouts(PlaneTimeouts(900, 120, 300)) is None, "the data plane was created with these timeouts"
     assert balancer.table.pending_sysctls() == (sysctl, EXPIRE_QUIESCENT)
     assert balancer.table.pending_sysctls() is None
-    balancer.receive(UseConfiguration(configuration_of()), 1.0)
+    configure(balancer, now=1.0)
     assert balancer.table.pending_timeouts(PlaneTimeouts(900, 120, 300)) == PlaneTimeouts(tcp_s=900)
     assert balancer.table.pending_timeouts(PlaneTimeouts(900, 120, 300)) is None
     assert balancer.table.pending_sysctls() == (EXPIRE_QUIESCENT,)
     kept = Sysctl(EXPIRE_QUIESCENT.name, (0,))
-    balancer.receive(UseConfiguration(configuration_of(global_defs=GlobalDefs(lvs_sysctls=(kept,)))), 2.0)
+    configure(balancer, now=2.0, global_defs=GlobalDefs(lvs_sysctls=(kept,)))
     assert balancer.table.pending_sysctls() == (kept,), "a configured value overrides the default"
 
 
@@ -499,7 +499,7 @@ def test_connection_sync_role_follows_the_instance():
     sync = GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1", instance="V"), lvs_sysctls=(Sysctl("sync_ports", (4,)),))
     balancer = Balancer(lambda: 0.0)
     assert balancer.table.sync_task() is None
-    balancer.receive(UseConfiguration(configuration_of(global_defs=sync, vrrp_instances=(instance,))), 0.0)
+    configure(balancer, global_defs=sync, vrrp_instances=(instance,))
     task = balancer.table.sync_task()
     assert (task.roles, task.sync_id, task.ports) == ({SyncRole.BACKUP}, 51, 4)
     assert balancer.receive(MasterInstances(frozenset({"V"})), 0.0) == [ReconcileTable()]
@@ -507,7 +507,7 @@ def test_connection_sync_role_follows_the_instance():
     assert balancer.table.sync_task().roles == {SyncRole.MASTER}
     assert balancer.configuration.virtual_addresses() == {"192.0.2.1"}
     both = GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1", sync_id=7))
-    balancer.receive(UseConfiguration(configuration_of(global_defs=both)), 1.0)
+    configure(balancer, now=1.0, global_defs=both)
     assert (balancer.table.sync_task().roles, balancer.table.sync_task().sync_id) == (set(SyncRole), 7)
 
 
@@ -670,15 +670,11 @@ def test_a_server_is_up_while_its_bfd_session_is(alpha, weight):
 def test_file_check_value_survives_reloads():
     scenario = WeightScenario(tcp(1))
     scenario.read("f", 5)
-    scenario.balancer.receive(
-        UseConfiguration(configuration_of(service(server(1, tcp(1), FileCheck(track_file="f"), weight=10)))), 1.0
-    )
+    configure(scenario.balancer, service(server(1, tcp(1), FileCheck(track_file="f"), weight=10)), now=1.0)
     assert scenario.weight() == 15
-    scenario.balancer.receive(
-        UseConfiguration(configuration_of(service(server(1, tcp(1), FileCheck(track_file="f"), weight=20)))), 2.0
-    )
+    configure(scenario.balancer, service(server(1, tcp(1), FileCheck(track_file="f"), weight=20)), now=2.0)
     assert scenario.weight() == 25
-    scenario.balancer.receive(UseConfiguration(configuration_of(service(server(1, tcp(1), weight=20)))), 3.0)
+    configure(scenario.balancer, service(server(1, tcp(1), weight=20)), now=3.0)
     assert scenario.weight() == 20
     scenario.read("f", 9)
     assert scenario.weight() == 20
@@ -716,8 +712,7 @@ def service_on_port(port, *servers, **changes):
 
 def balancer_with_result(result, *services):
     """Return a balancer that has run one probe after a second and received this result."""
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(*services)), 0.0)
+    balancer = configured(*services)
     (first,) = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
     balancer.receive(ProbeFinished(first.key, result), 1.0)
     return balancer
@@ -728,10 +723,7 @@ def probes(balancer, now):
 
 
 def test_identical_checks_of_a_hundred_services_share_one_probe():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(
-        UseConfiguration(configuration_of(*(service_on_port(port, server(1), server(2)) for port in range(1, 101)))), 0.0
-    )
+    balancer = configured(*(service_on_port(port, server(1), server(2)) for port in range(1, 101)))
     started = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
     assert [effect.key[1] for effect in started] == [at(1), at(2)]
     assert balancer.expire(1.0) == []
@@ -743,28 +735,18 @@ def test_identical_checks_of_a_hundred_services_share_one_probe():
 
 
 def test_different_checks_of_one_server_are_probed_separately():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(
-        UseConfiguration(
-            configuration_of(
-                service_on_port(1, server(1)),
-                service_on_port(2, server(1, tcp(1, retry=3))),
-                service_on_port(3, server(1, http(1))),
-            )
-        ),
-        0.0,
+    balancer = configured(
+        service_on_port(1, server(1)), service_on_port(2, server(1, tcp(1, retry=3))), service_on_port(3, server(1, http(1)))
     )
     assert len(probes(balancer, 1.0)) == 3
 
 
 def test_follower_takes_over_when_the_leader_is_removed():
     balancer = balancer_with_result(Result(), service_on_port(1, server(1)), service_on_port(2, server(1)))
-    balancer.receive(UseConfiguration(configuration_of(service_on_port(2, server(1)))), 2.0)
+    configure(balancer, service_on_port(2, server(1)), now=2.0)
     assert probes(balancer, 5.9) == []
     assert probes(balancer, 6.0) == ["[192.0.2.1]:tcp:2"]
-    balancer.receive(
-        UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))), 6.1
-    )  # while it runs
+    configure(balancer, service_on_port(1, server(1)), service_on_port(2, server(1)), now=6.1)  # while it runs
     assert probes(balancer, 7.1) == []
     balancer.receive(ProbeFinished(("[192.0.2.1]:tcp:2", at(1), ("TCP_CHECK", 0)), Result()), 7.2)
     assert probes(balancer, 12.2) == ["[192.0.2.1]:tcp:2"]
@@ -772,13 +754,13 @@ def test_follower_takes_over_when_the_leader_is_removed():
 
 def test_new_service_starts_with_the_result_of_an_identical_check():
     balancer = balancer_with_result(Result(Failure.REFUSED), service_on_port(1, server(1)))
-    balancer.receive(UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))), 2.0)
+    configure(balancer, service_on_port(1, server(1)), service_on_port(2, server(1)), now=2.0)
     assert [desired.servers for desired in balancer.table.desired()] == [(), ()]
 
 
 def test_a_failure_counts_once_for_each_of_two_equal_checks():
     balancer = balancer_with_result(Result(), service_on_port(1, server(1)))
-    balancer.receive(UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))), 2.0)
+    configure(balancer, service_on_port(1, server(1)), service_on_port(2, server(1)), now=2.0)
     for now, up in ((6.0, [1, 1]), (7.0, [0, 0])):  # one retry
         (probe,) = [effect for effect in balancer.expire(now) if isinstance(effect, StartProbe)]
         balancer.receive(ProbeFinished(probe.key, Result(Failure.REFUSED)), now)
@@ -786,32 +768,26 @@ def test_a_failure_counts_once_for_each_of_two_equal_checks():
 
 
 def test_new_check_keeps_server_status_and_advances_the_leader():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(
-        UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1, http(1))))), 0.0
-    )
+    balancer = configured(service_on_port(1, server(1)), service_on_port(2, server(1, http(1))))
     for effect in balancer.expire(1.0):
         failed = effect.key[0] == "[192.0.2.1]:tcp:1"
         balancer.receive(ProbeFinished(effect.key, Result(Failure.REFUSED if failed else None)), 1.0)
-    balancer.receive(UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))), 2.0)
+    configure(balancer, service_on_port(1, server(1)), service_on_port(2, server(1)), now=2.0)
     assert [len(desired.servers) for desired in balancer.table.desired()] == [0, 1]
     assert probes(balancer, 3.0) == ["[192.0.2.1]:tcp:1"]
 
 
 def test_follower_passes_its_result_to_a_new_check():
     balancer = balancer_with_result(Result(Failure.REFUSED), service_on_port(1, server(1)), service_on_port(2, server(1)))
-    balancer.receive(UseConfiguration(configuration_of(service_on_port(2, server(1)), service_on_port(3, server(1)))), 2.0)
+    configure(balancer, service_on_port(2, server(1)), service_on_port(3, server(1)), now=2.0)
     assert [desired.servers for desired in balancer.table.desired()] == [(), ()]
 
 
 def test_new_service_does_not_copy_the_result_of_an_edited_check():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(
-        UseConfiguration(configuration_of(service_on_port(1, server(1, tcp(2))), service_on_port(2, server(1)))), 0.0
-    )
+    balancer = configured(service_on_port(1, server(1, tcp(2))), service_on_port(2, server(1)))
     for effect in [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]:
         balancer.receive(ProbeFinished(effect.key, Result(Failure.REFUSED if "tcp:2" in effect.key[0] else None)), 1.0)
-    balancer.receive(UseConfiguration(configuration_of(*(service_on_port(port, server(1)) for port in (1, 2, 3)))), 2.0)
+    configure(balancer, *(service_on_port(port, server(1)) for port in (1, 2, 3)), now=2.0)
     assert [len(desired.servers) for desired in balancer.table.desired()] == [1, 0, 0]
 
 
@@ -821,12 +797,7 @@ def test_edited_check_leaves_and_rejoins_its_group():
     balancer.receive(UseConfiguration(both), 0.0)
     (first,) = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
     balancer.receive(ProbeFinished(first.key, Result()), 1.0)
-    balancer.receive(
-        UseConfiguration(
-            configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1, tcp(1, delay_loop_s=7.0))))
-        ),
-        2.0,
-    )
+    configure(balancer, service_on_port(1, server(1)), service_on_port(2, server(1, tcp(1, delay_loop_s=7.0))), now=2.0)
     assert probes(balancer, 3.0) == ["[192.0.2.1]:tcp:2"]  # an edited check is probed soon
     balancer.receive(ProbeFinished(("[192.0.2.1]:tcp:2", at(1), ("TCP_CHECK", 0)), Result()), 3.0)
     assert probes(balancer, 6.0) == ["[192.0.2.1]:tcp:1"]
@@ -838,8 +809,8 @@ def test_edited_check_leaves_and_rejoins_its_group():
 def test_check_added_during_a_probe_runs_after_the_leader_is_removed():
     balancer = balancer_with_result(Result(), service_on_port(1, server(1)))
     assert probes(balancer, 6.0) == ["[192.0.2.1]:tcp:1"]
-    balancer.receive(UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))), 6.1)
-    balancer.receive(UseConfiguration(configuration_of(service_on_port(2, server(1)))), 6.2)
+    configure(balancer, service_on_port(1, server(1)), service_on_port(2, server(1)), now=6.1)
+    configure(balancer, service_on_port(2, server(1)), now=6.2)
     assert probes(balancer, 100.0) == ["[192.0.2.1]:tcp:2"]
 
 
@@ -849,17 +820,10 @@ def test_result_for_another_port_is_not_shared():
     balancer = Balancer(lambda: next(draws))
     slow = tcp(1, warmup_s=4.0)
     other = TcpCheck(timing=slow.timing, connect=Endpoint(at(1).address, 8080), connect_timeout_s=1.0)
-    balancer.receive(
-        UseConfiguration(configuration_of(service_on_port(1, server(1, other)), service_on_port(2, server(1, slow)))), 0.0
-    )
+    configure(balancer, service_on_port(1, server(1, other)), service_on_port(2, server(1, slow)))
     (first,) = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
     balancer.receive(ProbeFinished(first.key, Result(Failure.REFUSED)), 1.0)
-    balancer.receive(
-        UseConfiguration(
-            configuration_of(service_on_port(1, server(1, slow)), service_on_port(2, server(1, slow), hysteresis=1))
-        ),
-        1.5,
-    )
+    configure(balancer, service_on_port(1, server(1, slow)), service_on_port(2, server(1, slow), hysteresis=1), now=1.5)
     assert [len(desired.servers) for desired in balancer.table.desired()] == [0, 1]
 
 
@@ -944,8 +908,7 @@ def apply_overrides(balancer, *orders):
 
 
 def test_override_wins_over_checks_and_configuration_until_ready():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1, weight=5), server(2)))), 0.0)
+    balancer = configured(service(server(1, weight=5), server(2)))
     assert apply_overrides(balancer, override(ServerMode.DRAIN)) == weight_change_lines(5, 0)
     assert weights(balancer) == {at(1): 0, at(2): 1}
     assert apply_overrides(balancer, override(ServerMode.DRAIN)) == []
@@ -957,8 +920,7 @@ def test_override_wins_over_checks_and_configuration_until_ready():
 
 
 def test_override_author_and_reason_appear_in_log_and_event():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1), server(2)))), 0.0)
+    balancer = configured(service(server(1), server(2)))
     given = msgspec.structs.replace(override(ServerMode.MAINT), by="anna", reason="disk swap")
     line, changed, *_ = balancer.receive(UseOverrides([given]), 1.0)
     assert line.text == f"Removing service [10.0.0.1]:tcp:80 from VS {NAME} (maint by anna: disk swap)"
@@ -966,8 +928,7 @@ def test_override_author_and_reason_appear_in_log_and_event():
 
 
 def test_server_in_maintenance_is_still_checked():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1), server(2)))), 0.0)
+    balancer = configured(service(server(1), server(2)))
     balancer.receive(UseOverrides([override(ServerMode.MAINT)]), 0.0)
     list(balancer.expire(1.0))
     (line, *_) = balancer.receive(ProbeFinished((NAME, at(1), ("TCP_CHECK", 0)), Result(Failure.REFUSED)), 1.0)
@@ -977,14 +938,13 @@ def test_server_in_maintenance_is_still_checked():
 
 
 def test_override_survives_reloads_and_balancer_restarts():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1), server(2)))), 0.0)
+    balancer = configured(service(server(1), server(2)))
     balancer.receive(UseOverrides([override(ServerMode.DRAIN)]), 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1, weight=7), server(2), quorum=1))), 1.0)
+    configure(balancer, service(server(1, weight=7), server(2), quorum=1), now=1.0)
     assert weights(balancer) == {at(1): 0, at(2): 1}
     again = Balancer(lambda: 0.0)
     again.receive(UseOverrides((override(ServerMode.DRAIN), override(ServerMode.MAINT, number=9))), 0.0)
-    again.receive(UseConfiguration(configuration_of(service(server(1), server(2)))), 0.0)
+    configure(again, service(server(1), server(2)))
     assert weights(again) == {at(1): 0, at(2): 1}
 
 
@@ -998,16 +958,14 @@ def test_startup_with_overrides_reports_quorum_once():
 
 
 def test_new_check_in_maintenance_starts_with_the_server_status():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1), server(2)))), 0.0)
+    balancer = configured(service(server(1), server(2)))
     balancer.receive(UseOverrides([override(ServerMode.MAINT)]), 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1, tcp(1), http(1)), server(2)))), 1.0)
+    configure(balancer, service(server(1, tcp(1), http(1)), server(2)), now=1.0)
     assert apply_overrides(balancer) == [f"Adding service [10.0.0.1]:tcp:80 to VS {NAME} (ready)"]
 
 
 def test_last_server_drains_while_the_sorry_server_is_active():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1), sorry_server=at(9)))), 0.0)
+    balancer = configured(service(server(1), sorry_server=at(9)))
     balancer.receive(UseOverrides([override(ServerMode.DRAIN)]), 0.0)
     assert weights(balancer) == {at(1): 0, at(9): 1}
 
@@ -1015,7 +973,7 @@ def test_last_server_drains_while_the_sorry_server_is_active():
 def test_check_lateness_is_the_99th_percentile():
     balancer = Balancer(lambda: 0.0)
     assert balancer.services.checks.lateness_s == 0.0
-    balancer.receive(UseConfiguration(configuration_of(*(service_on_port(port, server(port)) for port in range(1, 200)))), 0.0)
+    configure(balancer, *(service_on_port(port, server(port)) for port in range(1, 200)))
     list(balancer.expire(1.25))
     assert balancer.services.checks.lateness_s == pytest.approx(0.25)
 
@@ -1078,8 +1036,7 @@ def test_a_service_can_wait_for_the_first_result_of_every_check():
 
 
 def test_waiting_service_keeps_its_table_entry_from_the_previous_run():
-    balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(configuration_of(service(server(1), wait_for_checks=True))), 0.0)
+    balancer = configured(service(server(1), wait_for_checks=True))
     (wanted,) = balancer.table.desired()
     left = ServiceState(service=msgspec.structs.replace(wanted.service, scheduler="sh"))
     assert balancer.table.operations([left], shared=False) == []
@@ -1137,10 +1094,10 @@ def test_server_kept_by_max_unavailable_is_reported():
 def test_reload_respects_max_unavailable():
     scenario = WeightScenario(tcp(1))
     servers = [server(number) for number in range(1, 5)]
-    scenario.balancer.receive(UseConfiguration(configuration_of(service(*servers, max_unavailable=25))), 0.0)
+    configure(scenario.balancer, service(*servers, max_unavailable=25))
     scenario.read("f", 1)
     failing = [server(number, tcp(number), FileCheck(track_file="f", weight=0)) for number in range(1, 5)]
-    scenario.balancer.receive(UseConfiguration(configuration_of(service(*failing, max_unavailable=25))), 1.0)
+    configure(scenario.balancer, service(*failing, max_unavailable=25), now=1.0)
     (desired,) = scenario.balancer.table.desired()
     assert len(desired.servers) == 3
 
@@ -1171,10 +1128,10 @@ def test_plan_shows_a_service_that_waits_for_its_first_checks():
 def test_new_leader_is_scheduled_when_the_running_one_is_removed():
     balancer = Balancer(lambda: 0.0)
     one, other = service(server(1)), service(server(1), endpoint=Endpoint("192.0.2.2", 80))
-    balancer.receive(UseConfiguration(configuration_of(one)), 0.0)
+    configure(balancer, one)
     assert len(balancer.expire(1.0)) == 1
-    balancer.receive(UseConfiguration(configuration_of(one, other)), 1.1)
-    balancer.receive(UseConfiguration(configuration_of(other)), 1.2)
+    configure(balancer, one, other, now=1.1)
+    configure(balancer, other, now=1.2)
     assert balancer.deadline() is not None
 
 
@@ -1183,7 +1140,7 @@ def test_kept_server_retains_its_agent_weight():
     more = msgspec.structs.replace(
         scenario.configuration.virtual_servers[0], real_servers=(server(1, agent(), weight=10), server(2))
     )
-    scenario.balancer.receive(UseConfiguration(configuration_of(more)), 0.0)
+    configure(scenario.balancer, more)
     scenario.balancer.receive(Observation(TrackerKind.FILE, 0, "none"), 0.0)
     scenario.balancer.pools[NAME].receive(CheckUpdate(at(2), CheckName("TCP_CHECK", 0), False, "timeout"), 1.0)
     scenario.finish_probe(AGENT, percent(0))

@@ -92,6 +92,18 @@ def make_host(*links):
     return host
 
 
+def on_one_segment(count):
+    simulation, hosts = Simulation(), []
+    for number in range(1, count + 1):
+        host = Host(f"h{number}", simulation)
+        for network, name in enumerate(("eth0", "eth1")):
+            link = host.kernel.add_link(name)
+            host.attach(name, name)
+            host.kernel.add(InterfaceAddress(link.index, f"10.0.{network}.{number}", 24))
+        hosts.append(host)
+    return hosts
+
+
 def started(*instances, groups=(), settle=5.0, **options):
     host = make_host()
     host.start(configuration_of(*(instances or (instance(),)), groups=groups), ResumeState(**options))
@@ -350,17 +362,10 @@ def test_only_addresses_on_other_interfaces_are_announced_for_their_switches():
 
 
 def test_old_unicast_checksum_works_between_two_nodes():
-    pair = Simulation()
-    hosts = []
-    for number, priority in ((1, 150), (2, 100)):
-        host = Host(str(number), pair)
-        link = host.kernel.add_link("eth0")
-        host.attach("eth0", "lan")
-        host.kernel.add(InterfaceAddress(link.index, f"10.0.0.{number}", 24))
-        peers = (f"10.0.0.{3 - number}",)
-        host.start(configuration_of(instance(priority=priority, version=3, unicast_peers=peers, old_unicast_checksum=True)))
-        hosts.append(host)
-    pair.run(6.0)
+    hosts = on_one_segment(2)
+    for host, peer, priority in zip(hosts, ("10.0.0.2", "10.0.0.1"), (150, 100), strict=True):
+        host.start(configuration_of(instance(priority=priority, version=3, unicast_peers=(peer,), old_unicast_checksum=True)))
+    wait(hosts[0], 6.0)
     assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
     assert machine(hosts[1]).counters.refused == {}
 
@@ -941,18 +946,6 @@ def test_rejected_address_is_logged_once_and_retried():
     assert ("eth0", "10.0.0.9") in addresses(host)
 
 
-def on_one_segment(count):
-    simulation, hosts = Simulation(), []
-    for number in range(1, count + 1):
-        host = Host(f"h{number}", simulation)
-        for network, name in enumerate(("eth0", "eth1")):
-            link = host.kernel.add_link(name)
-            host.attach(name, name)
-            host.kernel.add(InterfaceAddress(link.index, f"10.0.{network}.{number}", 24))
-        hosts.append(host)
-    return hosts
-
-
 def reject_address(host, address="10.0.0.9"):
     """Make the kernel of a host reject an address."""
     add = host.kernel.add
@@ -1209,16 +1202,10 @@ def test_clock_skew_is_reported_before_adverts_are_dropped():
 
 
 def test_signatures_are_introduced_and_keys_replaced_without_a_takeover():
-    simulation = Simulation()
-    hosts = []
-    for name, own, priority in (("a", "10.0.0.1", 150), ("b", "10.0.0.2", 100)):
-        host = Host(name, simulation)
-        link = host.kernel.add_link("eth0")
-        host.attach("eth0", "eth0")
-        host.kernel.add(InterfaceAddress(link.index, own, 24))
+    hosts = on_one_segment(2)
+    for host, priority in zip(hosts, (150, 100), strict=True):
         host.start(configuration_of(instance(priority=priority)))
-        hosts.append(host)
-    simulation.run(10.0)
+    wait(hosts[0], 10.0)
     steps = [
         msgspec.structs.replace(SIGNING, mode=mode) for mode in (HmacMode.RECEIVE_ONLY, HmacMode.PERMISSIVE, HmacMode.ENFORCE)
     ]
