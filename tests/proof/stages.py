@@ -23,13 +23,13 @@ class Group:
 
 GROUPS: Final = (
     Group("unit", ("tests",), processes=3),
-    Group("simulation", ("tests/sim",), processes=2, parts=2),
+    Group("simulation", ("tests/sim",), processes=2, parts=3),
     Group("netns", ("tests/netns",), processes=4),
     Group("interop", ("tests/interop",), processes=4),
     Group("configurations", ("tests/interop/test_config_vs_keepalived.py",), processes=2),
     Group("failover", ("tests/interop/test_failover_vs_keepalived.py",)),
     Group("heartbeats", ("tests/interop/test_heartbeats_vs_vrrp.py",)),
-    Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2),
+    Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2, parts=2),
     Group("ipvs", ("tests/uml",)),
     Group("oldest-kernel", ("tests/uml/test_oldest_kernel.py",)),
     Group("system", ("tests/system", "tests/test_package.py", "tests/interop/test_track_process_vs_keepalived.py")),
