@@ -148,6 +148,8 @@ def test_reloads_that_add_or_remove_directors_end_in_the_state_of_a_fresh_start(
         for text in (directors, plain, directors):
             daemon.reload(text)
             until(lambda text=text: state(daemon) == fresh[text], "the state is that of a fresh start")
+        daemon.reload(directors + service(8001, FIRST, check=""))  # a new proxy process gets a new control socket
+        daemon.wait_for(lambda snapshot: snapshot.balancer.services[0].servers[0].in_plane)
 
 
 def test_virtual_server_on_the_proxy_is_reachable_in_strict_mode(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from relevo.daemon import sandbox
 from relevo.daemon.balancer import ROLES
 from relevo.daemon.component import Daemon
 from relevo.daemon.ipc_channel import pack
+from relevo.daemon.ipc_messages import Stop
 from relevo.daemon.proxy import ENTRY, ROLE
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.fsm.reporting import Reportable, process_limits_report
@@ -83,6 +84,13 @@ class ProxyComponent(WorkerComponent[object]):
     def entry_point(self) -> Callable[[socket.socket], None]:
         assert self._listener is not None
         return partial(_serve, self._listener, self._library)
+
+    async def stop(self, message: Stop) -> None:
+        """Close the socket if no process will serve it, or a request of the balancer would wait for its timeout."""
+        await super().stop(message)
+        if not self.needed and self._listener is not None:
+            self._listener.close()
+            self._listener = None
 
     async def shutdown(self) -> None:
         try:
