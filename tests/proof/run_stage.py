@@ -50,6 +50,7 @@ def run_pytest(arguments: Sequence[str], seed: int, deadline: float) -> int:
     environment = {**os.environ, "RELEVO_FULL": "1", "RELEVO_FRESH": str(seed), "PATH": f"{os.environ['PATH']}:/usr/sbin:/sbin"}
     environment.pop("PYTEST_ADDOPTS", None)  # it could deselect tests
     command = [sys.executable, "-m", "pytest", "-q", "--durations=8", "-o", "junit_family=xunit1", *arguments]
+    command = ["env", "--default-signal=INT", *command]  # a background job of a shell ignores SIGINT
     process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
     try:
         return process.wait(deadline - time.monotonic())
