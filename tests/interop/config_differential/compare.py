@@ -66,15 +66,16 @@ def compare(keepalived: Keepalived, lines: list[str]) -> FileResult:
     file, rows, ran, messages = EquivalentFile(lines), [], parsed.runs, list(parsed.messages)
     expected = _expected(parsed, file)
     for known in KNOWN_DIFFERENCES:
-        if not re.search(known.keepalived_message, "\n".join(parsed.messages)):
-            continue
-        before, corrections = list(file.lines), len(file.corrections)
-        for cause in known.causes(file, diagnostics):
-            known.rewrite(file, cause)
-        if file.lines != before:
-            parsed = keepalived.read(_text(file.lines))
-            messages += parsed.messages
-        elif len(file.corrections) == corrections:
+        before, corrections, unused = list(file.lines), len(file.corrections), list(diagnostics)
+        # keepalived stops at the first missing value, so it may confirm further diagnostics in the rewritten file.
+        while confirmed := known.confirmed(unused, parsed.messages):
+            unused, previous = [diagnostic for diagnostic in unused if diagnostic not in confirmed], list(file.lines)
+            for cause in known.causes(file, confirmed):
+                known.rewrite(file, cause)
+            if file.lines != previous:
+                parsed = keepalived.read(_text(file.lines))
+                messages += parsed.messages
+        if file.lines == before and len(file.corrections) == corrections:
             continue
         if expected != (expected := _expected(parsed, file)) or known.diagnostic == MISSING_VALUE:
             rows.append(known.row)

@@ -29,7 +29,17 @@ class KnownDifference(NamedTuple):
     place: str = ""
     """A pattern for the keywords of the enclosing blocks and the reported line, as in ``vrrp_script/weight 300``."""
     keepalived_message: str = ""
-    """A pattern for a message that keepalived must print, which confirms that the file has the reported mistake."""
+    """A pattern for a message with which keepalived confirms the mistake. ``{keyword}`` is the keyword that Relevo quotes."""
+
+    def confirmed(self, diagnostics: Iterable[Diagnostic], messages: list[str]) -> list[Diagnostic]:
+        """Return the diagnostics that report this difference, as far as keepalived's messages agree."""
+        matches = ((diagnostic, re.fullmatch(self.diagnostic, diagnostic.message)) for diagnostic in diagnostics)
+        text = "\n".join(messages)
+        return [
+            diagnostic
+            for diagnostic, match in matches
+            if match and re.search(self.keepalived_message.replace("{keyword}", match.groupdict().get("keyword", "")), text)
+        ]
 
     def causes(self, file: EquivalentFile, diagnostics: Iterable[Diagnostic]) -> Iterator[Cause]:
         """Yield the diagnostics that report this difference, except in text that an earlier entry has removed."""
@@ -94,9 +104,9 @@ KNOWN_DIFFERENCES: Final = (
     ),
     KnownDifference(
         "Missing value that both programs reject",
-        _instance("priority"),
-        r"'\w+' needs (?!a block).*",
-        edit.remove_missing_value, (2.8, 6.4), keepalived_message="is missing a parameter",
+        _instance("priority; advert_int"),
+        r"'(?P<keyword>\w+)' needs (?!a block).*",
+        edit.remove_missing_value, (2.8, 6.4), keepalived_message="`{keyword}` is missing a parameter",
     ),
     KnownDifference(
         "Missing value after " + ", ".join(f"`{keyword}`" for keyword in VALUE_REQUIRED),
