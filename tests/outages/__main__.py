@@ -1,0 +1,33 @@
+"""python -m tests.outages SEEDS…: run the scenarios of these seeds, such as 0-99, and compare the verdict with the clients."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from tests.interop.config_differential.__main__ import seeds
+from tests.outages.run_seeds import run_trials, summary
+from tests.outages.scenario import IPVS_SETUPS, SETUPS, generate
+from tests.outages.site import RELEVO
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("seeds", type=seeds, nargs="+", metavar="SEEDS")
+    parser.add_argument("--ipvs", action="store_true", help="use the ipvs data plane instead of ebpf and proxy")
+    parser.add_argument("--relevo", nargs=1, default=RELEVO, metavar="PATH", help="test this relevo command")
+    parser.add_argument("--at-once", type=int, default=6, help="number of scenarios to run in parallel (default: 6)")
+    parser.add_argument("--logs", action="store_true", help="print the timeline and the daemon's log of every scenario")
+    options = parser.parse_args()
+    scenarios = [generate(seed, IPVS_SETUPS if options.ipvs else SETUPS) for group in options.seeds for seed in group]
+    trials = []
+    for trial in run_trials(scenarios, options.relevo, options.at_once):
+        trials.append(trial)
+        if trial.judgement.errors or trial.judgement.names_cause is False or options.logs:
+            print(trial, trial.record.log * options.logs, sep="\n", flush=True)  # noqa: T201
+    print(summary(trials))  # noqa: T201
+    return 1 if any(trial.judgement.errors for trial in trials) else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

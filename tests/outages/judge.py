@@ -1,0 +1,149 @@
+"""Compares the clients' results with the problems that the node reported at the same time."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import groupby
+from typing import Any, Final, NamedTuple
+
+from tests.outages.scenario import INSIDE, Scenario
+
+LIMIT_S: Final = 15.0
+"""The longest total outage without a critical problem, and the longest time for which such a problem may outlast its outage."""
+PARTIAL_LIMIT_S: Final = 30.0
+"""The longest time without any problem for a service that keeps failing for some clients."""
+PARTIAL_PERIOD_S: Final = 2.0
+"""Clients keep failing if at least one fails in every such period."""
+SETTLE_S: Final = 3.0
+
+
+class Attempt(NamedTuple):
+    """A client's connection, at the time of its first SYN."""
+
+    at: float
+    vip: str
+    succeeded: bool
+
+
+class Problem(NamedTuple):
+    level: str
+    kind: str
+    subjects: str
+    text: str
+
+    @classmethod
+    def of(cls, fields: dict[str, Any]) -> Problem:
+        subjects = " ".join((fields["subject"], *fields["others"]))
+        return cls(fields["level"], fields["kind"], subjects, f"{fields['reason']}; {fields['advice']}")
+
+    def mentions(self, addresses: list[str]) -> bool:
+        return any(re.search(rf"{re.escape(address)}\b", self.subjects) for address in addresses)
+
+
+class Verdict(NamedTuple):
+    """A response of the health route."""
+
+    at: float
+    problems: tuple[Problem, ...]
+
+    @property
+    def has_started(self) -> bool:
+        return all(problem.kind != "starting" for problem in self.problems)
+
+
+@dataclass
+class Record:
+    """The observations of one run."""
+
+    attempts: list[Attempt] = field(default_factory=list)
+    verdicts: list[Verdict] = field(default_factory=list)
+    fault_at: float = 0.0
+    reverted_at: float = 0.0
+    worker: str = ""
+    log: str = ""
+
+    def is_healthy(self, now: float) -> bool:
+        """Whether the clients of the last seconds were all served, and the node has reported no problem."""
+        recent = [attempt for attempt in self.attempts if attempt.at > now - SETTLE_S - 4]
+        served = {attempt.vip for attempt in recent if attempt.at > now - 1}
+        is_quiet = not any(verdict.problems for verdict in self.verdicts if verdict.at > now - SETTLE_S)
+        return len(served) == 2 and all(attempt.succeeded for attempt in recent) and is_quiet
+
+    def timeline(self) -> str:
+        lines = [(self.fault_at, f"the fault begins {self.worker}"), (self.reverted_at, "the fault ends")]
+        for vip in {attempt.vip for attempt in self.attempts}:
+            seconds = groupby(sorted(attempt for attempt in self.attempts if attempt.vip == vip), lambda each: int(each.at / 2))
+            periods = [(2 * period, frozenset(attempt.succeeded for attempt in attempts)) for period, attempts in seconds]
+            for results, same in groupby(periods, lambda period: period[1]):
+                served = "some" if len(results) == 2 else "all" if True in results else "no"
+                lines.append((next(same)[0], f"{vip} serves {served} clients"))
+        for _, same in groupby(self.verdicts, lambda verdict: [problem[:3] for problem in verdict.problems]):
+            verdict = next(same)
+            lines += [(verdict.at, " ".join(problem)) for problem in verdict.problems] or [(verdict.at, "no problem")]
+        return "\n".join(f"{at:6.1f} {text}" for at, text in sorted(lines))
+
+
+@dataclass
+class Judgement:
+    errors: list[str] = field(default_factory=list)
+    delay_s: float | None = None
+    """The time from the start of a total outage to its first critical problem; ``None`` without such an outage."""
+    names_cause: bool | None = None
+    """Whether a critical problem of a total outage names the injected cause."""
+
+
+def judge(scenario: Scenario, record: Record) -> Judgement:
+    judgement = Judgement()
+    addresses = {vip: [vip, *(scenario.address(INSIDE, number) for number in pool)] for vip, pool in scenario.services.items()}
+    for vip, own in addresses.items():
+        others = [address for other in addresses.values() if other is not own for address in other]
+        attempts = sorted(attempt for attempt in record.attempts if attempt.vip == vip)
+        failures = [attempt.at for attempt in attempts if not attempt.succeeded]
+        # A problem of the whole node, which mentions neither service, also accounts for an outage.
+        problems = [
+            (verdict.at, problem)
+            for verdict in record.verdicts
+            for problem in verdict.problems
+            if problem.mentions(own) or not problem.mentions(others)
+        ]
+        critical = [(at, problem) for at, problem in problems if problem.level == "critical"]
+        for start, end in _total_outages(attempts):
+            during = [(at, problem) for at, problem in critical if start <= at <= end]
+            if gap := _first_gap(start, [at for at, _ in during], end, LIMIT_S):
+                judgement.errors.append(f"{vip} serves no client {gap}, without a critical problem")
+            elif end - start > LIMIT_S and judgement.delay_s is None:
+                judgement.delay_s = during[0][0] - start
+                texts = (f"{problem.kind} {problem.text}" for _, problem in during)
+                judgement.names_cause = any(re.search(scenario.fault.cause or "$^", text, re.IGNORECASE) for text in texts)
+        for start, end in _partial_outages(failures):
+            if gap := _first_gap(start, [at for at, _ in problems if start <= at <= end], end, PARTIAL_LIMIT_S):
+                judgement.errors.append(f"clients of {vip} keep failing {gap}, without a problem")
+        for at, problem in critical:
+            is_observed = attempts[0].at + SETTLE_S <= at <= attempts[-1].at
+            if problem.mentions(own) and is_observed and not any(at - LIMIT_S <= failed_at <= at for failed_at in failures):
+                judgement.errors.append(f"{vip} serves all clients at {at:.1f} s, but has the critical problem {problem.kind}")
+                break
+    return judgement
+
+
+def _total_outages(attempts: list[Attempt]) -> Iterator[tuple[float, float]]:
+    for succeeded, same in groupby(attempts, lambda attempt: attempt.succeeded):
+        if not succeeded:
+            times = [attempt.at for attempt in same]
+            yield times[0], times[-1]
+
+
+def _partial_outages(failures: list[float]) -> Iterator[tuple[float, float]]:
+    start = 0
+    for index, at in enumerate(failures, 1):
+        if index == len(failures) or failures[index] - at > PARTIAL_PERIOD_S:
+            yield failures[start], at
+            start = index
+
+
+def _first_gap(start: float, reports: list[float], end: float, limit_s: float) -> str:
+    """Describe the first period between ``start`` and ``end`` that is longer than the limit and has no report."""
+    gaps = zip([start, *reports], [*reports, end], strict=True)
+    return next((f"from {first:.1f} s to {last:.1f} s" for first, last in gaps if last - first > limit_s), "")
