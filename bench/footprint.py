@@ -74,7 +74,7 @@ def _wait_for_steady_state(cluster: Cluster, director: Host) -> tuple[Snapshot, 
         time.sleep(1)
         snapshot = cluster.snapshot(director)
         pids = process_tree(snapshot.pid)
-        if len(pids) == 1 + len(snapshot.workers) and all(instance.state == "MASTER" for instance in snapshot.director.instances):
+        if len(pids) == 1 + len(snapshot.workers) and all(instance.state == "MASTER" for instance in snapshot.vrrp.instances):
             return snapshot, pids
     raise SystemExit(f"the director did not reach a steady state within {TIMEOUT_S} s")
 

@@ -27,7 +27,7 @@ from bench.syns import FLOOD_SOURCES, Flood
 from bench.xdp_live_frames import compile_bpf, compile_native
 from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.lab.namespaces import index_of, netlink
-from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
+from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -88,11 +88,11 @@ def packets_at_servers(network: Network) -> int:
     return int(listed.partition("counter packets ")[2].split()[0])
 
 
-def measure(network: Network, plane: Plane, method: Forwarding, shield: Shield) -> list[str]:
+def measure(network: Network, plane: Plane, method: Forwarding, flood_protection: FloodProtectionSettings) -> list[str]:
     key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, PORT))
     server = "10.2.0.14" if method in (Forwarding.DR, Forwarding.TUN) else "10.2.0.11"
     entry = ServerEntry(endpoint=Endpoint(server, PORT), forwarding=method)
-    assert plane.apply(AddService(ServiceEntry(key=key, shield=shield)), AddServer(key, entry)) == []
+    assert plane.apply(AddService(ServiceEntry(key=key, flood_protection=flood_protection)), AddServer(key, entry)) == []
     instance, _ = plane.plane.open()
     for verified in [*instance.maps["proofs"].keys()]:  # forget the clients that were verified for the previous method
         instance.maps["proofs"].delete(verified)
@@ -139,13 +139,18 @@ def measure(network: Network, plane: Plane, method: Forwarding, shield: Shield) 
     return row
 
 
-def measure_connection_flood(network: Network, plane: Plane, shield: Shield) -> list[str]:
+def measure_connection_flood(network: Network, plane: Plane, flood_protection: FloodProtectionSettings) -> list[str]:
     """Open connections from 100 sources; return a row with their success rate and the effect on other clients."""
     idle, busy = (ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, port)) for port in (PORT, FLOODED_PORT))
     for key in (idle, busy):
         entry = ServerEntry(endpoint=Endpoint("10.2.0.11", key.endpoint.port))
         assert (
-            plane.apply(AddService(ServiceEntry(key=key, shield=shield if key is busy else Shield())), AddServer(key, entry))
+            plane.apply(
+                AddService(
+                    ServiceEntry(key=key, flood_protection=flood_protection if key is busy else FloodProtectionSettings())
+                ),
+                AddServer(key, entry),
+            )
             == []
         )
     plane.observe()
@@ -160,11 +165,11 @@ def measure_connection_flood(network: Network, plane: Plane, shield: Shield) -> 
         sock.close()
     refused = plane.reasons().get("drop_source_rate", 0) - before
     with connection_flood(network):
-        changes_s = time_limit_changes(plane, busy, shield)
+        changes_s = time_limit_changes(plane, busy, flood_protection)
     plane.apply(DeleteService(idle), DeleteService(busy))
     plane.drop(ConnectionFilter())
     return [
-        str(shield.src_conn_rate or "none"),
+        str(flood_protection.src_conn_rate or "none"),
         f"{attempted / seconds:,.0f}/s",
         f"{served / seconds:,.0f}/s",
         f"{refused:,}",
@@ -189,13 +194,13 @@ def connection_flood(network: Network) -> Iterator[list[float]]:
         counted += map(float, process.communicate()[0].split())
 
 
-def time_limit_changes(plane: Plane, key: ServiceKey, shield: Shield) -> float:
+def time_limit_changes(plane: Plane, key: ServiceKey, flood_protection: FloodProtectionSettings) -> float:
     """Change the limits of a service 1 000 times, restore them, and return the elapsed seconds."""
     started = time.monotonic()
     for number in range(1, 1001):
-        other = replace(shield, src_conn_rate=number, src_conn_burst=number)
-        assert plane.apply(EditService(ServiceEntry(key=key, shield=other))) == []
-    plane.apply(EditService(ServiceEntry(key=key, shield=shield)))
+        other = replace(flood_protection, src_conn_rate=number, src_conn_burst=number)
+        assert plane.apply(EditService(ServiceEntry(key=key, flood_protection=other))) == []
+    plane.apply(EditService(ServiceEntry(key=key, flood_protection=flood_protection)))
     return time.monotonic() - started
 
 
@@ -236,7 +241,7 @@ def main(*options: str) -> None:
     raise_descriptor_limit()
     os.sched_setaffinity(0, {0})
     network = Network()
-    shield = Shield() if "--off" in options else Shield(syn_proof=0)
+    flood_protection = FloodProtectionSettings() if "--off" in options else FloodProtectionSettings(syn_proof=0)
     rows = []
     try:
         prepare(network)
@@ -247,7 +252,10 @@ def main(*options: str) -> None:
                 with network.inside("servers"):
                     server = subprocess.Popen(["taskset", "-c", "0", str(compile_native("crr")), "serve", str(FLOODED_PORT)])
                 for _ in range(ROUNDS // 2):
-                    for limits in (Shield(), Shield(src_conn_rate=5, src_conn_burst=5, src_conn_cur=1000)):
+                    for limits in (
+                        FloodProtectionSettings(),
+                        FloodProtectionSettings(src_conn_rate=5, src_conn_burst=5, src_conn_cur=1000),
+                    ):
                         rows.append(measure_connection_flood(network, plane, limits))
                 header = [
                     "limit per source and second",
@@ -269,7 +277,7 @@ def main(*options: str) -> None:
                         if direct:
                             ip.route("replace", dst=clients, gateway="10.3.0.1")
                 print(f"  {method.value}", file=sys.stderr)
-                rows.append(measure(network, plane, method, shield))
+                rows.append(measure(network, plane, method, flood_protection))
                 with network.inside("servers"), netlink() as ip:
                     for clients in ("10.1.0.2/32", "10.7.0.0/16"):
                         if direct:
@@ -289,7 +297,9 @@ def main(*options: str) -> None:
         "opened",
         "packets at servers",
     ]
-    print_table("SYN flood with SYN challenge" if shield.syn_proof is not None else "SYN flood without protection", rows, header)
+    print_table(
+        "SYN flood with SYN challenge" if flood_protection.syn_proof is not None else "SYN flood without protection", rows, header
+    )
     save("shield", [], rows=rows)
 
 

@@ -73,7 +73,7 @@ class Bench:
         self.first, self.second = cluster.topology.directors
 
     def state(self, director: Host) -> str:
-        instances = self.cluster.snapshot(director).director.instances
+        instances = self.cluster.snapshot(director).vrrp.instances
         return instances[0].state if instances else ""
 
     def sync(self, director: Host) -> SyncState | None:

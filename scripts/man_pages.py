@@ -41,7 +41,8 @@ def roff(text: str) -> str:
     text = text.replace("-", "\\-").replace("'", "\\(aq").replace("`", "")
     # The pages are ASCII: troff takes a byte for a character unless it is told an encoding.
     for character, name in (
-        ("…", "..."), ("²", "\\[S2]"), ("¹", "\\[S1]"), ("³", "\\[S3]"), ("µ", "\\[mc]"), ("→", "\\[->]"), ("×", "\\[mu]"),
+        ("…", "..."), ("²", "\\[S2]"), ("¹", "\\[S1]"), ("³", "\\[S3]"), ("µ", "\\[mc]"), ("→", "\\[->]"),
+        ("\N{MULTIPLICATION SIGN}", "\\[mu]"),
     ):  # fmt: skip
         text = text.replace(character, name)
     return "\\&" + text if text.startswith(".") else text  # a leading dot would make the line a roff request
@@ -147,8 +148,10 @@ def overview() -> str:
         )
         + f"\n.SH COMMANDS\n{rows}.SH EXIT STATUS\n{statuses}"
         + ".SH FILES\n.TP\n.I /etc/keepalived/keepalived.conf\nThe configuration.\n.TP\n.I /run/relevo/control.sock\n"
-        + "The control socket, mode 0600.\n.TP\n.I /var/lib/relevo\nQueued alerts, events, and the overrides of\n.BR \"relevo server \\-\\-keep\" .\n"
-        + ".SH SIGNALS\n.TP\n.B SIGHUP\nReloads the configuration.\n.TP\n.B SIGTERM\nReleases the VIPs and stops; connections are kept for\n"
+        + "The control socket, mode 0600.\n.TP\n.I /var/lib/relevo\n"
+        + 'Queued alerts, events, and the overrides of\n.BR "relevo server \\-\\-keep" .\n'
+        + ".SH SIGNALS\n.TP\n.B SIGHUP\nReloads the configuration.\n"
+        + ".TP\n.B SIGTERM\nReleases the VIPs and stops; connections are kept for\n"
         + "the next daemon.\n.TP\n.B SIGUSR1, SIGUSR2\nWrite the state, or the counters, into the run directory.\n"
         + ".SH SEE ALSO\n.BR relevo.conf (5),\n.BR relevo\\-keepalived (8),\n.BR relevo\\-ipvsadm (8)\n"
     )
@@ -255,7 +258,7 @@ def manual_entry(entry: Entry) -> str:
     sentences += [f"Default: {entry.default}"] if entry.default else []
     sentences += [f"Write {entry.instead} instead"] if entry.instead else []
     if entry.standing is not SupportLevel.SUPPORTED:
-        sentences.append(f"{SUPPORT_LABELS[entry.standing].capitalize()}{f': {entry.why}' if entry.why else ''}")
+        sentences.append(f"{SUPPORT_LABELS[entry.standing].capitalize()}{f': {entry.reason}' if entry.reason else ''}")
     text = ". ".join(sentence.rstrip(".") for sentence in sentences) + "."
     return f".TP\n.B {roff(entry.keyword)}\\fR {roff(entry.syntax)}\n{roff(text)}\n"
 

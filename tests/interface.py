@@ -15,7 +15,7 @@ from typing import Any, get_args
 import click
 import msgspec
 
-from relevo.alerts.alert_texts import condition_alert
+from relevo.alerts.alert_texts import problem_alert
 from relevo.api import schema
 from relevo.cli.commands import relevo
 from relevo.compat.ipvsadm.options import OPTIONS
@@ -24,7 +24,7 @@ from relevo.compat.keepalived.options import SIGNALS
 from relevo.config import compile_text
 from relevo.config.language.keyword_reference import blocks
 from relevo.model import Configuration
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import REPORTED_AS_STATE_CHANGES, Kind, Level
 from relevo.node.recorder import decode_calls
 from relevo.observe.legacy_json_keys import with_legacy_keys
@@ -133,7 +133,7 @@ def lines() -> list[str]:
         found.add(f"metric {line.split()[2]}" if line.startswith("# TYPE") else f"metric {_labels(line)}")
     found |= {f"keyword {block.name}: {name}" for block in blocks() for each in block.keywords for name in (each.name, each.key)}
     for kind in set(Kind) - REPORTED_AS_STATE_CHANGES:
-        found.add(f"email {kind}: {condition_alert(Condition.of(Level.WARNING, kind, 'SUBJECT'), raised=True).subject}")
+        found.add(f"email {kind}: {problem_alert(Problem.of(Level.WARNING, kind, 'SUBJECT'), raised=True).subject}")
     return sorted(found - {"metric #"})
 
 

@@ -23,7 +23,7 @@ MECHANISMS: Final = {
     "raise_or_clear": "problem, raised",
     "set_problems": "problem, raised",
     "limited": "problem, raised",
-    "Condition.of": "problem, derived from state",
+    "Problem.of": "problem, derived from state",
     "_problem_of": "problem, derived from state",
     "ProblemLog": "log line about a problem",
     "Incident": "incident",
@@ -44,7 +44,7 @@ class WarningSite(NamedTuple):
     kinds: list[Kind | IncidentKind]
 
     def __str__(self) -> str:
-        descriptions = (f"{kind}: {kind.sentence if isinstance(kind, Kind) else kind.why_transient}" for kind in self.kinds)
+        descriptions = (f"{kind}: {kind.sentence if isinstance(kind, Kind) else kind.transient_reason}" for kind in self.kinds)
         return f"{self.at:<42} {self.mechanism:<30} {' | '.join(descriptions) or 'kind chosen at run time'}"
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
+from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey
 from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import AddServer, AddService, ConnectionFilter, DeleteService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.netfilter import Reinjector
@@ -143,12 +143,12 @@ def test_two_daemons_ignore_each_others_packet_copies(host: Host, topology: Topo
 
 
 def test_fwmark_service_has_syn_challenge_and_access_lists(host: Host, director: Director) -> None:
-    host.serve(key=ServiceKey.of_mark(7), server_port=0, shield=Shield(syn_proof=0))
+    host.serve(key=ServiceKey.of_mark(7), server_port=0, flood_protection=FloodProtectionSettings(syn_proof=0))
     with host.rules("prerouting", ("ct state invalid drop", ""), MARKS):
         assert host.serves(source=(CLIENT[4], 0))
         (state,) = director.run(director.plane.observe)
-        assert state.shield is not None
-        assert state.shield.asked >= state.shield.proven >= 1
+        assert state.flood_protection is not None
+        assert state.flood_protection.asked >= state.flood_protection.proven >= 1
         director.run(lambda: director.plane.change_access(AccessChange(deny=(CLIENT[4],)), 1))
         try:
             assert not host.request(source=(CLIENT[4], 0), limit_s=0.3)

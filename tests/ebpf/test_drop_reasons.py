@@ -20,7 +20,7 @@ from scapy.layers.inet6 import (
 from scapy.layers.l2 import ARP, Dot1Q, Ether
 from scapy.packet import Packet, Raw
 
-from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
+from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey
 from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import AddServer, AddService, DeleteServer, ServiceEntry
 from relevo.planes.ebpf.drop_counters import Reason
@@ -201,12 +201,12 @@ def refused_by_reset(director: Director) -> tuple[int, dict[Reason, int]]:
 
 
 def from_an_unverified_client(director: Director) -> tuple[int, dict[Reason, int]]:
-    director.serve(shield=Shield(syn_proof=0))
+    director.serve(flood_protection=FloodProtectionSettings(syn_proof=0))
     return run_tc(director, syn())
 
 
 def with_a_challenge_response(director: Director) -> tuple[int, dict[Reason, int]]:
-    director.serve(shield=Shield(syn_proof=0))
+    director.serve(flood_protection=FloodProtectionSettings(syn_proof=0))
     number = IP(director.tc(syn()).packet)[TCP].ack
     return run_tc(director, from_client(ip(CLIENT[4], VIRTUAL[4]) / TCP(sport=CLIENT_PORT, dport=PORT, flags="R", seq=number)))
 
@@ -217,9 +217,9 @@ def from_a_denied_client(director: Director) -> tuple[int, dict[Reason, int]]:
     return run_tc(director, syn())
 
 
-def above_a_limit(limit: Shield) -> Trigger:
+def above_a_limit(limit: FloodProtectionSettings) -> Trigger:
     def trigger(director: Director) -> tuple[int, dict[Reason, int]]:
-        director.serve(shield=limit)
+        director.serve(flood_protection=limit)
         director.instance.sweep()
         director.run(syn())
         return run_tc(director, syn(port=CLIENT_PORT + 1))
@@ -285,8 +285,8 @@ TRIGGERS: dict[Reason, tuple[int, Trigger]] = {
     Reason.DROP_NOT_YET: (SHOT, lambda director: to_a_moved_service(director, VIRTUAL[4])),
     Reason.DROP_PROOF: (SHOT, with_a_challenge_response),
     Reason.DROP_DENIED: (SHOT, from_a_denied_client),
-    Reason.DROP_SOURCE_RATE: (SHOT, above_a_limit(Shield(src_conn_rate=1, src_conn_burst=1))),
-    Reason.DROP_SOURCE_OPEN: (SHOT, above_a_limit(Shield(src_conn_cur=1))),
+    Reason.DROP_SOURCE_RATE: (SHOT, above_a_limit(FloodProtectionSettings(src_conn_rate=1, src_conn_burst=1))),
+    Reason.DROP_SOURCE_OPEN: (SHOT, above_a_limit(FloodProtectionSettings(src_conn_cur=1))),
     Reason.DROP_AWAITING_SYNC: (SHOT, in_the_grace_period),
     Reason.AGAIN_HELD: (SHOT, served(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4], frag=3, proto=6) / bytes(20)))),
     Reason.AGAIN_RELEASED: (SHOT, first_after_later),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from scapy.layers.inet import IP, UDP
 
-from relevo.model import Forwarding, Protocol, Shield
+from relevo.model import FloodProtectionSettings, Forwarding, Protocol
 from relevo.planes.ebpf.layout import port_from_network
 from tests.ebpf.packets import CLIENT, ETHERNET, PORT, REDIRECT, SERVER, VIRTUAL, Director, from_client, from_server, server
 
@@ -14,8 +14,13 @@ NAT, FULLNAT, DR = Forwarding.NAT, Forwarding.FULLNAT, Forwarding.DR
 REPLY_TIMEOUT_S, STREAM_IDLE_S = 10, 120
 
 
-def serve(director: Director, method: Forwarding = NAT, port: int = PORT, shield: Shield = Shield()) -> None:  # noqa: B008
-    director.serve(4, Protocol.UDP, server(SERVER[4], forwarding=method), port=port, shield=shield)
+def serve(
+    director: Director,
+    method: Forwarding = NAT,
+    port: int = PORT,
+    flood_protection: FloodProtectionSettings = FloodProtectionSettings(),  # noqa: B008
+) -> None:
+    director.serve(4, Protocol.UDP, server(SERVER[4], forwarding=method), port=port, flood_protection=flood_protection)
 
 
 def exchange(director: Director, source: int, port: int = PORT, *, times: int = 1, answers: int = 1) -> bool:
@@ -66,7 +71,7 @@ def test_only_dns_queries_expire_before_the_udp_timeout(director: Director) -> N
 
 @pytest.mark.parametrize(("method", "answers"), [(NAT, 1), (NAT, 2), (DR, 0)], ids=str)
 def test_sequential_short_flows_stay_below_the_connection_limit(director: Director, method: Forwarding, answers: int) -> None:
-    serve(director, method, shield=Shield(src_conn_cur=2))
+    serve(director, method, flood_protection=FloodProtectionSettings(src_conn_cur=2))
     for first in (100, 200):
         director.instance.sweep()
         assert all(exchange(director, source, answers=answers) for source in range(first, first + 5))
@@ -74,7 +79,7 @@ def test_sequential_short_flows_stay_below_the_connection_limit(director: Direct
 
 @pytest.mark.parametrize(("times", "answers", "later"), [(1, 0, True), (3, 1, False)], ids=["unanswered", "streams"])
 def test_connection_limit_counts_streams_and_unanswered_flows(director: Director, times: int, answers: int, later: bool) -> None:
-    serve(director, shield=Shield(src_conn_cur=2))
+    serve(director, flood_protection=FloodProtectionSettings(src_conn_cur=2))
     assert all(exchange(director, source, times=times, answers=answers) for source in (1, 2))
     director.instance.sweep()
     assert not exchange(director, 3)

@@ -12,8 +12,8 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
-from relevo.model import Forwarding, Protocol, ServiceKey, Shield
-from relevo.model.service_table import EditService, ServiceEntry, ShieldState
+from relevo.model import FloodProtectionSettings, Forwarding, Protocol, ServiceKey
+from relevo.model.service_table import EditService, FloodProtectionState, ServiceEntry
 from relevo.planes.ebpf import flood_protection
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.flood_protection import KEY_LIFETIME_S
@@ -43,7 +43,7 @@ from tests.ebpf.packets import (
 )
 
 families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
-ALWAYS = Shield(syn_proof=0)
+ALWAYS = FloodProtectionSettings(syn_proof=0)
 GUESSES = 10_000
 """GUESSES of bpf/syn_challenge.h."""
 LOOPBACK = 1
@@ -74,8 +74,8 @@ def pass_challenge(director: Director, family: int = 4) -> None:
     assert director.tc(segment(family, flags="R", seq=number)).reasons == {Reason.DROP_PROOF: 1}
 
 
-def state_of(director: Director, key: ServiceKey) -> ShieldState:
-    found = next(each.shield for each in director.table.observe() if each.service.key == key)
+def state_of(director: Director, key: ServiceKey) -> FloodProtectionState:
+    found = next(each.flood_protection for each in director.table.observe() if each.service.key == key)
     assert found is not None
     return found
 
@@ -85,7 +85,7 @@ def state_of(director: Director, key: ServiceKey) -> ShieldState:
 def test_unverified_client_uses_no_entry_and_passes_after_the_challenge(
     director: Director, family: int, method: Forwarding
 ) -> None:
-    key = director.serve(family, Protocol.TCP, server(SERVER[family], forwarding=method), shield=ALWAYS)
+    key = director.serve(family, Protocol.TCP, server(SERVER[family], forwarding=method), flood_protection=ALWAYS)
     pass_challenge(director, family)
     assert director.entries() == []
     assert director.run(syn(family))[0] == REDIRECT
@@ -96,7 +96,7 @@ def test_unverified_client_uses_no_entry_and_passes_after_the_challenge(
 
 @families
 def test_challenge_is_shorter_than_the_syn_and_acknowledges_a_lower_number(director: Director, family: int) -> None:
-    director.serve(family, Protocol.TCP, shield=ALWAYS)
+    director.serve(family, Protocol.TCP, flood_protection=ALWAYS)
     for sequence in (0, 1, 1000, 0x7FFFFFFF, 0xFFFF0000, 0xFFFFFFFF):
         request = segment(family, flags="S", seq=sequence, options=[("MSS", 1460), ("WScale", 7)]) / Raw(b"fast open")
         outcome = director.tc(request)
@@ -114,7 +114,7 @@ def xdp_interface(director: Director) -> Iterator[int]:
 
 @families
 def test_xdp_challenges_like_tc_and_passes_other_segments_to_tc(director: Director, xdp_interface: int, family: int) -> None:
-    key = director.serve(family, shield=Shield(syn_proof=5))
+    key = director.serve(family, flood_protection=FloodProtectionSettings(syn_proof=5))
     request = segment(family, flags="S", seq=77, options=[("MSS", 1460), ("WScale", 7)])
     assert director.xdp(request, xdp_interface).verdict == XDP_PASS  # the SYN challenge is not active yet
     for port in range(7):
@@ -137,7 +137,7 @@ def test_xdp_challenges_like_tc_and_passes_other_segments_to_tc(director: Direct
 
 def test_xdp_challenges_only_after_tc_has_on_the_same_interface(director: Director, xdp_interface: int) -> None:
     """The NIC may have stripped a VLAN tag. Such frames reach TC through the VLAN interface, or not at all."""
-    director.serve(shield=ALWAYS)
+    director.serve(flood_protection=ALWAYS)
     assert director.xdp(syn(), xdp_interface).verdict == XDP_PASS
     director.run(Ether(src=GATEWAY_MAC, dst=INSIDE_MAC) / syn()[IP], director.inside)
     assert director.xdp(syn(), xdp_interface).verdict == XDP_PASS
@@ -149,14 +149,14 @@ def test_xdp_challenges_only_after_tc_has_on_the_same_interface(director: Direct
 
 
 def test_verification_stays_expired_after_a_month(director: Director) -> None:
-    director.serve(shield=ALWAYS)
+    director.serve(flood_protection=ALWAYS)
     pass_challenge(director)
     director.age("proofs", 0, 30 * 86_400 * 1000)
     assert_challenge(director.tc(syn()))
 
 
 def test_only_the_correct_number_from_the_correct_port_verifies(director: Director) -> None:
-    director.serve(shield=ALWAYS)
+    director.serve(flood_protection=ALWAYS)
     number = assert_challenge(director.tc(syn())).ack
     for wrong in (
         segment(flags="R", seq=number + 1),
@@ -172,7 +172,7 @@ def test_only_the_correct_number_from_the_correct_port_verifies(director: Direct
 @pytest.mark.parametrize("wrong", [False, True], ids=["client", "guesser"])
 def test_two_correct_responses_are_required_during_a_guessing_attack(director: Director, wrong: bool) -> None:
     """Both numbers are close to the client's sequence number, so that its router accepts them."""
-    key = director.serve(shield=ALWAYS)
+    key = director.serve(flood_protection=ALWAYS)
     guessed = director.instance.maps["guessed"]
 
     def reset(number: int) -> dict[Reason, int]:
@@ -196,12 +196,12 @@ def test_two_correct_responses_are_required_during_a_guessing_attack(director: D
 
 def test_syn_ack_is_not_challenged(director: Director) -> None:
     """Otherwise two nodes with the SYN challenge would reply to each other in a loop."""
-    director.serve(shield=ALWAYS)
+    director.serve(flood_protection=ALWAYS)
     assert director.tc(syn(flags="SA")).reasons == {Reason.PASS_NO_CONNECTION: 1}
 
 
 def test_ipv6_clients_are_verified_per_64_prefix(director: Director) -> None:
-    director.serve(6, shield=ALWAYS)
+    director.serve(6, flood_protection=ALWAYS)
     pass_challenge(director, 6)
     assert director.run(syn(6, client="fd00:7::77"))[0] == REDIRECT
     assert len(director.connections()) == 1
@@ -209,7 +209,7 @@ def test_ipv6_clients_are_verified_per_64_prefix(director: Director) -> None:
 
 
 def test_challenge_activates_above_the_rate_and_deactivates_a_minute_later(director: Director) -> None:
-    key = director.serve(shield=Shield(syn_proof=5))
+    key = director.serve(flood_protection=FloodProtectionSettings(syn_proof=5))
     for port in range(5):
         director.run(syn(port=1000 + port))
     assert len(director.connections()) == 5
@@ -231,7 +231,7 @@ ADMITTED_COPY = b"\2\0\0\0\0\0" + b"\2\5relv"
 
 
 def test_packet_that_passes_the_firewall_is_counted_once(director: Director) -> None:
-    key = director.serve(shield=Shield(syn_proof=5))
+    key = director.serve(flood_protection=FloodProtectionSettings(syn_proof=5))
     director.settings.flags |= SettingFlag.FILTERS
     for port in range(5):
         assert director.tc(syn(port=1000 + port)).reasons == {Reason.PASS_FILTERS: 1}
@@ -242,17 +242,17 @@ def test_packet_that_passes_the_firewall_is_counted_once(director: Director) -> 
 
 
 def test_editing_the_challenge_resets_it_and_removing_it_disables_it(director: Director) -> None:
-    key = director.serve(shield=ALWAYS)
+    key = director.serve(flood_protection=ALWAYS)
     assert_challenge(director.tc(syn()))
-    director.apply(EditService(ServiceEntry(key=key, shield=Shield(syn_proof=1000))))
-    assert state_of(director, key) == ShieldState(up=False, above=1000)
+    director.apply(EditService(ServiceEntry(key=key, flood_protection=FloodProtectionSettings(syn_proof=1000))))
+    assert state_of(director, key) == FloodProtectionState(up=False, above=1000)
     director.apply(EditService(ServiceEntry(key=key)))
     assert director.run(syn())[0] == REDIRECT
     assert len(director.connections()) == 1
 
 
 def test_the_key_changes_every_hour(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
-    director.serve(shield=ALWAYS)
+    director.serve(flood_protection=ALWAYS)
     protection = director.table._flood_protection
     before = bytes(protection._keys)
     protection.rotate_keys()

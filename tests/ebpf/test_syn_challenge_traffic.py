@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.lab.namespaces import netlink
-from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
+from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, EditService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers
@@ -62,7 +62,7 @@ def serve(network: Network, plane: Plane, virtual: str, server: str, forwarding:
     real = ServerEntry(endpoint=Endpoint(server, PORT), forwarding=forwarding)
     assert plane.apply(AddService(entry), AddServer(key, real)) == []
     retransmissions(network, "client", key.endpoint)
-    assert plane.apply(EditService(replace(entry, shield=Shield(syn_proof=0)))) == []
+    assert plane.apply(EditService(replace(entry, flood_protection=FloodProtectionSettings(syn_proof=0)))) == []
     return key.endpoint
 
 
@@ -82,8 +82,8 @@ def test_a_new_client_is_served_within_its_first_retransmission_and_then_at_once
     to = serve(network, plane, virtual, server, forwarding)
     assert [retransmissions(network, "client", to) for _ in range(2)] == [1, 0]
     (state,) = plane.observe()
-    assert state.shield is not None
-    assert (state.shield.up, state.shield.asked, state.shield.proven) == (True, 1, 1)
+    assert state.flood_protection is not None
+    assert (state.flood_protection.up, state.flood_protection.asked, state.flood_protection.proven) == (True, 1, 1)
 
 
 @pytest.fixture
@@ -110,8 +110,8 @@ def test_a_client_behind_a_gateway_that_drops_invalid_segments_is_served(
     to = serve(network, plane, VIRTUAL, "10.2.0.11")
     assert retransmissions(network, home, to) == 1
     (state,) = plane.observe()
-    assert state.shield is not None
-    assert state.shield.proven == 1
+    assert state.flood_protection is not None
+    assert state.flood_protection.proven == 1
 
 
 @pytest.mark.skipif(bool(netfilter_unavailable_reason()), reason="this kernel cannot run netfilter BPF programs")

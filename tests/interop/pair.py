@@ -154,7 +154,7 @@ class Pair:
 
     def refused(self, node: Node) -> dict[str, int]:
         with contextlib.suppress(ControlError):
-            return dict(self.cluster.snapshot(node.host).director.instances[0].refused)
+            return dict(self.cluster.snapshot(node.host).vrrp.instances[0].refused)
         return {}
 
     def close(self) -> None:

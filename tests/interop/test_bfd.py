@@ -116,7 +116,7 @@ class BfdPeers:
             shutil.rmtree(self._directory)
 
     def session(self) -> str:
-        (session,) = self.cluster.snapshot(self.ours).director.sessions
+        (session,) = self.cluster.snapshot(self.ours).vrrp.sessions
         return session.state
 
 
@@ -138,7 +138,7 @@ def test_bfd_session_stays_up_and_its_loss_causes_fault_state(neighbours: BfdPee
     transitions = cluster.log_text(ours).count("Entering")
     time.sleep(STEADY_S)  # 500 intervals without a state change
     assert cluster.log_text(ours).count("Entering") == transitions
-    assert cluster.snapshot(ours).director.refused_bfd == {}
+    assert cluster.snapshot(ours).vrrp.refused_bfd == {}
     cluster.backend.set_link(neighbours.theirs, False)
     wait_until(lambda: state_of(cluster, ours) == "FAULT", 2, "the instance enters FAULT")
     assert "bfd_instance gateway is down" in cluster.log_text(ours)

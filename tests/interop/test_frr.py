@@ -121,7 +121,7 @@ def test_higher_priority_relevo_preempts_vrrpd_and_vrrpd_takes_over_after_a_cras
     pair.cluster.start_director(pair.ours)
     wait_for_state(pair.cluster, pair.ours, "MASTER")
     wait_until(lambda: pair.vrrpd_state() == "Backup", 5, f"vrrpd is backup: {pair.vrrpd_state()}")
-    assert pair.cluster.snapshot(pair.ours).director.instances[0].refused == {}
+    assert pair.cluster.snapshot(pair.ours).vrrp.instances[0].refused == {}
     pair.cluster.crash_director(pair.ours)
     wait_until(lambda: pair.vrrpd_state() == "Master", 5, f"vrrpd takes over: {pair.vrrpd_state()}")
 
@@ -133,7 +133,7 @@ def test_higher_priority_vrrpd_preempts_relevo_and_relevo_takes_over_after_link_
     pair.start_vrrpd()
     wait_until(lambda: pair.vrrpd_state() == "Master", 15, f"vrrpd is master: {pair.vrrpd_state()}")
     wait_for_state(pair.cluster, pair.ours, "BACKUP")
-    assert pair.cluster.snapshot(pair.ours).director.instances[0].refused == {}
+    assert pair.cluster.snapshot(pair.ours).vrrp.instances[0].refused == {}
     pair.cluster.backend.set_link(pair.theirs, False)
     wait_for_state(pair.cluster, pair.ours, "MASTER")
     assert state_of(pair.cluster, pair.ours) == "MASTER"

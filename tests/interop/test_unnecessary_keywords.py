@@ -102,9 +102,7 @@ def test_ha_suspend_follows_the_vip_after_a_burst_of_netlink_events(tmp_path: Pa
     shell("ip link set eth1 down")
     text = configuration(f"data_plane memory\n{large_buffers('lvs')}") + service
     with socket.create_server((OWN, 8080)), RunningDaemon(tmp_path, text) as daemon:
-        snapshot = daemon.wait_for(
-            lambda snapshot: snapshot.director.instances[0].state == "FAULT" and snapshot.balancer.services
-        )
+        snapshot = daemon.wait_for(lambda snapshot: snapshot.vrrp.instances[0].state == "FAULT" and snapshot.balancer.services)
         assert not snapshot.balancer.services[0].servers[0].up
         with contextlib.ExitStack() as workers:
             for worker in snapshot.workers:

@@ -36,7 +36,7 @@ def wait_until(condition: Callable[[], bool], limit_s: float, description: str) 
 
 def state_of(cluster: Cluster, director: Host) -> str:
     """Return the state of a node's only instance. It is empty until VRRP starts, which waits for the data plane."""
-    instances = cluster.snapshot(director).director.instances
+    instances = cluster.snapshot(director).vrrp.instances
     return instances[0].state if instances else ""
 
 

@@ -166,7 +166,7 @@ class Rig:
 
     def _state(self, name: str) -> str:
         with contextlib.suppress(ControlError, IndexError):
-            return self.snapshot(name).director.instances[0].state
+            return self.snapshot(name).vrrp.instances[0].state
         return ""
 
     def server_command(self, name: str, *words: str) -> subprocess.Popen[str]:

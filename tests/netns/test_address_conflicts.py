@@ -50,7 +50,7 @@ def test_ipv4_vip_conflict_is_logged_and_the_vip_is_defended(start_example: Star
     assert client.identify_server(web(cluster))
     assert (state_of(cluster, master), state_of(cluster, backup)) == ("MASTER", "BACKUP")
     wait_until(
-        lambda: cluster.snapshot(backup).director.instances[0].master_hardware_address == owner,
+        lambda: cluster.snapshot(backup).vrrp.instances[0].master_hardware_address == owner,
         20,
         "the backup relearns the master's MAC address (it cannot distinguish the master's gratuitous ARP from a forged one)",
     )

@@ -124,7 +124,7 @@ def test_hung_or_killed_web_process_does_not_affect_other_processes(start_exampl
     master = cluster.topology.directors[0]
     hung = worker(cluster, "web")
     os.kill(hung, signal.SIGSTOP)
-    assert send_request(cluster.run_dir(master), schema.Status(), 2.0).director.instances[0].state == "MASTER"
+    assert send_request(cluster.run_dir(master), schema.Status(), 2.0).vrrp.instances[0].state == "MASTER"
     os.kill(hung, signal.SIGKILL)
     wait_until(lambda: worker(cluster, "web") != hung, 10, "the web process is restarted")
     with cluster.backend.inside(master), urllib.request.urlopen(f"{WEB_URL}/api/v1/status", timeout=20) as answer:

@@ -25,7 +25,7 @@ def pair() -> Iterator[Pair]:
 
 
 def rejected_adverts(pair: Pair, node: int) -> dict[str, int]:
-    snapshot = pair.cluster.snapshot(pair.nodes[node].host).director
+    snapshot = pair.cluster.snapshot(pair.nodes[node].host).vrrp
     return {**snapshot.instances[0].refused, **snapshot.unknown_adverts}
 
 
@@ -104,7 +104,7 @@ def test_instance_stays_in_fault_until_its_interface_exists(pair: Pair) -> None:
     Path(node.conf).write_text(text)
     pair.start(node)
     wait_until(lambda: state_of(pair.cluster, node.host) == "FAULT", 2.0, "FAULT")
-    faults = pair.cluster.snapshot(node.host).director.instances[0].faults
+    faults = pair.cluster.snapshot(node.host).vrrp.instances[0].faults
     assert any("late0" in fault for fault in faults)
     wait_for_log(pair.cluster, node.host, "interface late0 does not exist")
     with pair.cluster.backend.inside(node.host), pyroute2.IPRoute() as ip:
@@ -141,7 +141,7 @@ def test_adverts_use_the_new_source_after_an_address_change(pair: Pair) -> None:
         ip.addr("add", index=index, address="192.168.6.77", prefixlen=24)
 
     def own_address() -> str:
-        return pair.cluster.snapshot(node.host).director.instances[0].own_address
+        return pair.cluster.snapshot(node.host).vrrp.instances[0].own_address
 
     wait_until(lambda: own_address() == "192.168.6.77", 3.0, "the source address is updated")
     wait_until(lambda: state_of(pair.cluster, node.host) == "MASTER" and pair.has_address(node), 6.0, "still master")
@@ -169,7 +169,7 @@ def test_port_in_use_is_reported_and_the_service_recovers(tmp_path: Path) -> Non
 
         def listening() -> str:
             services = cluster.snapshot(master).balancer.services
-            return next(s.listening for s in services if s.port == 80)
+            return next(s.listen_error for s in services if s.port == 80)
 
         wait_until(lambda: "Address already in use" in listening(), 3.0, "the status reports the error")
         wait_for_log(cluster, master, "cannot listen on 192.168.6.240:80: Address already in use")

@@ -71,6 +71,6 @@ def test_reload_resizes_the_ebpf_maps_of_a_sandboxed_balancer(tmp_path: Path, mo
         daemon.file.write_text(settings + others(20, "mh", "192.0.2.1", "10.0.0.1"))
         assert [daemon.relevo(command).status for command in ("plan", "reload")] == [0, 0]
         snapshot = daemon.wait_for(lambda _: "ebpf: resized the maps" in daemon.log())
-        assert [(each.servers[0].in_plane, each.listening) for each in snapshot.balancer.services] == [(True, "")] * 20
+        assert [(each.servers[0].in_plane, each.listen_error) for each in snapshot.balancer.services] == [(True, "")] * 20
         assert {worker.restarts for worker in snapshot.workers} == {0}
         assert daemon.relevo("stop").status == 0

@@ -223,7 +223,7 @@ def test_chart_values_can_be_read_with_the_keyboard(session: Any) -> None:
 
 def test_events_are_shown_and_filtered_in_the_browser_time_zone(web_cluster: Cluster, session: Any) -> None:
     director = web_cluster.topology.directors[0]
-    started = datetime.fromtimestamp(web_cluster.snapshot(director).director.instances[0].since_at, ZoneInfo("Asia/Kathmandu"))
+    started = datetime.fromtimestamp(web_cluster.snapshot(director).vrrp.instances[0].since_at, ZoneInfo("Asia/Kathmandu"))
     session.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": "Asia/Kathmandu"})
     session.get(WEB_URL + "/events")
     session.find_element("name", "since").send_keys(f"{started - timedelta(minutes=1):%H:%M}")

@@ -28,7 +28,7 @@ def test_example_has_no_errors(file: Path) -> None:
 
 
 def states(cluster: Cluster, director: Host) -> dict[str, str]:
-    return {i.name: i.state for i in cluster.snapshot(director).director.instances}
+    return {i.name: i.state for i in cluster.snapshot(director).vrrp.instances}
 
 
 @pytest.mark.alone

@@ -30,7 +30,7 @@ def test_planned_failover_lasts_until_failback(cluster: Cluster) -> None:
     assert done.stdout.splitlines()[1:] == [f"  VI_1 moved to {backup.address}"]
     assert state_of(cluster, backup) == "MASTER"
     assert state_of(cluster, master) == "BACKUP"
-    assert cluster.snapshot(master).director.instances[0].reason.startswith("planned failover to ")
+    assert cluster.snapshot(master).vrrp.instances[0].reason.startswith("planned failover to ")
     time.sleep(1.0)  # lower-priority adverts arrive during this time
     assert state_of(cluster, master) == "BACKUP"
     again = relevo(cluster, master, "failover", "VI_1")
@@ -48,7 +48,7 @@ def test_planned_failover_without_a_peer_changes_nothing(cluster: Cluster) -> No
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr == "relevo: no peer took over VI_1 within 3 s: this node is still master\n"
     assert state_of(cluster, master) == "MASTER"
-    assert cluster.snapshot(master).director.instances[0].became_master == 1
+    assert cluster.snapshot(master).vrrp.instances[0].became_master == 1
     unknown = relevo(cluster, master, "failover", "VI_9")
     assert unknown.stderr == "relevo: unknown vrrp_instance 'VI_9'; available: VI_1\n"
 

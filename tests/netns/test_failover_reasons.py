@@ -34,7 +34,7 @@ def pair(start_example: StartExample, directory: Path, *, hellos: bool) -> Clust
     def has_detected_master() -> bool:
         seen = cluster.snapshot(backup)
         has_hello = not hellos or any(director.masters for director in seen.balancer.directors)
-        return has_hello and seen.director.instances[0].master_address == master.address
+        return has_hello and seen.vrrp.instances[0].master_address == master.address
 
     wait_until(has_detected_master, 10, "the backup has detected the master")
     return cluster
@@ -78,7 +78,7 @@ def frozen_and_back(cluster: Cluster) -> None:
     group = os.getpgid(cluster.snapshot(master).pid)
     os.killpg(group, signal.SIGSTOP)
     try:
-        wait_until(lambda: bool(cluster.snapshot(backup).balancer.silent_directors), 10, "the master's hellos time out")
+        wait_until(lambda: bool(cluster.snapshot(backup).balancer.unreachable_directors), 10, "the master's hellos time out")
         wait_for_state(cluster, backup, "MASTER")
     finally:
         os.killpg(group, signal.SIGCONT)
@@ -105,7 +105,7 @@ def test_new_master_reports_the_takeover_reason(
     cluster = pair(start_example, tmp_path, hellos=hellos)
     backup = cluster.topology.directors[1]
     way(cluster)
-    wait_until(lambda: words in str(cluster.snapshot(backup).director.instances[0].took_over), 15, words)
+    wait_until(lambda: words in str(cluster.snapshot(backup).vrrp.instances[0].took_over), 15, words)
     for command in (("status",), ("explain", "VI_1"), ("events", "VI_1")):
         assert words in relevo(cluster, 1, *command)
     if words.startswith("stepped down"):  # the other reasons are determined after the email is sent

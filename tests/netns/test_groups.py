@@ -46,8 +46,8 @@ vrrp_instance INSIDE {{
 
 
 def states(cluster: Cluster, host: Host) -> set[str]:
-    director = cluster.snapshot(host).director
-    return {i.state for i in director.instances} | {g.state for g in director.groups}
+    vrrp = cluster.snapshot(host).vrrp
+    return {i.state for i in vrrp.instances} | {g.state for g in vrrp.groups}
 
 
 def make(tracked: str) -> Cluster:

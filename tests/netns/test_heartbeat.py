@@ -26,7 +26,7 @@ pytestmark = [
 
 
 def takeover_by(rig, name):
-    return send_request(rig.directory / f"{name}.run", schema.Status()).director.instances[0].takeover_by
+    return send_request(rig.directory / f"{name}.run", schema.Status()).vrrp.instances[0].takeover_by
 
 
 def test_heartbeats_detect_a_killed_daemon_and_the_recording_replays_it(tmp_path):

@@ -98,7 +98,7 @@ def await_hellos(rig: Rig) -> None:
 
 
 def orders(rig: Rig, name: str) -> list[str]:
-    return [server.order for server in rig.snapshot(name).balancer.servers if server.order]
+    return [server.override for server in rig.snapshot(name).balancer.servers if server.override]
 
 
 @pytest.mark.full
@@ -210,10 +210,10 @@ def test_peer_that_cannot_apply_a_command_is_reported(rig: Rig, peer: str, error
 @pytest.mark.full
 def test_captured_command_is_rejected_and_counted_also_after_restarts(rig: Rig) -> None:
     def send(payload: bytes, sender: str, receiver: str, reason: str) -> None:
-        before = rig.snapshot(receiver).director.refused_commands.get(reason, 0)
+        before = rig.snapshot(receiver).vrrp.refused_commands.get(reason, 0)
         with rig.namespaces.inside(sender), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             sock.sendto(payload, (DIRECTORS[receiver], hello.PORT))
-        wait_until(lambda: rig.snapshot(receiver).director.refused_commands.get(reason, 0) > before, TIMEOUT_S, reason)
+        wait_until(lambda: rig.snapshot(receiver).vrrp.refused_commands.get(reason, 0) > before, TIMEOUT_S, reason)
         assert orders(rig, receiver) == []
 
     start_pair(rig, "proxy")

@@ -164,7 +164,7 @@ def table_of(run_dir: Path) -> dict[str, dict[str, int]]:
 
 def is_settled(cluster: Cluster, director: Host) -> bool:
     """Return whether the node is in a steady state. A plan describes only what a reload would do at that moment."""
-    instances = cluster.snapshot(director).director.instances
+    instances = cluster.snapshot(director).vrrp.instances
     return all(each.state == "MASTER" and all(t.value is not None for t in each.trackers) for each in instances)
 
 
@@ -211,6 +211,6 @@ def test_reloads_match_their_plans_and_disrupt_no_unchanged_service(pair: Cluste
     assert transfer.responses > RELOADS
     assert load.finish() > RELOADS
     snapshot = pair.snapshot(master)
-    assert next(each for each in snapshot.director.instances if each.name == "VI_1").became_master == 1
-    assert pair.snapshot(backup).director.instances[0].became_master == 0
+    assert next(each for each in snapshot.vrrp.instances if each.name == "VI_1").became_master == 1
+    assert pair.snapshot(backup).vrrp.instances[0].became_master == 0
     assert done > RELOADS

@@ -109,7 +109,7 @@ CHANGES = (
 )
 
 
-class Impact(NamedTuple):
+class MeasuredImpact(NamedTuple):
     """The observed impact on clients, and the sequence of nodes that held the VIP."""
 
     lost: int
@@ -159,7 +159,7 @@ class Pair:
         in_service = [server for service in services for server in service.servers if server.gets_connections]
         return len(in_service) == 2 and self.masters() == "one" and self.serves()
 
-    def reload_under_traffic(self) -> Impact:
+    def reload_under_traffic(self) -> MeasuredImpact:
         held = [sock for _ in range(HELD) if (sock := self.connect()) is not None]
         assert len(held) == HELD
         argv = [sys.executable, "-m", "relevo", "reload", "--run-dir", str(self.cluster.run_dir(self.master))]
@@ -176,7 +176,7 @@ class Pair:
         assert reload.returncode == 0
         for sock in held:
             sock.close()
-        return Impact(HELD - len(alive), results.count(False), len(results), tuple(masters))
+        return MeasuredImpact(HELD - len(alive), results.count(False), len(results), tuple(masters))
 
 
 def responds(sock: socket.socket) -> bool:

@@ -16,7 +16,7 @@ from urllib.error import HTTPError, URLError
 
 import pytest
 
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import REPORTED_AS_STATE_CHANGES, Kind
 from relevo.observe.health import health_of
 from tests.conftest import program
@@ -142,12 +142,12 @@ def test_advert_loss_problem_survives_a_worker_restart_and_clears_with_its_cause
     def held() -> list[float | None]:
         return [
             held.since_at
-            for held in testbed.cluster.snapshot(testbed.directors[0]).conditions
+            for held in testbed.cluster.snapshot(testbed.directors[0]).raised_problems
             if held.kind is Kind.ADVERTS_BLOCKED
         ]
 
     def sent() -> int:
-        return sum(router.adverts_sent for router in testbed.cluster.snapshot(testbed.directors[0]).director.instances)
+        return sum(router.adverts_sent for router in testbed.cluster.snapshot(testbed.directors[0]).vrrp.instances)
 
     with adverts_lost_one_way(testbed):
         wait_until(held, LIMIT_S, "the master reports that its adverts are lost")
@@ -159,7 +159,7 @@ def test_advert_loss_problem_survives_a_worker_restart_and_clears_with_its_cause
     wait_until(lambda: not held(), 15, "the problem is cleared")
 
 
-def problems(testbed: ScenarioRig) -> tuple[Condition, ...]:
+def problems(testbed: ScenarioRig) -> tuple[Problem, ...]:
     return health_of(testbed.cluster.snapshot(testbed.directors[0])).problems
 
 
@@ -191,7 +191,7 @@ def check_outputs(testbed: ScenarioRig, scenario: Scenario) -> tuple[object, ...
     return level, command.returncode, status, kind or "-", scenario.alert or "-", scenario.peer, reported or "All is well."
 
 
-def check_explain_and_events(testbed: ScenarioRig, reported: Condition) -> None:
+def check_explain_and_events(testbed: ScenarioRig, reported: Problem) -> None:
     """Check that ``explain`` accepts the subject and gives the cause, and that the event log has the problem."""
     explained = testbed.relevo("explain", reported.subject)
     assert explained.returncode == 0, explained
@@ -217,7 +217,9 @@ def check_peer(testbed: ScenarioRig, scenario: Scenario, level: str) -> None:
         wait_until(lambda: peer_health() == [(level, worst())], LIMIT_S, "the peer reports this node's health")
     elif scenario.peer == "loses contact":
         wait_until(
-            lambda: testbed.cluster.snapshot(testbed.directors[1]).balancer.silent_directors, LIMIT_S, "the peer loses contact"
+            lambda: testbed.cluster.snapshot(testbed.directors[1]).balancer.unreachable_directors,
+            LIMIT_S,
+            "the peer loses contact",
         )
     else:
         assert not testbed.cluster.running(testbed.directors[1].name)

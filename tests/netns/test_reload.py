@@ -42,9 +42,9 @@ def test_equivalent_configuration_changes_nothing(cluster: Cluster) -> None:
     reload(cluster, lambda text: text + "\n# a comment\n")
     after = cluster.snapshot(master)
     assert [w.pid for w in after.workers] == [w.pid for w in before.workers]
-    assert after.director.instances[0].since_at == before.director.instances[0].since_at
-    assert after.director.instances[0].became_master == 1
-    assert cluster.snapshot(backup).director.instances[0].became_master == 0
+    assert after.vrrp.instances[0].since_at == before.vrrp.instances[0].since_at
+    assert after.vrrp.instances[0].became_master == 1
+    assert cluster.snapshot(backup).vrrp.instances[0].became_master == 0
     assert after.reloaded_at > before.reloaded_at
 
 
@@ -92,9 +92,9 @@ def test_reload_adds_a_vip_while_master(cluster: Cluster) -> None:
             "virtual_ipaddress {\n        192.168.6.241" if "192.168" in text else "virtual_ipaddress {\n        127.0.6.241",
         ),
     )
-    wait_until(lambda: len(cluster.snapshot(master).director.instances[0].addresses) == 2, 2.0, "the instance has two VIPs")
+    wait_until(lambda: len(cluster.snapshot(master).vrrp.instances[0].addresses) == 2, 2.0, "the instance has two VIPs")
     assert state_of(cluster, master) == "MASTER"
-    assert cluster.snapshot(backup).director.instances[0].became_master == 0
+    assert cluster.snapshot(backup).vrrp.instances[0].became_master == 0
     if cluster.backend.name == "namespaces":
         wait_for_log(cluster, master, "reload: add address 192.168.6.241/32 dev eth0")
         import pyroute2

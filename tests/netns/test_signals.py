@@ -47,5 +47,5 @@ def test_signals_to_workers_cause_dumps_and_stop_no_process(cluster: Cluster) ->
         if worker.role in ("director", "balancer"):
             wait_until(file.exists, 10.0, f"the signal to the {worker.role} process causes a dump")
     after = cluster.snapshot(director)
-    assert after.director.instances[0].became_master >= before.director.instances[0].became_master
+    assert after.vrrp.instances[0].became_master >= before.vrrp.instances[0].became_master
     assert [(w.role, w.pid) for w in after.workers] == [(w.role, w.pid) for w in before.workers]

@@ -127,7 +127,7 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
 
 def is_ready(cluster: Cluster) -> bool:
     master, backup = map(cluster.snapshot, cluster.topology.directors)
-    states = [instance.state for snapshot in (master, backup) for instance in snapshot.director.instances]
+    states = [instance.state for snapshot in (master, backup) for instance in snapshot.vrrp.instances]
     return states == ["MASTER", "BACKUP"] and backup.balancer.sync is not None and bool(backup.balancer.sync.in_sync)
 
 

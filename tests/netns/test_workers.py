@@ -36,7 +36,7 @@ def test_killed_worker_is_restarted_within_a_second(cluster: Cluster, role: str)
         time.sleep(1.5)  # an unanswered request has timed out by then
     assert state_of(cluster, master) == "MASTER"
     assert state_of(cluster, backup) == "BACKUP"
-    assert cluster.snapshot(backup).director.instances[0].became_master == 0, "the backup took over"
+    assert cluster.snapshot(backup).vrrp.instances[0].became_master == 0, "the backup took over"
     assert watch.longest_gap_s() < 1.0, f"{role}: no response for {watch.longest_gap_s():.2f} s"
     if role != "proxy":
         assert watch.failed == 0, f"{role}: {watch.failed} of {watch.sent} requests failed"

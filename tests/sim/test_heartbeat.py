@@ -103,7 +103,7 @@ class Cluster:
         return vrrp_snapshot(self.hosts[name].engine, 0.0, "", self.simulation.now).instances[0]
 
     def problems(self, name):
-        return [(condition.kind, condition.why.kind) for condition in self.hosts[name].conditions()]
+        return [(problem.kind, problem.structured_reason.kind) for problem in self.hosts[name].active_problems()]
 
 
 @pytest.mark.parametrize("after_s", [0.0, 0.03, 0.06, 0.09])
@@ -339,7 +339,7 @@ def test_witness_that_cannot_be_probed_is_reported_and_causes_no_step_down():
     cluster.crash("a")
     cluster.run(5.0)
     assert (cluster.run(10.0), cluster.none_s) == ("b", 0)
-    assert "not_in_force" in [condition.kind for condition in cluster.hosts["b"].conditions()]
+    assert "not_in_force" in [problem.kind for problem in cluster.hosts["b"].active_problems()]
 
 
 def test_node_that_can_only_receive_does_not_preempt_new_master():

@@ -16,7 +16,7 @@ from relevo.fsm.base import Rule
 from relevo.fsm.vrrp import State, Symbol, VrrpMachine, machine
 from relevo.fsm.vrrp.actions import Actions
 from relevo.fsm.vrrp.address_defence import AddressDefence
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.vrrp import effect_ordering
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.sim import lan
@@ -82,7 +82,7 @@ def test_random_files_have_no_errors_and_every_fault_is_generated():
                 text
             )
     events = [event for seed in range(40) for event in random_events(random_cluster(seed), seed, seconds=60.0)]
-    assert {event.trouble for event in events} == set(Fault)
+    assert {event.fault for event in events} == set(Fault)
     assert max(event.at + event.lasts_s for event in events) <= 60.01
 
 
@@ -148,7 +148,7 @@ def run_on_pair(*events):
 
 
 @pytest.mark.parametrize(
-    ("trouble", "none_s", "two_s"),
+    ("fault", "none_s", "two_s"),
     [
         (Fault.CRASH, (2 + SKEW_S, 3.01 + SKEW_S), (0.0, 0.01)),
         (Fault.PAUSE, (2 + SKEW_S, 3.01 + SKEW_S), (0.0, 0.01)),
@@ -161,8 +161,8 @@ def run_on_pair(*events):
         (Fault.CUT_IN, (1000.0, 1000.0), (0.0, 0.0)),
     ],
 )
-def test_outage_duration_for_each_fault_of_master(trouble, none_s, two_s):
-    result = run_on_pair(Event(100.0, trouble, "a", 1000.0, "eth0"))
+def test_outage_duration_for_each_fault_of_master(fault, none_s, two_s):
+    result = run_on_pair(Event(100.0, fault, "a", 1000.0, "eth0"))
     assert result.violation is None
     for masters, (min_s, max_s) in ((OutageKind.NONE, none_s), (OutageKind.TWO, two_s)):
         outages = [outage for outage in result.outages if outage.kind is masters]
@@ -194,7 +194,7 @@ def master_ignores_group_step_down(monkeypatch):
 
 def recovered_backup_waits_twice(monkeypatch):
     def recover(self, _, now):
-        effects = Actions._enter(self, State.BACKUP, now, Reason(Why.RECOVERED))
+        effects = Actions._enter(self, State.BACKUP, now, Reason(ReasonKind.RECOVERED))
         self._await_master(now + self.master_down_s())
         return effects
 

@@ -56,7 +56,7 @@ def edit_resets_pool(monkeypatch):
     """Any edit of a service resets its hysteresis state (dpvs #945, keepalived #33)."""
 
     def mutated(self, service, failing, now, weights):
-        down = [(at, name, why) for at, names in failing.items() for name, why in names.items()]
+        down = [(at, name, reason) for at, names in failing.items() for name, reason in names.items()]
         self.__init__(service, now, down)
         return []
 

@@ -63,10 +63,10 @@ DELAYED: Final = {Kind.CLIENTS_REFUSED}
 
 def kind_of(event: Event) -> Kind:
     """Return the problem kind of an event."""
-    why = event.why
-    while why.kind not in set(Kind):
-        why = why.values[0]
-    return Kind(why.kind)
+    reason = event.structured_reason
+    while reason.kind not in set(Kind):
+        reason = reason.values[0]
+    return Kind(reason.kind)
 
 
 def is_spurious(event: Event, now: Round, previous: Round | None) -> bool:
@@ -102,10 +102,10 @@ def _of_director(rig: Rig, number: int, snapshot: Snapshot) -> Iterator[str]:
     expected_states = {
         name: "MASTER" if PRIORITIES[name][number] > PRIORITIES[name][1 - number] else "BACKUP" for name in ROUTERS
     }
-    states = {each.name: each.state for each in snapshot.director.instances}
+    states = {each.name: each.state for each in snapshot.vrrp.instances}
     if states != expected_states:
         yield f"VRRP states: {states}"
-    if {each.base_priority for each in snapshot.director.instances} != {each[number] for each in PRIORITIES.values()}:
+    if {each.base_priority for each in snapshot.vrrp.instances} != {each[number] for each in PRIORITIES.values()}:
         yield "the priorities differ from the configuration"
     addresses = {rig.directors[number].address, *(ROUTERS[name] for name, state in expected_states.items() if state == "MASTER")}
     if rig.addresses(number) != addresses:
@@ -139,7 +139,7 @@ def _of_balancer(rig: Rig, snapshot: Snapshot) -> Iterator[str]:
 
 def transitions(rig: Rig) -> dict[tuple[int, str], float]:
     """Return the time of the last transition of each instance on each director."""
-    return {(number, each.name): each.since_at for number in (0, 1) for each in rig.snapshot(number).director.instances}
+    return {(number, each.name): each.since_at for number in (0, 1) for each in rig.snapshot(number).vrrp.instances}
 
 
 def longest_gap_s(done: Round) -> float:

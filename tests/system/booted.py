@@ -59,8 +59,8 @@ class BootedSystem:
         ends = time.monotonic() + BOOT_S
         while self._state() not in ("running", "degraded"):
             if time.monotonic() > ends:
-                why = self.run("systemctl list-jobs; systemctl --failed; journalctl -b -n 60", check=False)
-                raise AssertionError(f"systemd has not booted: {self._state()}\n{why}")
+                reason = self.run("systemctl list-jobs; systemctl --failed; journalctl -b -n 60", check=False)
+                raise AssertionError(f"systemd has not booted: {self._state()}\n{reason}")
             assert self._process.poll() is None, "the system exited during boot"
             time.sleep(0.2)
 

@@ -20,4 +20,4 @@ class FakeReporter(list):
 
     @property
     def problems(self):
-        return [str(condition) for condition in self._registry.active()]
+        return [str(problem) for problem in self._registry.active()]

@@ -158,7 +158,7 @@ class RunningDaemon:
         return until(matching_snapshot, "the snapshot")
 
     def wait_for_state(self, state: str) -> Snapshot:
-        return self.wait_for(lambda snapshot: snapshot.director.instances[0].state == state)
+        return self.wait_for(lambda snapshot: snapshot.vrrp.instances[0].state == state)
 
     def reload(self, text: str) -> schema.Reloaded:
         self.file.write_text(text)

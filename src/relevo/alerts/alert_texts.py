@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 
 _BODIES: Final = {
     "MASTER": "is now owning VRRP VIPs",
@@ -140,13 +140,13 @@ def peer_alert(name: str, up: bool, reason: str) -> Alert:
     return Alert(f"Director {name} - SILENT", _body("The peer is unreachable and may not take over if this node fails", reason))
 
 
-def condition_alert(condition: Condition, *, raised: bool) -> Alert:
-    problem = f"{condition.subject} {_PROBLEM_SUBJECTS.get(condition.kind, condition.kind.sentence)}"
+def problem_alert(problem: Problem, *, raised: bool) -> Alert:
+    title = f"{problem.subject} {_PROBLEM_SUBJECTS.get(problem.kind, problem.kind.sentence)}"
     if not raised:
-        return Alert(f"Problem OVER - {problem}", _body(f"Problem cleared: {condition}"))
-    steps = "".join(f"\n{step}" for step in (condition.ask, condition.advice) if step)
-    reason = f"Reason: {condition.reason}\n" if condition.reason else ""
-    return Alert(f"Problem {condition.level.upper()} - {problem}", f"=> {condition} <=\n\n{reason}{steps}")
+        return Alert(f"Problem OVER - {title}", _body(f"Problem cleared: {problem}"))
+    steps = "".join(f"\n{step}" for step in (problem.suggested_command, problem.advice) if step)
+    reason = f"Reason: {problem.reason}\n" if problem.reason else ""
+    return Alert(f"Problem {problem.level.upper()} - {title}", f"=> {problem} <=\n\n{reason}{steps}")
 
 
 def stopping_alert(service: str) -> Alert:

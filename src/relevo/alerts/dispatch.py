@@ -28,7 +28,7 @@ from relevo.alerts.fifo import Fifos
 from relevo.alerts.notify_scripts import Notifier
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model import Configuration, Mail, VrrpInstance, VrrpNotify
-from relevo.model.reason import Reason, Why, text_reason
+from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.subject import Owners, Subject, SubjectKind
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.vrrp.effects import (
@@ -215,8 +215,8 @@ class Dispatcher:
         state = "UP" if up else "DOWN"
         if not event.transition:  # one check changed, but the server's state did not
             state = f"check {state.lower()}"
-        why = event.check if event.reason is None else Reason(Why.OF, (event.check, event.reason))
-        self._record(EventKind.SERVER, service, state, why, server)
+        reason = event.check if event.reason is None else Reason(ReasonKind.OF, (event.check, event.reason))
+        self._record(EventKind.SERVER, service, state, reason, server)
         if event.transition:
             self._fifos.write_service(f"RS {server} {service} {state}")
             subject = str(logged_subject(service, server))
@@ -243,9 +243,9 @@ class Dispatcher:
         if declared is None or (self._quorums.get(service) is up and not stopping):
             return
         self._quorums[service] = up
-        why = Reason(Why.WEIGHT_OF_QUORUM, (str(weight), str(declared.quorum)))
+        reason = Reason(ReasonKind.WEIGHT_OF_QUORUM, (str(weight), str(declared.quorum)))
         state, script = ("UP", declared.quorum_up) if up else ("DOWN", declared.quorum_down)
-        self._record(EventKind.SERVICE, service, state, why, "")
+        self._record(EventKind.SERVICE, service, state, reason, "")
         self._fifos.write_service(f"VS {service} {state}")
         self._notifier.begin_state(display_name(service))
         self._notifier.run(display_name(service), script)

@@ -202,7 +202,9 @@ class MailOutbox(_MailQueue):
             for recipient in current:
                 if recipient not in delivery.deferred:
                     rejection = delivery.rejected.get(recipient)
-                    self._report(raise_or_clear(Kind.ALERTS_LOST, mails_to(recipient), rejection, ask="relevo alert test"))
+                    self._report(
+                        raise_or_clear(Kind.ALERTS_LOST, mails_to(recipient), rejection, suggested_command="relevo alert test")
+                    )
             self._rejected = delivery.rejected
         return delivery.outcome
 

@@ -206,7 +206,9 @@ class Outbox(ABC):
             self.dropped += count
             self._report(Incident(f"{self.label} dropped: {effect.reason}", kind=IncidentKind.LOST))
             if self.is_configured:  # alerts for a removed destination are not reported as lost
-                self._report(RaiseProblem(Kind.ALERTS_LOST, self.destination, effect.reason, ask="relevo alert test"))
+                self._report(
+                    RaiseProblem(Kind.ALERTS_LOST, self.destination, effect.reason, suggested_command="relevo alert test")
+                )
         if not len(self.machine):
             self._report(ClearProblem(Kind.STATE_NOT_SAVED, f"the queue of {self.destination}"))
 

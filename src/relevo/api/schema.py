@@ -137,7 +137,7 @@ class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):
 
     file: str = ""
     former: bool = False
-    ask_checks: bool = False
+    run_checks: bool = msgspec.field(default=False, name="ask_checks")
 
 
 class Stopping(Done, frozen=True):
@@ -288,12 +288,12 @@ class NodeResult(msgspec.Struct, frozen=True):
     """Number of real servers that the node has overridden, counted once for each virtual server."""
     error: str = ""
     """Why the node has not confirmed the override; empty if it has."""
-    not_kept: str = ""
+    write_error: str = msgspec.field(default="", name="not_kept")
     """Why the node could not save a persistent override, which applies nevertheless; empty if it could."""
 
     @property
     def failed(self) -> bool:
-        return bool(self.error or self.not_kept)
+        return bool(self.error or self.write_error)
 
     def describe_node(self) -> str:
         return f"{self.name} ({self.address})" if self.name and self.address else self.name or self.address or "peers"
@@ -304,7 +304,7 @@ class ServersSet(msgspec.Struct, frozen=True):
 
     servers: list[ServerOverride] = []
     """One override for each server in the request."""
-    not_kept: str = ""
+    write_error: str = msgspec.field(default="", name="not_kept")
     """Why persistent overrides could not be saved; empty if they were. They apply now, and are saved once the disk is
     writable.
     """

@@ -73,9 +73,9 @@ def check(
         preflight.run()
         plane = preflight.plane
         migration_results = list(migration_diagnostics(compiled.configuration, file, config_id))
-    obstacles = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is not Severity.NOTE]
+    blockers = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is not Severity.NOTE]
     notices = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is Severity.NOTE]
-    for model_diagnostic in *likely_mistakes(compiled.configuration, positions, plane), *obstacles:
+    for model_diagnostic in *likely_mistakes(compiled.configuration, positions, plane), *blockers:
         model_diagnostic.add_to(compiled.diagnostics, positions, file)
     compiled.diagnostics.release_likely_mistakes()
     diagnostics = compiled.diagnostics.in_order()

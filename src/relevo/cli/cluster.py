@@ -56,7 +56,7 @@ def status(as_json: bool, run_dir: str | None) -> None:
     else:
         for line in _lines(nodes, snapshot.taken_at):
             echo(line, styled=True)
-        for unreachable in snapshot.balancer.silent_directors:
+        for unreachable in snapshot.balancer.unreachable_directors:
             state = f"{state_text('UNREACHABLE')} for {format_duration(snapshot.taken_at - unreachable.since_at)}"
             echo(f"{unreachable.name or '-':<20} {unreachable.address:<16} {state}", styled=True)
         if len({node.services for node in nodes}) > 1:

@@ -62,7 +62,7 @@ def _all_names(snapshot: Snapshot) -> list[str]:
 
 
 def _instance_names(snapshot: Snapshot) -> list[str]:
-    return [instance.name for instance in snapshot.director.instances]
+    return [instance.name for instance in snapshot.vrrp.instances]
 
 
 def _service_names(snapshot: Snapshot) -> list[str]:

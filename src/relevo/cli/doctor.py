@@ -70,14 +70,14 @@ def doctor(as_json: bool, load: bool) -> None:
 
 
 def _ipvs() -> CheckResult:
-    obstacle = ipvs.unavailable_reason()
-    return CheckResult("plane ipvs", not obstacle, obstacle or "IPVS is available in the kernel")
+    blocker = ipvs.unavailable_reason()
+    return CheckResult("plane ipvs", not blocker, blocker or "IPVS is available in the kernel")
 
 
 def _ebpf(load: bool) -> CheckResult:
-    obstacle = ebpf.unavailable_reason()
-    if obstacle:
-        return CheckResult("plane ebpf", ok=False, found=obstacle)
+    blocker = ebpf.unavailable_reason()
+    if blocker:
+        return CheckResult("plane ebpf", ok=False, found=blocker)
     if not load:
         present = "BPF is permitted, and the library and programs are installed (use --load to test the verifier)"
         return CheckResult("plane ebpf", ok=True, found=present)
@@ -104,8 +104,8 @@ def _unsupported_features() -> list[CheckResult]:
 
 
 def _namespaces() -> CheckResult:
-    obstacle = namespaces_unavailable()
-    return CheckResult("network namespaces", not obstacle, obstacle or "available for relevo lab")
+    blocker = namespaces_unavailable()
+    return CheckResult("network namespaces", not blocker, blocker or "available for relevo lab")
 
 
 def _isolation() -> CheckResult:

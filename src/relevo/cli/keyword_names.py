@@ -171,7 +171,7 @@ def _similar_keyword(word: str, field: _Field, group: str, owner: Model) -> str:
 @cache
 def _fields(model: Model) -> dict[str, _Field]:
     return {
-        field.name: _Field(tuple(_models_in(field.type)), get_origin(field.type) is tuple)
+        field.encode_name: _Field(tuple(_models_in(field.type)), get_origin(field.type) is tuple)
         for field in msgspec.structs.fields(model)
     }
 

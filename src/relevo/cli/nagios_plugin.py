@@ -61,7 +61,7 @@ def _performance_data(health: NodeHealth, snapshot: Snapshot) -> str:
     problems = f"problems={len(health.problems)};;;0"
     if not all(worker.answered for worker in snapshot.workers):
         return problems  # that worker's part of the snapshot is empty, so graphs would show zeros
-    instances, services = snapshot.director.instances, snapshot.balancer.services
+    instances, services = snapshot.vrrp.instances, snapshot.balancer.services
     servers = [server for service in services for server in service.real_servers]
     return " ".join(
         (

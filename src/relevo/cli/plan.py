@@ -14,7 +14,7 @@ from relevo.cli.keyword_names import consequence_in_keywords, difference_in_keyw
 from relevo.cli.options import PATH, RenamedOption, run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.model.reload_plan import Certainty, Step
+from relevo.model.reload_plan import Impact, Step
 from relevo.observe.config_diff import Difference
 from relevo.observe.plan_text import HEADINGS, format_step, format_subjects, pluralise
 
@@ -43,7 +43,7 @@ def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
     if file and rollback:
         raise click.UsageError("FILE cannot be combined with --rollback")
     # The daemon has a different working directory.
-    reload = request_daemon(run_dir, Plan(os.path.abspath(file) if file else "", former=rollback, ask_checks=True))
+    reload = request_daemon(run_dir, Plan(os.path.abspath(file) if file else "", former=rollback, run_checks=True))
     if rollback and reload.consequences is None:  # older daemons ignore ``former`` and plan the current file
         raise rollback_unsupported()
     if as_json:
@@ -86,8 +86,8 @@ def _show(reload: ReloadPlan) -> None:
         return
     consequences = [consequence_in_keywords(consequence) for consequence in reload.consequences or ()]
     impacts = []
-    for certainty, heading in HEADINGS.items():
-        if lines := [f"  {format_subjects(each)}: {each.why}" for each in consequences if each.certainty is certainty]:
+    for impact, heading in HEADINGS.items():
+        if lines := [f"  {format_subjects(each)}: {each.reason}" for each in consequences if each.impact is impact]:
             impacts.append([f"{heading}:", *lines])
     print_paragraphs(*change_paragraphs(reload.changes, reload.steps), *impacts)
     for problem in (*reload.problems, *reload.rejections):
@@ -99,12 +99,12 @@ def _impact(reload: ReloadPlan) -> str:
     consequences = reload.consequences or ()
     if reload.rejections:
         return "Some services could not be applied"
-    if any(each.certainty is Certainty.HAPPENS for each in consequences) or any(step.breaks for step in reload.steps):
+    if any(each.impact is Impact.HAPPENS for each in consequences) or any(step.breaks for step in reload.steps):
         return "Clients would be affected"
     if reload.consequences is None:
         return "Client impact unknown: the daemon is an older release"
     if reload.problems:
         return "Client impact unknown: the plan is incomplete"
-    if unknown := {subject for each in consequences if each.certainty is Certainty.NOT_KNOWN for subject in each.subjects}:
+    if unknown := {subject for each in consequences if each.impact is Impact.NOT_KNOWN for subject in each.subjects}:
         return f"Client impact unknown for {pluralise(len(unknown), 'item')}"
     return "No client impact"

@@ -25,7 +25,7 @@ from relevo.config import STATUS_UNREADABLE
 from relevo.errors import RecordingError
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.host.files.open_regular_file import NotRegularFile, open_regular
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload_plan import StepAction
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, EditService, Operation
 from relevo.node.balancer.select_bgp_routes import RouteChanged
@@ -159,9 +159,16 @@ def events_of(replay_events: Iterable[ReplayEvent]) -> list[Event]:
 
 def _event(replay_event: ReplayEvent, number: int) -> Event:
     kind, name, state, reason, server = _describe_event(replay_event)
-    why = reason if isinstance(reason, Reason) else UNSET
+    structured_reason = reason if isinstance(reason, Reason) else UNSET
     return Event(
-        number=number, at=replay_event.clock, kind=kind, name=name, state=state, reason=str(reason), server=server, why=why
+        number=number,
+        at=replay_event.clock,
+        kind=kind,
+        name=name,
+        state=state,
+        reason=str(reason),
+        server=server,
+        structured_reason=structured_reason,
     )
 
 
@@ -195,7 +202,7 @@ def _describe_decision(decision: Decision) -> EventFields:
             if not decision.transition:  # one check changed, but the server's state did not
                 state = f"check {state.lower()}"
             return EventFields(
-                EventKind.SERVER, name, state, check if reason is None else Reason(Why.OF, (check, reason)), server
+                EventKind.SERVER, name, state, check if reason is None else Reason(ReasonKind.OF, (check, reason)), server
             )
         case QuorumChanged(service=name, up=up, weight=weight):
             return EventFields(EventKind.SERVICE, name, "UP" if up else "DOWN", f"weight {weight}")

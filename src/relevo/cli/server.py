@@ -79,14 +79,14 @@ def server(
     for override in reply.servers:
         real = labelled(names.of(logged_subject(override.service, override.server)), override.server)
         echo(f"{real} of {labelled(names.of(logged_subject(override.service)), override.service)}: {override}")
-    if reply.not_kept:
-        echo(f"relevo: cannot save the change: {reply.not_kept}", err=True)
+    if reply.write_error:
+        echo(f"relevo: cannot save the change: {reply.write_error}", err=True)
         echo("  the change is in effect, but a restart would undo it; the daemon keeps trying to save it", err=True)
     for node in reply.nodes:
         result = f"FAILED: {node.error}" if node.error else f"applied to {pluralise(node.servers, 'server')}"
-        echo(f"{node.describe_node()}: {result}{node.not_kept and f', but not saved: {node.not_kept}'}")
+        echo(f"{node.describe_node()}: {result}{node.write_error and f', but not saved: {node.write_error}'}")
     _print_remaining_capacity(run_dir, reply, reduces_capacity=mode != ServerMode.READY)
-    succeeded = not reply.not_kept and not any(node.failed for node in reply.nodes)
+    succeeded = not reply.write_error and not any(node.failed for node in reply.nodes)
     if wait and weight:
         echo("relevo: --wait has no effect, because the server still receives new connections", err=True)
     elif wait:

@@ -7,7 +7,7 @@ from typing import Final
 
 from relevo.cli.colours import state_text
 from relevo.cli.traffic_text import node_lines
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Level
 from relevo.observe.explain import format_duration
 from relevo.observe.health import NodeHealth
@@ -32,7 +32,7 @@ def health_lines(health: NodeHealth, now: float, limit: int | None = None) -> li
     for problem in truncate_fairly(problems, limit or len(problems)):
         out.append(f"{state_text(problem.level.upper())} {problem}{age(problem, now)}")
         # The advice is a shell comment, so that the whole line can be pasted.
-        next_steps = "    ".join(filter(None, (problem.ask, problem.advice and f"# {problem.advice}")))
+        next_steps = "    ".join(filter(None, (problem.suggested_command, problem.advice and f"# {problem.advice}")))
         if next_steps:
             out.append(f"  {next_steps}")
     if limit is not None and len(problems) > limit:
@@ -45,14 +45,14 @@ def all_is_well(health: NodeHealth) -> str:
     return f"all is well as far as is known; servers not checked yet: {health.unchecked}" if health.unchecked else "all is well"
 
 
-def age(problem: Condition, now: float) -> str:
+def age(problem: Problem, now: float) -> str:
     """Return the duration of a problem as a suffix for its text; empty if the start is unknown."""
     return f", for {format_duration(now - problem.since_at)}" if problem.since_at is not None else ""
 
 
 def summary_lines(snapshot: Snapshot) -> list[str]:
     now = snapshot.taken_at
-    instances, services = snapshot.director.instances, snapshot.balancer.services
+    instances, services = snapshot.vrrp.instances, snapshot.balancer.services
     out = [
         f"{instance.name}: {state_text(instance.state)} for {format_duration(now - instance.since_at)} (last "
         f"transition: {instance.reason})"

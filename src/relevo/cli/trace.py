@@ -160,7 +160,7 @@ def _reason(report: TraceReport, virtual: ServiceSnapshot | None) -> str:
         case TraceDecision.TEMPLATE:
             until = f"for {remaining}" if trace.expires_s else "while it has open connections"
             return f"persistence: the client stays on this server {until}"
-        case TraceDecision.NO_SERVICE if virtual is not None and virtual.waits:
+        case TraceDecision.NO_SERVICE if virtual is not None and virtual.awaiting_checks:
             return "the virtual server is not accepting connections yet: waiting for the first health check results"
         case TraceDecision.NO_SERVICE:
             return "no virtual server has this address and port"

@@ -64,7 +64,7 @@ COMPONENTS: Final = (
     vrrp.ENTRY,
     discovery.ENTRY,
     bgp.ENTRY,  # routes are withdrawn before their services stop
-    ComponentSpec("conditions", ProblemsComponent),  # last: its snapshot includes problems that the others raise during theirs
+    ComponentSpec("problems", ProblemsComponent),  # last: its snapshot includes problems that the others raise during theirs
 )
 
 # The compiler belongs to no component: it runs only while a configuration is read.

@@ -41,7 +41,7 @@ async def predict_impact(
     results, snapshot = await asyncio.gather(
         _check_results(daemon, new, select_trials(changed) if run_checks else ()), daemon.snapshot()
     )
-    instances = {instance.name: instance for instance in snapshot.director.instances}
+    instances = {instance.name: instance for instance in snapshot.vrrp.instances}
     services = frozenset(service.name for service in snapshot.balancer.services)
     context = ReloadContext(previous, new, daemon.plane.name, instances, services)
     down = {

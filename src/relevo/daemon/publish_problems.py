@@ -18,16 +18,16 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from relevo.alerts.alert_texts import condition_alert
+from relevo.alerts.alert_texts import problem_alert
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, Daemon
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.fsm.base import earliest
 from relevo.fsm.events import ServerChanged
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_error
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import MAILS, REPORTED_AS_STATE_CHANGES, WEBHOOK_ALERTS, Kind
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.alert_debounce import AlertDebouncer
 from relevo.node.problem_registry import Change, Key
@@ -72,7 +72,7 @@ class ProblemsComponent(Component):
     def start(self) -> None:
         self._event_received.set()
         if self._polling is None:
-            self._polling = self.daemon.start_task(self._poll_loop(), "conditions")
+            self._polling = self.daemon.start_task(self._poll_loop(), "problems")
             self._publish_at(time.monotonic() + BATCH_S)
 
     async def prepare_stop(self) -> None:
@@ -87,7 +87,7 @@ class ProblemsComponent(Component):
         offset = self.daemon.clock.offset
         raised = self.daemon.problems.active(exclude=SNAPSHOT_OWNER)
         return {
-            "conditions": tuple(replace(condition, since_at=(condition.since_at or 0.0) + offset) for condition in raised),
+            "raised_problems": tuple(replace(problem, since_at=(problem.since_at or 0.0) + offset) for problem in raised),
             "noticed_at": {f"{kind} {subject}": at + offset for (kind, subject), at in self._first_seen.items()},
         }
 
@@ -110,10 +110,12 @@ class ProblemsComponent(Component):
 
     def _record_change(self, counted: str, subject: Subject) -> None:
         if self._count(counted) >= MAX_CHANGES:
-            why = Reason(Why.CHANGES_OFTEN, (str(MAX_CHANGES), f"{WINDOW_S:g} s"))
+            reason = Reason(ReasonKind.CHANGES_OFTEN, (str(MAX_CHANGES), f"{WINDOW_S:g} s"))
             command, lifetime_s = f"relevo events {subject}", 1.5 * WINDOW_S
             self.report(
-                RaiseProblem(Kind.FLAPPING, str(subject), why, ask=command, expires_after_s=lifetime_s, owners=(subject,))
+                RaiseProblem(
+                    Kind.FLAPPING, str(subject), reason, suggested_command=command, expires_after_s=lifetime_s, owners=(subject,)
+                )
             )
 
     def _count(self, key: str) -> int:
@@ -143,8 +145,8 @@ class ProblemsComponent(Component):
 
     def _evaluate(self, snapshot: Snapshot) -> None:
         now = time.monotonic()
-        derived = (condition for condition in derived_problems(snapshot) if condition.kind not in REPORTED_AS_STATE_CHANGES)
-        present = {(condition.kind, condition.subject): condition for condition in derived}
+        derived = (problem for problem in derived_problems(snapshot) if problem.kind not in REPORTED_AS_STATE_CHANGES)
+        present = {(problem.kind, problem.subject): problem for problem in derived}
         # An unresponsive worker's section is missing from the snapshot, so its problems cannot be cleared.
         complete = all(worker.answered for worker in snapshot.workers)
         for kind, subject in self._first_seen.keys() - present.keys():
@@ -152,11 +154,11 @@ class ProblemsComponent(Component):
                 del self._first_seen[kind, subject]
                 self.daemon.report(ClearProblem(kind, subject), SNAPSHOT_OWNER)
         self._first_seen = dict.fromkeys(present, now) | self._first_seen
-        for key, condition in present.items():
+        for key, problem in present.items():
             if now - self._first_seen[key] >= MIN_DURATION_S:
-                why = condition.why or condition.reason
+                reason = problem.structured_reason or problem.reason
                 self.daemon.report(
-                    RaiseProblem(*key, why, condition.level, condition.ask, owners=condition.owners), SNAPSHOT_OWNER
+                    RaiseProblem(*key, reason, problem.level, problem.suggested_command, owners=problem.owners), SNAPSHOT_OWNER
                 )
         if self.daemon.configuration.directors.addresses:
             health = health_of(snapshot)
@@ -176,35 +178,31 @@ class ProblemsComponent(Component):
         self._timer, now, registry = None, time.monotonic(), self.daemon.problems
         for line in registry.expire(now):
             self.daemon.report(line)
-        changes = [change for change in registry.changes() if change.condition.kind not in REPORTED_AS_STATE_CHANGES]
-        for condition, begun in _grouped(changes):
-            state = condition.level.upper() if begun else "OVER"
-            self.daemon.history_store.add(
-                EventKind.PROBLEM, condition.subject, state, condition.predicate, owners=condition.owners
-            )
-        for condition, begun in _grouped(self._debouncer.process(changes, now)):
-            if self._count(condition.kind) <= MAX_PUBLISHED:
-                self._alert(condition, raised=begun)
+        changes = [change for change in registry.changes() if change.problem.kind not in REPORTED_AS_STATE_CHANGES]
+        for problem, begun in _grouped(changes):
+            state = problem.level.upper() if begun else "OVER"
+            self.daemon.history_store.add(EventKind.PROBLEM, problem.subject, state, problem.predicate, owners=problem.owners)
+        for problem, begun in _grouped(self._debouncer.process(changes, now)):
+            if self._count(problem.kind) <= MAX_PUBLISHED:
+                self._alert(problem, raised=begun)
         self._publish_at(earliest((registry.deadline(), self._debouncer.deadline())))
 
-    def _alert(self, condition: Condition, *, raised: bool) -> None:
+    def _alert(self, problem: Problem, *, raised: bool) -> None:
         configuration = self.daemon.configuration
         # As in keepalived, no email is sent without smtp_alert. An email delivery problem goes only to the webhook.
         blocks = configuration.vrrp_instances + configuration.sync_groups + configuration.virtual_servers
-        by_mail = any(block.smtp_alert for block in blocks) and condition.subject != MAILS
-        if by_mail or condition.subject != WEBHOOK_ALERTS:
-            self.daemon.find(AlertsComponent).pending_alerts.send(condition_alert(condition, raised=raised), mail=by_mail)
+        by_mail = any(block.smtp_alert for block in blocks) and problem.subject != MAILS
+        if by_mail or problem.subject != WEBHOOK_ALERTS:
+            self.daemon.find(AlertsComponent).pending_alerts.send(problem_alert(problem, raised=raised), mail=by_mail)
 
 
 def _grouped(changes: list[Change]) -> list[Change]:
     """Return one change per cause, up to a limit: raised problems first, then cleared ones that were not raised again."""
-    begun: dict[Key, Condition] = {}
-    ended: dict[Key, Condition] = {}
-    for condition, is_raised in changes:
-        key = condition.kind, condition.subject
+    begun: dict[Key, Problem] = {}
+    ended: dict[Key, Problem] = {}
+    for problem, is_raised in changes:
+        key = problem.kind, problem.subject
         ended.pop(key, None)
-        (begun if is_raised else ended)[key] = condition
-    raised = [Change(condition, raised=True) for condition in truncate_fairly(group_by_cause(begun.values()), MAX_PUBLISHED)]
-    return raised + [
-        Change(condition, raised=False) for condition in truncate_fairly(group_by_cause(ended.values()), MAX_PUBLISHED)
-    ]
+        (begun if is_raised else ended)[key] = problem
+    raised = [Change(problem, raised=True) for problem in truncate_fairly(group_by_cause(begun.values()), MAX_PUBLISHED)]
+    return raised + [Change(problem, raised=False) for problem in truncate_fairly(group_by_cause(ended.values()), MAX_PUBLISHED)]

@@ -52,7 +52,12 @@ class PlaneSelector:
         self.refused = refused
         self._report(Log(f"data plane: {choice.name} ({choice.reason})", Severity.NOTICE))
         self._report(
-            raise_or_clear(Kind.PLANE_LIMITED, f"data plane {choice.name}", choice.reason if refused else "", ask="relevo doctor")
+            raise_or_clear(
+                Kind.PLANE_LIMITED,
+                f"data plane {choice.name}",
+                choice.reason if refused else "",
+                suggested_command="relevo doctor",
+            )
         )
         # Unsupported features are not raised as problems: check, doctor and status keep showing them.
         for message in registry.limitations(choice.name, configuration):

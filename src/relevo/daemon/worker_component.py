@@ -34,7 +34,7 @@ from relevo.host.processes import systemd
 from relevo.host.processes.fork import describe_exit
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.process import PlaneAtStop, process_label
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.event_history import EventKind
 from relevo.observe.snapshot import WorkerSnapshot
 from relevo.severity import Severity
@@ -293,13 +293,15 @@ class WorkerComponent(Component, Generic[To]):
         """Report a worker that dies repeatedly even though each replacement starts."""
         self._deaths.append(time.monotonic())
         if len(self._deaths) == MAX_DEATHS and self._deaths[-1] - self._deaths[0] < FLAPPING_S:
-            why = Reason(Why.DIES_OFTEN, (str(MAX_DEATHS), f"{FLAPPING_S:g} s"))
+            reason = Reason(ReasonKind.DIES_OFTEN, (str(MAX_DEATHS), f"{FLAPPING_S:g} s"))
             command = "relevo events --kind problem"
-            self.report(RaiseProblem(Kind.FLAPPING, f"process {self.name}", why, ask=command, expires_after_s=FLAPPING_S))
+            self.report(
+                RaiseProblem(Kind.FLAPPING, f"process {self.name}", reason, suggested_command=command, expires_after_s=FLAPPING_S)
+            )
 
-    def _give_up(self, why: str) -> None:
+    def _give_up(self, reason: str) -> None:
         """Suspend restarts for ``SLOW_RESTART_S``, or until a reload."""
-        text = f"{why}: retrying in {SLOW_RESTART_S:g} s"
+        text = f"{reason}: retrying in {SLOW_RESTART_S:g} s"
         self.report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, f"process {self.name}", text, self.failure_level))
         self._given_up = True
         self.on_give_up()

@@ -22,7 +22,7 @@ import msgspec
 from relevo.fsm.base import Rule, Table, find_rule
 from relevo.model.certificate import Certificate
 from relevo.model.checks import CheckTiming
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 
 LOCAL_RETRY_S: Final = 1.0
 """Seconds between probes that fail because this node has no address or route. Once its network is back, the node may become
@@ -99,9 +99,9 @@ class Result(msgspec.Struct, frozen=True):
     """False if the probe was not run because of a local error, such as no free port. The server's health is unknown then."""
 
     @classmethod
-    def not_run(cls, why: str) -> Result:
+    def not_run(cls, reason: str) -> Result:
         """Return the result of a probe that this node could not run."""
-        return cls(Failure.LOCAL, why, local=True, asked=False)
+        return cls(Failure.LOCAL, reason, local=True, asked=False)
 
     @property
     def passed(self) -> bool:
@@ -112,7 +112,7 @@ class Result(msgspec.Struct, frozen=True):
         if self.failure is None:
             return None
         failure = Reason(self.failure.value)
-        return Reason(Why.OF, (failure, self.detail)) if self.detail else failure
+        return Reason(ReasonKind.OF, (failure, self.detail)) if self.detail else failure
 
 
 class Probe(msgspec.Struct, frozen=True):
@@ -210,7 +210,7 @@ class CheckMachine:
         self._due = now + delay_s
 
     def _reason(self) -> Reason | None:
-        return self.last.reason if self.last else Reason(Why.NOT_CHECKED)
+        return self.last.reason if self.last else Reason(ReasonKind.NOT_CHECKED)
 
     def _probe(self, now: float) -> list[Effect]:
         return [_PROBE]

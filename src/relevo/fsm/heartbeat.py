@@ -30,7 +30,7 @@ from msgspec.structs import replace
 
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model.problem_kinds import Kind
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.stored_names import PEER_LIVENESS_FIELDS
 from relevo.model.subject import Subject, SubjectKind
 from relevo.wire import heartbeat
@@ -87,7 +87,7 @@ class PeerLiveness(msgspec.Struct, frozen=True, tag="Heard", rename=PEER_LIVENES
     receives_us: bool = False
     """Whether the peer reports that it receives this node's heartbeats; false after late heartbeats have stopped."""
     statuses: tuple[InstanceStatus, ...] = ()
-    silent_since: float = 0.0
+    unreachable_since: float = msgspec.field(default=0.0, name="silent_since")
     """When its last heartbeat arrived; set once it is DOUBTED."""
     refused: bool = False
     """Whether its host reports that the daemon's ports are closed."""
@@ -172,7 +172,7 @@ class HeartbeatMachine:
         peer.poll_at = now + POLL_INTERVAL_S
         if peer.unanswered == DOUBTED_AFTER:
             peer.status = replace(
-                previous, liveness=Liveness.DOUBTED, receives_us=previous.is_on_time, silent_since=peer.accepted_at
+                previous, liveness=Liveness.DOUBTED, receives_us=previous.is_on_time, unreachable_since=peer.accepted_at
             )
         elif peer.unanswered == LOST_AFTER:
             peer.status, peer.poll_at = replace(previous, liveness=Liveness.LOST), math.inf
@@ -274,11 +274,11 @@ class HeartbeatMachine:
         if now - peer.fails_since < BLOCKED_AFTER_S:
             return []
         if peer.status.liveness is Liveness.ON_TIME:
-            why = Reason(Why.HEARTBEATS_NOT_DELIVERED)
+            reason = Reason(ReasonKind.HEARTBEATS_NOT_DELIVERED)
         # Heartbeats arrive with the right key, but are late or not accepted.
         elif peer.read_at is not None and now - peer.read_at < BLOCKED_AFTER_S:
-            why = Reason(Why.HEARTBEATS_LATE, (f"{ECHO_TOLERANCE_S:g} s",))
+            reason = Reason(ReasonKind.HEARTBEATS_LATE, (f"{ECHO_TOLERANCE_S:g} s",))
         else:
-            why = Reason(Why.HEARTBEATS_MISSING)
+            reason = Reason(ReasonKind.HEARTBEATS_MISSING)
         owner = Subject(SubjectKind.PEER, address)
-        return [RaiseProblem(Kind.HEARTBEATS_BLOCKED, str(owner), why, expires_after_s=BLOCKED_AFTER_S, owners=(owner,))]
+        return [RaiseProblem(Kind.HEARTBEATS_BLOCKED, str(owner), reason, expires_after_s=BLOCKED_AFTER_S, owners=(owner,))]

@@ -29,7 +29,7 @@ from relevo.fsm.reporting import ProblemLog
 from relevo.fsm.server_health import ServerHealth
 from relevo.model import Endpoint, RealServer, ServerMode, ServerOverride, VirtualServer
 from relevo.model.problem_kinds import Kind
-from relevo.model.reason import Reason, Why, text_reason
+from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.reload_diff import CheckName
 from relevo.model.service_table import Desired
 
@@ -113,7 +113,7 @@ class PoolMachine:
         self.since = now
         self._slow_starting: dict[Endpoint, ServerHealth] = {}
         self._last_step_at = now
-        self._may_have_kept = False  # false only if ``max_unavailable`` keeps no server; this saves a scan of all servers
+        self._may_have_fail_open = False  # false only if ``max_unavailable`` keeps no server; this saves a scan of all servers
         self._desired: list[Desired] | None = None  # the cache of ``desired``; every change must clear it
 
     # -- health checks and overrides ---------------------------------------------------------------------------
@@ -128,18 +128,18 @@ class PoolMachine:
         if update.up:
             health.failing.pop(check, None)
             if not health.failing:
-                health.kept_since = None
+                health.fail_open_since = None
         else:
             # If too many servers fail at once, the fault is more likely in the check or in this node: keep the server.
             if was_up and self._removable() <= 0:
-                health.kept_since = health.kept_since or now
-                self._may_have_kept = True
-            health.failing[check] = reason or Reason(Why.NOT_CHECKED)
+                health.fail_open_since = health.fail_open_since or now
+                self._may_have_fail_open = True
+            health.failing[check] = reason or Reason(ReasonKind.NOT_CHECKED)
         self._live_weight += health.live_weight - old_live_weight
         if health.up is not was_up:
             return self._on_server_transition(health, check, reason, now)
         if was_up and not update.up:
-            return self._report_kept(health.server, check, reason)
+            return self._report_fail_open(health.server, check, reason)
         # The server's state is unchanged. But the first failure of a server that started as down (``alpha``) is reported as a
         # transition, so that the administrator gets an alert.
         first_failure = health.awaits_first_result and not update.up
@@ -184,7 +184,11 @@ class PoolMachine:
         health.record_transition(now)
         if health.next_step_at() is not None:
             self._slow_starting[health.server.endpoint] = health
-        return [*self._report_change(health.server, health.up, by, reason), *self._remove_kept(now), *self._update_quorum(now)]
+        return [
+            *self._report_change(health.server, health.up, by, reason),
+            *self._remove_fail_open(now),
+            *self._update_quorum(now),
+        ]
 
     # -- max_unavailable: failing servers that are kept in service ---------------------------------------------
 
@@ -195,17 +199,17 @@ class PoolMachine:
         limit = max(1, len(self.servers) * self.service.max_unavailable // 100)  # at least one, even in a small pool
         return limit - sum(not health.up for health in self.servers.values())
 
-    def _remove_kept(self, now: float) -> list[Effect]:
+    def _remove_fail_open(self, now: float) -> list[Effect]:
         """Remove as many kept servers as the limit now allows, beginning with the one that failed first."""
-        if not self._may_have_kept:
+        if not self._may_have_fail_open:
             return []
-        kept = [health for health in self.servers.values() if health.kept_since is not None and health.up]
-        self._may_have_kept = any(health.kept_since is not None for health in self.servers.values())
+        fail_open = [health for health in self.servers.values() if health.fail_open_since is not None and health.up]
+        self._may_have_fail_open = any(health.fail_open_since is not None for health in self.servers.values())
         effects: list[Effect] = []
-        kept.sort(key=lambda health: health.kept_since or 0.0)
-        for health in kept[: max(0, self._removable())]:
+        fail_open.sort(key=lambda health: health.fail_open_since or 0.0)
+        for health in fail_open[: max(0, self._removable())]:
             self._live_weight -= health.live_weight
-            health.kept_since = None
+            health.fail_open_since = None
             health.record_transition(now)
             check, reason = next(iter(health.failing.items()))
             effects += self._report_change(health.server, False, check, reason)
@@ -213,13 +217,13 @@ class PoolMachine:
 
     # -- reloads -----------------------------------------------------------------------------------------------
 
-    def restore(self, checked: Iterable[Endpoint], may_be_kept: Iterable[Endpoint], now: float, *, had_quorum: bool) -> None:
+    def restore(self, checked: Iterable[Endpoint], may_fail_open: Iterable[Endpoint], now: float, *, had_quorum: bool) -> None:
         """Restore what depends on the history of a previous balancer. The ``checked`` servers have had a result."""
         for endpoint in checked:
             self.servers[endpoint].awaits_first_result = False
-        for endpoint in may_be_kept:
+        for endpoint in may_fail_open:
             if self._removable() < 0:
-                self.servers[endpoint].kept_since, self._may_have_kept = now, True
+                self.servers[endpoint].fail_open_since, self._may_have_fail_open = now, True
         self._live_weight, self._desired = sum(health.live_weight for health in self.servers.values()), None
         symbol = self._symbol()
         is_up = had_quorum if symbol is Symbol.WITHIN_HYSTERESIS else symbol is Symbol.QUORUM_REACHED
@@ -251,17 +255,17 @@ class PoolMachine:
                 health.override = old.override
                 if health.failing:
                     keep = old.up and service.max_unavailable > 0  # provisional: ``_remove_kept`` below applies the limit
-                    health.kept_since = old.kept_since or (now if keep else None)
+                    health.fail_open_since = old.fail_open_since or (now if keep else None)
             effects += self._reload_server(old, health, now)
             self.servers[server.endpoint] = health
         for endpoint, old in old_servers.items():
             if endpoint not in self.servers and old.up:
-                effects += self._report_change(old.server, False, BY_RELOAD, Reason(Why.REMOVED))
+                effects += self._report_change(old.server, False, BY_RELOAD, Reason(ReasonKind.REMOVED))
 
         self._live_weight = sum(health.live_weight for health in self.servers.values())
         self._slow_starting = {endpoint: health for endpoint, health in self.servers.items() if health.next_step_at() is not None}
-        self._may_have_kept = True
-        effects += self._remove_kept(now)
+        self._may_have_fail_open = True
+        effects += self._remove_fail_open(now)
         effects += self._update_quorum(now, log_sorry=False)  # logged below: the reload may have replaced the sorry server
         return effects + self._reload_sorry(old_sorry)
 
@@ -271,11 +275,11 @@ class PoolMachine:
         if previous is None:
             health.begin_state(now)
             health.awaits_first_result = not health.up
-            return self._report_change(server, True, BY_RELOAD, Reason(Why.ADDED)) if health.up else []
+            return self._report_change(server, True, BY_RELOAD, Reason(ReasonKind.ADDED)) if health.up else []
         health.continue_from(previous)
         if previous.up is not health.up:
             health.record_transition(now)
-            reason = Reason(Why.CHECK_REMOVED) if health.up else next(iter(health.failing.values()))
+            reason = Reason(ReasonKind.CHECK_REMOVED) if health.up else next(iter(health.failing.values()))
             return self._report_change(server, health.up, BY_RELOAD, reason)
         return [self._weight_line(health, previous.weight)] if health.up and previous.weight != health.weight else []
 
@@ -296,7 +300,7 @@ class PoolMachine:
         """Report that a reload has removed the virtual server, and with it its servers."""
         name = self.service.name
         quorum_lost = [QuorumChanged(name, up=False, weight=0)] if self.state is State.UP else []
-        reason = Reason(Why.SERVICE_REMOVED)
+        reason = Reason(ReasonKind.SERVICE_REMOVED)
         servers = [self._event(server, False, BY_RELOAD, reason, transition=True) for server in self._in_plane()]
         return [Log(f"Removing VS {self.service.label} (removed by a reload)"), *quorum_lost, *servers]
 
@@ -360,7 +364,7 @@ class PoolMachine:
         event = self._event(server, up, by, reason, transition=True)
         return [Log(f"{verb} service {event.server} {preposition} VS {self.service.label}{detail}"), event]
 
-    def _report_kept(self, server: RealServer, check: CheckName, reason: Reason | None) -> list[Effect]:
+    def _report_fail_open(self, server: RealServer, check: CheckName, reason: Reason | None) -> list[Effect]:
         event = self._event(server, False, check, reason, transition=False)
         limit = f"max_unavailable {self.service.max_unavailable}%"
         text = f"Keeping service {event.server} of VS {self.service.label} despite a failed check ({reason}): {limit} reached"

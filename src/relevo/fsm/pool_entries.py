@@ -79,7 +79,7 @@ def _desired_for_key(service: VirtualServer, key: ServiceKey, servers: Sequence[
         scheduler_flags=_flags(service) if service.scheduler_flags else (),
         one_packet=service.one_packet,
         refuses_by_reset=service.refuses_by_reset,
-        shield=service.shield,
+        flood_protection=service.flood_protection,
         persistence_timeout_s=service.persistence_timeout_s,
         persistence_granularity=_granularity(service, key),
         persistence_engine=service.persistence_engine,

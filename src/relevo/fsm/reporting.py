@@ -39,15 +39,15 @@ class RaiseProblem(msgspec.Struct, frozen=True, tag=True):
     """Raise or renew a problem. It lasts until its ``ClearProblem``, or until a restarted worker does not raise it again.
 
     Some problems have no observable end: their symptoms just stop. These expire ``expires_after_s`` seconds after the last
-    ``RaiseProblem``. ``ask`` is a command that gives the administrator more details. ``owners`` are the objects whose status must
+    ``RaiseProblem``. ``suggested_command`` gives the administrator more details. ``owners`` are the objects whose status must
     show the problem; only a problem of the whole node has none.
     """
 
     kind: Kind
     subject: str
-    why: Reason | str
+    reason: Reason | str = msgspec.field(name="why")
     level: Level = Level.WARNING
-    ask: str = ""
+    suggested_command: str = msgspec.field(default="", name="ask")
     expires_after_s: float | None = None
     owners: Owners = ()
 
@@ -65,20 +65,25 @@ Reporter = Callable[[Reportable], None]
 
 
 def raise_or_clear(
-    kind: Kind, subject: str, why: Reason | str | None, level: Level = Level.WARNING, ask: str = "", owners: Owners = ()
+    kind: Kind,
+    subject: str,
+    reason: Reason | str | None,
+    level: Level = Level.WARNING,
+    suggested_command: str = "",
+    owners: Owners = (),
 ) -> RaiseProblem | ClearProblem:
-    """Return the report for an attempt: raise the problem if ``why`` is set, and clear it otherwise."""
-    return RaiseProblem(kind, subject, why, level, ask, owners=owners) if why else ClearProblem(kind, subject)
+    """Return the report for an attempt: raise the problem if ``reason`` is set, and clear it otherwise."""
+    return RaiseProblem(kind, subject, reason, level, suggested_command, owners=owners) if reason else ClearProblem(kind, subject)
 
 
 def set_problems(
-    kind: Kind, reasons: Mapping[str, Reason | str], ask: str = "", owners: Mapping[str, Owners] | None = None
+    kind: Kind, reasons: Mapping[str, Reason | str], suggested_command: str = "", owners: Mapping[str, Owners] | None = None
 ) -> list[RaiseProblem | ClearProblem]:
     """Raise a problem for each subject in ``reasons``, and clear it for every other subject. ``owners`` are by subject."""
     return [
         *(
-            RaiseProblem(kind, subject, why, ask=ask, owners=owners[subject] if owners else ())
-            for subject, why in reasons.items()
+            RaiseProblem(kind, subject, reason, suggested_command=suggested_command, owners=owners[subject] if owners else ())
+            for subject, reason in reasons.items()
         ),
         ClearProblem(kind, keep=frozenset(reasons)),
     ]
@@ -86,7 +91,7 @@ def set_problems(
 
 def process_limits_report(worker: str, denied: Sequence[str]) -> RaiseProblem | ClearProblem:
     """Raise a problem if the system denied a new worker a priority or a sandbox setting (``denied``); otherwise clear it."""
-    return raise_or_clear(Kind.PROCESS_LIMITED, f"process {worker}", "; ".join(denied), ask="relevo doctor")
+    return raise_or_clear(Kind.PROCESS_LIMITED, f"process {worker}", "; ".join(denied), suggested_command="relevo doctor")
 
 
 def internal_error(operation: str, error: BaseException | str) -> Incident:

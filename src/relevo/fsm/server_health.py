@@ -35,7 +35,7 @@ class ServerHealth(msgspec.Struct):
     """The weights that checks have reported."""
     override: ServerOverride | None = None
     """The override set with ``relevo server``, if there is one."""
-    kept_since: float | None = None
+    fail_open_since: float | None = None
     """When ``max_unavailable`` began to keep the server in service despite a failed check."""
     awaits_first_result: bool = False
     """Whether the server started as down (``alpha``), and no check has reported a result yet."""
@@ -57,7 +57,7 @@ class ServerHealth(msgspec.Struct):
     @property
     def up(self) -> bool:
         """Whether the server is in service."""
-        passes = not self.failing or self.kept_since is not None  # ``max_unavailable`` keeps a server that fails
+        passes = not self.failing or self.fail_open_since is not None  # ``max_unavailable`` keeps a server that fails
         return passes and (self.override is None or self.override.mode is not ServerMode.MAINT)
 
     @property

@@ -12,12 +12,12 @@ from relevo.model.configuration import Configuration, GlobalDefs, LinkDelay, Mai
 from relevo.model.endpoint import Endpoint, Protocol
 from relevo.model.script import Script
 from relevo.model.services import (
+    FloodProtectionSettings,
     Forwarding,
     RealServer,
     ServerMode,
     ServerOverride,
     ServiceKey,
-    Shield,
     Tunnel,
     TunnelChecksum,
     TunnelKind,
@@ -45,6 +45,7 @@ __all__ = [
     "Check",
     "Configuration",
     "Endpoint",
+    "FloodProtectionSettings",
     "Forwarding",
     "GarpPolicy",
     "GlobalDefs",
@@ -62,7 +63,6 @@ __all__ = [
     "ServerMode",
     "ServerOverride",
     "ServiceKey",
-    "Shield",
     "SyncDaemon",
     "SyncGroup",
     "Sysctl",

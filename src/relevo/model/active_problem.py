@@ -1,9 +1,9 @@
 """Active problems, as shown in status, health, metrics, the dashboard, events and alerts, and as sent to peers.
 
     CRITICAL VI_1 may have two masters (split brain): 192.0.2.2 is also master, for 12 s
-    level    subject and kind                         why                       since_at
+    level    subject and kind                         reason                    since_at
       relevo explain VI_1    # allow VRRP (IP protocol 112) between the nodes
-      ask                      advice
+      suggested_command        advice
 
 Only problems that affect clients are critical: the level determines exit statuses, alerts and the status of ``/health``, and so
 may page an operator.
@@ -18,11 +18,11 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from relevo.model.problem_kinds import SUBJECT_LABELS, Kind, Level
-from relevo.model.reason import Reason, Why, text_reason
+from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.subject import Owners
 
 
-class Condition(msgspec.Struct, frozen=True, kw_only=True):
+class Problem(msgspec.Struct, frozen=True, kw_only=True):
     """An active problem: something on the node is not working as configured."""
 
     level: Level
@@ -33,11 +33,11 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     """Affected object, such as a VRRP instance, virtual server, file or keyword."""
     reason: str = ""
     """Human-readable cause of the problem."""
-    why: Reason | UnsetType = UNSET
+    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
     """Machine-readable form of ``reason``."""
     since_at: float | None = None
     """When the problem started; ``None`` if unknown."""
-    ask: str = ""
+    suggested_command: str = msgspec.field(default="", name="ask")
     """Command that shows more detail."""
     advice: str = ""
     """Suggested remedy; may be empty."""
@@ -52,23 +52,23 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
         level: Level,
         kind: Kind,
         subject: str,
-        why: Reason | str | None = None,
+        structured_reason: Reason | str | None = None,
         *,
         since_at: float | None = None,
-        ask: str = "",
+        suggested_command: str = "",
         owners: Owners = (),
-    ) -> Condition:
+    ) -> Problem:
         """Create a problem with both forms of its reason. A string is wrapped as free text."""
-        value = text_reason(why) if isinstance(why, str) else why or UNSET
-        reason = str(why or "")
+        value = text_reason(structured_reason) if isinstance(structured_reason, str) else structured_reason or UNSET
+        reason = str(structured_reason or "")
         return cls(
             level=level,
             kind=kind,
             subject=subject,
             reason=reason,
-            why=value,
+            structured_reason=value,
             since_at=since_at,
-            ask=ask,
+            suggested_command=suggested_command,
             advice=kind.advice,
             owners=owners,
         )
@@ -87,13 +87,13 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
         """The description that follows the subject: the kind, the number of subjects affected, and the reason."""
         description = Reason(self.kind.value)
         if self.others:
-            description = Reason(Why.IN_ALL, (description, str(len(self.subjects))))
-        return Reason(Why.OF, (description, self.why or self.reason)) if self.reason else description
+            description = Reason(ReasonKind.IN_ALL, (description, str(len(self.subjects))))
+        return Reason(ReasonKind.OF, (description, self.structured_reason or self.reason)) if self.reason else description
 
     @property
     def sentence(self) -> Reason:
         """The full description, including the subject."""
-        return Reason(Why.SUBJECT, (self.label, self.predicate))
+        return Reason(ReasonKind.SUBJECT, (self.label, self.predicate))
 
     def __str__(self) -> str:
         return str(self.sentence)

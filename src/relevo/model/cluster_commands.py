@@ -46,7 +46,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True):
 
     error: str = ""
     servers: int = 0
-    not_kept: str = ""
+    write_error: str = ""
     activity: ServerActivity | None = None
 
 

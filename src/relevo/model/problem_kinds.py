@@ -305,11 +305,11 @@ def mails_to(recipient: str) -> str:
 class IncidentKind(enum.StrEnum):
     """The type of a one-off incident. ``why_transient`` explains why it does not leave a lasting problem."""
 
-    why_transient: str
+    transient_reason: str
 
-    def __new__(cls, name: str, why_transient: str) -> IncidentKind:
+    def __new__(cls, name: str, transient_reason: str) -> IncidentKind:
         member = str.__new__(cls, name)
-        member._value_, member.why_transient = name, why_transient
+        member._value_, member.transient_reason = name, transient_reason
         return member
 
     WORKER_DIED = "worker_died", "the worker is restarted; a failed restart or repeated crashes raise a problem"

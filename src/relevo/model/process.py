@@ -42,7 +42,7 @@ class Processes(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     instance: str = ""
     use_pid_dir: bool = False
-    director: ProcessSettings = ProcessSettings()
+    vrrp: ProcessSettings = msgspec.field(default=ProcessSettings(), name="director")
     balancer: ProcessSettings = ProcessSettings()
     umask: int | None = None
     net_namespace: str = ""

@@ -1,12 +1,12 @@
 """Structured reasons for states and events: a kind and its values.
 
-    Reason(Why.HANDED_OVER, ("192.0.2.2",))                      planned failover to 192.0.2.2
-    Reason(Why.OF, ("TCP_CHECK", Reason("connection refused")))  TCP_CHECK: connection refused
+    Reason(ReasonKind.HANDED_OVER, ("192.0.2.2",))                      planned failover to 192.0.2.2
+    Reason(ReasonKind.OF, ("TCP_CHECK", Reason("connection refused")))  TCP_CHECK: connection refused
 
 Programs read the kind and the values. The text is rendered at display time, in the reader's language.
 
-Status and events contain both the structured form (``why``) and the English text (``reason``), for clients that read only the
-text. ``why`` is omitted if it is not available, so display code uses ``why or reason``.
+Status and events contain both the structured form (``structured_reason``, in JSON ``why``) and the English text (``reason``),
+for clients that read only the text. The structured form may be missing, so display code uses ``structured_reason or reason``.
 
 A new reason needs a member here and a translation in ``web/locale``. Tests detect a missing one.
 """
@@ -22,12 +22,12 @@ import msgspec
 from relevo.model.problem_kinds import Kind
 
 
-class Why(enum.StrEnum):
+class ReasonKind(enum.StrEnum):
     """Kinds of reasons. Each has a stable name for programs and a message template with ``{}`` for the values."""
 
     sentence: str
 
-    def __new__(cls, name: str, sentence: str) -> Why:
+    def __new__(cls, name: str, sentence: str) -> ReasonKind:
         """Create a member whose value is ``name``, in the same way as ``http.HTTPStatus``."""
         member = str.__new__(cls, name)
         member._value_ = name
@@ -86,7 +86,7 @@ class Why(enum.StrEnum):
     HEARTBEATS_LATE = "beats_late", "the round-trip time exceeds {}, or heartbeats from this node are lost"
     # -- why a takeover is not possible, or has to wait
     NO_ARP_REPLY = "no_arp_reply", "no ARP or neighbour discovery reply on {}"
-    WITNESS_SILENT = "witness_silent", "witness {} does not reply, so this node may be the isolated one"
+    WITNESS_UNREACHABLE = "witness_silent", "witness {} does not reply, so this node may be the isolated one"
     ADVERTS_ON_OTHER_LINK = "adverts_on_other_link", "its adverts still arrive on another network"
     FENCING_TURN = "fencing_turn", "the peer may be fencing this node; waiting for one script_timeout"
     FENCE_SCRIPT_RUNNING = "fence_script_running", "fence_script is still running"
@@ -222,7 +222,7 @@ class Why(enum.StrEnum):
 
 
 SENTENCES: Final[dict[str, str]] = {
-    **{why: why.sentence for why in Why},
+    **{reason: reason.sentence for reason in ReasonKind},
     **{kind: kind.sentence for kind in Kind},
     # The remaining kinds are enumerations in higher-level packages, so they can only be listed here by value.
     # VRRP instance faults (``fsm.faults.FaultKind``):
@@ -250,7 +250,7 @@ SENTENCES: Final[dict[str, str]] = {
     "sync_group": "another member of the sync group is in FAULT state",
     # Check failures (``fsm.check.Failure``) are not listed: their values are also their messages.
 }
-_LEGACY_SENTENCES: Final[dict[tuple[str, int], str]] = {(Why.MASTER_TIMED_OUT, 1): "master {} stopped sending adverts"}
+_LEGACY_SENTENCES: Final[dict[tuple[str, int], str]] = {(ReasonKind.MASTER_TIMED_OUT, 1): "master {} stopped sending adverts"}
 """Templates by kind and value count, for reasons with fewer values from an older daemon or its recordings."""
 
 
@@ -268,8 +268,8 @@ class Reason(msgspec.Struct, frozen=True, omit_defaults=True):
     def render(self, translate: Callable[[str], str]) -> str:
         """Render the message. ``translate`` maps each template to the reader's language."""
         values = [value if isinstance(value, str) else value.render(translate) for value in self.values]
-        if self.kind == Why.EACH:
-            return Why.EACH.sentence.join(values)
+        if self.kind == ReasonKind.EACH:
+            return ReasonKind.EACH.sentence.join(values)
         sentence = _LEGACY_SENTENCES.get((self.kind, len(values))) or SENTENCES.get(self.kind)
         # Nodes exchange reasons, and a peer on another release may send an unknown kind or too few values.
         if sentence is None or sentence.count("{}") > len(values):
@@ -279,9 +279,9 @@ class Reason(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def text_reason(words: str) -> Reason:
     """Wrap free text as a reason."""
-    return Reason(Why.TEXT, (words,))
+    return Reason(ReasonKind.TEXT, (words,))
 
 
 def join_reasons(reasons: Iterable[Reason]) -> Reason:
     listed = tuple(reasons)
-    return listed[0] if len(listed) == 1 else Reason(Why.EACH, listed)
+    return listed[0] if len(listed) == 1 else Reason(ReasonKind.EACH, listed)

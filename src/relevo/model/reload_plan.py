@@ -58,7 +58,7 @@ class Step(msgspec.Struct, frozen=True):
     """``name`` with the optional names of the service and server; empty if they have none."""
 
 
-class Certainty(enum.StrEnum):
+class Impact(enum.StrEnum):
     """Whether a change affects clients. The values are ordered from most to least severe."""
 
     HAPPENS = "happens"
@@ -72,9 +72,9 @@ class Certainty(enum.StrEnum):
 class Consequence(msgspec.Struct, frozen=True):
     """The predicted client impact of one or more configuration changes."""
 
-    certainty: Certainty
+    impact: Impact = msgspec.field(name="certainty")
     """Whether the changes affect clients."""
     subjects: tuple[str, ...]
     """Settings, checks or files that this impact applies to."""
-    why: Reason
+    reason: Reason = msgspec.field(name="why")
     """Description of the impact, or of what it depends on."""

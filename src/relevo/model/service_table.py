@@ -23,7 +23,7 @@ from msgspec.structs import astuple
 
 from relevo.model.configuration import PlaneTimeouts
 from relevo.model.endpoint import Endpoint, Protocol
-from relevo.model.services import Forwarding, PersistenceGroup, ServiceKey, Shield, Tunnel
+from relevo.model.services import FloodProtectionSettings, Forwarding, PersistenceGroup, ServiceKey, Tunnel
 
 
 def flag_names(scheduler: str) -> tuple[str, ...]:
@@ -54,7 +54,7 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """IPVS module that identifies a persistent session, such as ``sip``; empty for the client's address."""
     persistence_group: PersistenceGroup | None = None
     """The group with which the service shares its persistence templates; ``None`` if it has its own."""
-    shield: Shield = Shield()
+    flood_protection: FloodProtectionSettings = msgspec.field(default=FloodProtectionSettings(), name="shield")
     """SYN flood protection and per-source limits."""
 
 
@@ -201,7 +201,7 @@ class ServerState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """TCP handshakes since the server was last added; ``None`` if the data plane cannot count them."""
 
 
-class Offender(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class LimitedSource(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A source that exceeds its connection limits."""
 
     source: str
@@ -210,7 +210,7 @@ class Offender(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Number of connections from the source that were rejected."""
 
 
-class ShieldState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class FloodProtectionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """State of a virtual server's SYN flood protection and per-source limits (``syn_challenge``, ``src_conn_rate``,
     ``src_conn_cur``).
     """
@@ -221,7 +221,7 @@ class ShieldState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """SYNs per second from unverified clients at which the challenge activates; 0 means always, ``None`` never."""
     since_at: float | None = None
     """When the SYN challenge became active; ``None`` if it is inactive."""
-    strangers_per_s: int = 0
+    unverified_syns_per_s: int = msgspec.field(default=0, name="strangers_per_s")
     """Number of SYNs from unverified clients in the last second."""
     asked: int = 0
     """Number of SYN challenges sent."""
@@ -231,7 +231,7 @@ class ShieldState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Number of connections rejected because their source exceeded its limits."""
     refused_at: float | None = None
     """When a connection was last rejected by a per-source limit."""
-    offenders: tuple[Offender, ...] = ()
+    limited_sources: tuple[LimitedSource, ...] = msgspec.field(default=(), name="offenders")
     """Sources with the most rejected connections; listed only while connections are being rejected."""
 
 
@@ -246,15 +246,15 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Traffic counters of the service."""
     refused: dict[str, int] = {}  # msgspec copies this default for each instance
     """Number of connections that were not sent to any server, by reason."""
-    listening: str = ""
+    listen_error: str = msgspec.field(default="", name="listening")
     """Why the service cannot accept connections; empty if it can."""
-    shield: ShieldState | None = None
+    flood_protection: FloodProtectionState | None = msgspec.field(default=None, name="shield")
     """State of SYN flood protection and per-source limits; ``None`` if they are not configured."""
 
     @property
     def cannot_listen(self) -> bool:
         """Whether listening has failed. A service without servers must not listen, so that the kernel refuses its clients."""
-        return bool(self.listening and self.servers)
+        return bool(self.listen_error and self.servers)
 
 
 class PlaneSettings(msgspec.Struct, frozen=True):

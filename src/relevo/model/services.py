@@ -180,7 +180,7 @@ class ServerOverride(msgspec.Struct, frozen=True):
         return f"{self}{author}{reason}"
 
 
-class Shield(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class FloodProtectionSettings(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """SYN flood protection and per-source limits of a service."""
 
     syn_proof: int | None = None
@@ -238,7 +238,7 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     scheduler_flags: tuple[str, ...] = ()
     one_packet: bool = False
     refuses_by_reset: bool = False
-    shield: Shield = Shield()
+    flood_protection: FloodProtectionSettings = msgspec.field(default=FloodProtectionSettings(), name="shield")
     forwarding: Forwarding = DEFAULT_FORWARDING
     tunnel: Tunnel = Tunnel()
     local_addresses: tuple[str, ...] = ()

@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.fsm.base import earliest
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.node.problem_registry import Change, Key
 
 ALL_CLEAR_S: Final = 30.0
@@ -25,24 +25,24 @@ class AlertDebouncer:
     """Delays the alert for a cleared problem by ``ALL_CLEAR_S``."""
 
     def __init__(self) -> None:
-        self._ended: dict[Key, tuple[Condition, float]] = {}  # with the time at which the alert is due
+        self._ended: dict[Key, tuple[Problem, float]] = {}  # with the time at which the alert is due
 
     def process(self, changes: list[Change], now: float) -> list[Change]:
         """Process the changes of the problem registry; return those to alert now."""
         alerts = []
         for change in changes:
-            condition = change.condition
-            key = condition.kind, condition.subject
+            problem = change.problem
+            key = problem.kind, problem.subject
             if not change.raised:
-                self._ended[key] = condition, now + ALL_CLEAR_S
+                self._ended[key] = problem, now + ALL_CLEAR_S
                 continue
             alerted, _ = self._ended.pop(key, (None, None))
-            if alerted is None or alerted.level is not condition.level:
+            if alerted is None or alerted.level is not problem.level:
                 alerts.append(change)
-        for key, (condition, due) in list(self._ended.items()):
+        for key, (problem, due) in list(self._ended.items()):
             if due <= now:
                 del self._ended[key]
-                alerts.append(Change(condition, raised=False))
+                alerts.append(Change(problem, raised=False))
         return alerts
 
     def deadline(self) -> float | None:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason
 from relevo.model.subject import Subject
@@ -48,12 +48,12 @@ Key = tuple[Kind, str]
 class Change(NamedTuple):
     """A problem was raised or cleared."""
 
-    condition: Condition
+    problem: Problem
     raised: bool
 
 
 class _Entry(msgspec.Struct):
-    condition: Condition
+    problem: Problem
     raised_at: float  # time of the last ``RaiseProblem``
     ends_at: float | None = None  # ``None``: until its ``ClearProblem``
     flapping: bool = False  # it was raised within ``FLAP_WINDOW_S`` of being cleared
@@ -67,17 +67,17 @@ class ProblemRegistry:
         self._ended_at: dict[Key, float] = {}  # of the last ``FLAP_WINDOW_S``
         self._changes: list[Change] = []
 
-    def active(self, exclude: str | None = None) -> list[Condition]:
+    def active(self, exclude: str | None = None) -> list[Problem]:
         """Return the active problems, except those of the reporter ``exclude``."""
-        conditions: dict[Key, Condition] = {}
+        problems: dict[Key, Problem] = {}
         for (reporter, kind), entries in self._entries.items():
             if reporter == exclude:
                 continue
             for subject, entry in entries.items():
                 # The first reporter's entry wins, unless another reports the problem as critical.
-                if (kind, subject) not in conditions or entry.condition.level is Level.CRITICAL:
-                    conditions[kind, subject] = entry.condition
-        return list(conditions.values())
+                if (kind, subject) not in problems or entry.problem.level is Level.CRITICAL:
+                    problems[kind, subject] = entry.problem
+        return list(problems.values())
 
     def changes(self) -> list[Change]:
         """Return the problems that were raised or cleared since the last call, in order."""
@@ -116,18 +116,18 @@ class ProblemRegistry:
     def _raise(self, entries: dict[str, _Entry], message: RaiseProblem, now: float) -> list[Log]:
         if message.subject not in entries and len(entries) >= MAX_SUBJECTS:
             # No reporter clears this entry, and the problems that it represents may still be active while the others are.
-            message = RaiseProblem(message.kind, OVERFLOW, message.why, message.level, expires_after_s=MAX_LIFETIME_S)
+            message = RaiseProblem(message.kind, OVERFLOW, message.reason, message.level, expires_after_s=MAX_LIFETIME_S)
         entry = entries.get(message.subject)
-        condition = _condition(message, now if entry is None else entry.condition.since_at)
+        problem = _condition(message, now if entry is None else entry.problem.since_at)
         lines = []
         if entry is None:
             ended_at = self._ended_at.pop((message.kind, message.subject), None)
-            lines = self._change(condition, raised=True)
+            lines = self._change(problem, raised=True)
             flapping = ended_at is not None and now - ended_at < FLAP_WINDOW_S
-            entry = entries[message.subject] = _Entry(condition, now, flapping=flapping)
-        elif entry.condition.level is Level.WARNING and condition.level is Level.CRITICAL:  # such as a certificate that expired
-            lines = self._report(condition, raised=True)
-        entry.condition, entry.raised_at, entry.ends_at = condition, now, None
+            entry = entries[message.subject] = _Entry(problem, now, flapping=flapping)
+        elif entry.problem.level is Level.WARNING and problem.level is Level.CRITICAL:  # such as a certificate that expired
+            lines = self._report(problem, raised=True)
+        entry.problem, entry.raised_at, entry.ends_at = problem, now, None
         if message.expires_after_s is not None:
             shortest_s = FLAP_WINDOW_S if entry.flapping else 0.0
             entry.ends_at = now + min(MAX_LIFETIME_S, max(shortest_s, message.expires_after_s))  # this order never yields NaN
@@ -143,31 +143,33 @@ class ProblemRegistry:
         return []
 
     def _end(self, entries: dict[str, _Entry], subject: str, now: float) -> list[Log]:
-        condition = entries.pop(subject).condition
-        self._ended_at[condition.kind, subject] = now
-        return self._change(condition, raised=False)
+        problem = entries.pop(subject).problem
+        self._ended_at[problem.kind, subject] = now
+        return self._change(problem, raised=False)
 
-    def _change(self, condition: Condition, *, raised: bool) -> list[Log]:
+    def _change(self, problem: Problem, *, raised: bool) -> list[Log]:
         """Record that a problem was raised or cleared, unless another reporter has it too."""
-        if any(kind is condition.kind and condition.subject in entries for (_, kind), entries in self._entries.items()):
+        if any(kind is problem.kind and problem.subject in entries for (_, kind), entries in self._entries.items()):
             return []
-        return self._report(condition, raised=raised)
+        return self._report(problem, raised=raised)
 
-    def _report(self, condition: Condition, *, raised: bool) -> list[Log]:
-        self._changes.append(Change(condition, raised))
+    def _report(self, problem: Problem, *, raised: bool) -> list[Log]:
+        self._changes.append(Change(problem, raised))
         if raised:
-            return [Log(str(condition), Severity.ERROR if condition.level is Level.CRITICAL else Severity.WARNING)]
-        return [Log(f"Problem cleared: {replace(condition, reason='')}", Severity.NOTICE)]
+            return [Log(str(problem), Severity.ERROR if problem.level is Level.CRITICAL else Severity.WARNING)]
+        return [Log(f"Problem cleared: {replace(problem, reason='')}", Severity.NOTICE)]
 
 
-def _condition(message: RaiseProblem, since_at: float | None) -> Condition:
+def _condition(message: RaiseProblem, since_at: float | None) -> Problem:
     """Return the problem for a ``RaiseProblem``. A compromised worker can neither report "ok" nor forge log lines or commands."""
     level = Level.CRITICAL if message.level is Level.CRITICAL else Level.WARNING
-    text = str(message.why)
-    why = message.why if isinstance(message.why, Reason) and _one_line(text) == text else _one_line(text)
-    ask = _one_line(message.ask) if message.ask.startswith("relevo ") else ""
+    text = str(message.reason)
+    reason = message.reason if isinstance(message.reason, Reason) and _one_line(text) == text else _one_line(text)
+    suggested_command = _one_line(message.suggested_command) if message.suggested_command.startswith("relevo ") else ""
     owners = tuple(Subject(owner.kind, _one_line(owner.name), _one_line(owner.service)) for owner in message.owners[:MAX_OWNERS])
-    return Condition.of(level, message.kind, message.subject, why, since_at=since_at, ask=ask, owners=owners)
+    return Problem.of(
+        level, message.kind, message.subject, reason, since_at=since_at, suggested_command=suggested_command, owners=owners
+    )
 
 
 def _one_line(text: str) -> str:

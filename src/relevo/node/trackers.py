@@ -112,7 +112,9 @@ class Trackers:
         effects += [ClearProblem(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(self._unusable - unusable.keys())]
         for name, reason in unusable.items():
             owner = Subject(SubjectKind.SCRIPT, name)
-            effects.append(RaiseProblem(Kind.CHECK_NOT_RUN, str(owner), reason, ask="relevo check", owners=(owner,)))
+            effects.append(
+                RaiseProblem(Kind.CHECK_NOT_RUN, str(owner), reason, suggested_command="relevo check", owners=(owner,))
+            )
             effects += self._observe(TrackerKind.SCRIPT, name, None)  # so that no instance waits for its first result
         self._unusable = set(unusable)
         return effects

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from relevo.model.certificate import Certificate
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
 
 NOTICE_S: Final = 14 * 86400.0
@@ -31,7 +31,7 @@ class CertificateProblem(msgspec.Struct, frozen=True):
     """
 
     name: str
-    why: Reason
+    reason: Reason = msgspec.field(name="why")
     since_at: float | None
     command: str
     presented_by: tuple[str, ...] = ()
@@ -54,13 +54,13 @@ def format_date(at: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(at))
 
 
-def why_replace(certificate: Certificate, now: float) -> Why | None:
+def replacement_reason(certificate: Certificate, now: float) -> ReasonKind | None:
     if now >= certificate.ends_at:
-        return Why.CERTIFICATE_EXPIRED
+        return ReasonKind.CERTIFICATE_EXPIRED
     if now < certificate.begins_at:
-        return Why.CERTIFICATE_EARLY
+        return ReasonKind.CERTIFICATE_EARLY
     notice_s = min(NOTICE_S, NOTICE_FRACTION * (certificate.ends_at - certificate.begins_at))
-    return Why.CERTIFICATE_EXPIRES if now >= certificate.ends_at - notice_s else None
+    return ReasonKind.CERTIFICATE_EXPIRES if now >= certificate.ends_at - notice_s else None
 
 
 def server_certificates(snapshot: Snapshot) -> Iterator[PresentedCertificate]:
@@ -75,24 +75,26 @@ def to_replace(snapshot: Snapshot) -> Iterator[CertificateProblem]:
     """Yield the certificates that must be replaced. Servers whose certificates have the same name are grouped."""
     now = snapshot.taken_at
     for certificate in (snapshot.web_certificate, *snapshot.balancer.certificates):
-        if certificate is not None and (why := why_replace(certificate, now)) is not None:
-            yield _problem(certificate, why, "relevo reload")
+        if certificate is not None and (kind := replacement_reason(certificate, now)) is not None:
+            yield _problem(certificate, kind, "relevo reload")
     # Also group by reason, so that one expired certificate is not hidden among those that expire soon.
-    groups: dict[tuple[str, Why], list[PresentedCertificate]] = {}
+    groups: dict[tuple[str, ReasonKind], list[PresentedCertificate]] = {}
     for presented in server_certificates(snapshot):
-        if (why := why_replace(presented.certificate, now)) is not None:
-            groups.setdefault((presented.certificate.name, why), []).append(presented)
-    for (_, why), group in groups.items():
+        if (kind := replacement_reason(presented.certificate, now)) is not None:
+            groups.setdefault((presented.certificate.name, kind), []).append(presented)
+    for (_, kind), group in groups.items():
         soonest = min((presented.certificate for presented in group), key=lambda certificate: certificate.ends_at)
         servers = tuple(dict.fromkeys(presented.server.endpoint for presented in group))
-        is_valid = why is Why.CERTIFICATE_EXPIRES  # expires soon, but has not expired yet
+        is_valid = kind is ReasonKind.CERTIFICATE_EXPIRES  # expires soon, but has not expired yet
         affects_clients = not is_valid and any(presented.reaches_clients for presented in group)
-        yield _problem(soonest, why, f"relevo explain {servers[0]}", servers, affects_clients=affects_clients)
+        yield _problem(soonest, kind, f"relevo explain {servers[0]}", servers, affects_clients=affects_clients)
 
 
 def _problem(
-    certificate: Certificate, why: Why, command: str, presented_by: tuple[str, ...] = (), *, affects_clients: bool = False
+    certificate: Certificate, kind: ReasonKind, command: str, presented_by: tuple[str, ...] = (), *, affects_clients: bool = False
 ) -> CertificateProblem:
-    at = certificate.begins_at if why is Why.CERTIFICATE_EARLY else certificate.ends_at
-    since_at = at if why is Why.CERTIFICATE_EXPIRED else None
-    return CertificateProblem(certificate.name, Reason(why, (format_date(at),)), since_at, command, presented_by, affects_clients)
+    at = certificate.begins_at if kind is ReasonKind.CERTIFICATE_EARLY else certificate.ends_at
+    since_at = at if kind is ReasonKind.CERTIFICATE_EXPIRED else None
+    return CertificateProblem(
+        certificate.name, Reason(kind, (format_date(at),)), since_at, command, presented_by, affects_clients
+    )

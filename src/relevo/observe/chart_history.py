@@ -137,7 +137,7 @@ class ChartHistory:
         return ChartSamples([at + offset for at in times], series)
 
     def _node_values(self, snapshot: Snapshot) -> Iterator[tuple[SeriesKey, float | None]]:
-        instances = snapshot.director.instances
+        instances = snapshot.vrrp.instances
         for node in cluster_nodes(snapshot)[: MAX_PEERS + 1]:
             peer, is_known = node.address, node.role is not Role.UNKNOWN
             if peer:

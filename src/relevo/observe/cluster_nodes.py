@@ -57,9 +57,11 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 def cluster_nodes(snapshot: Snapshot) -> list[Node]:
     """Return the known nodes, this one first."""
     peers = {report.address: _reporting_peer(report, snapshot) for report in snapshot.balancer.directors[1:]}
-    for silent in snapshot.balancer.silent_directors:  # a peer is in both lists for a moment after its last hello
-        name = silent.name or silent.address
-        peers[silent.address] = Node(name=name, address=silent.address, role=Role.UNREACHABLE, since_at=silent.since_at)
+    for unreachable in snapshot.balancer.unreachable_directors:  # a peer is in both lists for a moment after its last hello
+        name = unreachable.name or unreachable.address
+        peers[unreachable.address] = Node(
+            name=name, address=unreachable.address, role=Role.UNREACHABLE, since_at=unreachable.since_at
+        )
     for master in _advertising_masters(snapshot):
         # Adverts and hellos may come from different addresses of one node.
         is_listed = any(peer.report and all(map(peer.is_master_of, master.masters)) for peer in peers.values())
@@ -75,7 +77,7 @@ def cluster_nodes(snapshot: Snapshot) -> list[Node]:
 
 
 def _local_node(snapshot: Snapshot) -> Node:
-    instances, routes, rates = snapshot.director.instances, snapshot.bgp.routes, snapshot.balancer.rates
+    instances, routes, rates = snapshot.vrrp.instances, snapshot.bgp.routes, snapshot.balancer.rates
     node = Node(name=snapshot.router_id, role=Role.UNKNOWN, rate=rates.connections if rates else None)
     for role in (Role.MASTER, Role.FAULT, Role.BACKUP):
         if members := [instance for instance in instances if instance.state == role]:
@@ -88,12 +90,12 @@ def _local_node(snapshot: Snapshot) -> Node:
 
 def _reporting_peer(report: DirectorPeerSnapshot, snapshot: Snapshot) -> Node:
     # A hello from before a takeover by this node still lists the instance, which would look like a split brain.
-    instances = snapshot.director.instances
+    instances = snapshot.vrrp.instances
     taken = {truncate(each.name, MAX_NAME) for each in instances if each.state == "MASTER" and each.since_at > report.heard_at}
     masters = tuple(name for name in report.masters if name not in taken)
     if masters:
         role = Role.MASTER
-    elif report.why and _mentions(report.why, Kind.INSTANCE_FAULT):
+    elif report.structured_reason and _mentions(report.structured_reason, Kind.INSTANCE_FAULT):
         role = Role.FAULT
     elif report.masters or not report.level:  # the first release reports neither its health nor its instances
         role = Role.UNKNOWN
@@ -111,7 +113,7 @@ def _mentions(reason: Reason, kind: str) -> bool:
 
 def _advertising_masters(snapshot: Snapshot) -> Iterator[Node]:
     by_address: dict[str, list[str]] = {}
-    for instance in snapshot.director.instances:
+    for instance in snapshot.vrrp.instances:
         if instance.state != "MASTER" and instance.master_address:
             by_address.setdefault(instance.master_address, []).append(instance.name)
     for address, names in by_address.items():
@@ -122,5 +124,5 @@ def _other_peers(snapshot: Snapshot) -> Iterator[Node]:
     sync = snapshot.balancer.sync
     for peer in sync.directors if sync else ():
         yield Node(name=peer.address, address=peer.address, role=Role.UNKNOWN)
-    for missing in snapshot.director.missing_peers:
+    for missing in snapshot.vrrp.missing_peers:
         yield Node(name=missing.address, address=missing.address, role=Role.UNREACHABLE, since_at=missing.since_at)

@@ -7,14 +7,14 @@ from msgspec.structs import asdict
 
 from relevo.node.vrrp.hello_exchange import HelloSender
 from relevo.node.vrrp.peer_table import PeerTable
-from relevo.observe.snapshot import DirectorPeerSnapshot, SilentDirectorSnapshot
+from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot
 from relevo.wire.hello import Hello
 
 
-def unreachable_peers(table: PeerTable, offset: float) -> tuple[SilentDirectorSnapshot, ...]:
+def unreachable_peers(table: PeerTable, offset: float) -> tuple[UnreachableDirectorSnapshot, ...]:
     return tuple(
-        SilentDirectorSnapshot(address=address, name=peer.name, since_at=peer.since + offset)
-        for address, peer in sorted(table.silent().items())
+        UnreachableDirectorSnapshot(address=address, name=peer.name, since_at=peer.since + offset)
+        for address, peer in sorted(table.unreachable().items())
     )
 
 
@@ -27,5 +27,9 @@ def members(sender: HelloSender, table: PeerTable, now: float, offset: float) ->
 
 def _node(address: str, hello: Hello, heard_at: float) -> DirectorPeerSnapshot:
     fields = {name: value for name, value in asdict(hello).items() if name in DirectorPeerSnapshot.__struct_fields__}
-    fields |= {"why": hello.why or UNSET, "rate": hello.rate or 0.0, "rate_known": hello.rate is not None}
+    fields |= {
+        "structured_reason": hello.structured_reason or UNSET,
+        "rate": hello.rate or 0.0,
+        "rate_known": hello.rate is not None,
+    }
     return DirectorPeerSnapshot(**fields, address=address, heard_at=heard_at)

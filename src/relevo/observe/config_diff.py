@@ -69,9 +69,10 @@ def _compare(previous: Any, new: Any, path: tuple[str, ...]) -> Iterator[Differe
 
 
 def _fields(value: msgspec.Struct) -> dict[str, Any]:
-    """Return the fields of a struct and its tag, because two check types may have identical fields."""
+    """Return the fields of a struct by JSON key, and its tag, because two check types may have identical fields."""
     tag = value.__struct_config__.tag
-    return ({} if tag is None else {"type": tag}) | msgspec.structs.asdict(value)
+    fields = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)
+    return ({} if tag is None else {"type": tag}) | dict(fields)
 
 
 def _by_name(elements: tuple[Any, ...]) -> dict[str, Any]:

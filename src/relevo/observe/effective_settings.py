@@ -39,7 +39,7 @@ class SettingsBlock(NamedTuple):
 
 def of_service(service: VirtualServer) -> list[SettingsBlock]:
     """Return the settings of a virtual server, and the different checks of its servers, the most common first."""
-    above = service.shield.syn_proof
+    above = service.flood_protection.syn_proof
     special = {
         "lb_algo": " ".join((service.scheduler, *service.scheduler_flags)),
         "syn_challenge": None if above is None else f"above {above}" if above else "on",
@@ -48,7 +48,7 @@ def of_service(service: VirtualServer) -> list[SettingsBlock]:
         "sorry_server_lvs_method": service.sorry_forwarding and service.sorry_forwarding.value,
         "discover": ", ".join(map(str, service.discovery.sources)) if service.discovery else None,
     }
-    own = _block(VIRTUAL_SERVER, (service, service.shield, service.discovery), special)
+    own = _block(VIRTUAL_SERVER, (service, service.flood_protection, service.discovery), special)
     checks = Counter(_of_check(check, server) for server in service.possible_servers[:MAX_COMPARED] for check in server.checks)
     return [own, *(check for check, _ in checks.most_common(MAX_CHECKS))]
 

@@ -40,7 +40,7 @@ class EventKind(enum.StrEnum):
     BFD = "bfd"
     SYNC = "sync"
     SERVICE = "service"
-    SHIELD = "shield"
+    FLOOD_PROTECTION = "shield"
     ROUTE = "route"
     DIRECTOR = "director"
     SERVER = "server"
@@ -73,7 +73,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     """Reason for the change; for a request, the user who sent it."""
     server: str = ""
     """The real server that changed, if any; ``name`` is then its virtual server."""
-    why: Reason | UnsetType = UNSET
+    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
     """Machine-readable form of ``reason``; absent unless the daemon determined the reason itself."""
     owners: Owners | UnsetType = UNSET
     """For the event of a problem: up to 100 objects that have the problem; absent for a problem of the whole node."""
@@ -81,7 +81,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def subjects(self) -> Owners:
         """The objects that the event concerns; none for an event of the whole node or of a peer."""
-        if self.server or self.kind in (EventKind.SERVICE, EventKind.SHIELD):
+        if self.server or self.kind in (EventKind.SERVICE, EventKind.FLOOD_PROTECTION):
             return (logged_subject(self.name, self.server),)
         if self.kind in _SUBJECT_KINDS:
             return (Subject(_SUBJECT_KINDS[self.kind], self.name),)
@@ -98,7 +98,7 @@ class History:
         self, at: float, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "", owners: Owners = ()
     ) -> Event:
         self.last += 1
-        why = reason if isinstance(reason, Reason) else UNSET
+        structured_reason = reason if isinstance(reason, Reason) else UNSET
         event = Event(
             number=self.last,
             at=at,
@@ -107,7 +107,7 @@ class History:
             state=state,
             reason=str(reason),
             server=server,
-            why=why,
+            structured_reason=structured_reason,
             owners=owners[:MAX_EVENT_OWNERS] or UNSET,
         )
         (self._servers if kind is EventKind.SERVER else self._others).append(event)
@@ -116,8 +116,8 @@ class History:
     def amend(self, name: str, previous: Reason, reason: Reason) -> Event | None:
         """Replace the reason of the instance's last transition that matches; return the event if it is still stored."""
         for age, event in enumerate(reversed(self._others), 1):
-            if event.name == name and event.why == previous:
-                self._others[-age] = msgspec.structs.replace(event, reason=str(reason), why=reason)
+            if event.name == name and event.structured_reason == previous:
+                self._others[-age] = msgspec.structs.replace(event, reason=str(reason), structured_reason=reason)
                 return self._others[-age]
         return None
 

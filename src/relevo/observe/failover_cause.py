@@ -20,19 +20,28 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.vrrp.effects import HostProbed, InstanceChanged, PeerChanged
-from relevo.node.vrrp.peer_table import LOST_S, SILENT_S, PeerTable, sanitised
+from relevo.node.vrrp.peer_table import LOST_S, UNREACHABLE_S, PeerTable, sanitised
 from relevo.node.vrrp.router import Router
 from relevo.wire.hello import MAX_NAME, Hello, truncate
 
-TAKEOVERS: Final = (Why.MASTER_TIMED_OUT, Why.MASTER_STEPPED_DOWN, Why.MASTER_LOWER)
+TAKEOVERS: Final = (ReasonKind.MASTER_TIMED_OUT, ReasonKind.MASTER_STEPPED_DOWN, ReasonKind.MASTER_LOWER)
 """Reason kinds that denote a takeover from another master."""
-NETWORK_CAUSES: Final = (Why.TIMEOUT_CAUSE_UNKNOWN, Why.STEP_DOWN_CAUSE_UNKNOWN, Why.HOST_DOWN, Why.HOST_UP, Why.DAEMON_DOWN)
+NETWORK_CAUSES: Final = (
+    ReasonKind.TIMEOUT_CAUSE_UNKNOWN,
+    ReasonKind.STEP_DOWN_CAUSE_UNKNOWN,
+    ReasonKind.HOST_DOWN,
+    ReasonKind.HOST_UP,
+    ReasonKind.DAEMON_DOWN,
+)
 """Causes that can be determined without a hello, from least to most specific."""
 EVIDENCE_S: Final = 30.0
 """Seconds after a takeover during which network evidence is used; later, the host may have been powered off."""
-_BY_ICMP: Final[dict[str, Why]] = {Why.NO_VRRP_DAEMON: Why.DAEMON_DOWN, Why.HOST_UNREACHABLE: Why.HOST_DOWN}
+_BY_ICMP: Final[dict[str, ReasonKind]] = {
+    ReasonKind.NO_VRRP_DAEMON: ReasonKind.DAEMON_DOWN,
+    ReasonKind.HOST_UNREACHABLE: ReasonKind.HOST_DOWN,
+}
 LATE_S: Final = 1.0
 """Seconds by which a step-down may be recorded after the takeover: a planned failover ends at the new master's first advert."""
 
@@ -65,7 +74,7 @@ class Takeovers:
     def begin(self, instance: str, router_id: int, reason: Reason, now: float) -> Reason:
         """Record that an instance became master; return its reason with the best cause known so far."""
         self._unexplained.pop(instance, None)
-        if reason.kind not in (Why.MASTER_TIMED_OUT, Why.MASTER_STEPPED_DOWN):
+        if reason.kind not in (ReasonKind.MASTER_TIMED_OUT, ReasonKind.MASTER_STEPPED_DOWN):
             return reason
         silence_s = _silence_s(reason)
         takeover = _Unexplained(reason, router_id, now, self._hello_source_of(instance, master_of(reason), now - silence_s))
@@ -75,7 +84,7 @@ class Takeovers:
             # A crashed master can have sent hellos for one interval after its last advert, but not in the last third of the
             # timeout. A hello in that period shows that its daemon was still running.
             if peer.since > now - silence_s / 3:
-                return _with_cause(reason, Reason(Why.DAEMON_UP))
+                return _with_cause(reason, Reason(ReasonKind.DAEMON_UP))
         self._unexplained[instance] = takeover
         return reason
 
@@ -95,8 +104,8 @@ class Takeovers:
             if takeover.peer_address != address:
                 continue
             cause = _reported_cause(hello, now, takeover)
-            if cause is None and is_same_daemon and takeover.reason.kind == Why.MASTER_TIMED_OUT:
-                cause = Reason(Why.WAS_PARTITIONED if now - peer.since > SILENT_S else Why.DAEMON_UP)
+            if cause is None and is_same_daemon and takeover.reason.kind == ReasonKind.MASTER_TIMED_OUT:
+                cause = Reason(ReasonKind.WAS_PARTITIONED if now - peer.since > UNREACHABLE_S else ReasonKind.DAEMON_UP)
             if cause is not None:
                 amended.append((instance, takeover.reason, _with_cause(takeover.reason, cause)))
             if cause is not None or not is_same_daemon:
@@ -104,7 +113,7 @@ class Takeovers:
         self._last_cause = cause_of(amended[0][2]) if amended else None
         return [Amended(amended)] if amended else []
 
-    def add_evidence(self, master: str, cause: Why, now: float) -> list[Amended]:
+    def add_evidence(self, master: str, cause: ReasonKind, now: float) -> list[Amended]:
         """Process network evidence about a previous master's host; ``cause`` is one of ``NETWORK_CAUSES``."""
         amended = []
         for instance, takeover in self._unexplained.items():
@@ -112,7 +121,7 @@ class Takeovers:
             if master_of(previous) != master or now - takeover.at > EVIDENCE_S:
                 continue
             # Host reachability explains only a timeout: a master that stepped down was up when it sent priority 0.
-            explains = previous.kind == Why.MASTER_TIMED_OUT or cause is Why.DAEMON_DOWN
+            explains = previous.kind == ReasonKind.MASTER_TIMED_OUT or cause is ReasonKind.DAEMON_DOWN
             if explains and NETWORK_CAUSES.index(cause) > NETWORK_CAUSES.index(cause_of(previous).kind):
                 takeover.reason = _with_cause(previous, Reason(cause))
                 amended.append((instance, previous, takeover.reason))
@@ -124,7 +133,7 @@ class Takeovers:
             case InstanceChanged(name=name, state="MASTER", reason=reason):
                 yield replace(event, reason=self.begin(name, routers[name].instance.virtual_router_id, reason, now))
             case HostProbed(address=address, replies=replies):
-                yield from self.add_evidence(address, Why.HOST_UP if replies else Why.HOST_DOWN, now)
+                yield from self.add_evidence(address, ReasonKind.HOST_UP if replies else ReasonKind.HOST_DOWN, now)
             case PeerChanged(address=address, reason=Reason(kind=kind)) if kind in _BY_ICMP:
                 yield from self.add_evidence(address, _BY_ICMP[kind], now)
                 yield event
@@ -148,16 +157,16 @@ def cause_of(reason: Reason) -> Reason:
 
 def _silence_s(reason: Reason) -> float:
     """Return how long no advert was received before a takeover. The reason stores this as text: ``3.6 s``."""
-    return float(str(reason.values[1]).removesuffix(" s")) if reason.kind == Why.MASTER_TIMED_OUT else 0.0
+    return float(str(reason.values[1]).removesuffix(" s")) if reason.kind == ReasonKind.MASTER_TIMED_OUT else 0.0
 
 
 def _reported_cause(hello: Hello, received_at: float, takeover: _Unexplained) -> Reason | None:
     """Return the step-down reason that a peer reports for this instance. Events after the takeover are ignored."""
     for departure in hello.departures:
         if takeover.router_id in departure.routers and received_at - departure.ago_s <= takeover.at + LATE_S:
-            return sanitised(departure.why)
+            return sanitised(departure.reason)
     # An exiting daemon sends priority 0 immediately, so its exit explains a step-down at that time, but not a timeout.
-    is_near = takeover.reason.kind == Why.MASTER_STEPPED_DOWN and abs(received_at - takeover.at) <= LOST_S
+    is_near = takeover.reason.kind == ReasonKind.MASTER_STEPPED_DOWN and abs(received_at - takeover.at) <= LOST_S
     return sanitised(hello.ending) if is_near and hello.ending is not None else None
 
 

@@ -87,14 +87,14 @@ class Statistics:
 
     def clear(self, snapshot: Snapshot) -> None:
         self._pid = _vrrp_pid(snapshot)
-        self._cleared |= {state.name: _totals(state) for state in snapshot.director.instances}
+        self._cleared |= {state.name: _totals(state) for state in snapshot.vrrp.instances}
 
     def counters(self, snapshot: Snapshot) -> dict[str, Counters]:
         """Return the counters of each instance since they were last cleared."""
         if _vrrp_pid(snapshot) != self._pid:  # a new process counts from zero
             self._cleared.clear()
         counters = {}
-        for state in snapshot.director.instances:
+        for state in snapshot.vrrp.instances:
             totals, cleared = _totals(state), self._cleared.get(state.name, {})
             if any(totals[key] < value for key, value in cleared.items()):  # a reload has created the instance again
                 cleared.clear()
@@ -120,7 +120,7 @@ def state_dumps(configuration: Configuration, snapshot: Snapshot) -> Iterator[tu
     if configuration.virtual_servers:
         sections["_check"] = _services(configuration, snapshot)
     if configuration.bfd_sessions:
-        sections["_bfd"] = _sessions(configuration.bfd_sessions, snapshot.director.sessions)
+        sections["_bfd"] = _sessions(configuration.bfd_sessions, snapshot.vrrp.sessions)
     for suffix, lines in sections.items():
         yield suffix, "\n".join(("------< Global definitions >------", f" Router ID = {snapshot.router_id}", *lines, ""))
 
@@ -128,27 +128,27 @@ def state_dumps(configuration: Configuration, snapshot: Snapshot) -> Iterator[tu
 def paired_instances(configuration: Configuration, snapshot: Snapshot) -> Iterator[tuple[VrrpInstance, InstanceSnapshot]]:
     """Yield the configuration and state of each instance. During a reload, either may be missing."""
     declared = {instance.name: instance for instance in configuration.vrrp_instances}
-    return ((declared[state.name], state) for state in snapshot.director.instances if state.name in declared)
+    return ((declared[state.name], state) for state in snapshot.vrrp.instances if state.name in declared)
 
 
 def _vrrp(configuration: Configuration, snapshot: Snapshot) -> Iterator[str]:
     instances = list(paired_instances(configuration, snapshot))
-    groups = {member: group.name for group in snapshot.director.groups for member in group.members}
+    groups = {member: group.name for group in snapshot.vrrp.groups for member in group.members}
     if instances:
         yield "------< VRRP Topology >------"
     for declared, state in instances:
         yield from _instance_state(declared, state, groups.get(declared.name, ""))
         yield from _instance_settings(declared, state)
         yield from _instance_lists(declared, state)
-    if snapshot.director.groups:
+    if snapshot.vrrp.groups:
         yield "------< VRRP Sync groups >------"
-    for group in snapshot.director.groups:
+    for group in snapshot.vrrp.groups:
         yield f" VRRP Sync Group = {group.name}, {NAMES[STATES[group.state]]}"
         yield from _listed("VRRP member instances :", group.members)
     if configuration.trackers.scripts:
         yield "------< VRRP Scripts >------"
     for script in configuration.trackers.scripts:
-        yield from _script(script, snapshot.director.instances)
+        yield from _script(script, snapshot.vrrp.instances)
 
 
 def _instance_state(declared: VrrpInstance, state: InstanceSnapshot, group: str) -> Iterator[str]:

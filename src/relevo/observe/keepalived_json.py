@@ -25,7 +25,7 @@ def json_dump(configuration: Configuration, snapshot: Snapshot, counters: Mappin
     ]
     if configuration.global_defs.dumps.json_version == 1:
         return msgspec.json.encode(instances).decode()
-    processes = [_process(process, snapshot.director.instances) for process in configuration.trackers.processes]
+    processes = [_process(process, snapshot.vrrp.instances) for process in configuration.trackers.processes]
     return msgspec.json.encode({"vrrp": instances} | _present({"track_process": processes})).decode()
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from relevo.model.reload_plan import Certainty, Consequence, Step
+from relevo.model.reload_plan import Consequence, Impact, Step
 
 HEADINGS: Final = {
-    Certainty.HAPPENS: "Client impact",
-    Certainty.NOT_KNOWN: "Impact unknown",
-    Certainty.HARMLESS: "No client impact",
+    Impact.HAPPENS: "Client impact",
+    Impact.NOT_KNOWN: "Impact unknown",
+    Impact.HARMLESS: "No client impact",
 }
 MORE: Final = "and {} more"
 MAX_LISTED: Final = 3

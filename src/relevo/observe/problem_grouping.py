@@ -13,21 +13,21 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 
 MIN_GROUP_SIZE: Final = 3
 """Minimum number of problems that are grouped. Two are listed separately, which is as short and names both."""
 
 
-def group_by_cause(conditions: Iterable[Condition], *, every_subject: bool = False) -> list[Condition]:
+def group_by_cause(problems: Iterable[Problem], *, every_subject: bool = False) -> list[Problem]:
     """Merge problems with the same kind, level and reason into the first one, which lists the other subjects.
 
     With ``every_subject``, the other problems also remain in the result.
     """
-    causes: dict[tuple[Kind, Level, str], list[Condition]] = {}
-    for condition in conditions:
-        causes.setdefault((condition.kind, condition.level, condition.reason), []).append(condition)
+    causes: dict[tuple[Kind, Level, str], list[Problem]] = {}
+    for problem in problems:
+        causes.setdefault((problem.kind, problem.level, problem.reason), []).append(problem)
     grouped = []
     for first, *others in causes.values():
         if len(others) + 1 < MIN_GROUP_SIZE:
@@ -41,11 +41,11 @@ def group_by_cause(conditions: Iterable[Condition], *, every_subject: bool = Fal
     return grouped
 
 
-def truncate_fairly(conditions: Sequence[Condition], limit: int) -> list[Condition]:
+def truncate_fairly(problems: Sequence[Problem], limit: int) -> list[Problem]:
     """Select at most ``limit`` problems, round-robin by kind, and return them in their original order."""
     seen: Counter[Kind] = Counter()
     ranks = []
-    for index, condition in enumerate(conditions):
-        ranks.append((seen[condition.kind], index))
-        seen[condition.kind] += 1
-    return [conditions[index] for index in sorted(index for _, index in sorted(ranks)[:limit])]
+    for index, problem in enumerate(problems):
+        ranks.append((seen[problem.kind], index))
+        seen[problem.kind] += 1
+    return [problems[index] for index in sorted(index for _, index in sorted(ranks)[:limit])]

@@ -50,13 +50,17 @@ def remaining(snapshot: Snapshot, overrides: Iterable[ServerOverride]) -> list[R
 
 def has_peers(snapshot: Snapshot) -> bool:
     """Whether other nodes may serve the same services. A master receives no adverts from its backups, so any instance counts."""
-    return bool(snapshot.director.instances or snapshot.bgp.routes or snapshot.balancer.directors)
+    return bool(snapshot.vrrp.instances or snapshot.bgp.routes or snapshot.balancer.directors)
 
 
 def local_overrides(snapshot: Snapshot) -> str:
     """List the servers that are disabled on this node, unless every peer is known to send clients to the same servers."""
     nodes = snapshot.balancer.directors
-    if len(nodes) > 1 and not snapshot.balancer.silent_directors and all(node.table == nodes[0].table != "" for node in nodes):
+    if (
+        len(nodes) > 1
+        and not snapshot.balancer.unreachable_directors
+        and all(node.table == nodes[0].table != "" for node in nodes)
+    ):
         return ""
-    names = sorted({f"{real.endpoint} {real.order}" for real in snapshot.balancer.servers if real.order in DISABLED_MODES})
+    names = sorted({f"{real.endpoint} {real.override}" for real in snapshot.balancer.servers if real.override in DISABLED_MODES})
     return ", ".join(names[:MAX_LISTED]) + (", …" if len(names) > MAX_LISTED else "")

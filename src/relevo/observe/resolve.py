@@ -30,8 +30,8 @@ from relevo.observe.snapshot import (
     InstanceSnapshot,
     ServerSnapshot,
     ServiceSnapshot,
-    SilentDirectorSnapshot,
     Snapshot,
+    UnreachableDirectorSnapshot,
 )
 
 Comparison = Callable[[str, str], bool]
@@ -53,7 +53,7 @@ class Resolved(msgspec.Struct, kw_only=True):
     sessions: list[BfdSnapshot] = []
     routes: list[BgpRouteSnapshot] = []
     peers: list[DirectorPeerSnapshot] = []
-    silent_peers: list[SilentDirectorSnapshot] = []
+    unreachable_peers: list[UnreachableDirectorSnapshot] = []
     services: list[ServiceSnapshot] = []
     """The services that are named as a whole."""
     servers: list[ServerOf] = []
@@ -130,7 +130,7 @@ def _with_sorry_server(services: Iterable[ServiceSnapshot], matches: Matcher) ->
 
 
 def _by_primary_names(snapshot: Snapshot, name: str, compare: Comparison) -> Resolved:
-    vrrp, balancer, matches = snapshot.director, snapshot.balancer, matcher(name, compare)
+    vrrp, balancer, matches = snapshot.vrrp, snapshot.balancer, matcher(name, compare)
     groups = [group for group in vrrp.groups if matches(group.name)]
     members = {member for group in groups for member in group.members}
     return Resolved(
@@ -144,12 +144,14 @@ def _by_primary_names(snapshot: Snapshot, name: str, compare: Comparison) -> Res
 
 
 def _by_secondary_names(snapshot: Snapshot, matches: Matcher) -> Resolved:
-    vrrp, balancer = snapshot.director, snapshot.balancer
+    vrrp, balancer = snapshot.vrrp, snapshot.balancer
     return Resolved(
         instances=[router for router in vrrp.instances if matches(*names.secondary_names_of_instance(router))],
         sessions=[session for session in vrrp.sessions if matches(session.name, session.neighbour)],
         peers=[peer for peer in balancer.directors if matches(*names.names_of_director(peer.name, peer.address))],
-        silent_peers=[peer for peer in balancer.silent_directors if matches(*names.names_of_director(peer.name, peer.address))],
+        unreachable_peers=[
+            peer for peer in balancer.unreachable_directors if matches(*names.names_of_director(peer.name, peer.address))
+        ],
         sorry=_with_sorry_server(balancer.services, matches),
     )
 
@@ -186,8 +188,8 @@ def subjects_of(snapshot: Snapshot, resolved: Resolved) -> set[Subject]:
     subjects = {*owners(SubjectKind.BFD, *(session.name for session in resolved.sessions))}
     subjects.update(owners(SubjectKind.ROUTE, *(route.prefix for route in resolved.routes)))
     for router in resolved.instances:
-        subjects.update(_instance_subjects(router, snapshot.director.groups))
-    for peers in (resolved.peers, resolved.silent_peers):
+        subjects.update(_instance_subjects(router, snapshot.vrrp.groups))
+    for peers in (resolved.peers, resolved.unreachable_peers):
         for peer in peers:
             subjects.update(_peer_subjects(peer))
     for virtual in (*resolved.services, *resolved.sorry):
@@ -199,7 +201,7 @@ def subjects_of(snapshot: Snapshot, resolved: Resolved) -> set[Subject]:
 
 def owned(snapshot: Snapshot, subjects: Collection[Subject]) -> Resolved:
     """Return the objects that these subjects refer to. A script, check or address refers to the objects that use it."""
-    vrrp, balancer, wanted = snapshot.director, snapshot.balancer, set(subjects)
+    vrrp, balancer, wanted = snapshot.vrrp, snapshot.balancer, set(subjects)
 
     def has_any(candidates: Iterable[Subject]) -> bool:
         return not wanted.isdisjoint(candidates)
@@ -212,7 +214,7 @@ def owned(snapshot: Snapshot, subjects: Collection[Subject]) -> Resolved:
         sessions=[session for session in vrrp.sessions if Subject(SubjectKind.BFD, session.name) in wanted],
         routes=[route for route in snapshot.bgp.routes if Subject(SubjectKind.ROUTE, route.prefix) in wanted],
         peers=[peer for peer in balancer.directors if has_any(_peer_subjects(peer))],
-        silent_peers=[peer for peer in balancer.silent_directors if has_any(_peer_subjects(peer))],
+        unreachable_peers=[peer for peer in balancer.unreachable_directors if has_any(_peer_subjects(peer))],
         services=[virtual for virtual in balancer.services if has_any(service_subjects(virtual))],
         servers=[server for server in servers if has_any(server_subjects(server)) or has_any(_check_subjects(server.server))],
     )
@@ -249,7 +251,7 @@ def _instance_subjects(router: InstanceSnapshot, groups: Iterable[GroupSnapshot]
         yield from owners(kind, *(tracker.name for tracker in router.trackers if tracker.kind == kind))
 
 
-def _peer_subjects(peer: DirectorPeerSnapshot | SilentDirectorSnapshot) -> Iterable[Subject]:
+def _peer_subjects(peer: DirectorPeerSnapshot | UnreachableDirectorSnapshot) -> Iterable[Subject]:
     return owners(SubjectKind.PEER, *filter(None, (peer.name, peer.address)))
 
 

@@ -64,7 +64,7 @@ class ActivityReader:
         return server.forwarding in (Forwarding.DR, Forwarding.TUN) and self._snapshot.balancer.plane != "proxy"
 
     def activity(self, counts: Mapping[ConnectionFilter, int]) -> ServerActivity:
-        if unknown := _why_unknown(self._snapshot):
+        if unknown := _unknown_reason(self._snapshot):
             return ServerActivity(unknown)
         servers = [*self._active, *self._standby]
         awaiting_fin = sum(count for matching, count in counts.items() if matching.state == AWAITS_SERVER_FIN)
@@ -74,9 +74,9 @@ class ActivityReader:
         # The results of suspended checks cannot change until the node becomes master.
         checked = [(service, real) for service, real in self._standby if not any(check.suspended for check in real.checks)]
         not_serving = (
-            f"{_label(service, server)}: {why}"
+            f"{_label(service, server)}: {reason}"
             for service, server in (*self._active, *checked)
-            if (why := _why_not_serving(server))
+            if (reason := _not_serving_reason(server))
         )
         return ServerActivity(
             open=sum(server.established for _, server in self._active) + awaiting_fin,
@@ -91,7 +91,7 @@ def _label(service: ServiceSnapshot, server: ServerSnapshot) -> str:
     return f"{server_label(server)} of {service_label(service)}"
 
 
-def _why_unknown(snapshot: Snapshot) -> str:
+def _unknown_reason(snapshot: Snapshot) -> str:
     """Return why a snapshot has no servers, or only zeros for them."""
     if any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers):
         return "the balancer process does not respond"
@@ -102,20 +102,20 @@ def _is_standby(service: ServiceSnapshot, snapshot: Snapshot) -> bool:
     """Whether VRRP has placed the VIP of a service on another node. A firewall mark service may use any VIP."""
     instances = [
         instance
-        for instance in snapshot.director.instances
+        for instance in snapshot.vrrp.instances
         if service.mark or any(address.partition("/")[0] == service.address for address in instance.addresses)
     ]
     return bool(instances) and all(instance.state in ("BACKUP", "FAULT") for instance in instances)
 
 
-def _why_not_serving(server: ServerSnapshot) -> str:
+def _not_serving_reason(server: ServerSnapshot) -> str:
     """Return why a server is not in service. A failed check counts even while retries keep the server in the table."""
     for check in server.checks:
         if check.awaited:
             return f"{check.kind} has no result yet"
         if check.failures or not check.up:
             return f"{check.kind}: {check.last_result}"
-    is_spare = server.up and not server.declared_weight and not server.order  # configured with weight 0
+    is_spare = server.up and not server.declared_weight and not server.override  # configured with weight 0
     if server.gets_connections or is_spare:
         return ""
-    return f"it is set to {server.order}" if server.order else str(server.unused or "it is down")
+    return f"it is set to {server.override}" if server.override else str(server.unused or "it is down")

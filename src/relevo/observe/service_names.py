@@ -264,8 +264,8 @@ def names_of_director(name: str, address: str) -> tuple[str, ...]:
 
 def all_names(snapshot: Snapshot) -> Iterator[str]:
     """Yield the names of everything that can be explained."""
-    yield from (router.name for router in snapshot.director.instances)
-    yield from (group.name for group in snapshot.director.groups)
+    yield from (router.name for router in snapshot.vrrp.instances)
+    yield from (group.name for group in snapshot.vrrp.groups)
     yield from (announced.prefix for announced in snapshot.bgp.routes)
     for virtual in snapshot.balancer.services:
         yield from filter(None, names_of_service(virtual))

@@ -16,11 +16,11 @@ from __future__ import annotations
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.certificate import Certificate
 from relevo.model.endpoint import Endpoint
-from relevo.model.reason import Reason, Why
-from relevo.model.service_table import Handshakes, ShieldState, SyncState
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.service_table import FloodProtectionState, Handshakes, SyncState
 
 # -- VRRP and BFD (``observe.vrrp_snapshot``) ------------------------------------------------------------------------------
 
@@ -66,7 +66,7 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """VRRP state: ``MASTER``, ``BACKUP``, ``FAULT`` or ``INIT``; ``LEAVING`` or ``HANDING_OVER`` until a peer takes over."""
     reason: str
     """Why the instance entered its current state."""
-    why: Reason | UnsetType = UNSET
+    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
     """Machine-readable form of ``reason``; absent if there is none."""
     since_at: float
     """When the instance entered its current state."""
@@ -186,7 +186,7 @@ class MissingPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """IP address of the peer."""
     reason: str
     """Why the peer is unreachable, as derived from the ICMP error."""
-    why: Reason | UnsetType = UNSET
+    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
     """Machine-readable form of ``reason``; absent if there is none."""
     since_at: float
     """When the peer became unreachable."""
@@ -276,13 +276,13 @@ class CheckSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether the check does not run because another node has the VIP (``ha_suspend``)."""
     certificate: Certificate | None = None
     """Certificate that the server presented in the last TLS check; with several URLs, the one that expires first."""
-    why: Reason | UnsetType = UNSET
+    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
     """Machine-readable form of ``last_result``; absent if the result is only text from the server."""
 
     @property
     def cannot_run(self) -> bool:
         """Whether a local error prevents the check from running. The status of an earlier result then applies."""
-        return isinstance(self.why, Reason) and self.why.kind == Why.CHECK_NOT_RUN
+        return isinstance(self.structured_reason, Reason) and self.structured_reason.kind == ReasonKind.CHECK_NOT_RUN
 
 
 class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -346,15 +346,15 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether this is the sorry server."""
     source: str = ""
     """The ``discover`` source that listed the server; empty for a server in the configuration."""
-    order: str = ""
+    override: str = msgspec.field(default="", name="order")
     """Override set with ``relevo server``: drain, maint or a weight; empty if there is none."""
-    ordered_by: str = ""
+    overridden_by: str = msgspec.field(default="", name="ordered_by")
     """User who set the override; empty if unknown."""
-    ordered_at: float | None = None
+    overridden_at: float | None = msgspec.field(default=None, name="ordered_at")
     """When the override was set."""
-    order_reason: str = ""
+    override_reason: str = msgspec.field(default="", name="order_reason")
     """The ``--reason`` given with the override."""
-    kept: bool = False
+    fail_open: bool = msgspec.field(default=False, name="kept")
     """Whether ``max_unavailable`` keeps the server in service although a check fails."""
     grows: bool = False
     """Whether the server's weight is ramping up because of ``slow_start``."""
@@ -432,13 +432,13 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether traffic is sent to the sorry server."""
     sorry_server: str = ""
     """Address and port of the sorry server, whether or not it is in use; empty if none is configured."""
-    waits: bool = False
+    awaiting_checks: bool = msgspec.field(default=False, name="waits")
     """Whether the service accepts no connections yet because check results are pending (``wait_for_checks``)."""
-    listening: str = ""
+    listen_error: str = msgspec.field(default="", name="listening")
     """Why the service cannot accept connections; empty if it can."""
     refused: dict[str, int] = {}
     """Number of connections that were not sent to any server, by reason."""
-    shield: ShieldState | None = None
+    flood_protection: FloodProtectionState | None = msgspec.field(default=None, name="shield")
     """State of SYN flood protection and per-source limits; ``None`` if they are not configured."""
     connections: int = 0
     """Total connections since the service was added to the data plane."""
@@ -502,7 +502,7 @@ class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Number of active problems on the node."""
     worst: str = ""
     """Description of the node's worst problem."""
-    why: Reason | UnsetType = UNSET
+    structured_reason: Reason | UnsetType = msgspec.field(default=UNSET, name="why")
     """Machine-readable form of ``worst``; absent if the node does not send it."""
     masters: tuple[str, ...] = ()
     """Up to 8 of the VRRP instances for which the node is master."""
@@ -510,7 +510,7 @@ class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """When the last message from the node was received."""
 
 
-class SilentDirectorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
+class UnreachableDirectorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """A configured peer that is unreachable."""
 
     address: str
@@ -554,7 +554,7 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """State of connection sync; ``None`` if the data plane does not synchronise connections."""
     directors: tuple[DirectorPeerSnapshot, ...] = ()
     """Active nodes of the cluster, the local node first; empty if ``directors`` is not configured."""
-    silent_directors: tuple[SilentDirectorSnapshot, ...] = ()
+    unreachable_directors: tuple[UnreachableDirectorSnapshot, ...] = msgspec.field(default=(), name="silent_directors")
     """Configured peers that are unreachable."""
     checks_triggered: int = 0
     """Number of health checks that ran early because handshakes failed (``passive_check``)."""
@@ -689,7 +689,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Whether overrides can be applied to all nodes, which requires ``directors`` and ``directors_key``."""
     workers: tuple[WorkerSnapshot, ...] = ()
     """Worker processes of the daemon."""
-    director: VrrpSnapshot = VrrpSnapshot()
+    vrrp: VrrpSnapshot = msgspec.field(default=VrrpSnapshot(), name="director")
     """State of VRRP and BFD."""
     balancer: BalancerSnapshot = BalancerSnapshot()
     """State of the virtual servers and the data plane."""
@@ -705,7 +705,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """TLS certificate of the dashboard, the API and the metrics endpoint."""
     scripts_failed: int = 0
     """Number of failed notify script runs."""
-    conditions: tuple[Condition, ...] = ()
+    raised_problems: tuple[Problem, ...] = msgspec.field(default=(), name="conditions")
     """Problems that cannot be derived from other fields of the snapshot. The health endpoint lists all problems."""
     noticed_at: dict[str, float] = {}
     """When the daemon first detected each problem that is derived from the snapshot, by kind and subject."""

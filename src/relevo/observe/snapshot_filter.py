@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import SUBJECT_LABELS, Kind
 from relevo.model.subject import Subject, SubjectKind
 from relevo.observe.event_history import Event, EventKind
@@ -30,7 +30,7 @@ def select(snapshot: Snapshot, name: str, *, substrings: bool = True) -> Snapsho
     snapshot = at_named_port(snapshot, name)
     if resolved := resolve(snapshot, name, substrings=substrings):
         selected = _narrowed(snapshot, resolved)
-        return replace(selected, conditions=_conditions(snapshot, selected, resolved, matcher(name)))
+        return replace(selected, raised_problems=_problems(snapshot, selected, resolved, matcher(name)))
     return _by_problems(snapshot, matcher(name, is_substring if substrings else is_same))
 
 
@@ -41,7 +41,7 @@ def _emptied(snapshot: Snapshot) -> Snapshot:
         reload_error="",
         state_error="",
         workers=(),
-        director=replace(snapshot.director, instances=(), groups=(), sessions=(), missing_peers=()),
+        vrrp=replace(snapshot.vrrp, instances=(), groups=(), sessions=(), missing_peers=()),
         balancer=replace(
             snapshot.balancer,
             plane="",
@@ -53,7 +53,7 @@ def _emptied(snapshot: Snapshot) -> Snapshot:
             packets={},
             sync=None,
             directors=(),
-            silent_directors=(),
+            unreachable_directors=(),
             certificates=(),
         ),
         bgp=BgpSnapshot(daemon=snapshot.bgp.daemon, neighbours=snapshot.bgp.neighbours),
@@ -61,7 +61,7 @@ def _emptied(snapshot: Snapshot) -> Snapshot:
         mail=MailSnapshot(),
         webhook=MailSnapshot(),
         web_certificate=None,
-        conditions=(),
+        raised_problems=(),
     )
 
 
@@ -72,15 +72,15 @@ def _narrowed(snapshot: Snapshot, resolved: Resolved) -> Snapshot:
         empty,
         # Without workers, ``health_of`` would report that nothing is configured for a selection such as a peer.
         workers=tuple(worker for worker in snapshot.workers if worker.answered),
-        director=replace(
-            empty.director, instances=tuple(resolved.instances), groups=tuple(resolved.groups), sessions=tuple(resolved.sessions)
+        vrrp=replace(
+            empty.vrrp, instances=tuple(resolved.instances), groups=tuple(resolved.groups), sessions=tuple(resolved.sessions)
         ),
         balancer=replace(
             empty.balancer,
             services=_services(snapshot, resolved),
             other_services=tuple(resolved.unmanaged),
             directors=tuple(dict.fromkeys([snapshot.balancer.directors[0], *peers])) if peers else (),  # the first is this node
-            silent_directors=tuple(resolved.silent_peers),
+            unreachable_directors=tuple(resolved.unreachable_peers),
         ),
         bgp=replace(empty.bgp, routes=tuple(resolved.routes)),
     )
@@ -100,43 +100,43 @@ def _services(snapshot: Snapshot, resolved: Resolved) -> tuple[ServiceSnapshot, 
 
 
 def _by_problems(snapshot: Snapshot, matches: Matcher) -> Snapshot | None:
-    """Select the conditions with a matching subject, and nothing else; ``None`` if there are none."""
+    """Select the problems with a matching subject, and nothing else; ``None`` if there are none."""
     selected = replace(_emptied(snapshot), workers=snapshot.workers)
-    selected = replace(selected, conditions=_conditions(snapshot, selected, Resolved(), matches))
+    selected = replace(selected, raised_problems=_problems(snapshot, selected, Resolved(), matches))
     # The data of an unresponsive worker is missing, so the name may exist: report the unresponsive worker instead.
     is_derived = any(
-        matches(condition.subject) or condition.kind is Kind.PROCESS_UNRESPONSIVE for condition in derived_problems(selected)
+        matches(problem.subject) or problem.kind is Kind.PROCESS_UNRESPONSIVE for problem in derived_problems(selected)
     )
-    return selected if selected.conditions or is_derived else None
+    return selected if selected.raised_problems or is_derived else None
 
 
-def _conditions(whole: Snapshot, selected: Snapshot, resolved: Resolved, matches: Matcher) -> tuple[Condition, ...]:
+def _problems(whole: Snapshot, selected: Snapshot, resolved: Resolved, matches: Matcher) -> tuple[Problem, ...]:
     """Return the problems that affect the selection but that ``health_of`` cannot derive from it."""
-    derived = {(condition.kind, condition.subject): condition for condition in derived_problems(selected)}
+    derived = {(problem.kind, problem.subject): problem for problem in derived_problems(selected)}
 
-    def is_hidden(condition: Condition) -> bool:
+    def is_hidden(problem: Problem) -> bool:
         """Whether a problem or its level depends on state outside the selection, such as a peer that has taken over."""
-        own = derived.get((condition.kind, condition.subject))
-        return own is None or (own.reason == condition.reason and own.level is not condition.level)
+        own = derived.get((problem.kind, problem.subject))
+        return own is None or (own.reason == problem.reason and own.level is not problem.level)
 
     # A service is evaluated on the selected servers only.
-    hidden = [condition for condition in derived_problems(whole) if condition.kind not in SERVER_KINDS and is_hidden(condition)]
+    hidden = [problem for problem in derived_problems(whole) if problem.kind not in SERVER_KINDS and is_hidden(problem)]
     subjects = subjects_of(whole, resolved)
     subjects.update(subject for virtual in selected.balancer.services for subject in service_subjects(virtual))
     # An older daemon or worker reports no owners. The subject of most of its problems is the text of their owner.
     texts = {text for subject in subjects for text in (str(subject), subject.name)}
 
-    def is_relevant(condition: Condition) -> bool:
-        if condition.kind in PLANE_KINDS and selected.balancer.services:
+    def is_relevant(problem: Problem) -> bool:
+        if problem.kind in PLANE_KINDS and selected.balancer.services:
             return True
-        if condition.kind is Kind.ROUTES_FAIL and selected.bgp.routes:
+        if problem.kind is Kind.ROUTES_FAIL and selected.bgp.routes:
             return True
         # A unicast peer is known only from its problems.
-        peers = (owner.name for owner in condition.owners if owner.kind is SubjectKind.PEER)
-        is_owned = not subjects.isdisjoint(condition.owners) if condition.owners else condition.subject in texts
-        return is_owned or matches(condition.subject, condition.label, *peers)
+        peers = (owner.name for owner in problem.owners if owner.kind is SubjectKind.PEER)
+        is_owned = not subjects.isdisjoint(problem.owners) if problem.owners else problem.subject in texts
+        return is_owned or matches(problem.subject, problem.label, *peers)
 
-    return tuple(filter(is_relevant, (*whole.conditions, *hidden)))
+    return tuple(filter(is_relevant, (*whole.raised_problems, *hidden)))
 
 
 # -- events -----------------------------------------------------------------------------------------------------------
@@ -181,5 +181,5 @@ def event_label(event: Event, names: SubjectNames) -> str:
     """Return the text for the object of an event, with its names."""
     if event.kind is EventKind.PROBLEM:
         return problem_label(display_name(SUBJECT_LABELS.get(event.name, event.name)), event.subjects, names)
-    is_service = event.kind in (EventKind.SERVICE, EventKind.SHIELD)
+    is_service = event.kind in (EventKind.SERVICE, EventKind.FLOOD_PROTECTION)
     return names.label(event.subjects[0]) if event.server or is_service else display_name(event.name)

@@ -34,7 +34,9 @@ def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str, now: float) 
         ),
         sessions=tuple(_session(machine, offset) for machine in engine.sessions.machines.values()),
         missing_peers=tuple(
-            MissingPeerSnapshot(address=address, reason=str(peer.error), why=peer.error, since_at=peer.since + offset)
+            MissingPeerSnapshot(
+                address=address, reason=str(peer.error), structured_reason=peer.error, since_at=peer.since + offset
+            )
             for address, peer in engine.context.peers.rows.items()
             if peer.down and peer.error
         ),
@@ -62,8 +64,8 @@ def _instance(engine: VrrpEngine, router: Router, offset: float, now: float) -> 
     return InstanceSnapshot(
         name=instance.name,
         state=machine.state.value,
-        reason=str(machine.reason),  # plain text; ``why`` is the structured, translatable form
-        why=machine.reason,
+        reason=str(machine.reason),  # plain text; ``structured_reason`` is the translatable form
+        structured_reason=machine.reason,
         since_at=machine.since + offset,
         waiting=machine.waiting.value if machine.waiting is not None else "",
         interface=instance.interface,

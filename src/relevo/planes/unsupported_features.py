@@ -97,12 +97,15 @@ def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterat
 
 
 def _check_flood_protection(service: VirtualServer, plane: str) -> Iterator[UnsupportedFeature]:
-    if service.shield.syn_proof is not None:
+    if service.flood_protection.syn_proof is not None:
         message = f"{service.label}: {plane} does not support SYN flood protection: syn_challenge has no effect"
         yield UnsupportedFeature(
             "syn_proof", message, "use data_plane ebpf, or enable net.ipv4.tcp_syncookies where TCP is terminated"
         )
-    for keyword, limit in (("src_conn_rate", service.shield.src_conn_rate), ("src_conn_cur", service.shield.src_conn_cur)):
+    for keyword, limit in (
+        ("src_conn_rate", service.flood_protection.src_conn_rate),
+        ("src_conn_cur", service.flood_protection.src_conn_cur),
+    ):
         if limit:
             message = f"{service.label}: {plane} does not support per-source limits: {keyword} has no effect"
             yield UnsupportedFeature(keyword, message, "use data_plane ebpf, or set the limits in the host's firewall")

@@ -71,7 +71,7 @@ class Service(msgspec.Struct):
     removed_bytes_in: int = 0
     """Bytes to and from removed servers, so that the totals of a service never decrease."""
     removed_bytes_out: int = 0
-    listening: str = ""
+    listen_error: str = ""
     by_endpoint: dict[Endpoint, Server] = {}
     """The same servers by address and port: an operation must not search a list of thousands."""
     retained: dict[Endpoint, Server] = {}
@@ -434,4 +434,6 @@ def _service_state(service: Service) -> ServiceState:
         bytes_out=service.removed_bytes_out + sum(server.bytes_out for server in counted),
     )
     refused = dict(service.refused)
-    return ServiceState(service=service.entry, servers=servers, traffic=traffic, refused=refused, listening=service.listening)
+    return ServiceState(
+        service=service.entry, servers=servers, traffic=traffic, refused=refused, listen_error=service.listen_error
+    )

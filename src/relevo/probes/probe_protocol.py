@@ -20,7 +20,7 @@ import msgspec
 
 from relevo.fsm.check import Failure, Result
 from relevo.model.checks import NetworkCheck
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 
 READ_SIZE: Final = 4096
 """Maximum bytes of a stream passed to an exchange at once: a body in one-byte chunks is slow to parse, and blocks the loop."""
@@ -80,7 +80,7 @@ class Exchange(Generic[C]):
 
     def expired(self) -> Result:
         """Handle the timeout."""
-        return Result(Failure.TIMEOUT, Reason(Why.NO_ANSWER, (f"{self.check.connect_timeout_s:g} s",)))
+        return Result(Failure.TIMEOUT, Reason(ReasonKind.NO_ANSWER, (f"{self.check.connect_timeout_s:g} s",)))
 
 
 Step = Union[bytes, Result, "Exchange[Any]"]

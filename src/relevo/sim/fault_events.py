@@ -94,7 +94,7 @@ class Event(msgspec.Struct, frozen=True):
     """A fault on ``node`` that starts at second ``at``. ``subject`` is a link, a tracker or a VIP."""
 
     at: float
-    trouble: Fault
+    fault: Fault = msgspec.field(name="trouble")
     node: str
     lasts_s: float = 0.0
     subject: str = ""
@@ -102,5 +102,5 @@ class Event(msgspec.Struct, frozen=True):
 
     def describe(self, *, begins: bool) -> str:
         """Return the text for the start or the end of the event. An instantaneous event has no text for its end."""
-        texts = FAULT_TEXTS[self.trouble]
+        texts = FAULT_TEXTS[self.fault]
         return (texts.beginning if begins else texts.end).format(subject=self.subject, amount=self.amount)

@@ -78,6 +78,6 @@ def _log_uniform(rng: Random, low: float, high: float) -> float:
 
 def _conflict(one: Event, other: Event) -> bool:
     """Whether two events conflict, because the repair of one would also end the other."""
-    same_kind = (one.trouble, one.subject) == (other.trouble, other.subject) or {one.trouble, other.trouble} <= DAEMON_FAULTS
+    same_kind = (one.fault, one.subject) == (other.fault, other.subject) or {one.fault, other.fault} <= DAEMON_FAULTS
     overlap = one.at <= other.at + other.lasts_s and other.at <= one.at + one.lasts_s
     return one.node == other.node and same_kind and overlap

@@ -70,16 +70,16 @@ class SimulatedCluster:
             self.active_faults.append(event)
         else:
             self.active_faults.remove(event)
-        if event.trouble in DAEMON_FAULTS:
+        if event.fault in DAEMON_FAULTS:
             self._on_daemon(event, begins)
-        elif event.trouble in PACKET_FAULTS:
+        elif event.fault in PACKET_FAULTS:
             self._on_packets(event, begins)
         else:
             self._on_host(event, begins)
 
     def _on_daemon(self, event: Event, begins: bool) -> None:
         host, configuration = self.hosts[event.node], self.cluster.nodes[event.node].configuration
-        match event.trouble, begins:
+        match event.fault, begins:
             case Fault.CRASH, True:
                 host.crash()
                 self._reset_network(host)
@@ -89,7 +89,7 @@ class SimulatedCluster:
                 host.stop()
             case Fault.CRASH | Fault.KILL | Fault.STOP, False:
                 host.stop()  # a daemon that is still waiting for the new master must exit first
-                self.start(host, booted=event.trouble is Fault.CRASH)
+                self.start(host, booted=event.fault is Fault.CRASH)
             case Fault.PAUSE, True:
                 host.paused_at = self.simulation.now
             case Fault.PAUSE, False:
@@ -103,7 +103,7 @@ class SimulatedCluster:
 
     def _on_host(self, event: Event, begins: bool) -> None:
         host, node = self.hosts[event.node], self.cluster.nodes[event.node]
-        match event.trouble, begins:
+        match event.fault, begins:
             case Fault.CHECK_FAILS, _:
                 tracker = node.trackers()[event.subject]
                 kind, name = tracker
@@ -122,8 +122,8 @@ class SimulatedCluster:
 
     def _on_packets(self, event: Event, begins: bool) -> None:
         lan = self.simulation.segment(self.cluster.nodes[event.node].interfaces[event.subject].segment)
-        if event.trouble in (Fault.LOSS, Fault.DELAY):
-            amounts = lan.losses if event.trouble is Fault.LOSS else lan.delays_s
+        if event.fault in (Fault.LOSS, Fault.DELAY):
+            amounts = lan.losses if event.fault is Fault.LOSS else lan.delays_s
             amounts[event.node] = event.amount if begins else 0.0
             return
         affected_nodes = {
@@ -132,7 +132,7 @@ class SimulatedCluster:
             Fault.CUT_OUT: lan.cut_out,
             Fault.FILTER: lan.vrrp_blocked,
             Fault.DUPLICATES: lan.duplicating,
-        }[event.trouble]
+        }[event.fault]
         if begins:
             affected_nodes.add(event.node)
         else:
@@ -141,7 +141,7 @@ class SimulatedCluster:
     def _reset_network(self, host: Host) -> None:
         """Give a host the links and addresses that it has after a boot. A link that is down stays down."""
         host.kernel = Kernel()
-        down = [event.subject for event in self.active_faults if (event.trouble, event.node) == (Fault.LINK_DOWN, host.name)]
+        down = [event.subject for event in self.active_faults if (event.fault, event.node) == (Fault.LINK_DOWN, host.name)]
         for name, interface in self.cluster.nodes[host.name].interfaces.items():
             link = host.kernel.add_link(name, up=name not in down)
             host.attach(name, interface.segment)
@@ -154,7 +154,7 @@ class SimulatedCluster:
     # -- ground truth ------------------------------------------------------------------------------------------
 
     def has_fault(self, node: str, *kinds: Fault) -> bool:
-        return any(event.node == node and event.trouble in kinds for event in self.active_faults)
+        return any(event.node == node and event.fault in kinds for event in self.active_faults)
 
     def engine(self, node: str) -> VrrpEngine | None:
         """Return a node's VRRP engine; ``None`` while its daemon is not running or is paused."""

@@ -26,7 +26,7 @@ from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Configuration
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.reload_plan import Step
 from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
 from relevo.node.problem_registry import ProblemRegistry
@@ -176,7 +176,7 @@ class Host(HostNetwork):
         for (kind, name), value in self.sources.items():
             self._send_input(Observation(kind, value, name))
 
-    def conditions(self) -> list[Condition]:
+    def active_problems(self) -> list[Problem]:
         """Return the engine's active problems."""
         self.log += self._problems.expire(self.simulation.now)
         return self._problems.active()

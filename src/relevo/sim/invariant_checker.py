@@ -69,13 +69,13 @@ class InvariantChecker:
     def before_event(self, event: Event, now: float, *, begins: bool) -> None:
         self._check_limits(now)
         self._event_at = now
-        if event.trouble is Fault.ADDRESS_REMOVED:
+        if event.fault is Fault.ADDRESS_REMOVED:
             self._removed_at[event.node] = now
-        if event.trouble in _ARP_FAULTS:
+        if event.fault in _ARP_FAULTS:
             self._stale_arp_allowed = True
         if not (self._is_settled and self._is_harmless(event, begins=begins)):
             self._is_settled, self._cause_at = False, now
-        if event.trouble in (Fault.CRASH, Fault.KILL):  # the next daemon has no record of earlier notifications
+        if event.fault in (Fault.CRASH, Fault.KILL):  # the next daemon has no record of earlier notifications
             self._notified[event.node].clear()
 
     def on_state_change(self, node: str, router: VirtualRouter, change: InstanceChanged, now: float) -> None:
@@ -112,7 +112,7 @@ class InvariantChecker:
             all_neighbours_right &= self._check_neighbours(router, now)
         if all_neighbours_right:
             self._stale_arp_allowed = False
-        if any(event.trouble in _ARP_FAULTS for event in self._sim.active_faults):
+        if any(event.fault in _ARP_FAULTS for event in self._sim.active_faults):
             self._stale_arp_allowed = True
 
     def _record_violations(self, invariant: Invariant, now: float, texts: Iterable[str]) -> None:
@@ -152,7 +152,7 @@ class InvariantChecker:
     def _is_harmless(self, event: Event, *, begins: bool) -> bool:
         """Whether an event must not cause any state change in a settled cluster."""
         routers = [router for router in self._sim.cluster.routers if event.node in router.instances]
-        match event.trouble:
+        match event.fault:
             case Fault.PAUSE if begins:  # pausing a backup affects no other node
                 return not any(self._sim.has_vip(event.node, router) for router in routers)
             case Fault.PAUSE:  # a backup must not mistake its own pause for a master failure
@@ -161,7 +161,7 @@ class InvariantChecker:
                 return not any(router.instances[event.node].auth_hmac for router in routers)
             case Fault.DELAY:
                 return all(event.amount < router.instances[event.node].advert_interval_s / 2 for router in routers)
-        return event.trouble in _HARMLESS
+        return event.fault in _HARMLESS
 
 
 def _relies_on_garp(instance: VrrpInstance) -> bool:

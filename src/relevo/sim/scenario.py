@@ -207,7 +207,7 @@ class _Run:
 
     def _settle(self, until: float) -> float | None:
         """Simulate whole periods until a phase repeats, and return the length of that cycle; ``None`` if none does in time."""
-        if any(event.trouble is Fault.LOSS for event in self._sim.active_faults):
+        if any(event.fault is Fault.LOSS for event in self._sim.active_faults):
             return None  # with random packet loss no period predicts the next
         limit = self.now + self._checker.limits.settle_s + _PERIODS_TO_REPEAT * self._period_s
         self._simulate(min(until, self._changed_at + self._garp_repeat_s - self._period_s))

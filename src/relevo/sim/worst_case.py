@@ -21,7 +21,7 @@ from relevo.sim.invariants import Violation
 from relevo.sim.outages import Outage, OutageKind
 from relevo.sim.scenario import ScenarioResult, TimelineEntry, run, shrink_violation
 
-FAULTS: Final = tuple(trouble for trouble in Fault if trouble is not Fault.EDIT)
+FAULTS: Final = tuple(fault for fault in Fault if fault is not Fault.EDIT)
 """The faults that are injected. Changing priorities is excluded, because the result would describe a different cluster."""
 SEVERAL: Final = "several"
 """The key in ``costs`` for outages with more than one cause."""
@@ -79,7 +79,7 @@ class WorstCaseReport(msgspec.Struct):
         result = run(cluster, events, seed, seconds=SCENARIO_S)
         happened = dict.fromkeys(entry.event for entry in result.timeline if entry.event is not None)
         for event in happened:  # a fault that caused no outage gets a row too
-            self._costs_of(event.trouble)
+            self._costs_of(event.fault)
         for outage in result.outages:
             self._record_cost(outage)
             self._record_if_longest(outage, result, seed, adverts_lost=_loses_adverts(cluster, outage))
@@ -99,7 +99,7 @@ class WorstCaseReport(msgspec.Struct):
         return self.costs.setdefault(cause, {kind: Cost() for kind in OutageKind})
 
     def _record_cost(self, outage: Outage) -> None:
-        cause = outage.causes[0].trouble if len(outage.causes) == 1 else SEVERAL
+        cause = outage.causes[0].fault if len(outage.causes) == 1 else SEVERAL
         cost = self._costs_of(cause)[outage.kind]
         cost.longest_s = max(cost.longest_s, outage.lasts_s)
         cost.until_mended |= outage.until_repaired
@@ -116,7 +116,7 @@ class WorstCaseReport(msgspec.Struct):
 
 
 def _loses_adverts(cluster: Cluster, outage: Outage) -> bool:
-    causes = {event.trouble for event in outage.causes}
+    causes = {event.fault for event in outage.causes}
     are_signed = any(instance.auth_hmac for router in cluster.routers for instance in router.instances.values())
     has_bad_timestamps = are_signed and Fault.CLOCK in causes  # authenticated adverts carry a timestamp
     return not causes.isdisjoint(_ADVERT_LOSS_FAULTS) or has_bad_timestamps

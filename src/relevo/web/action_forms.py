@@ -83,14 +83,14 @@ def prompt_for(change: Change, snapshot: Snapshot) -> Sentence:
     return Sentence("Send a test alert from {node}?", node=node)
 
 
-class Impact(NamedTuple):
+class ImpactPreview(NamedTuple):
     """The impact of a change. If ``fingerprint`` differs from the value that the user confirmed, the prompt is shown again."""
 
     sentences: list[Sentence]
     fingerprint: str
 
 
-def impact_of(change: Change, snapshot: Snapshot) -> Impact:
+def impact_of(change: Change, snapshot: Snapshot) -> ImpactPreview:
     """Return the consequences of a server override or a planned failover. Those of a reload are in its plan."""
     match change.request:
         case schema.Server() as request:
@@ -98,8 +98,8 @@ def impact_of(change: Change, snapshot: Snapshot) -> Impact:
         case schema.Failover(instance=instance, back=False):
             return _impact_of_failover(instance, snapshot)
         case schema.Failover():
-            return Impact([Sentence("The VIPs move back if this node has the highest priority and may preempt.")], "")
-    return Impact([], "")
+            return ImpactPreview([Sentence("The VIPs move back if this node has the highest priority and may preempt.")], "")
+    return ImpactPreview([], "")
 
 
 def _targets(request: schema.Server, snapshot: Snapshot) -> tuple[list[ServiceSnapshot], list[ServerSnapshot]]:
@@ -109,34 +109,34 @@ def _targets(request: schema.Server, snapshot: Snapshot) -> tuple[list[ServiceSn
     return services, [found.server for name in request.server.split(",") for found in index.resolve(name)]
 
 
-def _impact_of_override(request: schema.Server, snapshot: Snapshot) -> Impact:
+def _impact_of_override(request: schema.Server, snapshot: Snapshot) -> ImpactPreview:
     services, servers = _targets(request, snapshot)
     sentences = [Sentence("Virtual server: {service}.", service=service_label(services[0]))] if services else []
-    capacity = Impact([], "")
+    capacity = ImpactPreview([], "")
     if servers and request.mode is not ServerMode.READY:
         capacity = impact_of_removal(services[0], servers, request.weight)
     sentences += capacity.sentences
     if request.mode is not ServerMode.READY:
         sentences.append(Sentence("The change lasts until you select Ready or the daemon restarts."))
     if snapshot.cluster_commands:
-        for peer in snapshot.balancer.silent_directors:
+        for peer in snapshot.balancer.unreachable_directors:
             sentences.append(Sentence("{node} is unreachable and will not receive the change.", node=peer.name or peer.address))
     elif has_peers(snapshot):
         node = snapshot.router_id
         sentences.append(
             Sentence("The change applies only to {node}, and not after a failover. Repeat it on the peers.", node=node)
         )
-    return Impact(sentences, capacity.fingerprint)
+    return ImpactPreview(sentences, capacity.fingerprint)
 
 
-def _impact_of_failover(name: str, snapshot: Snapshot) -> Impact:
+def _impact_of_failover(name: str, snapshot: Snapshot) -> ImpactPreview:
     """Return what moves and where to, and the effect on connections and overrides. Any change repeats the prompt."""
-    names = next((group.members for group in snapshot.director.groups if name in group.members), (name,))
-    members = [instance for instance in snapshot.director.instances if instance.name in names]
+    names = next((group.members for group in snapshot.vrrp.groups if name in group.members), (name,))
+    members = [instance for instance in snapshot.vrrp.instances if instance.name in names]
     if not members:
-        return Impact([], "")
+        return ImpactPreview([], "")
     if refusal := next((member.no_successor for member in members if member.no_successor), None):
-        return Impact([Sentence("The failover would be rejected: {reason}", reason=refusal)], "rejected")
+        return ImpactPreview([Sentence("The failover would be rejected: {reason}", reason=refusal)], "rejected")
     balancer, node, moved = snapshot.balancer, snapshot.router_id, ", ".join(names)
     if len(balancer.directors) == 2:
         sentences = [
@@ -151,7 +151,7 @@ def _impact_of_failover(name: str, snapshot: Snapshot) -> Impact:
     if servers := local_overrides(snapshot):
         sentences.append(Sentence("These overrides may not be set on the new master: {servers}.", servers=servers))
     sentences.append(Sentence("{node} will not preempt until the planned failover is cleared.", node=node))
-    return Impact(sentences, blake2b(" ".join(map(str, sentences)).encode(errors="replace"), digest_size=8).hexdigest())
+    return ImpactPreview(sentences, blake2b(" ".join(map(str, sentences)).encode(errors="replace"), digest_size=8).hexdigest())
 
 
 def _effect_on_connections(sync: SyncState | None) -> Sentence:
@@ -162,7 +162,7 @@ def _effect_on_connections(sync: SyncState | None) -> Sentence:
     return Sentence("Established connections are synchronised first.")
 
 
-def impact_of_removal(virtual: ServiceSnapshot, servers: Sequence[ServerSnapshot], new_weight: int = 0) -> Impact:
+def impact_of_removal(virtual: ServiceSnapshot, servers: Sequence[ServerSnapshot], new_weight: int = 0) -> ImpactPreview:
     """Return a virtual server's capacity if these servers get ``new_weight``. They may belong to other members of its group."""
     selected = {id(real) for real in servers}
     weights = [
@@ -176,4 +176,4 @@ def impact_of_removal(virtual: ServiceSnapshot, servers: Sequence[ServerSnapshot
     goes_down = virtual.up and weight < virtual.quorum
     if goes_down:
         sentences.append(Sentence("That is below the quorum, so {service} will go down.", service=service_label(virtual)))
-    return Impact(sentences, f"{count} {goes_down}")  # a changed connection count does not repeat the prompt
+    return ImpactPreview(sentences, f"{count} {goes_down}")  # a changed connection count does not repeat the prompt

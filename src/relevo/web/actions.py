@@ -27,12 +27,12 @@ from starlette.routing import BaseRoute, Route
 from relevo.api import schema
 from relevo.api.schema import ReloadPlan
 from relevo.errors import ControlError
-from relevo.model.reload_plan import Certainty
+from relevo.model.reload_plan import Impact
 from relevo.observe.cluster_nodes import cluster_nodes
 from relevo.observe.explain import Sentence
 from relevo.observe.plan_text import HEADINGS, MORE, format_step, format_subjects
 from relevo.web.access_control import Permission
-from relevo.web.action_forms import Change, Form, Impact, impact_of, parse_form, prompt_for
+from relevo.web.action_forms import Change, Form, ImpactPreview, impact_of, parse_form, prompt_for
 from relevo.web.daemon_client import Daemon, SnapshotCache, send_request
 from relevo.web.i18n import translate, translate_message
 from relevo.web.middleware import client_description, has_permission
@@ -79,7 +79,7 @@ class Actions:
             )
         try:
             # Trial checks run only for users who may reload, so a read-only user cannot cause traffic to a server.
-            plan = await self._plan(change, ask_checks=has_permission(request.scope, Permission.WRITE))
+            plan = await self._plan(change, run_checks=has_permission(request.scope, Permission.WRITE))
             snapshot = await self._cache.snapshot()
         except ControlError as error:
             return self._layout.unreachable(request, error)
@@ -154,9 +154,9 @@ class Actions:
             return self._layout.static_page(request, "Change not confirmed on all nodes", "result", **values)
         return self._layout.static_page(request, "Change applied on all nodes", "result", **values)
 
-    async def _plan(self, change: Change, *, ask_checks: bool = False) -> schema.ReloadPlan | None:
+    async def _plan(self, change: Change, *, run_checks: bool = False) -> schema.ReloadPlan | None:
         is_reload = isinstance(change.request, schema.Reload)
-        return await send_request(self._daemon, schema.Plan(ask_checks=ask_checks)) if is_reload else None
+        return await send_request(self._daemon, schema.Plan(run_checks=run_checks)) if is_reload else None
 
     async def _is_confirmed(self, change: Change, form: Form) -> bool:
         """Whether the user has confirmed, and the confirmed impact is still current."""
@@ -182,8 +182,8 @@ def _describe_result(result: schema.NodeResult) -> Sentence:
     node = result.describe_node()
     if result.error:
         return Sentence("{node}: FAILED: {reason}", node=node, reason=result.error)
-    if result.not_kept:
-        return Sentence("{node}: applied, but not saved: {reason}", node=node, reason=result.not_kept)
+    if result.write_error:
+        return Sentence("{node}: applied, but not saved: {reason}", node=node, reason=result.write_error)
     return Sentence("{node}: applied.", node=node)
 
 
@@ -203,24 +203,26 @@ MAX_LINES: Final = 50
 """Maximum lines in each list. ``relevo plan`` prints all of them."""
 
 
-def impact_of_plan(plan: ReloadPlan) -> Impact:
+def impact_of_plan(plan: ReloadPlan) -> ImpactPreview:
     """Return the impact of a reload. If the file is edited before the user confirms, the prompt is shown again."""
     sentences = []
     if plan.refused:
         sentences.append(Sentence("The reload would be rejected: {reason}", reason=plan.refused))
     elif not plan.changes:
         sentences.append(Sentence("The file matches the running configuration."))
-    return Impact(sentences, blake2b(msgspec.json.encode((plan.refused, plan.changes, plan.findings)), digest_size=8).hexdigest())
+    return ImpactPreview(
+        sentences, blake2b(msgspec.json.encode((plan.refused, plan.changes, plan.findings)), digest_size=8).hexdigest()
+    )
 
 
 def plan_values(plan: ReloadPlan, language: str) -> dict[str, Any]:
     """Return the template values for a plan."""
-    lines: dict[Certainty, list[str]] = {certainty: [] for certainty in Certainty}
-    lines[Certainty.HAPPENS] += [format_step(step) for step in plan.steps if step.breaks] + plan.rejections
-    lines[Certainty.NOT_KNOWN] += plan.problems
+    lines: dict[Impact, list[str]] = {impact: [] for impact in Impact}
+    lines[Impact.HAPPENS] += [format_step(step) for step in plan.steps if step.breaks] + plan.rejections
+    lines[Impact.NOT_KNOWN] += plan.problems
     for consequence in plan.consequences or ():
         subjects = format_subjects(consequence, partial(translate, language=language))
-        lines[consequence.certainty].append(f"{subjects}: {translate_message(consequence.why, language)}")
-    impact = [(HEADINGS[kind], lines[kind], "" if kind is Certainty.HARMLESS else "notable") for kind in Certainty]
+        lines[consequence.impact].append(f"{subjects}: {translate_message(consequence.reason, language)}")
+    impact = [(HEADINGS[kind], lines[kind], "" if kind is Impact.HARMLESS else "notable") for kind in Impact]
     operations = list(map(format_step, plan.steps))
     return {"plan": plan, "impact": impact, "operations": operations, "max_lines": MAX_LINES, "more": MORE}

@@ -25,7 +25,7 @@ _SENTENCE: Final = re.compile(r"(?<=\.)\s+(?=[^a-z])")
 """Matches the boundary between two sentences."""
 
 Descriptions = dict[str, str]
-"""The descriptions of one class, by field name or enumeration value. The key ``""`` describes the class itself."""
+"""The descriptions of one class, by JSON key or enumeration value. The key ``""`` describes the class itself."""
 _FieldDocstrings = dict[tuple[str, str], str]
 """The field docstrings of one module, by class name and field name."""
 
@@ -90,9 +90,9 @@ def _describe(cls: Any, by_module: dict[str, _FieldDocstrings]) -> Descriptions:
     if issubclass(cls, enum.Enum):
         return described | {member.value: _docstring_below(cls, member.name, by_module) for member in cls}
     sentences = [_markdown(sentence) for sentence in _SENTENCE.split(docstring)]
-    for field in cls.__struct_fields__:
-        mentions = " ".join(sentence for sentence in sentences if f"`{field}`" in sentence)
-        described[field] = _docstring_below(cls, field, by_module) or mentions
+    for field, key in zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True):
+        mentions = " ".join(sentence for sentence in sentences if f"`{key}`" in sentence)
+        described[key] = _docstring_below(cls, field, by_module) or mentions
     return described
 
 

@@ -92,7 +92,7 @@ def _worst(boxes: Sequence[Box]) -> list[int]:
 
 def _serves(node: Node, service: ServiceSnapshot, snapshot: Snapshot) -> bool:
     """Whether a node receives the traffic of a service. One without a VIP of its own is attributed to every master."""
-    for instance in snapshot.director.instances:
+    for instance in snapshot.vrrp.instances:
         if any(address.partition("/")[0] == service.address for address in instance.addresses):
             return node.is_master_of(instance.name)
     return node.role in (Role.MASTER, Role.ACTIVE)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.cluster_nodes import Node
 from relevo.observe.event_history import EXPLAINED, Event, EventKind
 from relevo.observe.failover_cause import TAKEOVERS, master_of
@@ -15,7 +15,7 @@ SIMULTANEOUS_S: Final = 2.0
 """Instances that move in the same direction within this time are one failover."""
 QUIET_S: Final = 15.0
 """Seconds without an event that end an incident."""
-_NAMES_NEW_MASTER: Final = (Why.MASTER_HIGHER, Why.HANDED_OVER, Why.HANDED_OVER_TO_BY)
+_NAMES_NEW_MASTER: Final = (ReasonKind.MASTER_HIGHER, ReasonKind.HANDED_OVER, ReasonKind.HANDED_OVER_TO_BY)
 """Reasons for leaving MASTER state whose first value is the address of the new master."""
 _SIGNIFICANCE: Final = (
     (EventKind.DAEMON, "had died"),
@@ -47,7 +47,7 @@ class Failover(NamedTuple):
     source: str
     target: str
     instances: tuple[str, ...]
-    why: Reason | str
+    reason: Reason | str
 
 
 class Incident(NamedTuple):
@@ -71,10 +71,15 @@ def failovers(events: Sequence[Event], snapshot: Snapshot, nodes: Sequence[Node]
     """Return the failovers that involve this node, the oldest first. The first election is not a failover."""
     names = {node.address: node.name for node in nodes}  # the empty address is this node
     moves = list(_moves(events))
-    for instance in snapshot.director.instances:  # its event may no longer be stored
-        at, why = instance.took_over_at, instance.took_over
-        if at is not None and why and why.kind in TAKEOVERS and not any(abs(at - move.at) <= SIMULTANEOUS_S for move in moves):
-            moves.append(_Move(at, instance.name, master_of(why), "", why))
+    for instance in snapshot.vrrp.instances:  # its event may no longer be stored
+        at, reason = instance.took_over_at, instance.took_over
+        if (
+            at is not None
+            and reason
+            and reason.kind in TAKEOVERS
+            and not any(abs(at - move.at) <= SIMULTANEOUS_S for move in moves)
+        ):
+            moves.append(_Move(at, instance.name, master_of(reason), "", reason))
     merged: list[Failover] = []
     for move in sorted(moves, key=lambda move: move.at):
         source, target = names.get(move.source, move.source), "" if move.target is None else names.get(move.target, move.target)
@@ -82,7 +87,7 @@ def failovers(events: Sequence[Event], snapshot: Snapshot, nodes: Sequence[Node]
         if last and move.at - last.at <= SIMULTANEOUS_S and last.source == source and move.instance not in last.instances:
             merged[-1] = last._replace(target=last.target or target, instances=(*last.instances, move.instance))
         else:
-            merged.append(Failover(move.at, source, target, (move.instance,), move.why))
+            merged.append(Failover(move.at, source, target, (move.instance,), move.reason))
     return merged
 
 
@@ -93,7 +98,7 @@ class _Move(NamedTuple):
     instance: str
     source: str
     target: str | None
-    why: Reason | str
+    reason: Reason | str
 
 
 def _moves(events: Sequence[Event]) -> Iterator[_Move]:
@@ -103,13 +108,17 @@ def _moves(events: Sequence[Event]) -> Iterator[_Move]:
             states.clear()  # the time at which a crashed daemon lost its VIPs is unknown
         if event.kind is not EventKind.INSTANCE or event.state == "CONTESTED":
             continue
-        previous, states[event.name], why = states.get(event.name), event.state, event.why
-        if event.state == "MASTER" and why and why.kind in TAKEOVERS:
-            yield _Move(event.at, event.name, master_of(why), "", why)
-        elif why and why.kind in _NAMES_NEW_MASTER and previous != "BACKUP":
-            yield _Move(event.at, event.name, "", str(why.values[0]), why)
-        elif previous == "MASTER" and event.state in ("BACKUP", "FAULT", "STOP") and not (why and why.kind == Why.WITH_GROUP):
-            yield _Move(event.at, event.name, "", None, why or event.reason)
+        previous, states[event.name], reason = states.get(event.name), event.state, event.structured_reason
+        if event.state == "MASTER" and reason and reason.kind in TAKEOVERS:
+            yield _Move(event.at, event.name, master_of(reason), "", reason)
+        elif reason and reason.kind in _NAMES_NEW_MASTER and previous != "BACKUP":
+            yield _Move(event.at, event.name, "", str(reason.values[0]), reason)
+        elif (
+            previous == "MASTER"
+            and event.state in ("BACKUP", "FAULT", "STOP")
+            and not (reason and reason.kind == ReasonKind.WITH_GROUP)
+        ):
+            yield _Move(event.at, event.name, "", None, reason or event.reason)
 
 
 def incidents(events: Sequence[Event], known_failovers: Sequence[Failover]) -> list[Incident]:

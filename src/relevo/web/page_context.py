@@ -127,7 +127,7 @@ class Context:
         return Timeline(range_key, self.now, samples, markers)
 
     def _describe(self, failover: Failover) -> str:
-        sentence = Sentence("Failover: {reason}", reason=failover.why)
+        sentence = Sentence("Failover: {reason}", reason=failover.reason)
         return translate_message(sentence, self.view.language)
 
 

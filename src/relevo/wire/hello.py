@@ -30,7 +30,7 @@ class StepDownReport(msgspec.Struct, frozen=True, array_like=True):
 
     routers: bytes
     """Their VRIDs, one byte each."""
-    why: Reason
+    reason: Reason
     ago_s: float
     """An age instead of a timestamp, because the clocks of the nodes differ."""
 
@@ -62,7 +62,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The worst problem as text."""
     masters: tuple[str, ...] = ()
     """The names of up to ``MAX_MASTERS`` instances that are master on this node."""
-    why: Reason | None = None
+    structured_reason: Reason | None = None
     """The worst problem as a structured value, if the message has room for it."""
     departures: tuple[StepDownReport, ...] = ()
     """The most recent first, as many as fit in the message."""

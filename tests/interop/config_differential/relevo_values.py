@@ -85,7 +85,7 @@ def _global_defs(defs: GlobalDefs) -> Values:
         "LVS timeouts": [seconds for seconds in (timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s) if seconds],
         "LVS flush": defs.lvs_flush,
         "LVS flush on stop": defs.lvs_flush_on_stop,
-        "VRRP process name": defs.processes.director.name,
+        "VRRP process name": defs.processes.vrrp.name,
         "LVS process name": defs.processes.balancer.name,
         "LVS syncd interface": sync and sync.interface,
         "Global notify fifo": defs.fifos.everything.path,

@@ -73,9 +73,9 @@ class _Simulation:
             host.listener = partial(self._record_effect, name)
         before: dict[str, float] = {}  # a node's events keep their order, except for lost adverts
         for edge in real.edges:
-            likely = edge.latest if edge.event.trouble in (Fault.RELOAD, Fault.EDIT) else edge.earliest  # after the compilation
+            likely = edge.latest if edge.event.fault in (Fault.RELOAD, Fault.EDIT) else edge.earliest  # after the compilation
             at = rng.uniform(edge.earliest - UNCERTAINTY_S, edge.latest + UNCERTAINTY_S) if number else likely
-            if edge.event.trouble is not Fault.CUT_OUT:
+            if edge.event.fault is not Fault.CUT_OUT:
                 at = before[edge.event.node] = max(at, before.get(edge.event.node, 0.0))
             simulation.at(at, partial(self._apply_edge, edge))
         if number:
@@ -89,7 +89,7 @@ class _Simulation:
     def _apply_edge(self, edge: Edge) -> None:
         if not edge.begins and edge.event not in self._scenario.active_faults:  # the first start
             self._scenario.active_faults.append(edge.event)
-        if edge.begins and edge.event.trouble in (Fault.CRASH, Fault.KILL):
+        if edge.begins and edge.event.fault in (Fault.CRASH, Fault.KILL):
             self._handovers = {key: state for key, state in self._handovers.items() if key[0] != edge.event.node}
         self._scenario.apply(edge.event, begins=edge.begins)
         if description := edge.event.describe(begins=edge.begins):

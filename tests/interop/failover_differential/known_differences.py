@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from relevo.fsm.base import ignored
 from relevo.fsm.vrrp import GroupCommand, Reconfigure, Restart, State, Symbol, VrrpMachine
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.node.vrrp.router import Router
 from relevo.sim.build_cluster import build_cluster
@@ -90,8 +90,8 @@ class ClusterWithDifferences(SimulatedCluster):
             router.machine.TRANSITIONS = VrrpMachine.TRANSITIONS | rules
 
     def apply(self, event: Event, *, begins: bool) -> None:
-        host, what = self.hosts[event.node], (event.trouble, begins)
-        reloads = Known.RELOAD in self._known and (what == (Fault.RELOAD, True) or event.trouble is Fault.EDIT)
+        host, what = self.hosts[event.node], (event.fault, begins)
+        reloads = Known.RELOAD in self._known and (what == (Fault.RELOAD, True) or event.fault is Fault.EDIT)
         if reloads:
             _restart_timers(host)
         if what == (Fault.PAUSE, False):  # the daemon now sees the changes of its network
@@ -108,7 +108,7 @@ class ClusterWithDifferences(SimulatedCluster):
 
     def _react(self, host: Host, event: Event | None = None) -> None:
         """Let each master react to a removed VIP or a lost carrier that Relevo has not seen yet, or that ``event`` will cause."""
-        fault = event and (event.trouble, event.subject)
+        fault = event and (event.fault, event.subject)
         for router in _routers(host):
             vip, link = router.instance.addresses[0].address, router.instance.interface
             if router.machine.state is not State.MASTER:
@@ -161,7 +161,7 @@ def _resign(host: Host, router: Router) -> None:
     routers, now = host.engine.virtual_routers, host.simulation.now
     members = [host.engine.routers[name] for name in host.engine.configuration.members_with(router.instance.name)]
     effects = [packet for member in members if member is not router for packet in member.send(PRIORITY_STOP)]
-    effects += routers.feed(router, Restart(Reason(Why.STOPPED)), now)
+    effects += routers.feed(router, Restart(Reason(ReasonKind.STOPPED)), now)
     for member in members:
         member.machine._shorten_wait(member.machine.skew_s(), now)
         routers.arm(member)

@@ -326,21 +326,21 @@ class RealCluster:
     async def _run_event(self, event: Event, *, begins: bool) -> None:
         earliest = self.now
         await self._apply_fault(event, begins)
-        if event.trouble in (Fault.CRASH, Fault.KILL, Fault.STOP) and not begins:
+        if event.fault in (Fault.CRASH, Fault.KILL, Fault.STOP) and not begins:
             earliest = await self._start(event.node)
-        if event.trouble is not Fault.LOSS:
+        if event.fault is not Fault.LOSS:
             self._record.edges.append(Edge(event, begins, earliest, self.now))
 
     async def _apply_fault(self, event: Event, begins: bool) -> None:
         ports = self._ports[event.node]
         for port in (ports[event.subject],) if event.subject in ports else ports.values():
-            port.faults.pop(event.trouble, None)
-            port.faults |= {event.trouble: event.amount} if begins else {}
-        await (self._on_daemon if event.trouble in DAEMON_FAULTS else self._on_host)(event, begins)
+            port.faults.pop(event.fault, None)
+            port.faults |= {event.fault: event.amount} if begins else {}
+        await (self._on_daemon if event.fault in DAEMON_FAULTS else self._on_host)(event, begins)
 
     async def _on_daemon(self, event: Event, begins: bool) -> None:
         node = event.node
-        match event.trouble, begins:
+        match event.fault, begins:
             case Fault.CRASH, True:
                 self._kill(node)
                 self._remove(node, *(router.address for router in self._cluster.routers))
@@ -365,7 +365,7 @@ class RealCluster:
 
     async def _on_host(self, event: Event, begins: bool) -> None:
         node, ports = event.node, self._ports[event.node]
-        match event.trouble, begins:
+        match event.fault, begins:
             case Fault.CHECK_FAILS, _:
                 (self._directory / f"{node}.check").write_text(f"{begins:d}\n")
             case Fault.ADDRESS_REMOVED, True:
@@ -400,5 +400,5 @@ class RealCluster:
         if Fault.CUT_OUT not in port.faults and self._rng.random() < loss.amount:
             port.faults[Fault.CUT_OUT] = 0.0
             self._loop.call_later(LOSS_WINDOW_S, port.faults.pop, Fault.CUT_OUT, None)
-            cut, begins, ends = replace(loss, trouble=Fault.CUT_OUT), self.now - 3 * LOSS_WINDOW_S, self.now + 2 * LOSS_WINDOW_S
+            cut, begins, ends = replace(loss, fault=Fault.CUT_OUT), self.now - 3 * LOSS_WINDOW_S, self.now + 2 * LOSS_WINDOW_S
             self._record.edges += [Edge(cut, True, begins, begins), Edge(cut, False, ends, ends)]

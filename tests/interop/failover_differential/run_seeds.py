@@ -40,7 +40,7 @@ class Trial:
 def trial_of(seed: int, keepalived: str = "") -> Trial:
     """Return the trial for a seed. Namespaces cannot step their wall clock, and keepalived has no planned failover."""
     events = random_events(random_cluster(seed), seed, seconds=SCENARIO_S, incidents=2, faults=set(Fault) - {Fault.CLOCK})
-    return Trial(seed, tuple(event for event in events if not keepalived or event.trouble is not Fault.HAND_OVER), keepalived)
+    return Trial(seed, tuple(event for event in events if not keepalived or event.fault is not Fault.HAND_OVER), keepalived)
 
 
 def usage_of(trials: Iterable[Trial]) -> DifferenceUsage:

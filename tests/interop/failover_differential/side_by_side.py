@@ -206,7 +206,7 @@ class _Pair(RealCluster):
         async with asyncio.timeout(TIMEOUT_S):
             while True:
                 snapshot = await asyncio.to_thread(send_request, self._directory / f"{FIRST}.run", schema.Status())
-                if not any(instance.no_successor for instance in snapshot.director.instances):
+                if not any(instance.no_successor for instance in snapshot.vrrp.instances):
                     return
                 await asyncio.sleep(0.2)
 

@@ -169,7 +169,7 @@ class ReferenceRunner(ScenarioRunner):
         entry = await self._entry(step.client)
         if entry is None or packets.ends(reply)[0] != entry.virtual:
             return await super()._report_too_big(step, reply)
-        if reason := self._why_passed_to_kernel(entry, reply):
+        if reason := self._pass_to_kernel_reason(entry, reply):
             self._known.append(reason)
             return []
         seen = await super()._report_too_big(step, reply)
@@ -180,7 +180,7 @@ class ReferenceRunner(ScenarioRunner):
             return [replace(each, content=each.content.replace("value 1280,", f"value {mtu},")) for each in seen]
         return seen
 
-    def _why_passed_to_kernel(self, entry: Connection, quoted: Packet | None) -> Known | None:
+    def _pass_to_kernel_reason(self, entry: Connection, quoted: Packet | None) -> Known | None:
         """Return the known difference by which Relevo ignores a connection's packet, which may be an error about ``quoted``."""
         if self._server_of(entry) in self._removed:
             return Known.REMOVED_SERVER
@@ -203,7 +203,7 @@ class ReferenceRunner(ScenarioRunner):
         entry = await self._entry(step.client)
         if entry is None:
             return await super()._from_server(step, server, last, number)
-        if reason := self._why_passed_to_kernel(entry, last if step.act is Action.CLOSED else None):
+        if reason := self._pass_to_kernel_reason(entry, last if step.act is Action.CLOSED else None):
             self._known.append(reason)
             return [] if self._is_fullnat else await super()._from_server(step, server, self._from_unused_port(last), number)
         with self._routes_of_relevo(step):

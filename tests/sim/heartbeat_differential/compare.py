@@ -42,7 +42,7 @@ def compare(seed: int) -> Comparison:
 
 
 def compare_results(scenario: Scenario, plain: Result, heartbeats: Result) -> Comparison:
-    faults = {(event.at, event.at + event.lasts_s): event.trouble for event in scenario.events}
+    faults = {(event.at, event.at + event.lasts_s): event.fault for event in scenario.events}
     requests = [period for period, kind in faults.items() if kind is Fault.HAND_OVER and len(faults) > 1]
     verdict = judge(_cluster(scenario), plain.run, heartbeats.run, list(faults), requests, TOLERANCE_S * len(faults))
     found = [*heartbeats.errors, *(text for _, text in verdict.differences)]

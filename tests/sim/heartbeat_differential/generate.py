@@ -177,6 +177,6 @@ def _fault(rng: Random, scenario: Scenario, at: float) -> list[Event]:
 
 def _conflict(one: Event, other: Event) -> bool:
     """Whether the repair of one event would also end the other."""
-    of_daemon = {one.trouble, other.trouble} <= {*DAEMON_FAULTS, MoreFaults.STALL}
-    same_kind = of_daemon or (one.trouble, one.subject) == (other.trouble, other.subject)
+    of_daemon = {one.fault, other.fault} <= {*DAEMON_FAULTS, MoreFaults.STALL}
+    same_kind = of_daemon or (one.fault, one.subject) == (other.fault, other.subject)
     return one.node == other.node and same_kind and one.at <= other.at + other.lasts_s and other.at <= one.at + one.lasts_s

@@ -9,7 +9,7 @@ import msgspec
 
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model.problem_kinds import Kind
-from relevo.model.reason import Why
+from relevo.model.reason import ReasonKind
 from relevo.node.vrrp.effects import Fence, InstanceChanged
 from relevo.sim.fault_events import Fault
 from tests.heartbeat_trade_offs.runs import Run, State, User
@@ -109,7 +109,7 @@ class _Run:
 
     def _apply(self, event, *, begins: bool) -> None:
         self._sample(is_tick=False)  # a state that lasts less than a sample can still cost a connection
-        self._log(f"{event.node}: {event.trouble} {event.subject} {event.amount or ''} {'begins' if begins else 'ends'}")
+        self._log(f"{event.node}: {event.fault} {event.subject} {event.amount or ''} {'begins' if begins else 'ends'}")
         self.network.apply(event, begins=begins)
 
     # -- clients
@@ -174,8 +174,8 @@ class _Run:
                 del self.fencing_until[node, self.nodes_by_address[address]]
             case Fence(address=address):
                 self._on_fence(node, self.nodes_by_address[address])
-            case RaiseProblem(kind=Kind.NOT_FENCED, why=why):
-                self._log(f"{node}: not fenced: {why}")
+            case RaiseProblem(kind=Kind.NOT_FENCED, reason=text):
+                self._log(f"{node}: not fenced: {text}")
 
     def _track_master(self, node: str, change: InstanceChanged) -> None:
         """Count a move at a takeover, and when a second master steps down and leaves the VIP to the first."""
@@ -194,15 +194,15 @@ class _Run:
         if self.network.hosts[previous].engine is None:
             return
         for event in self.network.active_faults:
-            if event.node == previous and event.trouble in (Fault.STOP, Fault.HAND_OVER):
+            if event.node == previous and event.fault in (Fault.STOP, Fault.HAND_OVER):
                 self.result.script_lead_s = min(self.result.script_lead_s, self._elapsed_s - event.at)
 
     def _check_step_down(self, node: str, change: InstanceChanged) -> None:
         is_preferred = self.scenario.priority(node, change.name) == 150
         changes = (event for event in self.network.hosts[node].events if isinstance(event, InstanceChanged))
         previous = [event for event in changes if event.name == change.name][-2:-1]
-        only_network = all(event.trouble in (Fault.CUT, MoreFaults.TRUNK) for event in self.scenario.events)
-        stepped_down = previous and previous[0].state == "MASTER" and change.reason.kind != Why.STARTED
+        only_network = all(event.fault in (Fault.CUT, MoreFaults.TRUNK) for event in self.scenario.events)
+        stepped_down = previous and previous[0].state == "MASTER" and change.reason.kind != ReasonKind.STARTED
         if stepped_down and is_preferred and only_network and not self.network.active_faults and not self.scenario.yields:
             self.result.errors.append(f"{node} steps down although the network is whole again")
 

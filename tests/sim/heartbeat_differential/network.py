@@ -82,7 +82,7 @@ class Network(SimulatedCluster):
         return link.up and lan.connects(node, neighbour.name) and lan.connects(neighbour.name, node)
 
     def connectivity(self) -> Connectivity:
-        scenario, faults = self.scenario, {(event.node, event.trouble) for event in self.active_faults}
+        scenario, faults = self.scenario, {(event.node, event.fault) for event in self.active_faults}
 
         def without(*kinds) -> set[str]:
             return {node for node in self.hosts if node not in self.powered_off and all((node, k) not in faults for k in kinds)}
@@ -92,7 +92,7 @@ class Network(SimulatedCluster):
         pairs = [(other, node) for other in (*self.routers, *self.clients) for node in powered if self.connected(node, other)]
         has_witness = (scenario.default_route if scenario.witness == "none" else scenario.witness) == "gateway"
         failed = {
-            e.node for e in self.active_faults if e.trouble in (Fault.LINK_DOWN, MoreFaults.OWN_ADDRESS) and e.subject != "cable"
+            e.node for e in self.active_faults if e.fault in (Fault.LINK_DOWN, MoreFaults.OWN_ADDRESS) and e.subject != "cable"
         }
         state = Connectivity(
             {(other.name, node, other.link) for other, node in pairs},
@@ -152,14 +152,14 @@ class Network(SimulatedCluster):
         self.start(self.hosts[node])
 
     def apply(self, event: Event, *, begins: bool) -> None:
-        if event.node in self.powered_off and event.trouble in (*DAEMON_FAULTS, MoreFaults.STALL):
+        if event.node in self.powered_off and event.fault in (*DAEMON_FAULTS, MoreFaults.STALL):
             (self.active_faults.append if begins else self.active_faults.remove)(event)
         else:
             super().apply(event, begins=begins)
         self.on_change()
 
     def _on_daemon(self, event, begins):
-        if event.trouble is not Fault.CRASH:
+        if event.fault is not Fault.CRASH:
             super()._on_daemon(event, begins)
         elif begins:
             self._power_off(event.node)  # unlike a rebooting host, it does not reply to ARP
@@ -168,7 +168,7 @@ class Network(SimulatedCluster):
 
     def _on_host(self, event, begins):
         host, lan = self.hosts[event.node], self.simulation.segments.get(event.subject)
-        match event.trouble:
+        match event.fault:
             case MoreFaults.STALL if begins:
                 host.paused_at, host.kernel_runs_in_pause = self.simulation.now, True
             case MoreFaults.STALL:
@@ -179,7 +179,7 @@ class Network(SimulatedCluster):
             case MoreFaults.ISOLATED_PORTS:
                 lan.isolated = set(self.hosts) if begins else set()
             case MoreFaults.QUEUE_OUT | MoreFaults.QUEUE_IN:
-                self._fill_queue(lan.delays_s if event.trouble is MoreFaults.QUEUE_OUT else lan.delays_in_s, event)
+                self._fill_queue(lan.delays_s if event.fault is MoreFaults.QUEUE_OUT else lan.delays_in_s, event)
             case MoreFaults.HEARTBEATS_BLOCKED:
                 host.heartbeats.filtered = begins
             case MoreFaults.GATEWAY_DOWN:
@@ -203,8 +203,8 @@ class Network(SimulatedCluster):
 
     def _drain_queue(self, delays: dict[str, float], event: Event) -> None:
         """Shorten the delay in real time. The backlog is other traffic, so it also delays a node that has sent nothing."""
-        active = {(other.node, other.trouble, other.subject) for other in self.active_faults}
-        if delays.get(event.node) and (event.node, event.trouble, event.subject) not in active:
+        active = {(other.node, other.fault, other.subject) for other in self.active_faults}
+        if delays.get(event.node) and (event.node, event.fault, event.subject) not in active:
             delays[event.node] = max(0.0, delays[event.node] - DRAIN_STEP_S)
             self.on_change()
             self.simulation.at(self.simulation.now + DRAIN_STEP_S, partial(self._drain_queue, delays, event))

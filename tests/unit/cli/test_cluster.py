@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
 from relevo.cli import cluster
-from relevo.observe.snapshot import DirectorPeerSnapshot, SilentDirectorSnapshot
+from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot
 from tests.unit.observe.test_health import NOW, node
 
 OWN = DirectorPeerSnapshot(name="lb1", services="3f9a0c11", table="77ab01de", routes=2, heard_at=NOW)
@@ -27,8 +27,8 @@ def test_minority_digest_is_marked(monkeypatch: pytest.MonkeyPatch) -> None:
         replace(OTHER, rate=300.0, table="90c2217f", level="warning", problems=1, worst="a server is down"),
         replace(OTHER, name="lb3", level="critical", problems=3, worst="a service is down"),
     )
-    silent = (SilentDirectorSnapshot(address="192.0.2.4", since_at=NOW - 7),)
-    assert status(monkeypatch, directors=directors, silent_directors=silent).stdout.splitlines() == [
+    silent = (UnreachableDirectorSnapshot(address="192.0.2.4", since_at=NOW - 7),)
+    assert status(monkeypatch, directors=directors, unreachable_directors=silent).stdout.splitlines() == [
         "node                 address          routes  share    new/s  config     table      last seen",
         "lb1                  -                     2   25 %      100  0badf11e!  77ab01de   this node",
         "  master of VI_1, VI_2; all is well",

@@ -17,7 +17,7 @@ RESULT = schema.FailoverResult(
 
 
 def test_overrides_are_listed_up_to_five_unless_the_peers_have_the_same_table():
-    drained = [server(number, order="maint") for number in range(1, 7)]
+    drained = [server(number, override="maint") for number in range(1, 7)]
     assert [local_overrides(node(service(*drained[:count]))).split(", ")[5:] for count in (5, 6)] == [[], ["…"]]
     pairs = [{"directors": (PEER, replace(PEER, table=table))} for table in (PEER.table, "other")]
     assert [local_overrides(node(service(drained[0]), balancer=pair)) for pair in pairs] == ["", "10.0.0.1:80 maint"]
@@ -31,10 +31,10 @@ def test_json_lists_the_moved_instances(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("order", "warning"), [("", ""), ("drain", "relevo: these overrides apply only to this node: 10.0.0.2:80 drain")]
+    ("override", "warning"), [("", ""), ("drain", "relevo: these overrides apply only to this node: 10.0.0.2:80 drain")]
 )
-def test_planned_failover_warns_about_drained_servers(monkeypatch, order, warning):
-    state = node(service(server(1), server(2, order=order)), service(server(2, order=order), port=443))
+def test_planned_failover_warns_about_drained_servers(monkeypatch, override, warning):
+    state = node(service(server(1), server(2, override=override)), service(server(2, override=override), port=443))
     monkeypatch.setattr(failover, "request_daemon", lambda _, request: state if isinstance(request, schema.Status) else RESULT)
     done = CliRunner().invoke(failover.failover, ["VI_1"])
     assert (done.exit_code, done.stdout, done.stderr.partition("; check")[0]) == (

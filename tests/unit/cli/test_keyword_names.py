@@ -13,8 +13,8 @@ from relevo.cli.diff import diff
 from relevo.cli.keyword_names import DERIVED, consequence_in_keywords, step_in_keywords
 from relevo.config.language.keyword_reference import blocks
 from relevo.model import Configuration
-from relevo.model.reason import Reason, Why
-from relevo.model.reload_plan import Certainty, Consequence, Step, StepAction
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.reload_plan import Consequence, Impact, Step, StepAction
 
 INSTANCE = "vrrp_instance {name} {{\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {{\n192.0.2.1\n}}\n@\n}}\n"
 VRRP = INSTANCE.format(name="V")
@@ -100,5 +100,5 @@ def test_only_field_names_are_translated_in_an_operation(do: StepAction, detail:
     ],
 )
 def test_only_field_names_are_translated_in_the_subject_of_a_consequence(subject: str, expected: str) -> None:
-    consequence = Consequence(Certainty.NOT_KNOWN, (subject,), Reason(Why.IMPACT_UNKNOWN))
+    consequence = Consequence(Impact.NOT_KNOWN, (subject,), Reason(ReasonKind.IMPACT_UNKNOWN))
     assert consequence_in_keywords(consequence).subjects == (expected,)

@@ -68,4 +68,4 @@ def test_commands_show_and_accept_names_and_renaming_disturbs_nothing(tmp_path: 
         assert "name: web1 → blue" in plan.out
         daemon.reload(configuration(first="blue"))
         renamed, down = daemon.request(schema.Status()).balancer.servers
-        assert (renamed.display_name, renamed.order, renamed.connections, down.up) == ("blue", "weight 3", 1, False)
+        assert (renamed.display_name, renamed.override, renamed.connections, down.up) == ("blue", "weight 3", 1, False)

@@ -8,8 +8,8 @@ from click.testing import CliRunner
 from relevo.api import schema
 from relevo.cli import plan, reload
 from relevo.errors import ControlError
-from relevo.model.reason import Reason, Why
-from relevo.model.reload_plan import Certainty, Consequence, Step, StepAction
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.reload_plan import Consequence, Impact, Step, StepAction
 from relevo.observe.config_diff import Difference
 from relevo.observe.plan_text import summarise_steps
 
@@ -27,7 +27,7 @@ def run(monkeypatch, module, answer, *words):
 
 
 def plan_with(*certainties, **more):
-    consequences = [Consequence(certainty, tuple("abcde"), Reason(Why.IMPACT_UNKNOWN)) for certainty in certainties]
+    consequences = [Consequence(impact, tuple("abcde"), Reason(ReasonKind.IMPACT_UNKNOWN)) for impact in certainties]
     return schema.ReloadPlan(changes=[CHANGE], consequences=consequences, **more)
 
 
@@ -37,10 +37,10 @@ DISRUPTIVE = Step(StepAction.DELETE_SERVER, "s", "", "5 connections")
 @pytest.mark.parametrize(
     ("planned", "expected"),
     [
-        (plan_with(Certainty.HARMLESS), "0 operations. No client impact."),
-        (plan_with(Certainty.HARMLESS, Certainty.NOT_KNOWN), "0 operations. Client impact unknown for 5 items."),
-        (plan_with(Certainty.HARMLESS, problems=["a crash"]), "0 operations. Client impact unknown: the plan is incomplete."),
-        (plan_with(Certainty.HAPPENS, Certainty.NOT_KNOWN), "0 operations. Clients would be affected."),
+        (plan_with(Impact.HARMLESS), "0 operations. No client impact."),
+        (plan_with(Impact.HARMLESS, Impact.NOT_KNOWN), "0 operations. Client impact unknown for 5 items."),
+        (plan_with(Impact.HARMLESS, problems=["a crash"]), "0 operations. Client impact unknown: the plan is incomplete."),
+        (plan_with(Impact.HAPPENS, Impact.NOT_KNOWN), "0 operations. Clients would be affected."),
         (plan_with(steps=[DISRUPTIVE]), "1 operation. Clients would be affected."),
         (schema.ReloadPlan(changes=[CHANGE]), "0 operations. Client impact unknown: the daemon is an older release."),
     ],
@@ -50,7 +50,7 @@ def test_first_line_of_a_plan_has_the_counts_and_only_the_known_impact(monkeypat
 
 
 def test_diagnostics_follow_the_result_even_if_the_file_is_rejected(monkeypatch):
-    lines = run(monkeypatch, plan, plan_with(Certainty.NOT_KNOWN, findings=["f:3: error: x"])).output.splitlines()
+    lines = run(monkeypatch, plan, plan_with(Impact.NOT_KNOWN, findings=["f:3: error: x"])).output.splitlines()
     assert (lines[0].endswith("The file has 1 issue."), lines[1]) == (True, "f:3: error: x")
     assert lines[4:] == ["Impact unknown:", "  a, b, c and 2 more: the client impact cannot be predicted"]
     refused = run(monkeypatch, plan, schema.ReloadPlan(refused="no", findings=["f:3: error: x"]))

@@ -52,7 +52,7 @@ def test_plan_and_reload_print_keywords_and_json_keeps_field_names(running: Runn
 
 def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: RunningDaemon, served_port: int) -> None:
     def kinds() -> list[str]:
-        return [condition.kind for condition in running.request(schema.Status()).conditions]
+        return [problem.kind for problem in running.request(schema.Status()).raised_problems]
 
     assert "no previous configuration" in running.relevo("reload", "--rollback").err
     running.file.write_text(bad := service(served_port, FIRST, check="") + "virtual_servr {\n}\n")
@@ -62,7 +62,7 @@ def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: Runnin
     assert (running.file.read_text(), Kind.ROLLED_BACK in kinds()) == (bad, True)
     assert "will load it: rolled back to the previous configuration" in running.relevo("status").out
     *_, done = (event for event in running.request(schema.Events()).events if event.kind == "reload")
-    assert translate_message(done.why or done.reason, "es").startswith("cambios: ")
+    assert translate_message(done.structured_reason or done.reason, "es").startswith("cambios: ")
     assert running.relevo("reload", "--rollback").out == ""
     assert f"delete server {SECOND}" in running.relevo("reload").out
     assert Kind.ROLLED_BACK not in kinds()

@@ -26,7 +26,7 @@ from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay import Crashed, ReplayEvent
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, PeerChanged, SessionChanged
 
-WHY = text_reason("why")
+REASON = text_reason("why")
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.80", 80))
 SERVICE, SERVER = ServiceEntry(key=KEY, scheduler="rr"), ServerEntry(endpoint=Endpoint("10.0.0.1", 80), weight=3)
 
@@ -34,12 +34,12 @@ SERVICE, SERVER = ServiceEntry(key=KEY, scheduler="rr"), ServerEntry(endpoint=En
 @pytest.mark.parametrize(
     ("what", "event"),
     [
-        (InstanceChanged("V", "MASTER", 150, WHY), "instance | V | MASTER | why"),
+        (InstanceChanged("V", "MASTER", 150, REASON), "instance | V | MASTER | why"),
         (GroupChanged("G", "FAULT"), "group | G | FAULT"),
         (SessionChanged("B", up=True), "bfd | B | UP"),
         (PeerChanged("10.0.0.2", "lb2", heard=True), "director | lb2 (10.0.0.2) | HEARD"),
-        (PeerChanged("10.0.0.2", "", heard=False, reason=WHY), "director | 10.0.0.2 | SILENT | why"),
-        (ServerChanged("web", "a", up=False, transition=True, check="TCP", reason=WHY), "server | web | a | DOWN | TCP: why"),
+        (PeerChanged("10.0.0.2", "", heard=False, reason=REASON), "director | 10.0.0.2 | SILENT | why"),
+        (ServerChanged("web", "a", up=False, transition=True, check="TCP", reason=REASON), "server | web | a | DOWN | TCP: why"),
         (ServerChanged("web", "a", up=True, transition=False, check="TCP", reason=None), "server | web | a | check up | TCP"),
         (QuorumChanged("web", up=False, weight=1), "service | web | DOWN | weight 1"),
         (RouteChanged("192.0.2.80/32", None, text="no quorum"), "route | 192.0.2.80/32 | WITHDRAWN | no quorum"),
@@ -58,4 +58,4 @@ SERVICE, SERVER = ServiceEntry(key=KEY, scheduler="rr"), ServerEntry(endpoint=En
 def test_decision_is_converted_to_an_event(what: Any, event: str) -> None:
     first, second = events_of([ReplayEvent("balancer", 7.0, what)] * 2)
     assert " | ".join(filter(None, (first.kind, first.name, first.server, first.state, first.reason))) == event
-    assert (first.number, second.number, first.at, bool(first.why)) == (1, 2, 7.0, "why" in event)
+    assert (first.number, second.number, first.at, bool(first.structured_reason)) == (1, 2, 7.0, "why" in event)

@@ -177,18 +177,18 @@ def test_no_override_is_sent_for_a_removed_server_or_stale_data():
 
 def test_undo_clears_a_drain():
     assert "nothing to undo" in text(press(with_servers(server(1)), "u"))[-1]
-    screen = press(with_servers(server(1, order="drain", weight=0)), "u", "y")
+    screen = press(with_servers(server(1, override="drain", weight=0)), "u", "y")
     assert [order.mode for order in screen.pending_overrides] == [ServerMode.READY]
 
 
 def test_drain_user_and_reason_are_shown():
-    drained = server(1, order="drain", ordered_by="anna", ordered_at=NOW - 720, order_reason="disk swap", weight=0)
+    drained = server(1, override="drain", overridden_by="anna", overridden_at=NOW - 720, override_reason="disk swap", weight=0)
     screen = with_servers(drained, server(2))
     assert any(line.rstrip().endswith("drained by anna, 12 min 0 s ago: disk swap") for line in text(screen))
 
 
 def test_double_width_characters_do_not_overflow_the_terminal():
-    drained = server(1, order="drain", ordered_by="anna", ordered_at=NOW, order_reason="磁盘更换" * 50)
+    drained = server(1, override="drain", overridden_by="anna", overridden_at=NOW, override_reason="磁盘更换" * 50)
     screen = with_servers(drained, server(2))
     shown = text(screen, 100, 24) + text(press(screen, "/", *"磁盘更换" * 50), 100, 24)
     wide = [line for line in shown if "磁" in line]

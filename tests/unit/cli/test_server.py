@@ -27,17 +27,17 @@ from tests.unit.observe.test_health import server as real
 
 SERVICE, SERVER = "192.0.2.80:80", "10.0.0.1:80"
 NAME = "[192.0.2.80]:tcp:80"
-DRAINED = real(1, order="drain", weight=0, active=7)
+DRAINED = real(1, override="drain", weight=0, active=7)
 
 
 def node(*services: ServiceSnapshot) -> Snapshot:
-    return replace(in_a_pair(*services), director=VrrpSnapshot())
+    return replace(in_a_pair(*services), vrrp=VrrpSnapshot())
 
 
 class Daemon:
     """A fake daemon that records requests and returns one snapshot; without a snapshot, status requests fail."""
 
-    not_kept = ""
+    write_error = ""
     state = "UDP"  # of the three entries in its connection table
 
     def __init__(self, shown: Snapshot | None) -> None:
@@ -48,7 +48,7 @@ class Daemon:
         self.requests.append(request)
         if isinstance(request, schema.Server):
             return schema.ServersSet(
-                [ServerOverride(NAME, name, request.mode) for name in request.server.split(",")], self.not_kept
+                [ServerOverride(NAME, name, request.mode) for name in request.server.split(",")], self.write_error
             )
         if isinstance(request, schema.Connections):
             return SimpleNamespace(total=3 if request.filter.state == self.state else 0)
@@ -109,7 +109,7 @@ def test_override_on_a_node_with_peers_warns_that_it_is_local(mode: str, monkeyp
 
 
 def test_unsaved_override_exits_1_but_is_in_effect(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Daemon, "not_kept", "orders.json: No space left on device")
+    monkeypatch.setattr(Daemon, "write_error", "orders.json: No space left on device")
     _, done = run(monkeypatch, node(), SERVICE, SERVER, "maint", "--keep")
     assert (done.exit_code, done.stdout) == (1, f"{SERVER} of {NAME}: maint\n")
     assert done.stderr.startswith(
@@ -246,8 +246,8 @@ def test_activity_has_every_counter_and_searches_only_the_entries_of_the_server(
 
 def activity_on_a_backup(shown_server, *, whole_cluster=True, state="BACKUP") -> ServerActivity:
     shown = in_a_pair(service(shown_server), workers=(replace(SILENT, answered=True), replace(SILENT, role="web")))
-    backup = replace(shown.director.instances[0], state=state, addresses=("192.0.2.79/32", "192.0.2.80/32"))
-    shown = replace(shown, director=VrrpSnapshot(instances=(backup,)))
+    backup = replace(shown.vrrp.instances[0], state=state, addresses=("192.0.2.79/32", "192.0.2.80/32"))
+    shown = replace(shown, vrrp=VrrpSnapshot(instances=(backup,)))
     return ActivityReader(shown, [ServerOverride(NAME, SERVER, ServerMode.DRAIN)], whole_cluster=whole_cluster).activity({})
 
 

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from relevo.cli import status
 from relevo.cli.status import status as command
 from relevo.cli.status_summary import summary_lines
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Reason, Why
-from relevo.model.service_table import Handshakes, ShieldState
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.service_table import FloodProtectionState, Handshakes
 from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
@@ -30,7 +30,7 @@ from relevo.observe.snapshot import (
     VrrpSnapshot,
     WorkerSnapshot,
 )
-from tests.unit.observe.test_health import AWAITED, NOW, OFFENDER, PEER, STUCK, instance, node, router, server, service
+from tests.unit.observe.test_health import AWAITED, LIMITED_SOURCE, NOW, PEER, STUCK, instance, node, router, server, service
 
 
 def status_of(snapshot: Snapshot, *arguments: str) -> str:
@@ -82,7 +82,9 @@ def details(snapshot: Snapshot) -> list[str]:
 
 def test_columns_are_aligned_and_unmeasured_values_are_not_zero() -> None:
     busy = server(1, rates=TrafficRates(connections=20, packets_in=100, bytes_in=4200), active=3, connections=70, share=0.31)
-    assert status_of(shown(busy, server(2, order="maint", weight=0, checks=(AWAITED,)), rates=busy.rates), "192.0.2.80:80") == (
+    assert status_of(
+        shown(busy, server(2, override="maint", weight=0, checks=(AWAITED,)), rates=busy.rates), "192.0.2.80:80"
+    ) == (
         "all is well as far as is known; servers not checked yet: 1\n\n"
         "TCP 192.0.2.80:80 wrr: UP for 30 s, 2/2 servers up (weight 1, quorum 1)\n"
         "  connections/s: 20.0 new, refusals not measured\n"
@@ -108,11 +110,11 @@ def test_columns_are_aligned_and_unmeasured_values_are_not_zero() -> None:
     ],
 )
 def test_exit_status_and_lines_follow_the_selected_problems(arguments: str, code: int, first: str, count: int) -> None:
-    raised = tuple(Condition.of(Level.WARNING, Kind.FIFO_FAILS, f"/{n}", f"error {n}") for n in range(11))
+    raised = tuple(Problem.of(Level.WARNING, Kind.FIFO_FAILS, f"/{n}", f"error {n}") for n in range(11))
     state = shown(
         up=False,
         balancer={"directors": (PEER, replace(PEER, name="lb2", address="a"))},
-        of_node={"mail": STUCK, "conditions": raised},
+        of_node={"mail": STUCK, "raised_problems": raised},
     )
     with patch.object(status, "request_daemon", return_value=state):
         done = CliRunner().invoke(command, arguments)
@@ -122,7 +124,7 @@ def test_exit_status_and_lines_follow_the_selected_problems(arguments: str, code
 
 @pytest.mark.parametrize(("count", "totals"), [(10, []), (11, ["11 instances: 11 MASTER"])])
 def test_summary_lists_ten_instances_and_counts_more(count: int, totals: list[str]) -> None:
-    lines = summary_lines(node(director=VrrpSnapshot(instances=(instance(),) * count)))
+    lines = summary_lines(node(vrrp=VrrpSnapshot(instances=(instance(),) * count)))
     assert lines[10:] == [*totals, "for details, run relevo status --all or relevo status NAME"]
 
 
@@ -133,7 +135,7 @@ DETAILS = [  # a snapshot, and the lines that differ from those of ``shown()``
      "web process (pid 7) is not responding"),
     (with_node(mail=MailSnapshot(last_error="full"), webhook=MailSnapshot(last_error="refused")),
      "0 emails queued: full | 0 webhook alerts queued: refused"),
-    (with_node(director=replace(node().director, groups=(GroupSnapshot(name="G", state="FAULT", members=("a", "b")),))),
+    (with_node(vrrp=replace(node().vrrp, groups=(GroupSnapshot(name="G", state="FAULT", members=("a", "b")),))),
      "group G: FAULT (a b)"),
     (with_instance(state="BACKUP", interface="", addresses=()),
      "VI_1: BACKUP for 1 min 0 s (last transition: started) | - vrid 51 VRRPv2 priority 150 advert_int 1 s; no master known "
@@ -144,7 +146,7 @@ DETAILS = [  # a snapshot, and the lines that differ from those of ``shown()``
     (with_instance(state="BACKUP", master_address="192.0.2.2", master_hardware_address="2:0:0:0:0:1"),
      "VI_1: BACKUP for 1 min 0 s (last transition: started) | eth0 vrid 51 VRRPv2 priority 150 advert_int 1 s; master is "
      "192.0.2.2 (priority 0, 2:0:0:0:0:1)"),
-    (with_instance(took_over_at=NOW - 7, took_over=Reason(Why.STARTED)), "last takeover 7.0 s ago: started"),
+    (with_instance(took_over_at=NOW - 7, took_over=Reason(ReasonKind.STARTED)), "last takeover 7.0 s ago: started"),
     (with_instance(took_over_at=NOW - 7), ""),
     (tracked(140, weight=-9, value=0, contribution=-10),
      "eth0 vrid 51 VRRPv2 priority 140 advert_int 1 s; local address 192.0.2.1 | priority 140 = 150 -10 t | track_script t "
@@ -170,27 +172,32 @@ DETAILS = [  # a snapshot, and the lines that differ from those of ``shown()``
      "1, mark 2, mark 3, mark 4: in the data plane but not configured; see relevo ipvsadm -L -n"),
     (shown(balancer={"other_services": OTHERS}),
      "mark 0, mark 1, mark 2, mark 3, mark 4 and 2 more: in the data plane but not configured; see relevo ipvsadm -L -n"),
-    (shown(group="web", waits=True, listening="in use", usage=Usage(used=1, peak=1)),
+    (shown(group="web", awaiting_checks=True, listen_error="in use", usage=Usage(used=1, peak=1)),
      "TCP 192.0.2.80:80 [web] wrr: UP for 30 s, 1/1 servers up (weight 1, quorum 1) | not accepting connections yet: waiting "
      "for the first health check results | not listening: in use"),
-    (shown(shield=ShieldState(up=True, above=6, since_at=NOW - 5, strangers_per_s=9, asked=40, proven=3)),
+    (shown(flood_protection=FloodProtectionState(up=True, above=6, since_at=NOW - 5, unverified_syns_per_s=9,
+           asked=40, proven=3)),
      "SYN challenge ACTIVE for 5.0 s: 9 SYNs/s from unverified clients; 40 challenged, 3 verified"),
-    (shown(shield=ShieldState(up=False, above=6, refused=12, refused_at=NOW - 5)),
+    (shown(flood_protection=FloodProtectionState(up=False, above=6, refused=12, refused_at=NOW - 5)),
      "SYN challenge inactive (threshold 6 SYNs/s): 0 SYNs/s from unverified clients; 0 challenged, 0 verified | per-source "
      "limits: 12 connections refused, the last one 5.0 s ago"),
-    (shown(shield=ShieldState(up=False, above=None, refused=12, refused_at=NOW - 5, offenders=(OFFENDER,))),
+    (shown(flood_protection=FloodProtectionState(up=False, above=None, refused=12, refused_at=NOW - 5,
+           limited_sources=(LIMITED_SOURCE,))),
      "per-source limits: 12 connections refused, the last one 5.0 s ago: 198.51.100.7 9"),
-    (shown(server(1, order="drain", ordered_by="anna", ordered_at=NOW - 5, order_reason="disk swap", declared_weight=4)),
+    (shown(server(1, override="drain", overridden_by="anna", overridden_at=NOW - 5, override_reason="disk swap",
+           declared_weight=4)),
      "10.0.0.1:80 DRAIN 1 0 - 0 - -/- drained by anna, 5.0 s ago: disk swap; configured weight 4; none"),
-    (shown(server(1, kept=True, grows=True, usage=Usage(used=1, peak=1), handshakes=Handshakes(5), state_changes=1)),
+    (shown(server(1, fail_open=True, grows=True, usage=Usage(used=1, peak=1), handshakes=Handshakes(5), state_changes=1)),
      "10.0.0.1:80 KEPT 1 0 - 0 - -/- slow start; failing, but kept in service because too many servers are failing; none; 0 "
      "failed checks, 1 state change"),
-    (shown(server(1, unused=Reason(Why.NOT_IN_PLANE), handshakes=Handshakes(refused=2), failed_checks=1, checks=(AWAITED,))),
+    (shown(server(1, unused=Reason(ReasonKind.NOT_IN_PLANE), handshakes=Handshakes(refused=2), failed_checks=1,
+           checks=(AWAITED,))),
      "10.0.0.1:80 UP 1 0 - 0 - -/- it is not installed in the data plane; handshakes: 0 failed, 2 refused; TCP_CHECK not run "
      "yet; 1 failed check, 0 state changes"),
     (shown(server(1, handshakes=Handshakes(failed=2), checks=(replace(AWAITED, last_at=NOW, last_result="ok"),))),
      "10.0.0.1:80 UP 1 0 - 0 - -/- handshakes: 2 failed, 0 refused; TCP_CHECK ok, 0.0 s ago"),
-    (shown(server(1, checks=(replace(AWAITED, why=Reason(Why.CHECK_NOT_RUN, ("x",)), last_result="not run: x"),))),
+    (shown(server(1, checks=(replace(AWAITED, structured_reason=Reason(ReasonKind.CHECK_NOT_RUN, ("x",)),
+           last_result="not run: x"),))),
      "10.0.0.1:80 UP 1 0 - 0 - -/- TCP_CHECK not run: x"),
 ]  # fmt: skip
 
@@ -205,7 +212,7 @@ def test_port_range_is_merged_except_for_a_differing_port() -> None:
     usage, rates = Usage(used=1, peak=1, limit=2), TrafficRates(connections=10)
     real = server(1, active=5, half_open=2, connections=7, handshakes=Handshakes(1, 6, 9), usage=usage, rates=rates)
     virtual = service(real, name="[g]:0", group="g", refused={"full": 11}, rates=TrafficRates(connections=40), usage=usage)
-    ports = [replace(virtual, servers=(replace(real, port=n),), port=n, listening="x" * (n == 84)) for n in range(80, 88)]
+    ports = [replace(virtual, servers=(replace(real, port=n),), port=n, listen_error="x" * (n == 84)) for n in range(80, 88)]
     lines = details(node(*ports))
     assert [line.split()[1][11:] for line in lines if line.startswith("TCP")] == ["80-83", "84", "85", "86", "87"]
     assert details(node(*(replace(virtual, port=n) for n in range(80, 84))))[-1].split()[0] == "10.0.0.1:80"

@@ -50,9 +50,9 @@ def test_the_server_under_the_cursor_is_drained(name: str, running: RunningDaemo
         until(lambda: shows(FIRST) and shows(SECOND), "both servers")
         os.write(keyboard, b"\x1bOBdy")  # down, drain, yes
         snapshot = running.wait_for(
-            lambda snapshot: shows("") and any(server.order for server in snapshot.balancer.services[0].servers)
+            lambda snapshot: shows("") and any(server.override for server in snapshot.balancer.services[0].servers)
         )
-        assert [server.order for server in snapshot.balancer.services[0].servers] == ["", "drain"]
+        assert [server.override for server in snapshot.balancer.services[0].servers] == ["", "drain"]
     finally:
         os.write(keyboard, b"q")
         status = status_of(pid)
@@ -62,7 +62,7 @@ def test_the_server_under_the_cursor_is_drained(name: str, running: RunningDaemo
 
 
 def test_unsaved_override_is_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(top, "send_request", lambda *_: schema.ServersSet(not_kept="orders.json: No space left on device"))
+    monkeypatch.setattr(top, "send_request", lambda *_: schema.ServersSet(write_error="orders.json: No space left on device"))
     updates: top.UpdateQueue = queue.SimpleQueue()
     top._send(Path(), schema.Server("all", FIRST, ServerMode.READY), updates)
     text, style = updates.get_nowait()

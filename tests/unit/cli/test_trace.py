@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from relevo.api.schema import TraceReport
 from relevo.cli.trace import lines, trace
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, TraceDecision
 from tests.unit.in_process_daemon import SECOND, VIRTUAL, RunningDaemon, connection, following, real_server, until
 from tests.unit.observe.test_health import NOW, node, server, service
@@ -29,7 +29,7 @@ SERVICE = ServiceState(
 
 
 @pytest.mark.parametrize(
-    ("traced", "server", "why"),
+    ("traced", "server", "reason"),
     [
         (
             Trace(by=TraceDecision.CONNECTION, server=SERVER, expires_s=900),
@@ -51,12 +51,12 @@ SERVICE = ServiceState(
         (Trace(by=TraceDecision.ELSEWHERE), "none", "the VIP is on another node"),
     ],
 )
-def test_trace_shows_the_server_and_the_reason(traced: Trace, server: str, why: str) -> None:
+def test_trace_shows_the_server_and_the_reason(traced: Trace, server: str, reason: str) -> None:
     shown = lines(FLOW, TraceReport(traced, SERVICE), snapshot())
     assert shown[0] == "TCP 198.51.100.1:4000 to 192.0.2.80:80"
     assert shown[1].endswith("TCP 192.0.2.80:80, wrr, persistent 50 s")
     assert shown[2].split(maxsplit=1) == ["server", server]
-    assert why in shown[3]
+    assert reason in shown[3]
 
 
 def test_empty_service_and_unknown_service_are_explained() -> None:
@@ -86,13 +86,13 @@ def test_usage_error_is_reported_before_contacting_the_daemon(argv: list[str], m
 
 
 def test_sorry_server_skipped_servers_and_firewall_are_shown() -> None:
-    healthy = server(2, in_plane=False, unused=Reason(Why.SORRY_INSTEAD, ("1", "2")))
+    healthy = server(2, in_plane=False, unused=Reason(ReasonKind.SORRY_INSTEAD, ("1", "2")))
     virtual = service(server(1, sorry=True), healthy, up=False, uses_sorry_server=True, quorum=2, live_weight=1)
     report = TraceReport(Trace(by=TraceDecision.SCHEDULER, server=SERVER), SERVICE)
-    why, unused, warning = lines(FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}, "filtered_at": NOW - 2}))[
-        3:
-    ]
-    assert why.endswith("sorry server: the real servers' weight is 1, below the quorum of 2")
+    reason, unused, warning = lines(
+        FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}, "filtered_at": NOW - 2})
+    )[3:]
+    assert reason.endswith("sorry server: the real servers' weight is 1, below the quorum of 2")
     assert "10.0.0.2:80: no quorum" in unused
     assert (warning.split()[0], "(packets dropped: 7, most recently 2.0 s ago)" in warning) == ("warning", True)
     *_, old = lines(FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}, "filtered_at": NOW - 300}))

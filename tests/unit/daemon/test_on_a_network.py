@@ -74,9 +74,9 @@ def test_only_one_node_has_the_vip_even_during_a_vrrp_process_restart(tmp_path: 
         with RunningDaemon(tmp_path / "1", text % "priority 200") as first:
             (director,) = first.wait_for_state("MASTER").workers
             until(lambda: holders() == ["eth0"], "the first has it")
-            assert second.wait_for_state("BACKUP").director.instances[0].master_address == "10.4.0.1"
+            assert second.wait_for_state("BACKUP").vrrp.instances[0].master_address == "10.4.0.1"
             os.kill(director.pid, signal.SIGKILL)
-            first.wait_for(lambda snapshot: snapshot.workers[0].restarts and snapshot.director.instances[0].state == "MASTER")
+            first.wait_for(lambda snapshot: snapshot.workers[0].restarts and snapshot.vrrp.instances[0].state == "MASTER")
             until(lambda: holders() == ["eth0"], "the first has it")
         until(lambda: holders() == ["eth1"], "the second has it")
 
@@ -119,14 +119,14 @@ def test_peer_reports_a_node_whose_balancer_hangs_as_down(tmp_path: Path) -> Non
         RunningDaemon(tmp_path / "1", "global_defs {\ndirectors 10.4.0.1 10.4.0.2\n}") as first,
         RunningDaemon(tmp_path / "2", "global_defs {\ndirectors 10.4.0.2 10.4.0.1\n}" + service(8002, FIRST, check="")) as second,
     ):
-        first.wait_for(lambda snapshot: snapshot.balancer.directors[1] and not snapshot.balancer.silent_directors)
+        first.wait_for(lambda snapshot: snapshot.balancer.directors[1] and not snapshot.balancer.unreachable_directors)
         (balancer,) = (worker for worker in second.wait_for(servers).workers if worker.role == "balancer")
         os.kill(balancer.pid, signal.SIGSTOP)
         try:
-            first.wait_for(lambda snapshot: snapshot.balancer.silent_directors)
+            first.wait_for(lambda snapshot: snapshot.balancer.unreachable_directors)
         finally:
             os.kill(balancer.pid, signal.SIGCONT)
-        first.wait_for(lambda snapshot: not snapshot.balancer.silent_directors)
+        first.wait_for(lambda snapshot: not snapshot.balancer.unreachable_directors)
 
 
 def test_reloads_that_add_or_remove_directors_end_in_the_state_of_a_fresh_start(tmp_path: Path) -> None:
@@ -180,7 +180,7 @@ def test_vrrp_process_runs_with_process_names_bfd_settings_and_a_low_cpu_time_li
     text = FILE.replace("disable_local_igmp", keywords) % "" + service(8041, FIRST)
     text += "bfd_instance B {\nneighbor_ip 10.4.0.2\n}\n"
     with RunningDaemon(tmp_path, text) as daemon:
-        snapshot = daemon.wait_for(lambda snapshot: snapshot.director.instances[0] and snapshot.balancer.services[0])
+        snapshot = daemon.wait_for(lambda snapshot: snapshot.vrrp.instances[0] and snapshot.balancer.services[0])
         pids = {Path(f"/proc/{worker.pid}/comm").read_text().strip(): worker.pid for worker in snapshot.workers}
         assert {"keepalived_vrrp", "keepalived_lvs"} <= pids.keys()
         vrrp = pids["keepalived_vrrp"]

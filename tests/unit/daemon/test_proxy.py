@@ -18,8 +18,8 @@ def test_python_relay_fallback_is_logged_once_with_its_cause(tmp_path, monkeypat
     component = ProxyComponent(daemon)
     for _ in range(2):  # a reload does not log it again
         component.configure(Configuration())
-    why = "architecture riscv64 is not supported"
-    assert daemon.lines == [f"data plane proxy: cannot load the compiled relay, using the slower Python relay: {why}"]
+    reason = "architecture riscv64 is not supported"
+    assert daemon.lines == [f"data plane proxy: cannot load the compiled relay, using the slower Python relay: {reason}"]
 
 
 @pytest.mark.parametrize(("server", "before", "meanwhile"), [("10.0.0.1", 2, 1), ("10.0.0.1", 0, 0), ("127.0.0.2", 2, 2)])

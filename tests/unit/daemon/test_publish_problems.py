@@ -76,7 +76,7 @@ async def test_lasting_snapshot_problem_is_published_and_not_duplicated(tmp_path
     daemon.state = node(reload_error="line 3")
     await until(daemon.events)
     snapshot = await daemon.snapshot()
-    assert (snapshot.conditions, list(snapshot.noticed_at)) == ((), [f"reload_refused {snapshot.file}"])
+    assert (snapshot.raised_problems, list(snapshot.noticed_at)) == ((), [f"reload_refused {snapshot.file}"])
     daemon.state = node()
     await until(lambda: len(daemon.events()) == 2)
     assert [state for _, state, _ in daemon.events()] == ["WARNING", "OVER"]
@@ -87,8 +87,8 @@ async def test_clock_step_preserves_the_age_of_a_problem(tmp_path, monkeypatch):
     daemon.report(RaiseProblem(Kind.FIFO_FAILS, "/run/events", "full"))
     later = time.time() + 86_400
     monkeypatch.setattr(time, "time", lambda: later)
-    (condition,) = (await daemon.snapshot()).conditions
-    assert 0 <= later - condition.since_at < 60
+    (problem,) = (await daemon.snapshot()).raised_problems
+    assert 0 <= later - problem.since_at < 60
 
 
 async def test_frequent_state_changes_raise_a_flapping_problem(tmp_path):

@@ -83,7 +83,7 @@ def test_reload_matches_its_plan_and_a_rejected_reload_changes_nothing(tmp_path:
             assert daemon.request(schema.Reload()).steps == plan.steps != []
             after = daemon.request(schema.Status())
             assert daemon.request(schema.Connections()).total == 1
-    assert (servers(after), after.director.instances[0].priority) == ({FIRST: True, SECOND: True}, 152)
+    assert (servers(after), after.vrrp.instances[0].priority) == ({FIRST: True, SECOND: True}, 152)
     assert (workers(after), after.reload_error, after.reloaded_at > before.reloaded_at) == (workers(before), "", True)
 
 
@@ -139,9 +139,9 @@ def test_planned_failover_failback_and_takeover_at_stop(tmp_path: Path, port: in
     with RunningDaemon(tmp_path / "2", instance(port, node=2)) as second:
         with RunningDaemon(tmp_path / "1", instance(port)) as first:
             first.wait_for_state("MASTER")
-            second.wait_for(lambda snapshot: snapshot.director.instances[0].master_priority == 151)
+            second.wait_for(lambda snapshot: snapshot.vrrp.instances[0].master_priority == 151)
             assert [second.relevo("failover", name).status for name in ("V", "nonesuch")] == [1, 1]
-            moved = f"  V moved to {second.wait_for_state('BACKUP').director.instances[0].own_address}\n"
+            moved = f"  V moved to {second.wait_for_state('BACKUP').vrrp.instances[0].own_address}\n"
             assert first.relevo("failover", "V") == (0, f"planned failover of V completed\n{moved}", "")
             first.wait_for_state("BACKUP")
             second.wait_for_state("MASTER")
@@ -151,7 +151,7 @@ def test_planned_failover_failback_and_takeover_at_stop(tmp_path: Path, port: in
                 "",
             )
             second.wait_for_state("BACKUP")
-        assert second.wait_for_state("MASTER").director.instances[0].priority_zero_received
+        assert second.wait_for_state("MASTER").vrrp.instances[0].priority_zero_received
 
 
 def test_trackers_and_misc_checks_affect_priority_and_servers(tmp_path: Path, port: int) -> None:
@@ -177,12 +177,10 @@ def test_trackers_and_misc_checks_affect_priority_and_servers(tmp_path: Path, po
     tracking = "track_file {\nweight\n}\ntrack_script {\nwell\n}\ntrack_process {\ntests\n}"
     check = f'MISC_CHECK {{\nmisc_path "/bin/test -e {well}"\n}}'
     with RunningDaemon(tmp_path, trackers + instance(port, tracking) + service(port, FIRST, check=check)) as daemon:
-        daemon.wait_for(lambda snapshot: snapshot.director.instances[0].priority == 151 + 2 + 20 and not servers(snapshot)[FIRST])
+        daemon.wait_for(lambda snapshot: snapshot.vrrp.instances[0].priority == 151 + 2 + 20 and not servers(snapshot)[FIRST])
         weight.write_text("-5\n")
         well.touch()
-        daemon.wait_for(
-            lambda snapshot: snapshot.director.instances[0].priority == 151 - 5 + 10 + 20 and servers(snapshot)[FIRST]
-        )
+        daemon.wait_for(lambda snapshot: snapshot.vrrp.instances[0].priority == 151 - 5 + 10 + 20 and servers(snapshot)[FIRST])
 
 
 def test_startup_and_shutdown_scripts_run_and_signals_write_private_dumps(tmp_path: Path, port: int) -> None:

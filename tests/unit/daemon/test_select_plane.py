@@ -27,7 +27,7 @@ def refuse(_):
 
 
 @pytest.mark.parametrize(
-    ("prepare", "why"),
+    ("prepare", "reason"),
     [
         (lambda _: None, ""),
         (refuse, "tc.bpf.o: rejected; relevo_tc: invalid func unknown#255"),
@@ -35,8 +35,8 @@ def refuse(_):
     ],
     ids=["accepted", "refused", "died"],
 )
-def test_loading_a_plane_returns_why_it_failed(prepare, why):
-    assert asyncio.run(try_load(FakePlane(prepare), OWNER)) == why
+def test_loading_a_plane_returns_why_it_failed(prepare, reason):
+    assert asyncio.run(try_load(FakePlane(prepare), OWNER)) == reason
 
 
 @pytest.fixture
@@ -52,9 +52,9 @@ def test_proxy_is_selected_and_logged_if_the_kernel_rejects_ebpf(tmp_path, lines
     assert asyncio.run(selector.choose(Configuration())).name == "ebpf", "nothing is loaded without virtual servers"
     assert lines == []
     assert asyncio.run(selector.choose(SERVED)).name == "proxy"
-    why = "auto: no ipvs; ebpf is unavailable: tc.bpf.o: rejected; relevo_tc: invalid func unknown#255"
-    assert lines[0] == f"data plane: proxy ({why})"
-    assert lines.problems == [f"data plane proxy cannot apply the full configuration: {why}"]
+    reason = "auto: no ipvs; ebpf is unavailable: tc.bpf.o: rejected; relevo_tc: invalid func unknown#255"
+    assert lines[0] == f"data plane: proxy ({reason})"
+    assert lines.problems == [f"data plane proxy cannot apply the full configuration: {reason}"]
     assert registry.choose(SERVED, selector.refused).name == "proxy", "a reload must not select another data plane"
 
 

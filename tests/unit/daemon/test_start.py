@@ -98,8 +98,8 @@ def test_a_request_waits_until_the_plane_is_chosen(tmp_path: Path, monkeypatch: 
 def test_instance_waiting_for_a_script_reports_the_reason_and_time(tmp_path: Path) -> None:
     slow = 'vrrp_script slow {\nscript "/bin/sleep 60"\ninterval 90\n}\n'
     with RunningDaemon(tmp_path, slow + instance(4181, "track_script {\nslow\n}")) as daemon:
-        snapshot = daemon.wait_for(lambda snapshot: "slow" in snapshot.director.instances[0].reason)
-        assert snapshot.director.instances[0].since_at > snapshot.started_at - 1
+        snapshot = daemon.wait_for(lambda snapshot: "slow" in snapshot.vrrp.instances[0].reason)
+        assert snapshot.vrrp.instances[0].since_at > snapshot.started_at - 1
         ran = daemon.relevo("status", "--problems")
         assert (ran.status, f"V {Kind.STARTING.sentence}" in ran.out) == (3, True)
 

@@ -10,7 +10,7 @@ from tests.unit.reasons import because
 PASSED = Result()
 REFUSED = Result(Failure.REFUSED)
 NO_PORT = Result.not_run("no port")
-WHY = "connection refused"
+REASON = "connection refused"
 
 
 def timing(*, retry=2, alpha=False):
@@ -99,7 +99,7 @@ def test_the_first_probe_starts_at_the_given_time():
 def test_without_alpha_first_failure_marks_server_down():
     machine = CheckMachine(timing(retry=5), 0.0)
     assert machine.up
-    assert probe(machine, REFUSED, 0.0) == [CheckStatus(False, because(WHY))]
+    assert probe(machine, REFUSED, 0.0) == [CheckStatus(False, because(REASON))]
     assert not machine.up
     assert machine.deadline() == 10.0
 
@@ -113,20 +113,20 @@ def test_without_alpha_a_first_success_changes_nothing():
 def test_with_alpha_server_is_down_until_first_success():
     machine = CheckMachine(timing(alpha=True), 0.0)
     assert not machine.up
-    assert probe(machine, REFUSED, 0.0) == [CheckStatus(False, because(WHY))]
-    assert probe(machine, REFUSED, 10.0) == [ProbeFailed(2, because(WHY))]
+    assert probe(machine, REFUSED, 0.0) == [CheckStatus(False, because(REASON))]
+    assert probe(machine, REFUSED, 10.0) == [ProbeFailed(2, because(REASON))]
     assert probe(machine, PASSED, 20.0) == [CheckStatus(True, because(""))]
     assert machine.up
 
 
 def test_server_goes_down_after_retries_spaced_by_delay_before_retry():
     machine = after(PASSED, retry=2)
-    assert probe(machine, REFUSED, 10.0) == [ProbeFailed(1, because(WHY))]
+    assert probe(machine, REFUSED, 10.0) == [ProbeFailed(1, because(REASON))]
     assert machine.deadline() == 13.0
     assert probe(machine, Result(Failure.STATUS, "500"), 13.0) == [ProbeFailed(2, because("status: 500"))]
     assert machine.up
     assert machine.deadline() == 16.0
-    assert probe(machine, REFUSED, 16.0) == [CheckStatus(False, because(WHY))]
+    assert probe(machine, REFUSED, 16.0) == [CheckStatus(False, because(REASON))]
     assert machine.deadline() == 26.0
     assert machine.failures == 3
 
@@ -134,7 +134,7 @@ def test_server_goes_down_after_retries_spaced_by_delay_before_retry():
 def test_success_resets_failure_count():
     machine = after(PASSED, REFUSED, REFUSED, PASSED)
     assert machine.failures == 0
-    assert probe(machine, REFUSED, 50.0) == [ProbeFailed(1, because(WHY))]
+    assert probe(machine, REFUSED, 50.0) == [ProbeFailed(1, because(REASON))]
 
 
 def test_one_success_marks_server_up_and_uses_delay_loop():
@@ -152,12 +152,12 @@ def test_status_is_kept_across_reload(up, state):
 def test_new_timing_applies_from_the_next_probe():
     machine = after(PASSED)
     machine.reconfigure(timing(retry=0), 4.0)
-    assert probe(machine, REFUSED, 4.0) == [CheckStatus(False, because(WHY))]
+    assert probe(machine, REFUSED, 4.0) == [CheckStatus(False, because(REASON))]
 
 
 def test_retries_apply_immediately_to_status_kept_across_reload():
     machine = CheckMachine(timing(), 0.0, up=True)
-    assert probe(machine, REFUSED, 0.0) == [ProbeFailed(1, because(WHY))]
+    assert probe(machine, REFUSED, 0.0) == [ProbeFailed(1, because(REASON))]
 
 
 def test_since_is_time_of_last_status_change():

@@ -16,7 +16,7 @@ from relevo.fsm.heartbeat import (
 )
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model.problem_kinds import Kind
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
 from relevo.wire import heartbeat, signed_hello
 from relevo.wire.heartbeat import HeartbeatMessage, InstanceStatus
@@ -59,7 +59,7 @@ class Pair:
         for _ in range(3):
             assert self.b.receive_hello(A, self.now) == []
             self.run(1.0, **delays)
-        return [condition.why.kind for condition in self.b.receive_hello(A, self.now)]
+        return [problem.reason.kind for problem in self.b.receive_hello(A, self.now)]
 
 
 ON_TIME = PeerLiveness(A, Liveness.ON_TIME, True, MASTER)
@@ -143,16 +143,16 @@ def test_blocked_heartbeats_raise_problem_after_2_5_s_of_continuous_hellos():
     assert [machine.receive_hello(A, now) for now in (96.0, 98.0, 100.0)] == [[], [], []]
     assert not receive(machine, 101.0, receives=False)[0].is_bidirectional
     assert [machine.receive_hello(A, now) for now in (101.0, 103.75, 106.0)] == [[], [], []]
-    why = Reason(Why.HEARTBEATS_NOT_DELIVERED)
-    problem = RaiseProblem(Kind.HEARTBEATS_BLOCKED, str(peer), why, expires_after_s=2.5, owners=(peer,))
+    reason = Reason(ReasonKind.HEARTBEATS_NOT_DELIVERED)
+    problem = RaiseProblem(Kind.HEARTBEATS_BLOCKED, str(peer), reason, expires_after_s=2.5, owners=(peer,))
     assert machine.receive_hello(A, 106.25) == machine.receive_hello(A, 108.75) == [problem]
     receive(machine, 109.0)
     receive(machine, 109.1, round_trip_s=1.0)
     assert machine.receive_hello(A, 109.2) == [], "a heartbeat on time has restarted the wait"
     receive(machine, 109.5, round_trip_s=1.0)
     machine.receive_hello(A, 111.0)
-    reasons = [machine.receive_hello(A, now)[0].why for now in (111.9, 112.0)]
-    assert reasons == [Reason(Why.HEARTBEATS_LATE, ("0.2 s",)), Reason(Why.HEARTBEATS_MISSING)]
+    reasons = [machine.receive_hello(A, now)[0].reason for now in (111.9, 112.0)]
+    assert reasons == [Reason(ReasonKind.HEARTBEATS_LATE, ("0.2 s",)), Reason(ReasonKind.HEARTBEATS_MISSING)]
 
 
 def test_peers_connect_immediately_and_only_changes_are_reported():
@@ -169,8 +169,8 @@ def test_silent_peer_is_polled_every_10_ms_and_doubted_and_then_lost():
     assert [now for now, _, _ in sent] == pytest.approx([100.1, *(100.12 + poll / 100 for poll in range(33)), 100.54])
     assert [message.requests_reply for _, message, _ in sent] == [False, *[True] * 33, False]
     assert [(now - 100, changes) for now, _, changes in sent if changes] == [
-        (pytest.approx(DOUBTED_AFTER_S), [PeerLiveness(A, Liveness.DOUBTED, True, MASTER, silent_since=100.0)]),
-        (pytest.approx(LOST_AFTER_S), [PeerLiveness(A, Liveness.LOST, True, MASTER, silent_since=100.0)]),
+        (pytest.approx(DOUBTED_AFTER_S), [PeerLiveness(A, Liveness.DOUBTED, True, MASTER, unreachable_since=100.0)]),
+        (pytest.approx(LOST_AFTER_S), [PeerLiveness(A, Liveness.LOST, True, MASTER, unreachable_since=100.0)]),
     ]
     assert pytest.approx((0.2, 0.44, 0.34)) == (DOUBTED_AFTER_S, LOST_AFTER_S, SHORTEST_LOSS_S)
     assert (receive(machine, 100.56), machine.deadline()) == ([ON_TIME], 100.56)

@@ -11,7 +11,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServerMode,
 from relevo.model.problem_kinds import Kind
 from relevo.model.reload_diff import CheckName
 from relevo.model.service_table import ServerEntry, ServiceEntry
-from relevo.model.services import Shield, Tunnel, TunnelKind
+from relevo.model.services import FloodProtectionSettings, Tunnel, TunnelKind
 from relevo.planes.ipvs import convert
 from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
 from tests.unit.reasons import because
@@ -255,7 +255,12 @@ def test_since_is_kept_while_server_state_is_unchanged():
     "setting",
     [
         {"scheduler": "sh", "scheduler_flags": ("sh-port",), "one_packet": True, "persistence_engine": "sip"},
-        {"refuses_by_reset": True, "shield": Shield(src_conn_cur=7), "persistence_timeout_s": 50, "persistence_granularity": 24},
+        {
+            "refuses_by_reset": True,
+            "flood_protection": FloodProtectionSettings(src_conn_cur=7),
+            "persistence_timeout_s": 50,
+            "persistence_granularity": 24,
+        },
     ],
 )
 def test_service_entry_matches_configuration(setting):
@@ -507,7 +512,7 @@ def test_kept_server_is_removed_when_another_returns():
     assert up(machine) == [1, 4]
     assert machine.servers[at(3)].since == 9.0
     assert set_check(machine, 1, True) == [changed(1, True, TCP, because(""))]
-    assert (up(machine), machine.servers[at(1)].kept_since) == ([1, 4], None)
+    assert (up(machine), machine.servers[at(1)].fail_open_since) == ([1, 4], None)
 
 
 @pytest.mark.parametrize(("percent", "removed"), [(1, 1), (0, 4), (49, 1), (50, 2), (100, 4)])

@@ -78,14 +78,14 @@ def test_two_node_nat_example_has_five_servers_and_a_client() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "why"),
+    ("text", "reason"),
     [
         ("global_defs { directors 2001:db8::1 2001:db8::2 }\n", "only IPv4 between the directors"),
         ("virtual_server 2001:db8::1 80 {\nprotocol TCP\nreal_server 2001:db8::2 80 {\n}\n}\n", "IPv4"),
     ],
 )
-def test_unsupported_cluster_is_rejected_with_reason(text: str, why: str) -> None:
-    with pytest.raises(LabError, match=why):
+def test_unsupported_cluster_is_rejected_with_reason(text: str, reason: str) -> None:
+    with pytest.raises(LabError, match=reason):
         plan_topology([("x.conf", model(text))])
 
 

@@ -7,21 +7,21 @@ import msgspec
 from relevo.fsm.check import Failure
 from relevo.fsm.faults import FaultKind
 from relevo.model.problem_kinds import Kind
-from relevo.model.reason import SENTENCES, Reason, Why, join_reasons, text_reason
+from relevo.model.reason import SENTENCES, Reason, ReasonKind, join_reasons, text_reason
 
-REFUSED = Reason(Why.OF, ("TCP_CHECK", Reason(Failure.REFUSED)))
+REFUSED = Reason(ReasonKind.OF, ("TCP_CHECK", Reason(Failure.REFUSED)))
 
 
 def test_reason_names_are_unique_and_have_templates() -> None:
     """A consumer receives only the name, not the enumeration that it belongs to."""
-    names = [*Why, *FaultKind, *Kind, *Failure]
+    names = [*ReasonKind, *FaultKind, *Kind, *Failure]
     assert len({*names}) == len(names)
     assert {*names} - {*Failure} == SENTENCES.keys()
 
 
 def test_templates_are_translated_and_free_text_is_not() -> None:
     spanish = {"preempted by {} (priority {})": "relevado por {} (prioridad {})", "connection refused": "conexión rechazada"}
-    both = join_reasons([Reason(Why.MASTER_HIGHER, ("lb2", "150")), REFUSED, text_reason("connection refused")])
+    both = join_reasons([Reason(ReasonKind.MASTER_HIGHER, ("lb2", "150")), REFUSED, text_reason("connection refused")])
     assert str(both) == "preempted by lb2 (priority 150); TCP_CHECK: connection refused; connection refused"
     assert both.render(lambda text: spanish.get(text, text)) == (
         "relevado por lb2 (prioridad 150); TCP_CHECK: conexión rechazada; connection refused"
@@ -36,5 +36,5 @@ def test_json_contains_kind_and_values() -> None:
 
 def test_reason_from_another_release_has_fallback_text() -> None:
     assert str(Reason("of_later", ("lb2", "3 s"))) == "of_later: lb2: 3 s"
-    assert str(Reason(Why.MASTER_HIGHER, ("lb2",))) == "master_higher: lb2"
-    assert str(Reason(Why.MASTER_HIGHER, ("lb2", "150", "more"))) == "preempted by lb2 (priority 150)"
+    assert str(Reason(ReasonKind.MASTER_HIGHER, ("lb2",))) == "master_higher: lb2"
+    assert str(Reason(ReasonKind.MASTER_HIGHER, ("lb2", "150", "more"))) == "preempted by lb2 (priority 150)"

@@ -72,7 +72,7 @@ def test_operations_are_frozen(operation):
             service=SERVICE,
             servers=(ServerState(server=SERVER, active=1, traffic=Traffic(connections=1, bytes_in=2, bytes_out=3)),),
             refused={"no server": 4},
-            listening="address in use",
+            listen_error="address in use",
         ),
         Connection(
             protocol=Protocol.TCP, client=Endpoint("c", 1), virtual=KEY.endpoint, server=SERVER.endpoint, state="ESTABLISHED"

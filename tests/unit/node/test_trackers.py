@@ -98,7 +98,7 @@ def test_unusable_script_is_untracked_and_raises_a_problem():
             Kind.CHECK_NOT_RUN,
             "vrrp_script chk",
             "/bin/check: No such file or directory",
-            ask="relevo check",
+            suggested_command="relevo check",
             owners=(Subject(SubjectKind.SCRIPT, "chk"),),
         ),
         Observation(TrackerKind.SCRIPT, None, "chk"),

@@ -7,8 +7,8 @@ from msgspec.structs import asdict, replace
 from relevo.fsm.check import Failure, Result
 from relevo.fsm.server_health import SLOW_START_STEPS
 from relevo.model import Endpoint, Forwarding, Protocol, ServerMode, ServerOverride, ServiceKey
-from relevo.model.reason import Reason, Why
-from relevo.model.service_table import Handshakes, ShieldState, Traffic
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.service_table import FloodProtectionState, Handshakes, Traffic
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.inputs import CountersRead, ProbeFinished, UseConfiguration, UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
@@ -50,17 +50,25 @@ def test_service_that_the_data_plane_rejects_is_not_listening_and_has_no_measure
     balancer = Scenario(service(server(1))).host.balancer
     balancer.table.rejected[ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))] = "no room"
     (virtual,) = ServiceView(balancer, {}, 0.0).services()
-    assert (virtual.listening, virtual.usage, virtual.servers[0].usage, virtual.servers[0].weight) == ("no room", None, None, 0)
+    assert (virtual.listen_error, virtual.usage, virtual.servers[0].usage, virtual.servers[0].weight) == (
+        "no room",
+        None,
+        None,
+        0,
+    )
 
 
 def test_stale_agent_result_keeps_structured_reason():
     story = Scenario(service(server(1))).wait(12.0)
     ((key, runner),) = story.host.balancer.services.checks.runners.items()
-    for detail in (Reason(Why.AGENT_STALE, ("50%", "timeout")), "50%"):
+    for detail in (Reason(ReasonKind.AGENT_STALE, ("50%", "timeout")), "50%"):
         runner.running = True
         story.host.balancer.receive(ProbeFinished(key, Result(detail=detail)), 13.0)
         ((real,),) = (virtual.servers for virtual in service_snapshots(story))
-        assert (real.checks[0].last_result, real.checks[0].why) == (str(detail), detail if isinstance(detail, Reason) else UNSET)
+        assert (real.checks[0].last_result, real.checks[0].structured_reason) == (
+            str(detail),
+            detail if isinstance(detail, Reason) else UNSET,
+        )
 
 
 def test_check_that_cannot_run_keeps_server_up_and_raises_problem():
@@ -81,10 +89,12 @@ def test_every_field_of_a_service_and_its_server_has_the_value_of_its_source():
     settings |= {"persistence_timeout_s": 50, "persistence_granularity": 24}
     story = Scenario(service(declared, sorry_server=at(9), **settings)).wait(12.0)
     ((key, idle),), (pool,) = story.host.table.items(), story.host.balancer.pools.values()
-    health = pool.servers[at(1)] = fill(pool.servers[at(1)], step=SLOW_START_STEPS, kept_since=None)
-    pool.since, shield = 3.0, fill(ShieldState(up=True, above=0))
+    health = pool.servers[at(1)] = fill(pool.servers[at(1)], step=SLOW_START_STEPS, fail_open_since=None)
+    pool.since, flood_protection = 3.0, fill(FloodProtectionState(up=True, above=0))
     real = fill(idle.servers[0], server=fill(idle.servers[0].server), handshakes=fill(Handshakes()), traffic=fill(Traffic()))
-    state = replace(idle, servers=(real,), traffic=fill(Traffic()), refused=values.counters(["table_full"]), shield=shield)
+    state = replace(
+        idle, servers=(real,), traffic=fill(Traffic()), refused=values.counters(["table_full"]), flood_protection=flood_protection
+    )
     meter, held = RateMeter(), real.active + real.inactive - real.answered
     meter.sample(CountersRead((idle,)), now - 4)
     meter.sample(CountersRead((state,)), now)
@@ -106,7 +116,8 @@ def test_every_field_of_a_service_and_its_server_has_the_value_of_its_source():
     assert ServiceView(story.host.balancer, {key: state}, offset, now, meter).services() == (
         ServiceSnapshot(
             name=NAME, protocol="TCP", address="192.0.2.1", port=80, up=True, since_at=offset + 3, live_weight=6,
-            uses_sorry_server=False, sorry_server="10.0.0.9:80", refused=state.refused, shield=shield, servers=(expected,),
+            uses_sorry_server=False, sorry_server="10.0.0.9:80", refused=state.refused,
+            flood_protection=flood_protection, servers=(expected,),
             **settings, **counted(state.traffic, refused=state.refused["table_full"]),
         ),
     )  # fmt: skip
@@ -118,8 +129,13 @@ def test_server_snapshot_has_override_user_time_and_reason():
     order = ServerOverride(virtual.name, str(at(1)), ServerMode.DRAIN, by="anna", at=5.0, reason="disk swap")
     story.host.balancer.receive(UseOverrides([order]), 6.0)
     ((drained, other),) = (virtual.servers for virtual in service_snapshots(story))
-    assert (drained.order, drained.ordered_by, drained.ordered_at, drained.order_reason) == ("drain", "anna", 5.0, "disk swap")
-    assert (other.order, other.ordered_by, other.ordered_at, other.order_reason) == ("", "", None, "")
+    assert (drained.override, drained.overridden_by, drained.overridden_at, drained.override_reason) == (
+        "drain",
+        "anna",
+        5.0,
+        "disk swap",
+    )
+    assert (other.override, other.overridden_by, other.overridden_at, other.override_reason) == ("", "", None, "")
 
 
 def check_statistics(story):

@@ -8,13 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.fsm.check import Result
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.certificate import Certificate
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Why
+from relevo.model.reason import ReasonKind
 from relevo.node.balancer.inputs import ProbeFinished
 from relevo.observe.balancer_snapshot import ServiceView
-from relevo.observe.certificates import why_replace
+from relevo.observe.certificates import replacement_reason
 from relevo.observe.health import health_of
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
 from tests.unit.node.balancer.test_balancer import Scenario
@@ -44,10 +44,10 @@ def certificate(expires_in_s: float, lifetime_s: float = 90 * DAY, name: str = "
     ids=["a year", "90 days", "47 days", "a week", "six hours"],
 )
 def test_certificate_is_reported_only_after_renewal_is_overdue(lifetime_s: float, renewed_s: float, late_s: float) -> None:
-    assert why_replace(certificate(renewed_s, lifetime_s), NOW) is None
-    assert why_replace(certificate(late_s, lifetime_s), NOW) is Why.CERTIFICATE_EXPIRES
-    assert why_replace(certificate(0, lifetime_s), NOW) is Why.CERTIFICATE_EXPIRED
-    assert why_replace(certificate(lifetime_s + 60, lifetime_s), NOW) is Why.CERTIFICATE_EARLY
+    assert replacement_reason(certificate(renewed_s, lifetime_s), NOW) is None
+    assert replacement_reason(certificate(late_s, lifetime_s), NOW) is ReasonKind.CERTIFICATE_EXPIRES
+    assert replacement_reason(certificate(0, lifetime_s), NOW) is ReasonKind.CERTIFICATE_EXPIRED
+    assert replacement_reason(certificate(lifetime_s + 60, lifetime_s), NOW) is ReasonKind.CERTIFICATE_EARLY
 
 
 def presenting(number: int, shown: Certificate | None, port: int = 80, **changes: Any) -> ServerSnapshot:
@@ -56,7 +56,7 @@ def presenting(number: int, shown: Certificate | None, port: int = 80, **changes
     return server(number, checks=(check,), **changes)
 
 
-def problems(snapshot: Snapshot) -> list[Condition]:
+def problems(snapshot: Snapshot) -> list[Problem]:
     listed = health_of(snapshot).problems
     assert {problem.kind for problem in listed} <= {Kind.CERTIFICATE_EXPIRY}
     return list(listed)
@@ -69,7 +69,7 @@ def test_certificates_with_same_name_are_one_problem() -> None:
     assert problem.reason == (
         "expires on 2027-01-20 08:00 UTC; presented by 10.0.0.1:80, 10.0.0.2:80, 10.0.0.3:80, 10.0.0.4:80, 10.0.0.5:80, …"
     )
-    assert (problem.since_at, problem.ask) == (None, "relevo explain 10.0.0.1:80")
+    assert (problem.since_at, problem.suggested_command) == (None, "relevo explain 10.0.0.1:80")
 
 
 def test_expired_certificate_is_reported_separately_from_expiring_ones() -> None:
@@ -87,8 +87,8 @@ def test_expired_certificate_is_reported_separately_from_expiring_ones() -> None
         (presenting(1, certificate(-DAY)), Level.CRITICAL),
         (presenting(1, certificate(91 * DAY)), Level.CRITICAL),
         (presenting(1, certificate(-DAY), port=8443), Level.WARNING),
-        (presenting(1, certificate(-DAY), order="drain", weight=0), Level.WARNING),
-        (presenting(1, certificate(-DAY), order="maint", in_plane=False), Level.WARNING),
+        (presenting(1, certificate(-DAY), override="drain", weight=0), Level.WARNING),
+        (presenting(1, certificate(-DAY), override="maint", in_plane=False), Level.WARNING),
     ],
     ids=["expired", "not valid yet", "check port only", "drained", "maintenance"],
 )
@@ -100,7 +100,7 @@ def test_invalid_certificate_served_to_clients_is_critical(shown: ServerSnapshot
 def test_local_certificate_is_only_a_warning() -> None:
     shown = node(web_certificate=certificate(-DAY, name="/etc/relevo/web.pem"))
     shown = replace(shown, balancer=replace(shown.balancer, certificates=(certificate(DAY, name="/etc/relevo/check.pem"),)))
-    assert [(problem.level, str(problem), problem.ask) for problem in problems(shown)] == [
+    assert [(problem.level, str(problem), problem.suggested_command) for problem in problems(shown)] == [
         (Level.WARNING, "certificate /etc/relevo/web.pem must be replaced: expired on 2027-01-14 08:00 UTC", "relevo reload"),
         (Level.WARNING, "certificate /etc/relevo/check.pem must be replaced: expires on 2027-01-16 08:00 UTC", "relevo reload"),
     ]

@@ -60,8 +60,8 @@ def test_long_range_has_mean_rates_and_the_slowest_check_up_to_the_last_sample()
 
 def test_roles_and_rates_of_both_nodes_are_recorded_over_a_failover():
     shared = VrrpSnapshot(instances=(instance(), instance(name="B", state="FAULT", master_address=PEER)))
-    states = node(**router(state="FAULT", master_address=PEER)), node(director=shared, balancer=hellos(rate=3.0))
-    history = history_of(node(), *states, node(**router(state="INIT")), node(director=VrrpSnapshot(), balancer=SILENT))
+    states = node(**router(state="FAULT", master_address=PEER)), node(vrrp=shared, balancer=hellos(rate=3.0))
+    history = history_of(node(), *states, node(**router(state="INIT")), node(vrrp=VrrpSnapshot(), balancer=SILENT))
     assert {(series.key.metric, series.key.peer): series.values for series in history.query([], 35, 40, 0.0).series} == {
         ("master", ""): [0, 0.5, None, 1], ("failed", ""): [1, 0, None, 0], ("connections", PEER): [None, 3, None, None],
         ("master", PEER): [1, 0.5, None, 0], ("failed", PEER): [0, 0, None, 1],

@@ -3,25 +3,25 @@
 import pytest
 
 from relevo.model.problem_kinds import Kind
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import SyncState
 from relevo.observe.cluster_nodes import cluster_nodes
 from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
     DirectorPeerSnapshot,
-    SilentDirectorSnapshot,
     TrafficRates,
+    UnreachableDirectorSnapshot,
     VrrpSnapshot,
     WorkerSnapshot,
 )
 from tests.unit.observe.test_health import BEHIND, MISSING, NOW, instance, node, router, server, service
 
 PEER = "192.0.2.2"
-IN_FAULT = Reason(Why.SUBJECT, ("VI_1", Reason(Why.OF, (Reason(Kind.INSTANCE_FAULT.value), "eth0 is down"))))
-SILENT = {"silent_directors": (SilentDirectorSnapshot(address=PEER, name="lb2", since_at=0),)}
-UNNAMED = SilentDirectorSnapshot(address=PEER, since_at=0)
-NO_VRRP = {"director": VrrpSnapshot()}
+IN_FAULT = Reason(ReasonKind.SUBJECT, ("VI_1", Reason(ReasonKind.OF, (Reason(Kind.INSTANCE_FAULT.value), "eth0 is down"))))
+SILENT = {"unreachable_directors": (UnreachableDirectorSnapshot(address=PEER, name="lb2", since_at=0),)}
+UNNAMED = UnreachableDirectorSnapshot(address=PEER, since_at=0)
+NO_VRRP = {"vrrp": VrrpSnapshot()}
 BACKUP_OF_PEER = router(state="BACKUP", master_address=PEER)
 
 
@@ -36,8 +36,8 @@ def with_route(*, announced):
 
 
 CASES = {
-    "healthy pair": (node(balancer=hellos(why=Reason(Why.OF, ("x", "y"))), **router()), "MASTER lb2:BACKUP"),
-    "peer in FAULT state": (node(balancer=hellos(why=IN_FAULT), **router()), "MASTER lb2:FAULT"),
+    "healthy pair": (node(balancer=hellos(structured_reason=Reason(ReasonKind.OF, ("x", "y"))), **router()), "MASTER lb2:BACKUP"),
+    "peer in FAULT state": (node(balancer=hellos(structured_reason=IN_FAULT), **router()), "MASTER lb2:FAULT"),
     "split brain": (node(balancer=hellos(masters=("VI_1",)), **router()), "MASTER lb2:MASTER"),
     "hello from before the takeover": (
         node(balancer=hellos(masters=("VI_1",)), **router(since_at=NOW + 1)),
@@ -54,9 +54,9 @@ CASES = {
     "BGP": (node(balancer=hellos(routes=1), bgp=with_route(announced=False), **NO_VRRP), "STANDBY lb2:ACTIVE"),
     "peer without routes": (node(balancer=hellos(), bgp=with_route(announced=True), **NO_VRRP), "ACTIVE lb2:STANDBY"),
     "sync peer": (node(balancer={"sync": SyncState(directors=(BEHIND,))}, **router(state="FAULT")), f"FAULT {PEER}:UNKNOWN"),
-    "unicast peer": (node(director=VrrpSnapshot(missing_peers=(MISSING,))), f"ACTIVE {PEER}:UNREACHABLE"),
+    "unicast peer": (node(vrrp=VrrpSnapshot(missing_peers=(MISSING,))), f"ACTIVE {PEER}:UNREACHABLE"),
     "starting": (node(balancer=SILENT, **router(state="INIT")), "UNKNOWN lb2:UNREACHABLE"),
-    "silent peer without a name": (node(balancer={"silent_directors": (UNNAMED,)}), f"MASTER {PEER}:UNREACHABLE"),
+    "silent peer without a name": (node(balancer={"unreachable_directors": (UNNAMED,)}), f"MASTER {PEER}:UNREACHABLE"),
     "single node": (node(service(server(1)), **NO_VRRP), "ACTIVE"),
     "unresponsive VRRP process": (
         node(workers=(WorkerSnapshot(role="director", pid=1, restarts=0, since_at=0, answered=False),), **NO_VRRP),
@@ -76,6 +76,6 @@ def test_nodes_have_their_instances_times_and_rates():
     own = {"rates": TrafficRates(connections=7, refused=1)}
     states = hellos(rate=3.0) | own, hellos(rate_known=False, masters=("C", "D")) | own, {}
     for state, expected in zip(states, ((7, ("C",), 3), (7, ("C", "D"), None), (None, ("C",), None)), strict=True):
-        local, peer = cluster_nodes(node(balancer=state, director=VrrpSnapshot(instances=instances)))
+        local, peer = cluster_nodes(node(balancer=state, vrrp=VrrpSnapshot(instances=instances)))
         assert (local.is_local, peer.is_local, local.masters, local.since_at) == (True, False, ("VI_1", "B"), NOW)
         assert (local.rate, peer.masters, peer.rate) == expected

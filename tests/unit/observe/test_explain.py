@@ -3,19 +3,19 @@
 import pytest
 from msgspec.structs import replace
 
-from relevo.model.reason import Reason, Why
-from relevo.model.service_table import Handshakes, ShieldState
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.service_table import FloodProtectionState, Handshakes
 from relevo.observe.explain import explain, format_duration, format_milliseconds
 from relevo.observe.snapshot import (
     BfdSnapshot,
     BgpRouteSnapshot,
     BgpSnapshot,
     DroppedSnapshot,
-    SilentDirectorSnapshot,
     TrackerSnapshot,
+    UnreachableDirectorSnapshot,
     VrrpSnapshot,
 )
-from tests.unit.observe.test_health import DOWN, NOW, OFFENDER, PEER, REFUSED, TLS, node, router, server, service
+from tests.unit.observe.test_health import DOWN, LIMITED_SOURCE, NOW, PEER, REFUSED, TLS, node, router, server, service
 
 
 def test_ipv6_endpoint_is_found_by_displayed_name():
@@ -25,8 +25,8 @@ def test_ipv6_endpoint_is_found_by_displayed_name():
 
 
 BY_HEARTBEATS = {"takeover_s": 0.44, "takeover_by": "heartbeats"}
-IN_FAULT = Reason(Why.PEER_NOT_READY, ("192.0.2.2",))
-SILENT = SilentDirectorSnapshot(address="192.0.2.2", name="lb2", since_at=NOW)
+IN_FAULT = Reason(ReasonKind.PEER_NOT_READY, ("192.0.2.2",))
+SILENT = UnreachableDirectorSnapshot(address="192.0.2.2", name="lb2", since_at=NOW)
 
 
 def text(name, *services, **changes):
@@ -61,7 +61,7 @@ def checked(**changes):
     return real(checks=(replace(REFUSED, last_at=NOW - 2, **changes),))
 
 
-BY_ANNA = {"ordered_by": "anna", "ordered_at": NOW - 720}
+BY_ANNA = {"overridden_by": "anna", "overridden_at": NOW - 720}
 FILTERED, SHOP = {"packets": {"drop_filtered": 3}}, service(server(1), sorry_server="10.0.0.9:80")
 SESSION = BfdSnapshot(name="B", neighbour="192.0.2.9", state="DOWN", reason="timeout", since_at=NOW - 4, detection_s=1)
 LB2 = replace(PEER, name="lb2", address="192.0.2.2", heard_at=NOW - 2)
@@ -77,9 +77,9 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
      "If it stops advertising, the backup with the highest priority takes over after 3.8 s."),
     (master(no_successor=IN_FAULT), master(),
      "No peer can take over now: peer 192.0.2.2 is in FAULT state, starting or stopping."),
-    (master({"silent_directors": (SILENT,), "directors": (PEER,)}), master(),
+    (master({"unreachable_directors": (SILENT,), "directors": (PEER,)}), master(),
      "It is unknown whether a backup would take over, because no hellos arrive from lb2."),
-    (master({"silent_directors": (SILENT,), "directors": (PEER, LB2)}), master(), ""),
+    (master({"unreachable_directors": (SILENT,), "directors": (PEER, LB2)}), master(), ""),
     (master(took_over_at=NOW - 70, took_over=IN_FAULT), master(),
      "It last took over 1 min 10 s ago: peer 192.0.2.2 is in FAULT state, starting or stopping."),
     (master(dropped=DroppedSnapshot("10.0.0.2", "version", NOW - 60)), master(),
@@ -87,7 +87,7 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
      "the two configurations with relevo pair."),
     (master(took_over_at=NOW - 70, dropped=DroppedSnapshot("10.0.0.2", "version", NOW - 61)), master(), ""),
     (master(priority=1), master(), "Its priority is lowered to 1 during a local failure, so that a healthy node takes over."),
-    (master(state="FAULT", why=Reason(Why.STOPPED)), master(),
+    (master(state="FAULT", structured_reason=Reason(ReasonKind.STOPPED)), master(),
      "FAULT for 1 min 0 s: stopped. It rejoins the election when the fault clears: stopped."),
     (master(state="BACKUP"), master(),
      "BACKUP for 1 min 0 s: started. No master has been detected yet; this node takes over after 3.6 s without an advert."),
@@ -114,9 +114,9 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (route(announced=True), [], "ANNOUNCED for 5.0 s. It has not been exported to any BGP neighbour yet."),
     (route(announced=True, neighbours=("a", "b")), route(announced=True), "10.9.0.0/24 is announced to a, b."),
     (virtual(server(2, weight=4), quorum=2), [], "UP for 30 s: total server weight 5, quorum 2."),
-    (virtual(server(2, unused=Reason(Why.OVERLOADED, ("8",))), live_weight=1), virtual(),
+    (virtual(server(2, unused=Reason(ReasonKind.OVERLOADED, ("8",))), live_weight=1), virtual(),
      "1 of 2 servers receive no new connections: 10.0.0.2:80 its connections (active + inactive) have reached uthreshold 8."),
-    (virtual(waits=True), virtual(), "It accepts no connections until the first health check results are available."),
+    (virtual(awaiting_checks=True), virtual(), "It accepts no connections until the first health check results are available."),
     (virtual(server(2, weight=0), up=False), virtual(),
      "DOWN for 30 s: total server weight 1, quorum 1. The remaining servers receive the traffic because there is no sorry "
      "server. 1 of 2 servers receive no new connections: 10.0.0.2:80 weight 0."),
@@ -125,10 +125,10 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (text("192.0.2.80:80", service(server(1, **DOWN))), [],
      "DOWN for 30 s: total server weight 0, quorum 1. No server is available to clients, and there is no sorry server. 1 of 1 "
      "servers receive no new connections: 10.0.0.1:80 TCP_CHECK: connection refused."),
-    (virtual(*[server(2, order="maint", **DOWN)] * 6), virtual(),
+    (virtual(*[server(2, override="maint", **DOWN)] * 6), virtual(),
      "6 of 7 servers receive no new connections: 10.0.0.2:80 maint; 10.0.0.2:80 maint; 10.0.0.2:80 maint; 10.0.0.2:80 maint; "
      "10.0.0.2:80 maint; …."),
-    (virtual(listening="in use", balancer={"plane_error": "gone"}), virtual(),
+    (virtual(listen_error="in use", balancer={"plane_error": "gone"}), virtual(),
      "It is not listening: in use. The data plane has failed: gone."),
     (virtual(balancer=FILTERED), virtual(),
      "The host firewall has dropped new connections at an unknown time (packets dropped: 3)."),
@@ -137,11 +137,11 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
      "ago); see nft list ruleset."),
     (virtual(balancer=FILTERED | {"filtered_at": NOW - 60}), virtual(),
      "The host firewall has dropped no new connections for 1 min 0 s (packets dropped earlier: 3)."),
-    (virtual(shield=ShieldState(up=True, above=1000, since_at=NOW - 60, strangers_per_s=9)), virtual(),
+    (virtual(flood_protection=FloodProtectionState(up=True, above=1000, since_at=NOW - 60, unverified_syns_per_s=9)), virtual(),
      "The SYN challenge has been active for 1 min 0 s; unverified clients are sending 9 SYNs per second."),
-    (virtual(shield=ShieldState(up=False, above=1000, strangers_per_s=9)), virtual(),
+    (virtual(flood_protection=FloodProtectionState(up=False, above=1000, unverified_syns_per_s=9)), virtual(),
      "The SYN challenge activates above 1000 SYNs per second from unverified clients; the current rate is 9."),
-    (virtual(shield=ShieldState(up=False, above=None, offenders=(OFFENDER,))), virtual(),
+    (virtual(flood_protection=FloodProtectionState(up=False, above=None, limited_sources=(LIMITED_SOURCE,))), virtual(),
      "New connections from sources that exceed their limits are rejected; top sources: 198.51.100.7."),
     (text("TCP 192.0.2.80:80", SHOP, **router(state="BACKUP")), virtual(),
      "This node receives no client traffic because VI_1 is in BACKUP state."),
@@ -152,26 +152,27 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (text("10.9.0.1", balancer={"other_services": ("TCP 10.9.0.1:80",)}), [],
      "It is not in the configuration, so its servers are not health-checked; list them with relevo ipvsadm -L -n. It was added "
      "with relevo ipvsadm and is lost when the daemon or the balancer process restarts."),
-    (text("B", director=VrrpSnapshot(sessions=(SESSION,))), [], "DOWN for 4.0 s: timeout."),
+    (text("B", vrrp=VrrpSnapshot(sessions=(SESSION,))), [], "DOWN for 4.0 s: timeout."),
     (text("lb2", balancer={"directors": (PEER, LB2)}), [], "Health reported 2.0 s ago: -."),
     (text("lb2", balancer={"directors": (PEER, replace(LB2, level="warning", worst="no room"))}), [],
      "Health reported 2.0 s ago: warning: no room."),
-    (text("lb2", balancer={"directors": (PEER, LB2), "silent_directors": (SILENT,)}), [], "SILENT for 0.0 s."),
+    (text("lb2", balancer={"directors": (PEER, LB2), "unreachable_directors": (SILENT,)}), [], "SILENT for 0.0 s."),
     (real(weight=2, declared_weight=3, active=11, half_open=4, inactive=5), [],
      "UP for 1.0 s. Its weight in the data plane is 2 (configured: 3). Active connections: 7. Half-open connections: 4."),
     (real(up=False, in_plane=False, source="dns", sorry=True), [],
      "DOWN for 1.0 s. It was discovered through dns. It is the sorry server, which receives traffic while the virtual server "
      "has no quorum. It is not in the data plane and receives no connections."),
-    (real(kept=True, grows=True, handshakes=Handshakes(6)), real(),
+    (real(fail_open=True, grows=True, handshakes=Handshakes(6)), real(),
      "Its checks fail, but it stays in service because too many other servers are down (max_unavailable). It recovered "
      "recently, and its weight is ramping up (slow_start)."),
-    (real(in_plane=False, unused=Reason(Why.NOT_IN_PLANE)), real(),
+    (real(in_plane=False, unused=Reason(ReasonKind.NOT_IN_PLANE)), real(),
      "It receives no new connections: it is not installed in the data plane."),
-    (real(order="drain", order_reason="disk swap", unused=Reason(Why.NOT_IN_PLANE), **BY_ANNA), real(),
+    (real(override="drain", override_reason="disk swap", unused=Reason(ReasonKind.NOT_IN_PLANE), **BY_ANNA), real(),
      "It was drained by anna, 12 min 0 s ago: disk swap. This overrides its health checks until you run relevo server … ready."),
-    (real(order="maint", **BY_ANNA), real(order="drain", **BY_ANNA), "It was taken out of service by anna, 12 min 0 s ago."),
-    (real(order="weight 7", **BY_ANNA), real(order="drain", **BY_ANNA), "It was set to weight 7 by anna, 12 min 0 s ago."),
-    (real(order="drain"), real(), "It is set to drain by relevo server, which overrides its health checks."),
+    (real(override="maint", **BY_ANNA), real(override="drain", **BY_ANNA),
+     "It was taken out of service by anna, 12 min 0 s ago."),
+    (real(override="weight 7", **BY_ANNA), real(override="drain", **BY_ANNA), "It was set to weight 7 by anna, 12 min 0 s ago."),
+    (real(override="drain"), real(), "It is set to drain by relevo server, which overrides its health checks."),
     (real(handshakes=Handshakes(6, 2, 0, 1), failed_checks=8, downtime_s=9.5), real(),
      "TCP handshakes: 6 succeeded, 2 failed, 0 refused. Failed checks: 8. State changes: 0. Total downtime: 9.5 s."),
     (real(handshakes=Handshakes(6, 0, 3), state_changes=2), real(),
@@ -179,7 +180,7 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (checked(up=True, failures=1, duration_s=0.25), real(),
      "Its last health check took 250 ms. TCP_CHECK x failed 2.0 s ago: connection refused. Consecutive failures: 1."),
     (checked(up=True, last_result="ok"), real(), "TCP_CHECK x succeeded 2.0 s ago: ok."),
-    (checked(why=Reason(Why.CHECK_NOT_RUN, ("no port",))), real(),
+    (checked(structured_reason=Reason(ReasonKind.CHECK_NOT_RUN, ("no port",))), real(),
      "TCP_CHECK x was not run: no port. Its previous status still applies."),
     (checked(), real(), "TCP_CHECK x failed 2.0 s ago: connection refused. Consecutive failures: 0."),
     (real(checks=(TLS, TLS)), real(checks=(replace(TLS, certificate=None),)),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from relevo.model.reason import Reason, Why, text_reason
+from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.node.vrrp.effects import HostProbed, PeerChanged
 from relevo.node.vrrp.inputs import HelloReceived
 from relevo.node.vrrp.peer_table import PeerTable
@@ -10,13 +10,17 @@ from relevo.observe.failover_cause import Takeovers, cause_of
 from relevo.wire.hello import Hello, StepDownReport
 
 MASTER, VRID, NOW = "192.0.2.1", 51, 100.0
-TIMED_OUT = Reason(Why.MASTER_TIMED_OUT, (MASTER, "3.6 s", Reason(Why.TIMEOUT_CAUSE_UNKNOWN)))
-STEPPED_DOWN = Reason(Why.MASTER_STEPPED_DOWN, (MASTER, Reason(Why.STEP_DOWN_CAUSE_UNKNOWN)))
-BY_ANNA, STOPPED, DIED = Reason(Why.HANDED_OVER_BY, ("anna",)), Reason(Why.STOPPED_BY, ("ben",)), Reason(Why.DAEMON_DIED)
+TIMED_OUT = Reason(ReasonKind.MASTER_TIMED_OUT, (MASTER, "3.6 s", Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
+STEPPED_DOWN = Reason(ReasonKind.MASTER_STEPPED_DOWN, (MASTER, Reason(ReasonKind.STEP_DOWN_CAUSE_UNKNOWN)))
+BY_ANNA, STOPPED, DIED = (
+    Reason(ReasonKind.HANDED_OVER_BY, ("anna",)),
+    Reason(ReasonKind.STOPPED_BY, ("ben",)),
+    Reason(ReasonKind.DAEMON_DIED),
+)
 
 
-def hello(why=None, ago_s=0.0, *, routers=(VRID,), started_at=1.0, **fields):
-    return Hello("lb1", started_at, 1, departures=(StepDownReport(bytes(routers), why, ago_s),) if why else (), **fields)
+def hello(reason=None, ago_s=0.0, *, routers=(VRID,), started_at=1.0, **fields):
+    return Hello("lb1", started_at, 1, departures=(StepDownReport(bytes(routers), reason, ago_s),) if reason else (), **fields)
 
 
 class Observer:
@@ -47,28 +51,43 @@ def cause(reason, before=(), after=(), director=MASTER):
 
 LAST = (NOW - 3.5, hello(masters=("VI_1",)))
 SCENARIOS = {
-    "keepalived stops": (STEPPED_DOWN, [], [], Why.STEP_DOWN_CAUSE_UNKNOWN),
-    "planned failover by an older release": (STEPPED_DOWN, [(99.9, hello())], [(100.9, hello())], Why.STEP_DOWN_CAUSE_UNKNOWN),
-    "reported before the takeover": (STEPPED_DOWN, [(99.4, hello(BY_ANNA))], [], Why.HANDED_OVER_BY),
-    "reported just after the takeover": (STEPPED_DOWN, [LAST], [(100.1, hello(BY_ANNA, 0.2))], Why.HANDED_OVER_BY),
-    "reported for another instance": (STEPPED_DOWN, [(99.4, hello(BY_ANNA, routers=(52,)))], [], Why.STEP_DOWN_CAUSE_UNKNOWN),
-    "stopped": (STEPPED_DOWN, [(99.4, hello(ending=STOPPED))], [], Why.STOPPED_BY),
-    "stopped 5 s later": (STEPPED_DOWN, [LAST], [(105, hello(ending=STOPPED))], Why.STOPPED_BY),
-    "reported a second later": (STEPPED_DOWN, [LAST], [(102, hello(BY_ANNA, 1))], Why.HANDED_OVER_BY),
-    "another step-down": (STEPPED_DOWN, [LAST], [(102, hello(BY_ANNA, 0.5))], Why.STEP_DOWN_CAUSE_UNKNOWN),
-    "stopped even later": (STEPPED_DOWN, [LAST], [(105.5, hello(ending=STOPPED))], Why.STEP_DOWN_CAUSE_UNKNOWN),
-    "master never returns": (TIMED_OUT, [LAST], [], Why.TIMEOUT_CAUSE_UNKNOWN),
-    "adverts are filtered": (TIMED_OUT, [(99.5, hello())], [], Why.DAEMON_UP),
-    "hello soon after the takeover": (TIMED_OUT, [(98.0, hello())], [(100.2, hello())], Why.DAEMON_UP),
-    "returns after a partition": (TIMED_OUT, [LAST], [(160, hello()), (161, hello())], Why.WAS_PARTITIONED),
-    "returns after a fault": (TIMED_OUT, [LAST], [(160, hello(Reason(Why.FAULTED, ("eth0",)), 63.0))], Why.FAULTED),
-    "fault during the partition": (TIMED_OUT, [LAST], [(160, hello(Reason(Why.FAULTED, ("eth0",)), 9.0))], Why.WAS_PARTITIONED),
-    "returns after a crash": (TIMED_OUT, [LAST], [(160, hello(DIED, 1e4, started_at=2.0))], Why.DAEMON_DIED),
+    "keepalived stops": (STEPPED_DOWN, [], [], ReasonKind.STEP_DOWN_CAUSE_UNKNOWN),
+    "planned failover by an older release": (
+        STEPPED_DOWN,
+        [(99.9, hello())],
+        [(100.9, hello())],
+        ReasonKind.STEP_DOWN_CAUSE_UNKNOWN,
+    ),
+    "reported before the takeover": (STEPPED_DOWN, [(99.4, hello(BY_ANNA))], [], ReasonKind.HANDED_OVER_BY),
+    "reported just after the takeover": (STEPPED_DOWN, [LAST], [(100.1, hello(BY_ANNA, 0.2))], ReasonKind.HANDED_OVER_BY),
+    "reported for another instance": (
+        STEPPED_DOWN,
+        [(99.4, hello(BY_ANNA, routers=(52,)))],
+        [],
+        ReasonKind.STEP_DOWN_CAUSE_UNKNOWN,
+    ),
+    "stopped": (STEPPED_DOWN, [(99.4, hello(ending=STOPPED))], [], ReasonKind.STOPPED_BY),
+    "stopped 5 s later": (STEPPED_DOWN, [LAST], [(105, hello(ending=STOPPED))], ReasonKind.STOPPED_BY),
+    "reported a second later": (STEPPED_DOWN, [LAST], [(102, hello(BY_ANNA, 1))], ReasonKind.HANDED_OVER_BY),
+    "another step-down": (STEPPED_DOWN, [LAST], [(102, hello(BY_ANNA, 0.5))], ReasonKind.STEP_DOWN_CAUSE_UNKNOWN),
+    "stopped even later": (STEPPED_DOWN, [LAST], [(105.5, hello(ending=STOPPED))], ReasonKind.STEP_DOWN_CAUSE_UNKNOWN),
+    "master never returns": (TIMED_OUT, [LAST], [], ReasonKind.TIMEOUT_CAUSE_UNKNOWN),
+    "adverts are filtered": (TIMED_OUT, [(99.5, hello())], [], ReasonKind.DAEMON_UP),
+    "hello soon after the takeover": (TIMED_OUT, [(98.0, hello())], [(100.2, hello())], ReasonKind.DAEMON_UP),
+    "returns after a partition": (TIMED_OUT, [LAST], [(160, hello()), (161, hello())], ReasonKind.WAS_PARTITIONED),
+    "returns after a fault": (TIMED_OUT, [LAST], [(160, hello(Reason(ReasonKind.FAULTED, ("eth0",)), 63.0))], ReasonKind.FAULTED),
+    "fault during the partition": (
+        TIMED_OUT,
+        [LAST],
+        [(160, hello(Reason(ReasonKind.FAULTED, ("eth0",)), 9.0))],
+        ReasonKind.WAS_PARTITIONED,
+    ),
+    "returns after a crash": (TIMED_OUT, [LAST], [(160, hello(DIED, 1e4, started_at=2.0))], ReasonKind.DAEMON_DIED),
     "restarts without reporting a cause": (
         TIMED_OUT,
         [LAST],
         [(160, hello(started_at=2.0)), (161, hello(started_at=2.0))],
-        Why.TIMEOUT_CAUSE_UNKNOWN,
+        ReasonKind.TIMEOUT_CAUSE_UNKNOWN,
     ),
 }
 
@@ -80,9 +99,9 @@ def test_hellos_refine_failover_cause(reason, before, after, kind):
 
 def test_hello_from_other_address_applies_only_if_sender_was_master():
     left = (99.4, hello(BY_ANNA))
-    assert cause(STEPPED_DOWN, [LAST, left], director="10.0.0.1") == Why.HANDED_OVER_BY
-    assert cause(STEPPED_DOWN, [left], director="10.0.0.1") == Why.STEP_DOWN_CAUSE_UNKNOWN
-    assert cause(TIMED_OUT, [(50.0, LAST[1]), (99.5, hello())], director="10.0.0.1") == Why.TIMEOUT_CAUSE_UNKNOWN
+    assert cause(STEPPED_DOWN, [LAST, left], director="10.0.0.1") == ReasonKind.HANDED_OVER_BY
+    assert cause(STEPPED_DOWN, [left], director="10.0.0.1") == ReasonKind.STEP_DOWN_CAUSE_UNKNOWN
+    assert cause(TIMED_OUT, [(50.0, LAST[1]), (99.5, hello())], director="10.0.0.1") == ReasonKind.TIMEOUT_CAUSE_UNKNOWN
 
 
 def test_network_evidence_applies_only_if_recent_and_more_specific():
@@ -93,11 +112,11 @@ def test_network_evidence_applies_only_if_recent_and_more_specific():
     def amended_by(master, kind, at):
         return [name for amended in takeovers.add_evidence(master, kind, at) for name, *_ in amended.takeovers]
 
-    assert amended_by("192.0.2.9", Why.HOST_UP, 101) == []
-    assert amended_by(MASTER, Why.HOST_UP, 101) == ["VI_1"]
-    assert amended_by(MASTER, Why.HOST_DOWN, 102) == amended_by(MASTER, Why.HOST_UP, 102) == []
-    assert amended_by(MASTER, Why.DAEMON_DOWN, 130.5) == []
-    assert amended_by(MASTER, Why.DAEMON_DOWN, 130) == ["VI_1", "VI_2"]
+    assert amended_by("192.0.2.9", ReasonKind.HOST_UP, 101) == []
+    assert amended_by(MASTER, ReasonKind.HOST_UP, 101) == ["VI_1"]
+    assert amended_by(MASTER, ReasonKind.HOST_DOWN, 102) == amended_by(MASTER, ReasonKind.HOST_UP, 102) == []
+    assert amended_by(MASTER, ReasonKind.DAEMON_DOWN, 130.5) == []
+    assert amended_by(MASTER, ReasonKind.DAEMON_DOWN, 130) == ["VI_1", "VI_2"]
 
 
 def test_reason_from_peer_is_escaped():
@@ -121,9 +140,11 @@ def test_peer_events_carry_the_reason_from_its_last_hello():
 
 
 def test_probes_and_icmp_errors_explain_a_timeout():
-    errors = [PeerChanged(MASTER, "", False, Reason(kind)) for kind in (Why.HOST_UNREACHABLE, Why.NO_VRRP_DAEMON)]
+    errors = [PeerChanged(MASTER, "", False, Reason(kind)) for kind in (ReasonKind.HOST_UNREACHABLE, ReasonKind.NO_VRRP_DAEMON)]
     events = *errors, HostProbed(MASTER, False), HostProbed(MASTER, True)
-    for event, kind in zip(events, (Why.HOST_DOWN, Why.DAEMON_DOWN, Why.HOST_DOWN, Why.HOST_UP), strict=True):
+    for event, kind in zip(
+        events, (ReasonKind.HOST_DOWN, ReasonKind.DAEMON_DOWN, ReasonKind.HOST_DOWN, ReasonKind.HOST_UP), strict=True
+    ):
         takeovers = Observer().takeovers
         takeovers.begin("other", VRID, Reason(TIMED_OUT.kind, ("192.0.2.9", *TIMED_OUT.values[1:])), NOW)
         takeovers.begin("VI_1", VRID, TIMED_OUT, NOW)

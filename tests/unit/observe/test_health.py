@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from relevo.cli.explain import explain
 from relevo.cli.status_summary import age, health_lines
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.certificate import Certificate
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Reason, Why, text_reason
-from relevo.model.service_table import Offender, ShieldState, SyncPeer, SyncRole, SyncState
+from relevo.model.reason import Reason, ReasonKind, text_reason
+from relevo.model.service_table import FloodProtectionState, LimitedSource, SyncPeer, SyncRole, SyncState
 from relevo.observe.health import health_of
 from relevo.observe.snapshot import (
     BalancerSnapshot,
@@ -28,23 +28,23 @@ from relevo.observe.snapshot import (
     MissingPeerSnapshot,
     ServerSnapshot,
     ServiceSnapshot,
-    SilentDirectorSnapshot,
     Snapshot,
     SourceSnapshot,
     TrackerSnapshot,
+    UnreachableDirectorSnapshot,
     VrrpSnapshot,
     WorkerSnapshot,
 )
 from relevo.observe.snapshot_filter import select
 
 NOW = 1_800_000_000.0
-OFFENDER = Offender(source="198.51.100.7", refused=9)
+LIMITED_SOURCE = LimitedSource(source="198.51.100.7", refused=9)
 REFUSED = CheckSnapshot(kind="TCP_CHECK", target="x", up=False, state="DOWN", last_result="connection refused", last_at=NOW)
 AWAITED = CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="unproven-up", awaited=True)
 EXPIRED = Certificate(name="shop.example.com", fingerprint_sha256="ab", begins_at=NOW - 9e6, ends_at=NOW - 1)
 TLS = CheckSnapshot(kind="SSL_GET", target="10.0.0.1:80", up=True, state="UP", certificate=EXPIRED)
 
-MISSING = MissingPeerSnapshot(address="192.0.2.2", reason="", why=text_reason("no VRRP there"), since_at=NOW - 9)
+MISSING = MissingPeerSnapshot(address="192.0.2.2", reason="", structured_reason=text_reason("no VRRP there"), since_at=NOW - 9)
 BEHIND = SyncPeer(address="192.0.2.2", state="syncing", heard_at=NOW, missing_here=3, missing_there=0)
 
 
@@ -81,14 +81,14 @@ def node(*services: ServiceSnapshot, balancer: dict[str, Any] | None = None, **c
     defaults = Snapshot(
         version="1", router_id="node-1", pid=1, file="/etc/keepalived/keepalived.conf", started_at=NOW - 100, taken_at=NOW,
         reloaded_at=NOW - 100, workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW - 100),),
-        director=VrrpSnapshot(instances=(instance(),)),
+        vrrp=VrrpSnapshot(instances=(instance(),)),
         balancer=BalancerSnapshot(plane="ebpf", services=services, **(balancer or {})),
     )  # fmt: skip
     return replace(defaults, **changes)
 
 
 def router(**changes: Any) -> dict[str, Any]:
-    return {"director": VrrpSnapshot(instances=(instance(**changes),))}
+    return {"vrrp": VrrpSnapshot(instances=(instance(**changes),))}
 
 
 PEER = DirectorPeerSnapshot(name="node-1", services="a", table="a", heard_at=NOW)
@@ -96,10 +96,10 @@ STUCK = MailSnapshot(waiting=3, last_error="connection refused")
 
 HEALTHY = {
     "healthy": node(service(server(1), server(2))),
-    "nothing is configured": node(director=VrrpSnapshot()),
+    "nothing is configured": node(vrrp=VrrpSnapshot()),
     "a backup": node(service(server(1)), **router(state="BACKUP", master_address="192.0.2.2")),
-    "a server is drained": node(service(server(1), server(2, order="drain", weight=0))),
-    "a server fails during maintenance": node(service(server(1), server(2, order="maint", **DOWN))),
+    "a server is drained": node(service(server(1), server(2, override="drain", weight=0))),
+    "a server fails during maintenance": node(service(server(1), server(2, override="maint", **DOWN))),
     "a discovered server has not been checked yet": node(service(server(1, source="dns", checks=(AWAITED,)))),
     "a reversed tracker is down": node(
         **router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=5, reverse=True, value=0),))
@@ -109,13 +109,15 @@ HEALTHY = {
 }
 FURTHER_HEALTHY = {
     "a backup drops adverts": node(**router(state="BACKUP", dropped=DroppedSnapshot("192.0.2.2", "version", NOW))),
-    "an instance was stopped": node(**router(state="INIT", why=Reason(Why.STOPPED))),
-    "a new backup knows its master": node(**router(state="BACKUP", why=Reason(Why.STARTED), master_address="192.0.2.2")),
-    "only a service is configured": node(service(server(1)), workers=(), director=VrrpSnapshot()),
+    "an instance was stopped": node(**router(state="INIT", structured_reason=Reason(ReasonKind.STOPPED))),
+    "a new backup knows its master": node(
+        **router(state="BACKUP", structured_reason=Reason(ReasonKind.STARTED), master_address="192.0.2.2")
+    ),
+    "only a service is configured": node(service(server(1)), workers=(), vrrp=VrrpSnapshot()),
     "only an instance is configured": node(workers=(), mail=MailSnapshot(last_error="connection refused")),
     "the other IP version is denied": node(service(server(1)), balancer={"everybody_denied": ("IPv6",)}),
-    "the SYN challenge is always on": node(service(server(1), shield=ShieldState(up=True, above=0))),
-    "the SYN challenge is idle": node(service(server(1), shield=ShieldState(up=False, above=9))),
+    "the SYN challenge is always on": node(service(server(1), flood_protection=FloodProtectionState(up=True, above=0))),
+    "the SYN challenge is idle": node(service(server(1), flood_protection=FloodProtectionState(up=False, above=9))),
     "a master sends connections": node(balancer={"sync": SyncState(roles=(SyncRole.MASTER,), in_sync=False)}),
     "the takeover is recent": node(balancer={"directors": (PEER, replace(PEER, masters=("VI_1",)))}, **router(since_at=NOW - 4)),
 }
@@ -128,8 +130,8 @@ def test_expected_state_is_healthy(what: str) -> None:
 
 
 ROUTE = BgpRouteSnapshot(prefix="10.9.0.0/24", announced=False, reason="flapping", detail="it is flapping", since_at=NOW - 8)
-PASSED, WHY = replace(REFUSED, up=True, kind="SSL_GET"), Reason(Why.STOPPED)
-RAISED = Condition.of(Level.WARNING, Kind.STATE_NOT_SAVED, "state folder", "gone", since_at=NOW - 3)
+PASSED, REASON = replace(REFUSED, up=True, kind="SSL_GET"), Reason(ReasonKind.STOPPED)
+RAISED = Problem.of(Level.WARNING, Kind.STATE_NOT_SAVED, "state folder", "gone", since_at=NOW - 3)
 LINK = TrackerSnapshot(kind="interface", name="eth1", weight=0, value=0)
 PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command of its only problem
     "a process is unresponsive": (
@@ -154,17 +156,19 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
     "the sorry server is in use": (node(service(server(1, **DOWN), server(9, sorry=True), up=False, uses_sorry_server=True)),
      "critical service_on_sorry_server | TCP 192.0.2.80:80 is using its sorry server: 1 of 1 servers down: 10.0.0.1:80 "
      "TCP_CHECK: connection refused, for 30 s | relevo explain 192.0.2.80:80"),
-    "the last server is in maintenance": (node(service(server(1, order="maint"), up=False)),
+    "the last server is in maintenance": (node(service(server(1, override="maint"), up=False)),
      "critical service_down | TCP 192.0.2.80:80 is down: 1 set to drain or maint, for 30 s | relevo explain 192.0.2.80:80"),
     "half of the servers are down": (node(service(server(1), server(2, **DOWN))),
      "warning servers_down | TCP 192.0.2.80:80 is degraded: 1 of 2 servers down: 10.0.0.2:80 TCP_CHECK: connection refused, "
      "for 2.0 s | relevo explain 192.0.2.80:80"),
     "the SYN challenge is active": (
-     node(service(server(1), shield=ShieldState(up=True, above=1000, since_at=NOW - 60, strangers_per_s=250_000))),
+     node(service(server(1),
+                  flood_protection=FloodProtectionState(up=True, above=1000, since_at=NOW - 60, unverified_syns_per_s=250_000))),
      "warning under_attack | TCP 192.0.2.80:80 is under a SYN flood; the SYN challenge is active: 250000 SYNs per second from "
      "unverified clients, for 1 min 0 s | relevo explain 192.0.2.80:80"),
     "sources are above their limits": (
-     node(service(server(1)), service(server(1), shield=ShieldState(up=False, above=None, offenders=(OFFENDER,)))),
+     node(service(server(1)), service(server(1),
+                  flood_protection=FloodProtectionState(up=False, above=None, limited_sources=(LIMITED_SOURCE,)))),
      "warning sources_limited | TCP 192.0.2.80:80 is rejecting clients that exceed their connection limits: 198.51.100.7 (9 "
      "rejected) | relevo explain 192.0.2.80:80"),
     "emails are stuck": (node(mail=STUCK),
@@ -181,10 +185,11 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
     "the routing daemon is unreachable": (node(bgp=BgpSnapshot(daemon="BIRD", error="connection refused")),
      "critical routes_fail | BIRD is not accepting route updates: connection refused"),
     "the backup is unreachable": (
-     node(balancer={"silent_directors": (SilentDirectorSnapshot(address="192.0.2.2", name="node-2", since_at=NOW - 9),)}),
+     node(balancer={"unreachable_directors": (
+         UnreachableDirectorSnapshot(address="192.0.2.2", name="node-2", since_at=NOW - 9),)}),
      "warning director_silent | director node-2 is unreachable and may not take over if this node fails, for 9.0 s | relevo "
      "cluster status"),
-    "the backup receives no adverts": (node(director=VrrpSnapshot(instances=(instance(),), missing_peers=(MISSING,))),
+    "the backup receives no adverts": (node(vrrp=VrrpSnapshot(instances=(instance(),), missing_peers=(MISSING,))),
      "warning backup_unreachable | director 192.0.2.2 is not receiving adverts and may not take over if this node fails: no "
      "VRRP there, for 9.0 s"),
     "connections of the master are missing": (
@@ -195,7 +200,7 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
      node(balancer={"directors": (PEER, replace(PEER, name="node-2", masters=("VI_1",)))}),
      "critical two_masters | VI_1 may have two masters (split brain): node-2 is also master, and adverts are not getting "
      "through | relevo explain VI_1"),
-    "the file is empty": (node(workers=(), director=VrrpSnapshot()),
+    "the file is empty": (node(workers=(), vrrp=VrrpSnapshot()),
      "warning nothing_configured | /etc/keepalived/keepalived.conf defines no VRRP instance, virtual server or BGP route; this "
      "node is idle | relevo check /etc/keepalived/keepalived.conf"),
     "a server certificate has expired": (node(service(server(1, checks=(TLS,)))),
@@ -216,12 +221,13 @@ FURTHER_PROBLEMS = {  # the alert rules are not tested with these, because some 
     "a route is flapping": (node(bgp=BgpSnapshot(routes=(ROUTE,))),
      "warning route_unheard | 10.9.0.0/24 is not announced to any BGP neighbour: it is flapping, for 8.0 s | relevo explain "
      "10.9.0.0/24"),
-    "an instance waits for a tracker": (node(**router(state="INIT", why=Reason(Why.AWAITS_TRACKER, ("chk",)))),
+    "an instance waits for a tracker": (
+        node(**router(state="INIT", structured_reason=Reason(ReasonKind.AWAITS_TRACKER, ("chk",)))),
      "warning starting | VI_1 is starting; its health is not known yet: waiting for the first result of chk, for 1 min 0 s | "
      "relevo explain VI_1"),
-    "a backup knows no master yet": (node(**router(state="BACKUP", why=Reason(Why.STARTED))),
+    "a backup knows no master yet": (node(**router(state="BACKUP", structured_reason=Reason(ReasonKind.STARTED))),
      "warning starting | VI_1 is starting; its health is not known yet: no master detected, for 1 min 0 s | relevo explain VI_1"),
-    "a service waits for checks": (node(service(server(1, up=False), waits=True)),
+    "a service waits for checks": (node(service(server(1, up=False), awaiting_checks=True)),
      "warning starting | TCP 192.0.2.80:80 is starting; its health is not known yet: waiting for the first health check "
      "results, for 30 s | relevo explain 192.0.2.80:80"),
     "no server has been checked": (node(service(server(1, up=False), server(2, up=False))),
@@ -231,21 +237,23 @@ FURTHER_PROBLEMS = {  # the alert rules are not tested with these, because some 
     "the weight is below the quorum": (node(service(server(1), up=False)),
      "critical service_down | TCP 192.0.2.80:80 is down: the total server weight is below the quorum, for 30 s | relevo "
      "explain 192.0.2.80:80"),
-    "servers fail in different ways": (node(service(server(1, **DOWN), server(2, up=False), server(3, order="drain"), server(4))),
+    "servers fail in different ways": (
+        node(service(server(1, **DOWN), server(2, up=False), server(3, override="drain"), server(4))),
      "warning servers_down | TCP 192.0.2.80:80 is degraded: 2 of 4 servers down and 1 set to drain or maint: 10.0.0.1:80 "
      "TCP_CHECK: connection refused; 10.0.0.2:80, for 1.0 s | relevo explain 192.0.2.80:80"),
-    "all servers fail alike": (node(service(server(1, **DOWN), server(2, **DOWN), listening="no server")),
+    "all servers fail alike": (node(service(server(1, **DOWN), server(2, **DOWN), listen_error="no server")),
      "critical service_down | TCP 192.0.2.80:80 is down: 2 of 2 servers down: TCP_CHECK: connection refused, for 30 s | relevo "
      "explain 192.0.2.80:80"),
-    "the port is taken": (node(service(server(1), server(2, **DOWN), listening="in use")),
+    "the port is taken": (node(service(server(1), server(2, **DOWN), listen_error="in use")),
      "critical service_down | TCP 192.0.2.80:80 is down: in use | relevo explain 192.0.2.80:80"),
-    "a check has a structured result": (node(service(server(1, up=False, checks=(AWAITED, PASSED, replace(REFUSED, why=WHY))))),
+    "a check has a structured result": (
+        node(service(server(1, up=False, checks=(AWAITED, PASSED, replace(REFUSED, structured_reason=REASON))))),
      "critical service_down | TCP 192.0.2.80:80 is down: 1 of 1 servers down: 10.0.0.1:80 TCP_CHECK: stopped, for 30 s | "
      "relevo explain 192.0.2.80:80"),
     "a certificate is not valid yet": (node(web_certificate=replace(EXPIRED, begins_at=NOW + 60, ends_at=NOW + 9e6)),
      "warning certificate_ends | certificate shop.example.com must be replaced: not valid before 2027-01-15 08:01 UTC | "
      "relevo reload"),
-    "a raised problem adds its reason": (node(conditions=(RAISED,), state_error="full"),
+    "a raised problem adds its reason": (node(raised_problems=(RAISED,), state_error="full"),
      "warning state_not_kept | state directory cannot be written; overrides and queued alerts would be lost on restart: "
      "full; gone, for 3.0 s"),
     "a fault with a failed tracker": (node(**router(state="FAULT", reason="no link", trackers=(LINK,))),
@@ -259,7 +267,7 @@ FURTHER_PROBLEMS = {  # the alert rules are not tested with these, because some 
 # The remaining kinds cannot be derived from the snapshot; components raise them.
 PROBLEMS |= {
     f"raised: {kind}": (
-        node(conditions=(Condition.of(Level.WARNING, kind, "it", "no room"),)),
+        node(raised_problems=(Problem.of(Level.WARNING, kind, "it", "no room"),)),
         f"warning {kind} | it {kind.sentence}: no room",
     )
     for kind in Kind
@@ -272,15 +280,18 @@ def test_problem_has_kind_level_and_reason(what: str) -> None:
     snapshot, expected = (PROBLEMS | FURTHER_PROBLEMS)[what]
     result = health_of(snapshot)
     (problem,) = result.problems
-    assert " | ".join(filter(None, (f"{problem.level} {problem.kind}", f"{problem}{age(problem, NOW)}", problem.ask))) == expected
+    assert (
+        " | ".join(filter(None, (f"{problem.level} {problem.kind}", f"{problem}{age(problem, NOW)}", problem.suggested_command)))
+        == expected
+    )
     assert result.level is problem.level
 
 
 @pytest.mark.parametrize("snapshot", [snapshot for snapshot, _ in (PROBLEMS | FURTHER_PROBLEMS).values()])
 def test_suggested_explain_command_is_valid(snapshot: Snapshot) -> None:
     for problem in health_of(snapshot).problems:
-        if problem.ask.startswith("relevo explain"):
-            subject = explain.make_context("explain", shlex.split(problem.ask)[2:]).params["subject"]
+        if problem.suggested_command.startswith("relevo explain"):
+            subject = explain.make_context("explain", shlex.split(problem.suggested_command)[2:]).params["subject"]
             assert select(snapshot, subject) is not None
 
 
@@ -288,7 +299,7 @@ def test_problems_are_sorted_by_severity_then_newest() -> None:
     down = [service(server(1, **DOWN), port=port, since_at=NOW - port) for port in (80, 81)]
     result = health_of(node(*down, mail=STUCK))
     assert [problem.subject for problem in result.problems] == ["TCP 192.0.2.80:80", "TCP 192.0.2.80:81", "mails"]
-    named = node(service(server(1), up=False, listening="in use", display_name="shop"), mail=STUCK)
+    named = node(service(server(1), up=False, listen_error="in use", display_name="shop"), mail=STUCK)
     texts = [str(health_of(named, with_names=each).problems[0]) for each in (False, True)]
     assert texts == ["TCP 192.0.2.80:80 is down: in use", "shop (TCP 192.0.2.80:80) is down: in use"]
     assert health_lines(health_of(named), NOW, 2)[0] == "2 problems: 1 critical, 1 warning"

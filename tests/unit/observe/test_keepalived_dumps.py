@@ -63,7 +63,7 @@ def snapshot(state: str, script: int = 1) -> Snapshot:
         **COUNTED,
     )
     group = GroupSnapshot(name="G", state=state, members=("VI_1",))
-    return node(director=VrrpSnapshot(instances=(ours, instance(name="removed just now")), groups=(group,)))
+    return node(vrrp=VrrpSnapshot(instances=(ours, instance(name="removed just now")), groups=(group,)))
 
 
 def data_dump(state: Snapshot) -> str:
@@ -159,7 +159,7 @@ def test_statistics_counters_are_in_keepalived_order() -> None:
 def test_cleared_counters_start_again_from_zero_after_a_restart_of_the_vrrp_process() -> None:
     def sent(count: int, pid: int) -> Snapshot:
         workers = (replace(node().workers[0], role="web"), replace(node().workers[0], pid=pid))
-        return node(director=VrrpSnapshot(instances=(instance(adverts_sent=count),)), workers=workers)
+        return node(vrrp=VrrpSnapshot(instances=(instance(adverts_sent=count),)), workers=workers)
 
     for count, pid, expected in ((10, 7, 0), (12, 7, 2), (3, 7, 3), (15, 8, 15)):
         statistics = Statistics()
@@ -209,7 +209,7 @@ def test_dumps_have_the_optional_settings_and_the_services() -> None:
     vrrp = VrrpSnapshot(
         instances=(instance(trackers=(TrackerSnapshot(kind="", name="", weight=0, contribution=3),)),), sessions=(session,)
     )
-    usual, dumps = data_dump(snapshot("MASTER")).splitlines(), dict(state_dumps(OPTIONS, node(*services, director=vrrp)))
+    usual, dumps = data_dump(snapshot("MASTER")).splitlines(), dict(state_dumps(OPTIONS, node(*services, vrrp=vrrp)))
     assert {name: "|".join(line for line in dump.splitlines() if line not in usual) for name, dump in dumps.items()} == {
         "":
          "   VRRP Version = 3|   Interface = vrrp.51, vmac on eth0|   Using src_ip = 192.0.2.1 (from configuration)|   "

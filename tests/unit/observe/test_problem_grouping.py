@@ -3,14 +3,14 @@
 import re
 
 from relevo.cli.status_summary import MAX_PROBLEMS, health_lines
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.observe.health import health_of
 from relevo.observe.problem_grouping import truncate_fairly
 from relevo.web.metrics import MAX_PROBLEM_SERIES, exposition
 from tests.unit.observe.test_health import DOWN, NOW, STUCK, node, server, service
 
-SCRIPT = Condition.of(Level.WARNING, Kind.NOTIFY_FAILED, "VI_1", "status 1", since_at=NOW - 999)
+SCRIPT = Problem.of(Level.WARNING, Kind.NOTIFY_FAILED, "VI_1", "status 1", since_at=NOW - 999)
 SHARED = [service(server(1), server(2, port=port, **DOWN), port=port) for port in range(1000, 1500)]
 
 
@@ -28,15 +28,15 @@ def test_problem_metric_has_every_kind_and_stable_series():
             r'^relevo_problem\{.*kind="(\w+)",subject="(.*)"', exposition(snapshot, keepalived=False).decode(), re.M
         )
 
-    before = series(node(*SHARED[:200], mail=STUCK, conditions=(SCRIPT,)))
+    before = series(node(*SHARED[:200], mail=STUCK, raised_problems=(SCRIPT,)))
     assert {kind for kind, _ in before} == {"servers_down", "alerts_stuck", "notify_failed"}
     assert len(before) == MAX_PROBLEM_SERIES + 2
-    assert sorted(series(node(*SHARED, mail=STUCK, conditions=(SCRIPT,)))) == sorted(before)
+    assert sorted(series(node(*SHARED, mail=STUCK, raised_problems=(SCRIPT,)))) == sorted(before)
 
 
 def test_many_problems_of_one_kind_do_not_hide_other_kinds():
     down = [service(server(1, address=f"10.1.{port >> 8}.{port & 255}", **DOWN), port=port) for port in range(1000)]
-    result = health_of(node(*down, mail=STUCK, conditions=(SCRIPT,)))
+    result = health_of(node(*down, mail=STUCK, raised_problems=(SCRIPT,)))
     assert [problem.kind for problem in truncate_fairly(result.problems, 4)] == ["service_down"] * 2 + [
         "notify_failed",
         "alerts_stuck",

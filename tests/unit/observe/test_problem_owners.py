@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.fsm.reporting import RaiseProblem
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.service_table import ShieldState
+from relevo.model.service_table import FloodProtectionState
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.problem_registry import ProblemRegistry
 from relevo.observe.event_history import EventKind, History
@@ -26,15 +26,15 @@ from relevo.observe.snapshot import (
     DroppedSnapshot,
     GroupSnapshot,
     MissingPeerSnapshot,
-    SilentDirectorSnapshot,
     Snapshot,
     SourceSnapshot,
     TrackerSnapshot,
+    UnreachableDirectorSnapshot,
     VrrpSnapshot,
 )
 from relevo.observe.snapshot_filter import event_filter, select
 from tests.list_warning_sites import SOURCE
-from tests.unit.observe.test_health import DOWN, NOW, OFFENDER, PEER, TLS, instance, node, server, service
+from tests.unit.observe.test_health import DOWN, LIMITED_SOURCE, NOW, PEER, TLS, instance, node, server, service
 
 SCRIPT = TrackerSnapshot(kind="script", name="chk", weight=5, value=1)
 MISC = CheckSnapshot(kind="MISC_CHECK", target="/bin/probe", up=True, state="up")
@@ -58,7 +58,7 @@ def cluster(*, vi_1: Any = (), shop: Any = (), web1: Any = (), balancer: Any = (
         replace(service(*servers, display_name="shop"), **dict(shop)),
         service(server(7, display_name="mx1"), name="[2001:db8::1]:tcp:80", address="2001:db8::1", display_name="mail"),
         balancer={"directors": (PEER, LB2), **dict(balancer)},
-        director=VrrpSnapshot(instances=instances, groups=groups, sessions=sessions, **dict(vrrp)),
+        vrrp=VrrpSnapshot(instances=instances, groups=groups, sessions=sessions, **dict(vrrp)),
         **{"bgp": BgpSnapshot(daemon="bird", routes=(ROUTE,)), **changes},
     )
 
@@ -67,7 +67,7 @@ def raised(kind: Kind, *owners: Subject) -> Snapshot:
     """Return the node with a reported problem whose subject does not reveal its owners."""
     registry = ProblemRegistry()
     registry.receive("worker", RaiseProblem(kind, "something", "a cause", Level.CRITICAL, owners=owners), 0.0)
-    return cluster(conditions=tuple(registry.active()))
+    return cluster(raised_problems=tuple(registry.active()))
 
 
 VI_1, VIP = Subject(SubjectKind.INSTANCE, "VI_1"), Subject(SubjectKind.ADDRESS, "192.0.2.80")
@@ -93,7 +93,7 @@ OWNED: list[tuple[Kind, Snapshot, str]] = [
     (Kind.HANDSHAKES_FAILING, raised(Kind.HANDSHAKES_FAILING, WEB1), "web1 shop"),
     (Kind.CLIENTS_REFUSED, raised(Kind.CLIENTS_REFUSED, SHOP), "shop 192.0.2.80:80"),
     (Kind.STARTING, cluster(vi_1={"state": "INIT"}), "VI_1 G"),
-    (Kind.STARTING, cluster(shop={"waits": True}), "shop"),
+    (Kind.STARTING, cluster(shop={"awaiting_checks": True}), "shop"),
     (Kind.INSTANCE_FAULT, cluster(vi_1={"state": "FAULT"}), "VI_1 G"),
     (
         Kind.INSTANCE_FAULT,
@@ -106,7 +106,9 @@ OWNED: list[tuple[Kind, Snapshot, str]] = [
     (Kind.DIRECTORS_DIFFER, cluster(balancer={"directors": (PEER, replace(LB2, services="b"))}), "lb2 192.0.2.2"),
     (
         Kind.PEER_UNREACHABLE,
-        cluster(balancer={"silent_directors": (SilentDirectorSnapshot(address="192.0.2.3", name="lb3", since_at=NOW),)}),
+        cluster(
+            balancer={"unreachable_directors": (UnreachableDirectorSnapshot(address="192.0.2.3", name="lb3", since_at=NOW),)}
+        ),
         "lb3 192.0.2.3",
     ),
     (Kind.BACKUP_UNREACHABLE, cluster(vrrp={"missing_peers": (MISSING_PEER,)}), "192.0.2.9"),
@@ -115,8 +117,12 @@ OWNED: list[tuple[Kind, Snapshot, str]] = [
     (Kind.SERVERS_DOWN, cluster(web1=DOWN), "shop web1"),
     (Kind.SOURCE_UNUSABLE, cluster(sources=(SOURCE_FAILS,)), "shop"),
     (Kind.ALL_CLIENTS_DENIED, cluster(balancer={"everybody_denied": ("IPv4",)}), "shop"),
-    (Kind.UNDER_ATTACK, cluster(shop={"shield": ShieldState(up=True, above=1000)}), "shop"),
-    (Kind.SOURCES_LIMITED, cluster(shop={"shield": ShieldState(up=False, above=None, offenders=(OFFENDER,))}), "shop"),
+    (Kind.UNDER_ATTACK, cluster(shop={"flood_protection": FloodProtectionState(up=True, above=1000)}), "shop"),
+    (
+        Kind.SOURCES_LIMITED,
+        cluster(shop={"flood_protection": FloodProtectionState(up=False, above=None, limited_sources=(LIMITED_SOURCE,))}),
+        "shop",
+    ),
     (Kind.CERTIFICATE_EXPIRY, cluster(web1={"checks": (TLS,)}), "shop web1"),
     (Kind.ROUTE_NOT_ANNOUNCED, cluster(bgp=BgpSnapshot(routes=(replace(ROUTE, reason="flapping"),))), "198.51.100.1"),
 ]
@@ -180,7 +186,7 @@ def test_owners_lead_to_the_objects_that_use_a_script_or_check() -> None:
     [("vrrp_script chk", "VI_2"), ("address 192.0.2.80", "VI_1"), ("10.0.0.1:80 of TCP 192.0.2.80:80", "shop"), ("group G", "G")],
 )
 def test_problem_of_an_older_daemon_is_found_by_its_subject(subject: str, name: str) -> None:
-    snapshot = cluster(conditions=(Condition.of(Level.WARNING, Kind.NOTIFY_FAILED, subject),))
+    snapshot = cluster(raised_problems=(Problem.of(Level.WARNING, Kind.NOTIFY_FAILED, subject),))
     assert (problems(snapshot, name), problems(snapshot, "VI_3")) == (problems(snapshot), [])
 
 

@@ -10,8 +10,8 @@ from relevo.config import compile_text
 from relevo.fsm.check import Failure, Result
 from relevo.model import Configuration, VrrpInstance, shared_settings
 from relevo.model.configuration import Directors
-from relevo.model.reason import Reason, Why
-from relevo.model.reload_plan import Certainty, Step, StepAction
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.reload_plan import Impact, Step, StepAction
 from relevo.model.vrrp import Authentication
 from relevo.observe import reload_impact
 from relevo.observe.reload_impact import checks
@@ -20,7 +20,7 @@ from relevo.observe.reload_impact.rules import RULES
 from relevo.observe.snapshot import TrackerSnapshot
 from tests.unit.web.fake_client import snapshot
 
-HAPPENS, NOT_KNOWN, HARMLESS = Certainty
+HAPPENS, NOT_KNOWN, HARMLESS = Impact
 FILE = """
 global_defs {
   router_id A
@@ -42,8 +42,10 @@ virtual_server 10.0.0.1 80 {
 }
 """
 SERVICE = "[10.0.0.1]:tcp:80"
-MASTER = replace(snapshot().director.instances[0], name="V")
-BACKUP = replace(MASTER, state="BACKUP", master_address="10.0.0.2", master_priority=150, why=Reason(Why.STARTED))
+MASTER = replace(snapshot().vrrp.instances[0], name="V")
+BACKUP = replace(
+    MASTER, state="BACKUP", master_address="10.0.0.2", master_priority=150, structured_reason=Reason(ReasonKind.STARTED)
+)
 
 
 def model(text):
@@ -62,7 +64,7 @@ def predict(old, new, file=FILE, steps=(), **context):
 
 def predict_one(old, new, **context):
     (consequence,) = predict(old, new, **context)
-    return consequence.certainty, str(consequence.why)
+    return consequence.impact, str(consequence.reason)
 
 
 # -- settings without a rule ---------------------------------------------------------------------------------------------
@@ -91,7 +93,7 @@ def test_new_model_field_has_unknown_impact(monkeypatch):
         kind, off, on = with_extra_field(value)
         monkeypatch.setitem(RULES, kind, RULES[type(value)])
         ((rule, change),) = reload_impact._changes(off, on, "", ())
-        assert [(impact.certainty, impact.subjects) for impact in rule(change, situation(whole, whole))] == [
+        assert [(impact.impact, impact.subjects) for impact in rule(change, situation(whole, whole))] == [
             (NOT_KNOWN, ("new_setting",))
         ]
 
@@ -115,10 +117,18 @@ def test_every_shared_setting_refers_to_existing_fields(settings, blocks):
 
 def test_changed_file_content_is_assessed_by_purpose():
     same = situation(Configuration(), Configuration())
-    expected = {"access": Why.CHANGES_ACCESS, "auth_hmac": Why.MUST_AGREE, "lvs_sync_key": Why.SYNC_MUST_AGREE}
-    expected |= {"directors_key": Why.DIRECTORS_MUST_AGREE, "future purpose": Why.IMPACT_UNKNOWN, "web": Why.WEB_RESTARTS}
-    impacts = [(each.certainty, each.why.kind) for purpose in expected for each in reload_impact.file_impact(purpose, "/f", same)]
-    assert impacts == [(HARMLESS if purpose == "web" else NOT_KNOWN, why) for purpose, why in expected.items()]
+    expected = {
+        "access": ReasonKind.CHANGES_ACCESS,
+        "auth_hmac": ReasonKind.MUST_AGREE,
+        "lvs_sync_key": ReasonKind.SYNC_MUST_AGREE,
+    }
+    expected |= {
+        "directors_key": ReasonKind.DIRECTORS_MUST_AGREE,
+        "future purpose": ReasonKind.IMPACT_UNKNOWN,
+        "web": ReasonKind.WEB_RESTARTS,
+    }
+    impacts = [(each.impact, each.reason.kind) for purpose in expected for each in reload_impact.file_impact(purpose, "/f", same)]
+    assert impacts == [(HARMLESS if purpose == "web" else NOT_KNOWN, reason) for purpose, reason in expected.items()]
 
 
 # -- virtual routers -----------------------------------------------------------------------------------------------------
@@ -135,54 +145,54 @@ def test_changed_file_content_is_assessed_by_purpose():
     ],
 )
 def test_setting_that_must_match_on_all_nodes_is_named(line, keyword):
-    certainty, text = predict_one("priority 100", f"priority 100\n {line}")
-    assert (certainty, keyword in text, "can cause split brain" in text, "hush" in text) == (NOT_KNOWN, True, True, False)
+    impact, text = predict_one("priority 100", f"priority 100\n {line}")
+    assert (impact, keyword in text, "can cause split brain" in text, "hush" in text) == (NOT_KNOWN, True, True, False)
 
 
-PREEMPTED = replace(MASTER, why=Reason(Why.MASTER_LOWER, ("10.0.0.2", "80")))
+PREEMPTED = replace(MASTER, structured_reason=Reason(ReasonKind.MASTER_LOWER, ("10.0.0.2", "80")))
 SCRIPT = TrackerSnapshot(kind="script", name="s", weight=9, contribution=40)
 TRACKING = replace(BACKUP, priority=140, trackers=(SCRIPT,))
-ENDS, PEER = Reason(Why.CONNECTIONS_END), ("10.0.0.2", "150")
+ENDS, PEER = Reason(ReasonKind.CONNECTIONS_END), ("10.0.0.2", "150")
 
 
 @pytest.mark.parametrize(
-    ("running", "new", "certainty", "why"),
+    ("running", "new", "impact", "reason"),
     [
-        (MASTER, "priority 100\n nopreempt", HARMLESS, (Why.STAYS_MASTER,)),
-        (MASTER, "priority 99", NOT_KNOWN, (Why.MAY_FALL_BELOW, "99", ENDS)),
+        (MASTER, "priority 100\n nopreempt", HARMLESS, (ReasonKind.STAYS_MASTER,)),
+        (MASTER, "priority 99", NOT_KNOWN, (ReasonKind.MAY_FALL_BELOW, "99", ENDS)),
         (
             replace(MASTER, trackers=(replace(SCRIPT, contribution=-200),)),
             "priority 99",
             NOT_KNOWN,
-            (Why.MAY_FALL_BELOW, "1", ENDS),
+            (ReasonKind.MAY_FALL_BELOW, "1", ENDS),
         ),
-        (PREEMPTED, "priority 80", NOT_KNOWN, (Why.MAY_FALL_BELOW, "80", ENDS)),
-        (PREEMPTED, "priority 79", HAPPENS, (Why.FALLS_BELOW, "10.0.0.2", "80", ENDS)),
-        (BACKUP, "priority 149", HARMLESS, (Why.STAYS_BACKUP, *PEER)),
-        (BACKUP, "priority 150", NOT_KNOWN, (Why.MAY_RISE_ABOVE, *PEER, ENDS)),
-        (BACKUP, "priority 151", HAPPENS, (Why.RISES_ABOVE, *PEER, ENDS)),
-        (BACKUP, "priority 151\n nopreempt", HARMLESS, (Why.STAYS_BACKUP, *PEER)),
-        (TRACKING, "priority 120", HAPPENS, (Why.RISES_ABOVE, *PEER, ENDS)),
-        (replace(TRACKING, master_priority=254), "priority 250", NOT_KNOWN, (Why.MAY_RISE_ABOVE, "10.0.0.2", "254", ENDS)),
-        (replace(BACKUP, priority=1), "priority 151", HARMLESS, (Why.STAYS_BACKUP, *PEER)),
-        (replace(BACKUP, priority=1), "priority 255", HAPPENS, (Why.RISES_ABOVE, *PEER, ENDS)),
+        (PREEMPTED, "priority 80", NOT_KNOWN, (ReasonKind.MAY_FALL_BELOW, "80", ENDS)),
+        (PREEMPTED, "priority 79", HAPPENS, (ReasonKind.FALLS_BELOW, "10.0.0.2", "80", ENDS)),
+        (BACKUP, "priority 149", HARMLESS, (ReasonKind.STAYS_BACKUP, *PEER)),
+        (BACKUP, "priority 150", NOT_KNOWN, (ReasonKind.MAY_RISE_ABOVE, *PEER, ENDS)),
+        (BACKUP, "priority 151", HAPPENS, (ReasonKind.RISES_ABOVE, *PEER, ENDS)),
+        (BACKUP, "priority 151\n nopreempt", HARMLESS, (ReasonKind.STAYS_BACKUP, *PEER)),
+        (TRACKING, "priority 120", HAPPENS, (ReasonKind.RISES_ABOVE, *PEER, ENDS)),
+        (replace(TRACKING, master_priority=254), "priority 250", NOT_KNOWN, (ReasonKind.MAY_RISE_ABOVE, "10.0.0.2", "254", ENDS)),
+        (replace(BACKUP, priority=1), "priority 151", HARMLESS, (ReasonKind.STAYS_BACKUP, *PEER)),
+        (replace(BACKUP, priority=1), "priority 255", HAPPENS, (ReasonKind.RISES_ABOVE, *PEER, ENDS)),
         (
-            replace(BACKUP, why=Reason(Why.HANDED_OVER, ("10.0.0.2",))),
+            replace(BACKUP, structured_reason=Reason(ReasonKind.HANDED_OVER, ("10.0.0.2",))),
             "priority 151",
             NOT_KNOWN,
-            (Why.MAY_RISE_ABOVE, *PEER, ENDS),
+            (ReasonKind.MAY_RISE_ABOVE, *PEER, ENDS),
         ),
-        (replace(BACKUP, waiting="data_plane"), "priority 151", NOT_KNOWN, (Why.MAY_RISE_ABOVE, *PEER, ENDS)),
+        (replace(BACKUP, waiting="data_plane"), "priority 151", NOT_KNOWN, (ReasonKind.MAY_RISE_ABOVE, *PEER, ENDS)),
         *(
-            (each, "priority 151", NOT_KNOWN, (Why.MAY_MOVE, ENDS))
+            (each, "priority 151", NOT_KNOWN, (ReasonKind.MAY_MOVE, ENDS))
             for each in (replace(BACKUP, state="FAULT"), replace(BACKUP, master_address=""), None)
         ),
-        (MASTER, "priority 100\n track_interface { eth1 }", NOT_KNOWN, (Why.TRACKER_DECIDES, ENDS)),
+        (MASTER, "priority 100\n track_interface { eth1 }", NOT_KNOWN, (ReasonKind.TRACKER_DECIDES, ENDS)),
     ],
 )
-def test_priority_change_is_assessed_against_known_priorities(running, new, certainty, why):
+def test_priority_change_is_assessed_against_known_priorities(running, new, impact, reason):
     assessed = predict("priority 100", new, running=running)[0]
-    assert (assessed.certainty, assessed.why) == (certainty, Reason(why[0], why[1:]))
+    assert (assessed.impact, assessed.reason) == (impact, Reason(reason[0], reason[1:]))
 
 
 # -- changes -------------------------------------------------------------------------------------------------------------
@@ -231,11 +241,11 @@ CHANGES = [  # the old and the new text, the context, and each consequence with 
 
 @pytest.mark.parametrize(("old", "new", "context", "expected"), CHANGES)
 def test_change_has_exactly_its_consequences(old, new, context, expected):
-    def kinds(why):
-        return " ".join([Why(why.kind).name, *map(kinds, why.values)]) if isinstance(why, Reason) else why
+    def kinds(reason):
+        return " ".join([ReasonKind(reason.kind).name, *map(kinds, reason.values)]) if isinstance(reason, Reason) else reason
 
     predicted = predict(old, new, **context)
-    assert "; ".join(f"{len(each.subjects)} {each.certainty.name} {kinds(each.why)}" for each in predicted) == expected
+    assert "; ".join(f"{len(each.subjects)} {each.impact.name} {kinds(each.reason)}" for each in predicted) == expected
 
 
 # -- checks --------------------------------------------------------------------------------------------------------------
@@ -249,42 +259,42 @@ def changed(old, new):
 
 
 @pytest.mark.parametrize(
-    ("result", "certainty", "expected"),
+    ("result", "impact", "expected"),
     [
-        (Result(), HARMLESS, Reason(Why.CHECK_PASSES)),
-        (Result(Failure.STATUS, "500"), HAPPENS, Reason(Why.CHECK_FAILS, (Result(Failure.STATUS, "500").reason,))),
-        (LOCAL, NOT_KNOWN, Reason(Why.TRIAL_IMPOSSIBLE, (LOCAL.reason,))),
-        (None, NOT_KNOWN, Reason(Why.TRIAL_TIMED_OUT)),
+        (Result(), HARMLESS, Reason(ReasonKind.CHECK_PASSES)),
+        (Result(Failure.STATUS, "500"), HAPPENS, Reason(ReasonKind.CHECK_FAILS, (Result(Failure.STATUS, "500").reason,))),
+        (LOCAL, NOT_KNOWN, Reason(ReasonKind.TRIAL_IMPOSSIBLE, (LOCAL.reason,))),
+        (None, NOT_KNOWN, Reason(ReasonKind.TRIAL_TIMED_OUT)),
     ],
 )
-def test_trial_result_of_changed_check_is_reported(result, certainty, expected):
+def test_trial_result_of_changed_check_is_reported(result, impact, expected):
     edited = changed("path /", "path /health")
     first, second = checks.trial_impact(edited, {checks.select_trials(edited)[0]: result})
     down, _ = checks.trial_impact(edited, {edited[0].check: result}, [(SERVICE, edited[0].server.endpoint)])
-    assert (down.certainty, down.why) == (
-        (HAPPENS, Reason(Why.CHECK_PASSES_AGAIN)) if result == Result() else (certainty, expected)
+    assert (down.impact, down.reason) == (
+        (HAPPENS, Reason(ReasonKind.CHECK_PASSES_AGAIN)) if result == Result() else (impact, expected)
     )
-    assert (first.certainty, first.subjects, first.why) == (certainty, (f"{SERVICE} 10.0.0.5:80 HTTP_GET",), expected)
-    assert (second.certainty, second.why.kind) == (NOT_KNOWN, Why.TRIAL_SKIPPED)
+    assert (first.impact, first.subjects, first.reason) == (impact, (f"{SERVICE} 10.0.0.5:80 HTTP_GET",), expected)
+    assert (second.impact, second.reason.kind) == (NOT_KNOWN, ReasonKind.TRIAL_SKIPPED)
 
 
 def test_agent_check_has_a_known_impact_only_if_the_agent_reports_a_failure():
     edited = changed("HTTP_GET { url { path / } }", "AGENT_CHECK { connect_port 82 }")
     results = {edited[0].check: Result(detail="50%"), edited[1].check: Result(Failure.AGENT, "down")}
     weighted, down = checks.trial_impact(edited, results)
-    assert (weighted.certainty, weighted.why, down.certainty) == (NOT_KNOWN, Reason(Why.AGENT_ANSWERED, ("50%",)), HAPPENS)
+    assert (weighted.impact, weighted.reason, down.impact) == (NOT_KNOWN, Reason(ReasonKind.AGENT_ANSWERED, ("50%",)), HAPPENS)
 
 
 def test_service_with_all_trials_failing_is_reported():
     edited = changed("path /", "path /health")
     *_, last = checks.trial_impact(edited, dict.fromkeys(checks.select_trials(edited), Result(Failure.STATUS, "500")))
-    assert (last.subjects, last.why.kind) == ((SERVICE,), Why.ALL_FAIL)
+    assert (last.subjects, last.reason.kind) == ((SERVICE,), ReasonKind.ALL_FAIL)
 
 
 def test_trials_exclude_scripts_and_are_limited():
     scripted = changed("HTTP_GET { url { path / } }", "MISC_CHECK { misc_path /bin/true }")
     assert checks.select_trials(scripted) == ()
-    assert {impact.why.kind for impact in checks.trial_impact(scripted, {})} == {Why.SCRIPT_NOT_RUN}
+    assert {impact.reason.kind for impact in checks.trial_impact(scripted, {})} == {ReasonKind.SCRIPT_NOT_RUN}
     servers = "".join(f"real_server 10.0.1.{number} 80 {{ TCP_CHECK {{ }} }}\n" for number in range(1, 200))
     assert len(checks.select_trials(changed("protocol TCP", f"protocol TCP\n{servers}"))) == 64
 

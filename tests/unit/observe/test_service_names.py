@@ -7,19 +7,19 @@ from functools import partial
 import pytest
 from msgspec.structs import asdict, replace
 
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.event_history import EventKind, History
 from relevo.observe.health import health_of
 from relevo.observe.resolve import ServerIndex, SubjectNames, owned, resolve, subjects_of
 from relevo.observe.service_names import all_names, is_same, is_substring, similar
-from relevo.observe.snapshot import CheckSnapshot, SilentDirectorSnapshot, VrrpSnapshot, WorkerSnapshot
+from relevo.observe.snapshot import CheckSnapshot, UnreachableDirectorSnapshot, VrrpSnapshot, WorkerSnapshot
 from relevo.observe.snapshot_filter import event_filter, event_label, select
 from tests.unit.observe.test_health import EXPIRED, MISSING, NOW, STUCK, instance, node, server, service
 from tests.unit.observe.test_problem_owners import cluster
 
-SILENT = SilentDirectorSnapshot(address="192.0.2.2", since_at=NOW)
+SILENT = UnreachableDirectorSnapshot(address="192.0.2.2", since_at=NOW)
 
 
 @pytest.mark.parametrize("subject", ["[192.0.2.80]:tcp:80", "TCP 192.0.2.80:80", "tcp 192.0.2.80:80", "192.0.2.80:80"])
@@ -57,8 +57,8 @@ def test_selection_health_ignores_unrelated_problems() -> None:
     """The health of a virtual server depends only on its servers and the data plane, not on other problems of the node."""
     shown = node(
         service(server(1)),
-        balancer={"plane_error": "gone", "silent_directors": (SILENT,), "certificates": (EXPIRED,)},
-        director=VrrpSnapshot(instances=(instance(state="FAULT"),), missing_peers=(MISSING,)),
+        balancer={"plane_error": "gone", "unreachable_directors": (SILENT,), "certificates": (EXPIRED,)},
+        vrrp=VrrpSnapshot(instances=(instance(state="FAULT"),), missing_peers=(MISSING,)),
         workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False),),
         reload_error="line 3",
         mail=STUCK,
@@ -74,28 +74,28 @@ def kinds(selected):
 
 
 def test_raised_problem_is_selected_with_its_subject() -> None:
-    raised = (Condition.of(Level.WARNING, Kind.FIFO_FAILS, "/run/events", "full"),)
-    shown = node(service(server(1)), conditions=raised, mail=STUCK)
+    raised = (Problem.of(Level.WARNING, Kind.FIFO_FAILS, "/run/events", "full"),)
+    shown = node(service(server(1)), raised_problems=raised, mail=STUCK)
     assert [kinds(select(shown, name)) for name in ("/run/events", "mails", "VI_1")] == [["pipe_fails"], ["alerts_stuck"], []]
 
 
 def test_unknown_name_reports_unresponsive_worker() -> None:
     silent = WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False)
-    assert kinds(select(node(director=VrrpSnapshot(), workers=(silent,)), "VI_1")) == ["process_silent"]
+    assert kinds(select(node(vrrp=VrrpSnapshot(), workers=(silent,)), "VI_1")) == ["process_silent"]
 
 
 def test_selection_has_only_the_named_objects() -> None:
     shop, others = select(NODE, "shop"), [select(NODE, name).balancer for name in ("web1", "lb2", "192.0.2.3", "2001:db8::9")]
-    assert (shop.balancer.services, shop.director, shop.bgp.routes) == (NODE.balancer.services[:1], VrrpSnapshot(), ())
-    parts = [(each.servers, each.directors, each.silent_directors, each.other_services) for each in others]
+    assert (shop.balancer.services, shop.vrrp, shop.bgp.routes) == (NODE.balancer.services[:1], VrrpSnapshot(), ())
+    parts = [(each.servers, each.directors, each.unreachable_directors, each.other_services) for each in others]
     assert [[*map(len, each)] for each in parts] == [[1, 0, 0, 0], [0, 2, 0, 0], [0, 0, 1, 0], [0, 0, 0, 1]]
 
 
 BFD_CHECK = CheckSnapshot(kind="BFD_CHECK", target="uplink", up=True, state="up")
 NODE = cluster(
     shop={"sorry_server": "10.0.0.9:80"}, web1={"checks": (BFD_CHECK,)},
-    vi_1={"master_address": "192.0.2.7", "took_over": Reason(Why.MASTER_LOWER, ("192.0.2.8", "9")), "interface": "eth1"},
-    balancer={"other_services": ("UDP [2001:db8::9]:53",), "silent_directors": (replace(SILENT, address="192.0.2.3"),)},
+    vi_1={"master_address": "192.0.2.7", "took_over": Reason(ReasonKind.MASTER_LOWER, ("192.0.2.8", "9")), "interface": "eth1"},
+    balancer={"other_services": ("UDP [2001:db8::9]:53",), "unreachable_directors": (replace(SILENT, address="192.0.2.3"),)},
 )  # fmt: skip
 MARKS = [
     service(server(7, port=0, display_name="any"), name=name, address="::", port=0, mark=5) for name in ("FWM 5 IPv6", "[g]:0")
@@ -105,8 +105,8 @@ NODE = replace(NODE, balancer=replace(NODE.balancer, services=(*NODE.balancer.se
 
 def found(resolved):
     """Return the position in the snapshot of each object; for a server, that of its service."""
-    vrrp, balancer = NODE.director, NODE.balancer
-    lists = vrrp.instances, vrrp.groups, vrrp.sessions, NODE.bgp.routes, balancer.directors, balancer.silent_directors
+    vrrp, balancer = NODE.vrrp, NODE.balancer
+    lists = vrrp.instances, vrrp.groups, vrrp.sessions, NODE.bgp.routes, balancer.directors, balancer.unreachable_directors
     lists += (*[balancer.services] * 3, balancer.other_services)
     fields = zip(asdict(replace(resolved, servers=[each.service for each in resolved.servers])).items(), lists, strict=True)
     return " ".join(f"{field}{everything.index(each)}" for (field, objects), everything in fields for each in objects)
@@ -121,7 +121,7 @@ NAMES = {
     "sessions0": "192.0.2.254",
     "routes0": "198.51.100.1, 198.51.100.1/32",
     "peers1": "lb2, 192.0.2.2, lb2 (192.0.2.2), director lb2",
-    "silent_peers0": "192.0.2.3, director 192.0.2.3",
+    "unreachable_peers0": "192.0.2.3, director 192.0.2.3",
     "services0": "shop, 192.0.2.80, shop (TCP 192.0.2.80:80), [192.0.2.80]:tcp:80",
     "services1": "mail, 2001:DB8:0::1, [2001:db8::1], [2001:db8::1]:80",
     "services2 services3": "mark 5, FWM 5, fwmark 5",
@@ -162,7 +162,7 @@ def test_each_name_finds_exactly_its_objects() -> None:
          "server 10.0.0.7:0; server 10.0.0.7:0 [g]:0; server 10.0.0.7:0 mark 5 IPv6; service [g]:0; service mark 5; service "
          "mark 5 IPv6"),
         ("lb2", "peers1", "peer 192.0.2.2; peer lb2"),
-        ("192.0.2.3", "silent_peers0", "peer 192.0.2.3"),
+        ("192.0.2.3", "unreachable_peers0", "peer 192.0.2.3"),
         ("198.51.100.1", "routes0", "route 198.51.100.1/32"),
     ],
 )  # fmt: skip

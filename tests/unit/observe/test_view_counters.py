@@ -46,7 +46,7 @@ def measured():
 def busy_server(number):
     check = fill(CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="up", last_result="ok"))
     named = server(number, display_name=f"web{number}", handshakes=fill(Handshakes()), checks=(check,), **measured())
-    return fill(named, ordered_at=None)
+    return fill(named, overridden_at=None)
 
 
 def busy_service(name, port, *servers):
@@ -66,7 +66,7 @@ PACKETS, STRAY, COMMANDS = map(VALUES.counters, (["pass_other", "drop_new"], map
 BALANCER = fill(node(*SERVICES).balancer, plane_reason="auto", rates=RATES, usage={"connections": TABLE}, packets=PACKETS)
 VRRP = VrrpSnapshot(instances=(ROUTER,), sessions=(SESSION,), unknown_adverts=STRAY, refused_commands=COMMANDS)
 BGP = BgpSnapshot(daemon="bird", neighbours={"a": True, "b": False, "c": True}, routes=(ROUTE,))
-BUSY = fill(node(), taken_at=NOW, balancer=BALANCER, director=VRRP, bgp=BGP, workers=(WORKER,), mail=MAIL, webhook=WEBHOOK)
+BUSY = fill(node(), taken_at=NOW, balancer=BALANCER, vrrp=VRRP, bgp=BGP, workers=(WORKER,), mail=MAIL, webhook=WEBHOOK)
 
 
 def total(field, subjects):

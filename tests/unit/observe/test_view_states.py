@@ -51,13 +51,13 @@ STATES = {
     "handshakes fail": {"refuses": [1]},
     "one threshold reached": {"full": [1]},
     "thresholds reached": {"full": [1, 2]},
-    "port taken": {"listening": "Address already in use"},
+    "port taken": {"listen_error": "Address already in use"},
     "before the first check": {"readings": 1},
     "waits for checks": {"readings": 1, "lines": "alpha\nwait_for_checks"},
 }
 
 
-def simulate(lines="", weights=(2, 3), dead=(), overrides=(), refuses=(), full=(), listening="", readings=5):
+def simulate(lines="", weights=(2, 3), dead=(), overrides=(), refuses=(), full=(), listen_error="", readings=5):
     """Return the SNMP agent's node and the snapshot. ``dead``, ``refuses`` and ``full`` list servers by their number."""
     servers = "".join(f"real_server 10.0.0.{n} 80 {{\nweight {w}\nTCP_CHECK {{\n}}\n}}\n" for n, w in enumerate(weights, 1))
     service = f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\ndelay_loop 2\n{lines}\n{servers}}}"
@@ -75,13 +75,15 @@ def simulate(lines="", weights=(2, 3), dead=(), overrides=(), refuses=(), full=(
         host.run(5.0 * reading)
         refused = {"no_destination": reading} if len(full) == len(weights) else {}
         table = {
-            key: replace(state, servers=tuple(counted(s, reading) for s in state.servers), refused=refused, listening=listening)
+            key: replace(
+                state, servers=tuple(counted(s, reading) for s in state.servers), refused=refused, listen_error=listen_error
+            )
             for key, state in host.table.items()
         }
         for report in host.balancer.receive(CountersRead(tuple(table.values())), host.now):
             registry.receive("balancer", report, host.now)
     services = ServiceView(host.balancer, table, 0.0, host.now).services()
-    return agent, node(*services, conditions=tuple(registry.active()), taken_at=host.now)
+    return agent, node(*services, raised_problems=tuple(registry.active()), taken_at=host.now)
 
 
 def row_of(state):

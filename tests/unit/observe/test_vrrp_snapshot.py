@@ -3,13 +3,13 @@
 from msgspec.structs import asdict, astuple, fields
 
 from relevo.model import GarpPolicy, Tracked, TrackerKind, VirtualAddress
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.vrrp.hello_exchange import HelloSender
 from relevo.node.vrrp.peer_table import Peer, PeerTable
 from relevo.node.vrrp.router import DroppedAdvert
 from relevo.observe import snapshot
 from relevo.observe.cluster_snapshot import members, unreachable_peers
-from relevo.observe.snapshot import DirectorPeerSnapshot, DroppedSnapshot, InstanceSnapshot, SilentDirectorSnapshot
+from relevo.observe.snapshot import DirectorPeerSnapshot, DroppedSnapshot, InstanceSnapshot, UnreachableDirectorSnapshot
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
 from relevo.wire.bfd import SessionState
 from relevo.wire.hello import Hello
@@ -26,10 +26,10 @@ def test_instance():
     receive_advert(host, 200)
     router = host.engine.routers["V"]
     counters = router.machine.counters = values.fill(router.machine.counters, refused=values.counters(["ttl", "type"]))
-    router.dropped, why = DroppedAdvert("10.0.0.3", "ttl", 4.0, 0.25), router.machine.reason
+    router.dropped, reason = DroppedAdvert("10.0.0.3", "ttl", 4.0, 0.25), router.machine.reason
     assert vrrp_snapshot(host.engine, OFFSET, "", 5.0).instances == (
         InstanceSnapshot(
-            name="V", state="BACKUP", reason=f"preempted by {PEER} (priority 200)", why=why, since_at=OFFSET + 5,
+            name="V", state="BACKUP", reason=f"preempted by {PEER} (priority 200)", structured_reason=reason, since_at=OFFSET + 5,
             interface="eth0", interface_description="eth0", virtual_router_id=51, version=2, priority=128, base_priority=168,
             advert_interval_s=1, master_interval_s=1, garp_delay_s=7, master_down_s=3.5, takeover_s=3.5, takeover_by="vrrp",
             addresses=("10.0.0.9/24", "10.0.1.9/32"), devices=("eth0", "eth1"), advertised=1, own_address="10.0.0.1",
@@ -55,15 +55,24 @@ def test_bfd_session_and_its_tracker():
 
 
 def test_peers():
-    host, table, why = started(instance()), PeerTable(), Reason(Why.STARTED)
-    reported = {"name": "b", "services": "s", "table": "t", "routes": 2, "connections": 9, "rate": 1.5, "problems": 6, "why": why}
+    host, table, reason = started(instance()), PeerTable(), Reason(ReasonKind.STARTED)
+    reported = {
+        "name": "b",
+        "services": "s",
+        "table": "t",
+        "routes": 2,
+        "connections": 9,
+        "rate": 1.5,
+        "problems": 6,
+        "structured_reason": reason,
+    }
     table.rows[PEER] = Peer(since=4.0, hello=Hello(started_at=1.0, number=1, **reported))
     table.rows["10.0.0.3"] = Peer(since=3.0, hello=Hello("c", 1.0, 1, rate=None), down=True, sends_hellos=True)
     own, known, without_rate = members(HelloSender(host.engine.context, "a", 1.0), table, 5.0, OFFSET)
     assert known == DirectorPeerSnapshot(address=PEER, heard_at=OFFSET + 4, **reported)
     assert (own.address, own.heard_at, own.masters) == ("", OFFSET + 5, ("V",))
     assert (without_rate.rate, without_rate.rate_known) == (0, False)
-    assert unreachable_peers(table, OFFSET) == (SilentDirectorSnapshot(address="10.0.0.3", name="c", since_at=OFFSET + 3),)
+    assert unreachable_peers(table, OFFSET) == (UnreachableDirectorSnapshot(address="10.0.0.3", name="c", since_at=OFFSET + 3),)
 
 
 def test_field_that_an_older_daemon_omits_is_zero_or_false():

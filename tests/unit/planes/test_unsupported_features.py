@@ -3,11 +3,11 @@ import pytest
 from relevo.model import (
     Configuration,
     Endpoint,
+    FloodProtectionSettings,
     Forwarding,
     GlobalDefs,
     Protocol,
     RealServer,
-    Shield,
     SyncDaemon,
     Tunnel,
     TunnelChecksum,
@@ -60,12 +60,12 @@ def test_empty_configuration_has_no_unsupported_features():
         ({"mark": 4}, "virtual_server", ["FWM 4: data plane 'proxy' does not support firewall marks"]),
         ({"one_packet": True}, "ops", [f"{NAME}: data plane 'proxy' keeps a session for every client: ops has no effect"]),
         (
-            {"shield": Shield(syn_proof=0)},
+            {"flood_protection": FloodProtectionSettings(syn_proof=0)},
             "syn_proof",
             [f"{NAME}: data plane 'proxy' does not support SYN flood protection: syn_challenge has no effect"],
         ),
         (
-            {"shield": Shield(src_conn_cur=9)},
+            {"flood_protection": FloodProtectionSettings(src_conn_cur=9)},
             "src_conn_cur",
             [f"{NAME}: data plane 'proxy' does not support per-source limits: src_conn_cur has no effect"],
         ),

@@ -221,8 +221,8 @@ def test_service_traffic_sums_servers_and_keeps_total_after_removal():
 
 def test_listen_error_is_observed():
     table = Table()
-    table.service.listening = "address in use"
-    assert table.table.observe()[0].listening == "address in use"
+    table.service.listen_error = "address in use"
+    assert table.table.observe()[0].listen_error == "address in use"
 
 
 # -- thresholds -------------------------------------------------------------------------------------------------------

@@ -54,8 +54,8 @@ def test_without_a_clean_system_the_reason_is_printed_and_the_command_runs_on_th
     done = run(checkout, "scripts/in-clean-debian", "bash", "-c", "echo in $PWD; exit 7")
     assert (done.returncode, done.stdout) == (7, f"in {checkout}\n")
     (line,) = done.stderr.splitlines()
-    why = "unshare and setpriv (util-linux) are not installed" if os.geteuid() == 0 else "that needs root privileges"
-    assert line.startswith(f"in-clean-debian: cannot use a clean root, because {why}; running on this host instead: ")
+    reason = "unshare and setpriv (util-linux) are not installed" if os.geteuid() == 0 else "that needs root privileges"
+    assert line.startswith(f"in-clean-debian: cannot use a clean root, because {reason}; running on this host instead: ")
 
 
 def test_missing_command_prints_usage(checkout: Path) -> None:

@@ -81,7 +81,7 @@ class SampleNode(NodeState):
 
     def columns(self, snapshot: Snapshot, earlier: Snapshot | None = None) -> dict[str, list[Any]]:
         """Return the values of each column by its name. The ``earlier`` snapshot is one second older."""
-        self.vrrp.latest, self.balancer.latest = Sample(snapshot.director, 1.0), Sample(snapshot.balancer, 1.0)
+        self.vrrp.latest, self.balancer.latest = Sample(snapshot.vrrp, 1.0), Sample(snapshot.balancer, 1.0)
         self.balancer.baseline = Sample((earlier or snapshot).balancer, 0.0)
         tables = [(table.columns, table.rows(self).values()) for subtree in SUBTREES for table in subtree.tables]
         return {column.name: [column.read(row) for row in rows] for columns, rows in tables for column in columns}

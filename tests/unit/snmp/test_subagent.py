@@ -12,7 +12,7 @@ import pytest
 
 from relevo.errors import HostError
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, Reportable
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.snmp import session, subagent
 from relevo.snmp.mibs import GLOBAL
@@ -65,7 +65,9 @@ class Master:
         return [pdu for pdu in self.received if pdu.type == kind]
 
     def texts(self, kind: type[RaiseProblem | Incident]) -> list[str]:
-        return [str(each.why if isinstance(each, RaiseProblem) else each.text) for each in self.reports if isinstance(each, kind)]
+        return [
+            str(each.reason if isinstance(each, RaiseProblem) else each.text) for each in self.reports if isinstance(each, kind)
+        ]
 
     async def wait(self, condition: Callable[[], object]) -> None:
         async with asyncio.timeout(10):
@@ -116,7 +118,7 @@ def with_subagent(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
 
 
 def state_change(state: str) -> InstanceChanged:
-    return InstanceChanged("VI_1", state, 100, Reason(Why.STARTED))
+    return InstanceChanged("VI_1", state, 100, Reason(ReasonKind.STARTED))
 
 
 @pytest.mark.parametrize(

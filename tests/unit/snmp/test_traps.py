@@ -7,7 +7,7 @@ import asyncio
 from msgspec.structs import replace
 
 from relevo.fsm.events import QuorumChanged, ServerChanged
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.observe.snapshot import BalancerSnapshot, DroppedSnapshot
 from relevo.snmp.mibs.keepalived_checker import SERVICES
@@ -24,7 +24,7 @@ def server_changed(server: str, up: bool) -> ServerChanged:
 
 
 def instance_changed(state: str) -> InstanceChanged:
-    return InstanceChanged("VI_1", state, 100, Reason(Why.STARTED))
+    return InstanceChanged("VI_1", state, 100, Reason(ReasonKind.STARTED))
 
 
 def traps(builder: TrapBuilder, *events: Event) -> list[dict[Oid, Value]]:

@@ -116,7 +116,7 @@ def in_a_pair(peer_table: str = "1") -> Snapshot:
     """Return the state of lb1 with a drained server, and with a peer whose table has this digest."""
     state = snapshot()
     (service,) = state.balancer.services
-    service = replace(service, servers=(replace(service.servers[1], order="drain"),))
+    service = replace(service, servers=(replace(service.servers[1], override="drain"),))
     nodes = tuple(
         DirectorPeerSnapshot(name=name, address=address, services="1", table=table, heard_at=0)
         for name, address, table in (("lb1", "", "1"), ("lb2", "192.0.2.2", peer_table))
@@ -148,7 +148,7 @@ def test_api_returns_502_if_a_peer_does_not_confirm_an_override():
 @pytest.mark.parametrize("tables_differ", [False, True])
 def test_failover_confirmation_names_the_target_and_the_consequences(tables_differ):
     state = in_a_pair("2" if tables_differ else "1")
-    name = state.director.instances[0].name
+    name = state.vrrp.instances[0].name
     page = html.unescape(FakeClient(FakeDaemon(state), ALL)(f"/change?{urlencode({'do': 'failover', 'instance': name})}").body)
     assert " will move from lb1 to lb2." in page
     assert "Connections are not synchronised" in page

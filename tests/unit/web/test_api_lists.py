@@ -16,7 +16,7 @@ from tests.unit.web.fake_client import FakeClient, FakeDaemon, snapshot
 
 TWO = node(
     service(server(1), server(2, **DOWN), server(10)),
-    service(server(2), server(3, order="maint"), address="192.0.2.81", group="web"),
+    service(server(2), server(3, override="maint"), address="192.0.2.81", group="web"),
 )
 
 
@@ -77,7 +77,7 @@ def test_filters_of_real_servers(query: str, expected: list[str]) -> None:
 
 
 def test_row_gives_the_reason_why_a_server_is_out_of_service() -> None:
-    drained = server(1, order="drain", ordered_by="anna", order_reason="disk swap")
+    drained = server(1, override="drain", overridden_by="anna", override_reason="disk swap")
     rows = get_json("/servers", node(service(drained, server(2, **DOWN), server(3))))["servers"]
     assert [row["reason"] for row in rows] == ["drain by anna: disk swap", "TCP_CHECK: connection refused", ""]
 
@@ -106,7 +106,10 @@ def test_counters_are_included_only_on_request() -> None:
 
 def test_every_state_maps_to_an_enum_member() -> None:
     flags = product((True, False), (True, False), (True, False), ("", "drain", "maint", "weight 3"))
-    real = tuple(server(n, up=up, sorry=sorry, kept=kept, order=order) for n, (up, sorry, kept, order) in enumerate(flags))
+    real = tuple(
+        server(n, up=up, sorry=sorry, fail_open=fail_open, override=override)
+        for n, (up, sorry, fail_open, override) in enumerate(flags)
+    )
     virtual = [service(*real, up=up, uses_sorry_server=sorry) for up, sorry in product((True, False), repeat=2)]
     cached = CachedSnapshot(msgspec.json.encode(node(*virtual)))
     assert {server.state for server in cached.servers} == {*ServerStatus}

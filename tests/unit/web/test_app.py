@@ -207,9 +207,9 @@ def test_stream_event_id_keeps_every_digit_of_the_start_time():
 def test_access_list_change_is_all_or_nothing():
     daemon = FakeDaemon()
     client = FakeClient(daemon, ALL)
-    for body, why in ((b"{}", "no addresses given"), (b'{"deny": ["192.0.2.0/24", "office"]}', "'office'")):
+    for body, reason in ((b"{}", "no addresses given"), (b'{"deny": ["192.0.2.0/24", "office"]}', "'office'")):
         rejected = client(f"{BASE}/access", "POST", body)
-        assert (rejected.status, why in rejected.body) == (400, True)
+        assert (rejected.status, reason in rejected.body) == (400, True)
     assert daemon.requests == []
     assert client(f"{BASE}/access", "POST", b'{"deny": ["192.0.2.0/24"], "forget": ["2001:db8::1"]}').status == 200
     assert client(f"{BASE}/access?limit=5").status == 200

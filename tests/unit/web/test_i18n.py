@@ -109,7 +109,7 @@ msgstr "último"
 
 
 def test_sentence_and_nested_reasons_are_translated_but_names_are_not():
-    refused = replace(REFUSED, why=Reason(Failure.REFUSED))
+    refused = replace(REFUSED, structured_reason=Reason(Failure.REFUSED))
     virtual = service(server(1), server(2, up=False, in_plane=False, checks=(refused,)))
     sentences = explain.service(virtual, BalancerSnapshot(), NOW)
     assert [translate_message(sentence, "es") for sentence in sentences] == [
@@ -119,7 +119,7 @@ def test_sentence_and_nested_reasons_are_translated_but_names_are_not():
 
 
 def test_override_is_translated_but_its_reason_is_not():
-    drained = server(1, order="drain", ordered_by="anna", ordered_at=NOW - 5, order_reason="disk swap")
+    drained = server(1, override="drain", overridden_by="anna", overridden_at=NOW - 5, override_reason="disk swap")
     (remark,) = explain.remarks(drained, NOW)
     assert translate_message(remark, "es") == "drenado por anna, hace 5.0 s: disk swap"
 

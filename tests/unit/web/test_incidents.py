@@ -1,20 +1,20 @@
 """Failovers and incidents, derived from the events of one node."""
 
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.cluster_nodes import Node, Role
 from relevo.observe.event_history import Event, EventKind
 from relevo.web.incidents import Failover, failovers, incidents
 from tests.unit.observe.test_health import node, router
 
 NODES = [Node(name="lb1", role=Role.MASTER), Node(name="lb2", address="192.0.2.2", role=Role.BACKUP)]
-ELECTED = Reason(Why.NO_ADVERT, ("3.6 s",))
-TIMED_OUT = Reason(Why.MASTER_TIMED_OUT, ("192.0.2.2", "0.4 s", Reason(Why.HOST_DOWN)))
-PREEMPTED = Reason(Why.MASTER_HIGHER, ("192.0.2.2", "150"))
+ELECTED = Reason(ReasonKind.NO_ADVERT, ("3.6 s",))
+TIMED_OUT = Reason(ReasonKind.MASTER_TIMED_OUT, ("192.0.2.2", "0.4 s", Reason(ReasonKind.HOST_DOWN)))
+PREEMPTED = Reason(ReasonKind.MASTER_HIGHER, ("192.0.2.2", "150"))
 LINK_DOWN = Reason("interface_down", ("eth0",))
 
 
-def transition(at, state, why, name="VI_1"):
-    return Event(number=1, at=at, kind=EventKind.INSTANCE, name=name, state=state, why=why)
+def transition(at, state, reason, name="VI_1"):
+    return Event(number=1, at=at, kind=EventKind.INSTANCE, name=name, state=state, structured_reason=reason)
 
 
 def server_event(at, state, server="10.0.0.1"):
@@ -23,7 +23,7 @@ def server_event(at, state, server="10.0.0.1"):
 
 def test_failovers_in_both_directions_are_found_but_the_first_election_is_not():
     events = [transition(1, "MASTER", ELECTED), transition(10, "BACKUP", PREEMPTED), transition(20, "MASTER", TIMED_OUT)]
-    events += [transition(30, "FAULT", LINK_DOWN), transition(40, "BACKUP", Reason(Why.RECOVERED))]
+    events += [transition(30, "FAULT", LINK_DOWN), transition(40, "BACKUP", Reason(ReasonKind.RECOVERED))]
     assert failovers(events, node(), NODES) == [
         Failover(10, "lb1", "lb2", ("VI_1",), PREEMPTED),
         Failover(20, "lb2", "lb1", ("VI_1",), TIMED_OUT),
@@ -45,7 +45,9 @@ def test_last_takeover_is_known_after_its_event_was_discarded_and_is_not_counted
 def test_start_after_a_crash_is_not_shown_as_a_failover_at_that_time():
     started = Event(number=1, at=500, kind=EventKind.DAEMON, name="relevo", state="started")
     assert (
-        failovers([transition(1, "MASTER", ELECTED), started, transition(501, "BACKUP", Reason(Why.STARTED))], node(), NODES)
+        failovers(
+            [transition(1, "MASTER", ELECTED), started, transition(501, "BACKUP", Reason(ReasonKind.STARTED))], node(), NODES
+        )
         == []
     )
 

@@ -65,7 +65,7 @@ def test_only_a_node_that_may_be_missing_connections_is_out_of_sync(sync: SyncSt
 def test_standby_follows_the_vip_or_else_the_sync_role(state: str, role: SyncRole, standby: list[int]) -> None:
     services = replace(service(server(1)), address="192.0.2.80"), replace(service(server(1)), address="0.0.0.0", mark=7)
     shown = node(*services, balancer={"sync": SyncState(roles=(role,))})
-    shown = replace(shown, director=VrrpSnapshot(instances=(instance(state=state),)))
+    shown = replace(shown, vrrp=VrrpSnapshot(instances=(instance(state=state),)))
     assert [value for _, value in samples(shown, "relevo_service_standby")] == standby
 
 

@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.api import schema
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
 from relevo.observe.chart_history import ChartSamples, Series
 from relevo.observe.event_history import Event, EventKind
@@ -114,14 +114,14 @@ def test_table_is_sorted_with_unknown_values_last(sort, order):
         (checked(1, 0.19), "UP"),
         (checked(1, 0.2), "SLOW"),
         (checked(1, checks=(replace(REFUSED, suspended=True),)), "UNCHECKED"),
-        (checked(1, checks=(replace(REFUSED, why=Reason(Why.CHECK_NOT_RUN, ("x",))),)), "UNCHECKED"),
+        (checked(1, checks=(replace(REFUSED, structured_reason=Reason(ReasonKind.CHECK_NOT_RUN, ("x",))),)), "UNCHECKED"),
         (checked(1, failures=1), "RETRYING"),
         (checked(1, recent_checks="+-++-+-+"), "UNSTABLE"),
-        (checked(1, recent_checks="+-+---++", unused=Reason(Why.NOT_IN_PLANE)), "UP"),
-        (checked(1, unused=Reason(Why.OVERLOADED, ("8",))), "FULL"),
+        (checked(1, recent_checks="+-+---++", unused=Reason(ReasonKind.NOT_IN_PLANE)), "UP"),
+        (checked(1, unused=Reason(ReasonKind.OVERLOADED, ("8",))), "FULL"),
         (checked(1, checks=(CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="", awaited=True),)), "UNCHECKED"),
         (checked(1, 5.0, up=False), "DOWN"),
-        (checked(1, 5.0, order="drain"), "DRAIN"),
+        (checked(1, 5.0, override="drain"), "DRAIN"),
     ],
 )
 def test_server_state_names_its_most_serious_symptom(real, state):
@@ -136,11 +136,11 @@ def test_server_is_slow_at_five_times_the_median_of_those_that_are_up_or_at_a_se
 
 def test_problems_that_checks_do_not_detect_colour_their_server_and_service():
     def problem(kind, owner):
-        return Condition(level=Level.WARNING, kind=kind, subject=str(owner), owners=(owner,))
+        return Problem(level=Level.WARNING, kind=kind, subject=str(owner), owners=(owner,))
 
     failing = problem(Kind.HANDSHAKES_FAILING, Subject(SubjectKind.SERVER, "10.0.0.2:80"))
     refusing = problem(Kind.CLIENTS_REFUSED, Subject(SubjectKind.SERVICE, "TCP 192.0.2.80:80"))
-    (row,) = service_rows(node(shop(checked(1), checked(2)), conditions=(failing,)))
+    (row,) = service_rows(node(shop(checked(1), checked(2)), raised_problems=(failing,)))
     assert [row.state, *(each.state for each in row.servers)] == ["DEGRADED", "UP", "FAILING"]
     assert [each.reason(NOW) for each in row.servers] == ["", Reason("handshakes_failing")]
     links = with_links(
@@ -148,7 +148,9 @@ def test_problems_that_checks_do_not_detect_colour_their_server_and_service():
     )
     assert [link for _, link in links] == ["/service?name=TCP+192.0.2.80%3A80", "/cluster", ""]
     banner = (
-        page(node(shop(checked(1), checked(2)), conditions=(failing,))).partition('class="problems"')[2].partition("</ul>")[0]
+        page(node(shop(checked(1), checked(2)), raised_problems=(failing,)))
+        .partition('class="problems"')[2]
+        .partition("</ul>")[0]
     )
     assert 'href="/server?service=TCP+192.0.2.80%3A80&amp;name=10.0.0.2%3A80"' in banner
 
@@ -168,17 +170,17 @@ def test_rows_have_their_labels_reasons_and_the_worst_marks():
         ("10.0.0.1:80", "", 0.25, False),
     ]
     assert [each.state for each in row.marks] == ["DOWN"] + ["UP"] * 19
-    stale = checked(3, checks=(replace(REFUSED, why=Reason(Why.STOPPED)),))
-    rows = service_rows(node(shop(failed, replace(failed, order="drain"), stale)))[0].servers
+    stale = checked(3, checks=(replace(REFUSED, structured_reason=Reason(ReasonKind.STOPPED)),))
+    rows = service_rows(node(shop(failed, replace(failed, override="drain"), stale)))[0].servers
     assert [str(each.reason(NOW)) for each in rows] == ["TCP_CHECK: connection refused", "drain", "TCP_CHECK: stopped"]
 
 
 def test_overview_shows_the_master_the_slowest_server_the_last_failover_and_the_nearest_limit():
     own, peer = (DirectorPeerSnapshot(name=name, services="", table="", heard_at=0, level="ok") for name in ("lb1", "lb2"))
     balancer = {"directors": (own, replace(peer, address="192.0.2.2")), "usage": {"connections": Usage(used=1, peak=1, limit=10)}}
-    why = Reason(Why.MASTER_TIMED_OUT, ("192.0.2.2", "0.4 s", Reason(Why.DAEMON_DIED)))
+    reason = Reason(ReasonKind.MASTER_TIMED_OUT, ("192.0.2.2", "0.4 s", Reason(ReasonKind.DAEMON_DIED)))
     virtual = shop(checked(1, usage=Usage(used=85, peak=90, limit=100)), checked(2, 2.5))
-    text = text_of(page(node(virtual, balancer=balancer, router_id="lb1", **router(took_over_at=NOW, took_over=why))))
+    text = text_of(page(node(virtual, balancer=balancer, router_id="lb1", **router(took_over_at=NOW, took_over=reason))))
     assert "lb1 MASTER lb2 BACKUP" in text
     assert "SLOW web2 (shop, 2500 ms)" in text
     assert "Slowest health checks web2 shop SLOW 2500 ms web1 shop 2 ms" in text

@@ -8,8 +8,8 @@ import msgspec
 
 from relevo.api import schema
 from relevo.daemon.web.component import rejection_reason
-from relevo.model.reason import Reason, Why
-from relevo.model.reload_plan import Certainty, Consequence
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.reload_plan import Consequence, Impact
 from relevo.model.web import Web
 from relevo.web.access_control import AccessPolicy
 from tests.unit.web.fake_client import EVIL, FakeClient, FakeDaemon
@@ -20,7 +20,7 @@ TOKEN = "t" * 32
 class DaemonWithPlan(FakeDaemon):
     plan = schema.ReloadPlan(
         findings=[f"f:3: error: {EVIL}"],
-        consequences=[Consequence(Certainty.NOT_KNOWN, ("V",), Reason(Why.MUST_AGREE, ("advert_int",)))],
+        consequences=[Consequence(Impact.NOT_KNOWN, ("V",), Reason(ReasonKind.MUST_AGREE, ("advert_int",)))],
     )
 
     async def request(self, request):
@@ -43,8 +43,8 @@ def test_trial_checks_run_only_with_write_permission():
     daemon = DaemonWithPlan()
     FakeClient(daemon)("/change?do=reload")
     writer(daemon)("/change?do=reload")
-    assert [request.ask_checks for request in daemon.requests if isinstance(request, schema.Plan)] == [False, True]
-    assert rejection_reason(schema.Plan(ask_checks=True), Web())
+    assert [request.run_checks for request in daemon.requests if isinstance(request, schema.Plan)] == [False, True]
+    assert rejection_reason(schema.Plan(run_checks=True), Web())
     assert rejection_reason(schema.Plan(former=True), Web(write_token="/t"))
 
 

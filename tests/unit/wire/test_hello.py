@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from relevo.model.reason import Reason, Why, text_reason
+from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.wire.hello import MAX_HELLO, MAX_MASTERS, MAX_NAME, MAX_PREFIXES, MAX_TEXT, Hello, StepDownReport, truncate
 from relevo.wire.signed_hello import decode, encode
 
@@ -22,7 +22,7 @@ def test_the_longest_message_fits_a_frame() -> None:
     sent = encode(longest, b"key", *ADDRESSES)
     assert len(sent) <= MAX_HELLO
     assert decode(sent, b"key", *ADDRESSES) == longest
-    explained = replace(longest, why=Reason(Why.TEXT, (longest.worst,)))
+    explained = replace(longest, structured_reason=Reason(ReasonKind.TEXT, (longest.worst,)))
     assert encode(explained, b"key", *ADDRESSES) == sent  # the receiver would reject a longer one, and consider the node down
 
 

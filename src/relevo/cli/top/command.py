@@ -104,8 +104,8 @@ def _send(run_dir: Path, request: schema.Server, updates: UpdateQueue) -> None:
         updates.put((str(error), Style.BAD))
         return
     applied = "; ".join(f"{override.server}: {override}" for override in reply.servers)
-    if reply.not_kept:
-        updates.put((f"{applied}, but a restart would undo it: {reply.not_kept}", Style.WARN))
+    if reply.write_error:
+        updates.put((f"{applied}, but a restart would undo it: {reply.write_error}", Style.WARN))
     else:
         updates.put((applied, Style.GOOD))
 

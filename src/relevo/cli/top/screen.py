@@ -35,7 +35,7 @@ from relevo.observe.explain import Sentence, format_duration
 from relevo.observe.health import health_of
 from relevo.observe.problem_grouping import truncate_fairly
 from relevo.observe.snapshot import Snapshot
-from relevo.web.action_forms import PROMPTS, Impact, impact_of_removal
+from relevo.web.action_forms import PROMPTS, ImpactPreview, impact_of_removal
 
 LEVELS: Final = {Level.CRITICAL: Style.BAD, Level.WARNING: Style.WARN}
 MAX_PROBLEMS: Final = 3
@@ -67,7 +67,7 @@ class Prompt(NamedTuple):
 
     row_name: RowName
     mode: ServerMode
-    impact: Impact
+    impact: ImpactPreview
 
 
 class Screen:
@@ -153,7 +153,7 @@ class Screen:
     def _open_prompt(self, row: Row, mode: ServerMode) -> None:
         if row.server.sorry:
             self.notice = ("a sorry server cannot be drained or overridden", Style.WARN)
-        elif mode is ServerMode.READY and not row.server.order:
+        elif mode is ServerMode.READY and not row.server.override:
             self.notice = (f"nothing to undo: {row.server.endpoint} has no override", Style.WARN)
         else:
             self._prompt = Prompt(row.name, mode, _removal_impact(row))
@@ -236,7 +236,7 @@ def _problem_lines(snapshot: Snapshot, width: int) -> Iterator[Line]:
 
 
 def _instance_lines(snapshot: Snapshot) -> Iterator[Line]:
-    for instance in snapshot.director.instances[:MAX_INSTANCES]:
+    for instance in snapshot.vrrp.instances[:MAX_INSTANCES]:
         reason = f"  for {format_duration(snapshot.taken_at - instance.since_at)} (last transition: {instance.reason})"
         yield [(f"{instance.name}  ", Style.PLAIN), (instance.state, style_of(instance.state)), (reason, Style.DIM)]
 
@@ -260,7 +260,7 @@ def _prompt_lines(row: Row, mode: ServerMode) -> list[str]:
     return [str(prompt), *map(str, facts), "The change applies only to this node, not to its peers."]
 
 
-def _removal_impact(row: Row) -> Impact:
+def _removal_impact(row: Row) -> ImpactPreview:
     return impact_of_removal(row.service, [row.server])
 
 

@@ -100,7 +100,7 @@ def _row_lines(row: Row, columns: list[Column], *, is_selected: bool) -> list[Li
     line = [(column.cell(column.text(row)) + " ", style_of(row.state) if column is STATE else Style.PLAIN) for column in columns]
     if is_selected:
         line = [("".join(text for text, _ in line), Style.CURSOR)]
-    is_simply_up = row.state == "UP" and not row.server.order
+    is_simply_up = row.state == "UP" and not row.server.override
     if is_simply_up or not row.reason or REASON in columns:
         return [line]
     return [line, [(f"  {row.reason}", Style.DIM)]]

@@ -263,7 +263,7 @@ def processes(root: Fields, defaults: Fields) -> Processes:
     vrrp = _worker(defaults, "vrrp")
     if BFD_INSTANCES.key in root:
         vrrp = _with_bfd(vrrp, _worker(defaults, "bfd"))
-    return defaults.into(Processes, **root.values_for(Processes), director=vrrp, balancer=_worker(defaults, "checker"))
+    return defaults.into(Processes, **root.values_for(Processes), vrrp=vrrp, balancer=_worker(defaults, "checker"))
 
 
 def _worker(defaults: Fields, prefix: str) -> ProcessSettings:

@@ -225,8 +225,8 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         try:
             return canonical_address(text)
         except ValueError:
-            why, hint = _diagnose_address(text)
-            raise self.reject(f"'{shown or text}' is not {expected}{why}", hint) from None
+            reason, hint = _diagnose_address(text)
+            raise self.reject(f"'{shown or text}' is not {expected}{reason}", hint) from None
 
     def as_network(self, text: str, expected: str, *, ipv6: bool = False) -> str:
         """Return the canonical form of a prefix, with its length. ``default`` means 0.0.0.0/0, or ::/0 with ``ipv6``."""
@@ -290,8 +290,8 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         else:
             command, *names = self._join_adjacent(raw)
         argv = command_words(command)
-        if why := keepalived_difference(command):
-            self.report(Severity.NOTE, why, word=1)
+        if reason := keepalived_difference(command):
+            self.report(Severity.NOTE, reason, word=1)
         if operator := shell_operator(command):
             message = f"'{operator}' is passed to the program as an argument: commands are not run by a shell"
             hint = """write "/bin/sh -c 'COMMAND'", or put the command in a script; if the argument is intended, quote it"""

@@ -39,7 +39,7 @@ class Entry(msgspec.Struct, frozen=True):
     meaning: str
     instead: str  # the preferred keyword, if this is a deprecated name or a misspelling
     standing: SupportLevel
-    why: str  # the reason, if the keyword has no effect
+    reason: str = msgspec.field(name="why")  # set if the keyword has no effect
 
 
 def blocks() -> Iterator[Block]:
@@ -72,7 +72,7 @@ def entry(block: Block, keyword: Keyword[Any]) -> Entry:
         meaning=keyword.help + REPEATED.get((keyword.repeat, argument.takes_block), ""),
         instead=keyword.alias_of,
         standing=keyword.support,
-        why=keyword.reason,
+        reason=keyword.reason,
     )
 
 

@@ -35,17 +35,17 @@ LINES: Final = Argument(_lines, "{ … }", takes_block=True)
 BUFFER: Final = integer(1, 2**31 - 1, "a size", "bytes")
 
 
-def no_effect(name: str, argument: Argument[Any], help_text: str, why: str) -> Keyword[Any]:
-    """Declare a keyword that Relevo does not need; ``why`` gives the reason."""
-    return Keyword(name, argument, help_text, support=SupportLevel.NO_EFFECT, reason=why)
+def no_effect(name: str, argument: Argument[Any], help_text: str, reason: str) -> Keyword[Any]:
+    """Declare a keyword that Relevo does not need; ``reason`` explains why."""
+    return Keyword(name, argument, help_text, support=SupportLevel.NO_EFFECT, reason=reason)
 
 
 def not_implemented(
-    name: str, argument: Argument[Any], help_text: str, why: str, *, conditional: bool = False, fails_strict: bool = False
+    name: str, argument: Argument[Any], help_text: str, reason: str, *, conditional: bool = False, fails_strict: bool = False
 ) -> Keyword[Any]:
-    """Declare a keyword whose function is missing; ``why`` describes the behaviour without it."""
+    """Declare a keyword whose function is missing; ``reason`` describes the behaviour without it."""
     support = SupportLevel.NOT_IMPLEMENTED
-    return Keyword(name, argument, help_text, support=support, reason=why, conditional=conditional, fails_strict=fails_strict)
+    return Keyword(name, argument, help_text, support=support, reason=reason, conditional=conditional, fails_strict=fails_strict)
 
 
 # -- global_defs -----------------------------------------------------------------------------------------------------

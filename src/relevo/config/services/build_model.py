@@ -218,7 +218,7 @@ def _service(
         members=tuple(member.key(protocol) for member in members) if "group" in fields else (),
         port_ranges=_describe_ranges(members),
         scheduler_flags=tuple(dict.fromkeys(fields.get("scheduler_flags", ()))),
-        shield=flood_protection_settings(fields, protocol),
+        flood_protection=flood_protection_settings(fields, protocol),
         forwarding=method.forwarding,
         tunnel=method.tunnel,
         local_addresses=_local_addresses(fields, local_groups),

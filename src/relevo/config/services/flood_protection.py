@@ -22,14 +22,14 @@ from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
 from relevo.config.language.registry import RELEVO_ONLY, Keyword
 from relevo.config.text.diagnostics import Severity
-from relevo.model import Protocol, Shield
+from relevo.model import FloodProtectionSettings, Protocol
 
 DEFAULT_CONN_LIMIT: Final = 6000
 """The default limit admits an office behind one address: a thousand browsers that each open six connections at once."""
 DEFAULT_CONN_RATE: Final = 200
 """The default rate: the new connections per second that such an office may sustain."""
 MAX_CONN_RATE: Final = 1_000_000
-DEFAULT_PREFIXES: Final = (Shield().src_prefix_v4, Shield().src_prefix_v6)
+DEFAULT_PREFIXES: Final = (FloodProtectionSettings().src_prefix_v4, FloodProtectionSettings().src_prefix_v6)
 
 
 class ConnectionRate(msgspec.Struct, frozen=True):
@@ -63,7 +63,7 @@ def _conn_cur(cursor: Cursor) -> int:
 def _ipmask(cursor: Cursor) -> tuple[int, int]:
     v4 = cursor.integer(1, 32, "a prefix length", lenient=False)
     # A host chooses the last 64 bits of its IPv6 address, and can change them at any time.
-    v6 = cursor.integer(1, 64, "a prefix length", lenient=False) if cursor.has_more() else Shield().src_prefix_v6
+    v6 = cursor.integer(1, 64, "a prefix length", lenient=False) if cursor.has_more() else FloodProtectionSettings().src_prefix_v6
     return v4, v6
 
 
@@ -106,10 +106,10 @@ FLOOD_PROTECTION_KEYWORDS: Final = (SYN_CHALLENGE, _OLD_NAME, SRC_CONN_RATE, SRC
 _KEYS: Final = frozenset(keyword_def.key for keyword_def in FLOOD_PROTECTION_KEYWORDS)
 
 
-def flood_protection_settings(fields: Fields, protocol: Protocol) -> Shield:
+def flood_protection_settings(fields: Fields, protocol: Protocol) -> FloodProtectionSettings:
     v4, v6 = fields.effective(SRC_IPMASK)
     if _KEYS.isdisjoint(fields):  # the common case; there may be ten thousand services
-        return Shield(src_prefix_v4=v4, src_prefix_v6=v6)
+        return FloodProtectionSettings(src_prefix_v4=v4, src_prefix_v6=v6)
     syn_challenge, rate, max_open = fields.effective(SYN_CHALLENGE), fields.given(SRC_CONN_RATE), fields.effective(SRC_CONN_CUR)
     if syn_challenge is not None and protocol is not Protocol.TCP:
         fields.report(Severity.WARNING, SYN_CHALLENGE.key, "syn_challenge applies only to TCP: ignored", "remove the line")
@@ -119,4 +119,4 @@ def flood_protection_settings(fields: Fields, protocol: Protocol) -> Shield:
         fields.report(Severity.WARNING, SRC_IPMASK.key, message, "remove the line")
         v4, v6 = default_of(fields.block, SRC_IPMASK)
     limits = {} if rate is None else {"src_conn_rate": rate.rate, "src_conn_burst": rate.burst}
-    return Shield(syn_proof=syn_challenge, src_conn_cur=max_open, src_prefix_v4=v4, src_prefix_v6=v6, **limits)
+    return FloodProtectionSettings(syn_proof=syn_challenge, src_conn_cur=max_open, src_prefix_v4=v4, src_prefix_v6=v6, **limits)

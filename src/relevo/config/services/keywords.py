@@ -37,7 +37,7 @@ from relevo.config.services.groups import PORT_RANGE, mark
 from relevo.config.services.persistence import ENGINE, GRANULARITY, PERSISTENCE
 from relevo.config.snmp.keywords import SNMP_NAME
 from relevo.config.text.diagnostics import Severity
-from relevo.model import Endpoint, RealServer, Shield, VirtualServer
+from relevo.model import Endpoint, FloodProtectionSettings, RealServer, VirtualServer
 from relevo.model.discovery import ANY, Discovery
 
 MAX_WEIGHT: Final = 2**31 - 1
@@ -406,7 +406,7 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
 VIRTUAL_SERVER: Final = Block(
     "virtual_server",
     _SERVICE_KEYWORDS,
-    (VirtualServer, Shield, Discovery),
+    (VirtualServer, FloodProtectionSettings, Discovery),
     header=_service_header,
     syntax="ADDRESS [PORT] | fwmark N | group NAME",
 )

@@ -90,10 +90,10 @@ class _Budget:
             self.abort(at, f"macro definitions and loops generate more than {MAX_LINES} lines")
         return not self.exceeded
 
-    def abort(self, at: Line, why: str) -> None:
+    def abort(self, at: Line, reason: str) -> None:
         if not self.exceeded:
             self.exceeded = True
-            message = f"{why}: macro expansion is aborted"
+            message = f"{reason}: macro expansion is aborted"
             self._diagnostics.add(Severity.FATAL, at.position(), message, "check the definitions that this line uses")
 
 
@@ -183,8 +183,8 @@ class Expander:
             if use is None:
                 return text, substitutions
             if len(substitutions) >= MAX_REPLACED or len(text) > MAX_LINE_LENGTH or scanned > MAX_SCANNED:
-                why = f"the expansion does not terminate, probably because ${name_in(use.match)} refers to itself"
-                self._budget.abort(origin.line, why)
+                reason = f"the expansion does not terminate, probably because ${name_in(use.match)} refers to itself"
+                self._budget.abort(origin.line, reason)
                 return "", []
             text, origin = without_comment(use.substituted()), origin.through(use.definition)
             substitutions.append(_Substitution(use.definition, origin))

@@ -29,12 +29,12 @@ _NETWORK: Final = ((Path("/proc/sys/net"), WRITE), (Path("/proc/self"), READ))
 
 
 def _extended_role(
-    why: str, *capabilities: int, calls: frozenset[str] = frozenset(), files: tuple[tuple[Path, Access], ...] = ()
+    reason: str, *capabilities: int, calls: frozenset[str] = frozenset(), files: tuple[tuple[Path, Access], ...] = ()
 ) -> Role:
     """Return the role with the additional privileges that a kernel data plane needs."""
     return replace(
         _ROLE,
-        purpose=f"{_ROLE.purpose}: {why}",
+        purpose=f"{_ROLE.purpose}: {reason}",
         capabilities=_ROLE.capabilities.union(capabilities),
         calls=_ROLE.calls | calls,
         files=_NETWORK + files,

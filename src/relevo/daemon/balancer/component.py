@@ -44,7 +44,7 @@ from relevo.model.access_lists import Access, AccessPart
 from relevo.model.checks import PingCheck
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.subject import SubjectKind, owners
-from relevo.node.balancer.flood_protection import ShieldChanged
+from relevo.node.balancer.flood_protection import FloodProtectionChanged
 from relevo.node.balancer.inputs import DrainRoutes, MasterInstances, PeerDigests, RestoredState, UseConfiguration, UseOverrides
 from relevo.node.balancer.resume_state import BalancerState
 from relevo.node.balancer.schedule_checks import CheckKey
@@ -120,7 +120,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             local=self._local,
             masters=frozenset(self.daemon.find(VrrpComponent).masters),
             observed=self.daemon.find(TrackersComponent).observed(),
-            orders=self.overrides.active,
+            overrides=self.overrides.active,
             drained=self._withdrawn,
             removed=None if self._first else frozenset(self._removed),
             restored=RestoredState(tuple(self._results.items()), frozenset(self._with_quorum)) if self._had_worker else None,
@@ -230,8 +230,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             case PlaneReady():
                 self._read_access_files()
                 self.daemon.broadcast(message)
-            case ShieldChanged(service=service, state=state, reason=reason):
-                self.daemon.history_store.add(EventKind.SHIELD, service, state, reason)
+            case FloodProtectionChanged(service=service, state=state, reason=reason):
+                self.daemon.history_store.add(EventKind.FLOOD_PROTECTION, service, state, reason)
             case _:
                 self.daemon.broadcast(message)
 

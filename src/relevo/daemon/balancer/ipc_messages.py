@@ -17,7 +17,7 @@ from relevo.model.checks import ProbeCheck
 from relevo.model.service_table import SyncState
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.balancer.effects import ServerFound, ServiceFound
-from relevo.node.balancer.flood_protection import ShieldChanged
+from relevo.node.balancer.flood_protection import FloodProtectionChanged
 from relevo.node.balancer.inputs import (
     DrainRoutes,
     MasterInstances,
@@ -114,7 +114,7 @@ FromWorker = (
     | ServiceFound
     | PlaneReady
     | RouteChanged
-    | ShieldChanged
+    | FloodProtectionChanged
     | ServiceStatus
     | Drained
     | Synced

@@ -113,9 +113,11 @@ class MiscCommands:
     def _report_problem(self, script: str, problem: str) -> None:
         if bool(problem) != (script in self._unusable):
             self._unusable ^= {script}
-            why = problem and f"{problem}. Its real servers are treated as up, as in keepalived"
+            reason = problem and f"{problem}. Its real servers are treated as up, as in keepalived"
             self._report(
-                raise_or_clear(Kind.CHECK_NOT_RUN, script, why, ask="relevo check", owners=owners(SubjectKind.CHECK, script))
+                raise_or_clear(
+                    Kind.CHECK_NOT_RUN, script, reason, suggested_command="relevo check", owners=owners(SubjectKind.CHECK, script)
+                )
             )
 
 

@@ -75,7 +75,7 @@ class PlaneCapacity:
         if error != self._error:
             self._error = error
             subject = f"data plane {self._plane.capabilities().name} (capacity)"
-            self._send(raise_or_clear(Kind.PLANE_LIMITED, subject, error, ask="relevo doctor"))
+            self._send(raise_or_clear(Kind.PLANE_LIMITED, subject, error, suggested_command="relevo doctor"))
 
     async def stop(self) -> None:
         """Cancel a running resize, and wait until its thread has left the data plane. No further resize starts."""

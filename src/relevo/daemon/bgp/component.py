@@ -149,10 +149,10 @@ class BgpComponent(WorkerComponent[ToWorker]):
         if route_state.is_announced is not was_announced:  # no alert if only the reason changed
             self._alert(message.prefix, message.text, announced=route_state.is_announced)
 
-    def _withdraw(self, why: WithholdReason, text: str) -> None:
+    def _withdraw(self, reason: WithholdReason, text: str) -> None:
         """Withdraw all routes, because their services are no longer health-checked."""
         for prefix, previous in self._route_states.items():
-            self._route_states[prefix] = _RouteState(RouteChanged(prefix, None, why, text), time.time())
+            self._route_states[prefix] = _RouteState(RouteChanged(prefix, None, reason, text), time.time())
             if previous.is_announced:
                 self._alert(prefix, text, announced=False)
         self.send(AnnounceRoutes(self._routes()))
@@ -180,7 +180,7 @@ class BgpComponent(WorkerComponent[ToWorker]):
         return BgpRouteSnapshot(
             prefix=prefix,
             announced=route_state.is_announced,
-            reason=route_state.change.why,
+            reason=route_state.change.reason,
             detail=route_state.change.text,
             since_at=route_state.since_at,
             neighbours=self._speaker.present.exported_to.get(prefix, ()),

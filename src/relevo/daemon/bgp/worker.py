@@ -188,13 +188,20 @@ class BgpWorker:
                 unexported[prefix] = self._unexported.get(prefix, now)
         self._unexported = unexported
         connected = any(present.neighbours.values())
-        why = f"check the export filter in {self.speaker.name}" if connected else "no neighbour is connected"
+        reason = f"check the export filter in {self.speaker.name}" if connected else "no neighbour is connected"
         for prefix, since in unexported.items():
             if now - since >= EXPORT_TIMEOUT_S:
                 command, lifetime_s = f"relevo explain {prefix}", 2.5 * RECONCILE_INTERVAL_S
                 route = owners(SubjectKind.ROUTE, prefix)
                 self.channel.send(
-                    RaiseProblem(Kind.ROUTE_NOT_ANNOUNCED, prefix, why, ask=command, expires_after_s=lifetime_s, owners=route)
+                    RaiseProblem(
+                        Kind.ROUTE_NOT_ANNOUNCED,
+                        prefix,
+                        reason,
+                        suggested_command=command,
+                        expires_after_s=lifetime_s,
+                        owners=route,
+                    )
                 )
 
 

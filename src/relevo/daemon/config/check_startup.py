@@ -47,7 +47,7 @@ def _check_processes(configuration: Configuration) -> Iterator[ModelDiagnostic]:
         message = f"network namespace {name} does not exist: the daemon does not start"
         yield _warning(message, f"ip netns add {name}", "net_namespace")
     count = os.sysconf("SC_NPROCESSORS_CONF")
-    for keyword, settings in ("vrrp_cpu_affinity", processes.director), ("checker_cpu_affinity", processes.balancer):
+    for keyword, settings in ("vrrp_cpu_affinity", processes.vrrp), ("checker_cpu_affinity", processes.balancer):
         if settings.cpus and min(settings.cpus) >= count:
             message = f"{keyword} lists no CPU of this host: it has no effect"
             yield _warning(message, f"use CPUs from 0 to {count - 1}", "global_defs", keyword)

@@ -25,7 +25,7 @@ MAX_OBSERVATION_S: Final = 5.0
 
 def members_with(snapshot: Snapshot, instance: str) -> list[InstanceSnapshot]:
     """Return the instances that fail over together with ``instance``, including itself."""
-    vrrp = snapshot.director
+    vrrp = snapshot.vrrp
     names = next((group.members for group in vrrp.groups if instance in group.members), (instance,))
     return [member for member in vrrp.instances if member.name in names]
 

@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.host.files.open_regular_file import nonblocking_opener
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.event_history import Event, EventKind
 
 MAX_FILE: Final = 1 << 20
@@ -85,7 +85,7 @@ class EventFiles:
                 stopped = last.run
         if last is None or last.run == stopped:
             return None
-        return Reason(Why.HOST_CRASHED if last.boot and self._boot and last.boot != self._boot else Why.DAEMON_DIED)
+        return Reason(ReasonKind.HOST_CRASHED if last.boot and self._boot and last.boot != self._boot else ReasonKind.DAEMON_DIED)
 
     def _paths(self, name: str) -> tuple[Path, Path]:
         return self.directory / f"{name}.1.jsonl", self.directory / f"{name}.jsonl"

@@ -16,7 +16,7 @@ from typing import Final
 from relevo.api import schema
 from relevo.daemon.clock import Clock
 from relevo.daemon.control.event_files import EventFiles
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Owners
 from relevo.observe.chart_history import ChartHistory, ChartSamples
 from relevo.observe.event_history import Event, EventKind, History
@@ -66,8 +66,8 @@ class HistoryStore:
             from relevo.observe.explain import format_duration  # imported lazily: the daemon needs nothing else of that package
 
             self._offset = self._clock.offset  # update first, because ``add`` calls this method again
-            why = Reason(Why.SET_FORWARD if step_s > 0 else Why.SET_BACK, (format_duration(abs(step_s)),))
-            self.add(EventKind.DAEMON, "clock", "set", why)
+            reason = Reason(ReasonKind.SET_FORWARD if step_s > 0 else ReasonKind.SET_BACK, (format_duration(abs(step_s)),))
+            self.add(EventKind.DAEMON, "clock", "set", reason)
 
     def _in_period(self, request: schema.Events, limit: int) -> list[Event]:
         since_at = -math.inf if request.since_at is None else request.since_at

@@ -29,7 +29,7 @@ from relevo.model import Configuration, PlaneTimeouts, ServerMode, service_table
 from relevo.model.access_lists import AccessListSummary
 from relevo.model.cluster_commands import CommandStamp, Outcome, ReadActivity, SetOverride
 from relevo.model.process import PlaneAtStop
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.server_activity import ServerActivity
 from relevo.node.vrrp.command_exchange import CommandExecuted, CommandReceived
 from relevo.non_utf8 import escape_line
@@ -57,8 +57,8 @@ async def handle(daemon: Daemon, request: Request) -> Any:
     except RelevoError as error:
         _log_request(daemon, action, "refused", f"{request.by}: {error}")
         raise
-    why = escape_line(request.reason) if isinstance(request, schema.Server) else ""
-    _log_request(daemon, action, "done", f"{request.by}: {why}" if why else request.by)
+    reason = escape_line(request.reason) if isinstance(request, schema.Server) else ""
+    _log_request(daemon, action, "done", f"{request.by}: {reason}" if reason else request.by)
     for node in result.nodes if isinstance(request, schema.ClusterServer) else ():
         if node.error:
             _log_request(daemon, action, "failed", escape_line(f"{request.by}: {node.describe_node()}: {node.error}"))
@@ -78,7 +78,7 @@ async def reload_for(daemon: Daemon, requester: str) -> None:
 
 def handle_signal(daemon: Daemon, number: signal.Signals) -> None:
     """Reload or stop, and record the signal as the cause. The event loop does not provide the sender."""
-    requester = Reason(Why.SIGNAL, (number.name,))
+    requester = Reason(ReasonKind.SIGNAL, (number.name,))
     if number is signal.SIGHUP:
         daemon.start_task(reload_for(daemon, str(requester)), "reload")
     else:
@@ -229,15 +229,15 @@ async def _cluster_server(request: schema.ClusterServer, daemon: Daemon) -> sche
         raise ControlError("nothing was changed: the command is too long to send to the peers", hint=hint)
     stamp, overrides = CommandStamp(time.monotonic()), daemon.find(BalancerComponent).overrides
     applied = overrides.apply(request, daemon.configuration, user, stamp)
-    not_kept = overrides.write_error_for(applied)
-    nodes = [schema.NodeResult(node, servers=len(applied), not_kept=not_kept)]
+    write_error = overrides.write_error_for(applied)
+    nodes = [schema.NodeResult(node, servers=len(applied), write_error=write_error)]
     try:
         for peer in await daemon.find(VrrpComponent).send_to_peers(operation, stamp.given_at):
             outcome = peer.outcome
-            nodes.append(schema.NodeResult(peer.name, peer.address, outcome.servers, outcome.error, outcome.not_kept))
+            nodes.append(schema.NodeResult(peer.name, peer.address, outcome.servers, outcome.error, outcome.write_error))
     except ControlError as error:
         nodes.append(schema.NodeResult("", error=str(error)))
-    return schema.ServersSet(applied, not_kept, nodes)
+    return schema.ServersSet(applied, write_error, nodes)
 
 
 @dispatch.register
@@ -262,7 +262,7 @@ async def _server_from_peer(request: _ServerFromPeer, daemon: Daemon) -> Outcome
         raise ControlError("nothing was changed: the command has timed out")
     overrides = daemon.find(BalancerComponent).overrides
     applied = overrides.apply(request, daemon.configuration, request.by, request.stamp)
-    return Outcome(servers=len(applied), not_kept=overrides.write_error_for(applied))
+    return Outcome(servers=len(applied), write_error=overrides.write_error_for(applied))
 
 
 async def _read_activity(daemon: Daemon, request: schema.Server) -> Outcome:

@@ -82,7 +82,7 @@ class DumpsComponent(Component):
         mode = PRIVATE_MODE if umask is None else 0o666 & ~umask
         # keepalived's files come first: an exporter reads them a fixed time after its signal.
         errors = [self._replace(path, text, mode) for path, text in self._keepalived_files(number, snapshot)]
-        content = msgspec.json.encode(snapshot.director if number in (STATS, STATS_CLEAR) else snapshot)
+        content = msgspec.json.encode(snapshot.vrrp if number in (STATS, STATS_CLEAR) else snapshot)
         text = msgspec.json.format(content, indent=2).decode() + "\n"
         errors.append(self._replace(self.daemon.options.runtime / RELEVO_FILES[number], text, PRIVATE_MODE))
         if number == STATS_CLEAR:

@@ -49,8 +49,8 @@ class LegacyChannel(AsyncChannel[ToWorker]):
                 super().send({"type": "WantSecret", "what": kind})
             case Log(text=text, severity=severity):
                 super().send(Log(text, severity))
-            case RaiseProblem(kind=kind, subject=subject, why=why):
-                self.send(ProblemLog(f"{subject} {kind.sentence}: {why}", kind=kind))
+            case RaiseProblem(kind=kind, subject=subject, reason=reason):
+                self.send(ProblemLog(f"{subject} {kind.sentence}: {reason}", kind=kind))
 
 
 if __name__ == "__main__":

@@ -257,9 +257,9 @@ class PendingAlerts:
                 return SecretResponse(kind, error=f"{file} does not contain a URL")
         return SecretResponse(kind, text)
 
-    def _start_later(self, why: str) -> None:
+    def _start_later(self, reason: str) -> None:
         self._save()
-        text = f"mail process {why}: retrying in {RESTART_S:g} s"
+        text = f"mail process {reason}: retrying in {RESTART_S:g} s"
         # The problem is renewed if the retry fails.
         self._report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, "process mail", text, expires_after_s=2 * RESTART_S))
         self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._start)

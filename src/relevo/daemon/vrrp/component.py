@@ -85,7 +85,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         return PortKeeper()
 
     def process_name(self) -> str:
-        return self.daemon.configuration.global_defs.processes.director.name or super().process_name()
+        return self.daemon.configuration.global_defs.processes.vrrp.name or super().process_name()
 
     def entry_point(self) -> Callable[[socket.socket], None]:
         configuration = self.daemon.configuration
@@ -158,9 +158,9 @@ class VrrpComponent(WorkerComponent[ToWorker]):
 
     def snapshot_fields(self, response: SnapshotResponse) -> Mapping[str, Any]:
         return {
-            "director": self.failover_reasons.annotate_snapshot(response.snapshot),
+            "vrrp": self.failover_reasons.annotate_snapshot(response.snapshot),
             "balancer.directors": response.directors,
-            "balancer.silent_directors": response.silent_directors,
+            "balancer.unreachable_directors": response.unreachable_directors,
         }
 
     async def _fence(self, address: str) -> None:

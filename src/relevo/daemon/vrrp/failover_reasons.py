@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from relevo.daemon.component import Daemon
 from relevo.model import Configuration, VrrpInstance
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.hello_exchange import StepDownReasons
 from relevo.observe.event_history import EXPLAINED, Event, EventKind
@@ -28,7 +28,7 @@ from relevo.severity import Severity
 
 class _StepDown(NamedTuple):
     router_id: int
-    why: Reason
+    reason: Reason
     at: float
 
 
@@ -56,8 +56,8 @@ class FailoverReasons:
     def recover(self, transitions: Iterable[Event], crash_reason: Reason | None) -> None:
         """Restore the takeovers that previous daemons recorded, and how the last daemon ended if it crashed."""
         for event in transitions:
-            if event.why and event.why.kind in TAKEOVERS:
-                self._last_takeovers[event.name] = _Takeover(event.at, event.why)
+            if event.structured_reason and event.structured_reason.kind in TAKEOVERS:
+                self._last_takeovers[event.name] = _Takeover(event.at, event.structured_reason)
         if crash_reason is not None:  # time 0: the real time is unknown, but precedes any open takeover
             self._step_downs |= {
                 name: _StepDown(one.virtual_router_id, crash_reason, 0.0) for name, one in self._instances.items()
@@ -73,7 +73,7 @@ class FailoverReasons:
         """
         for name in self._master_vrids.keys() & self._daemon.configuration.members_with(instance):
             self._step_downs[name] = _StepDown(
-                self._master_vrids[name], Reason(Why.HANDED_OVER_BY, (requester,)), time.monotonic()
+                self._master_vrids[name], Reason(ReasonKind.HANDED_OVER_BY, (requester,)), time.monotonic()
             )
         self._send_notice()
 
@@ -84,7 +84,7 @@ class FailoverReasons:
         self._send_notice()
 
     def record_stop(self, requester: Reason | str) -> None:
-        self._exit_reason = Reason(Why.STOPPED_BY, (requester,))
+        self._exit_reason = Reason(ReasonKind.STOPPED_BY, (requester,))
         self._send_notice()
 
     def _schedule_notice(self) -> None:
@@ -98,21 +98,23 @@ class FailoverReasons:
         self._notify_pending = False
         by_reason: dict[Reason, list[_StepDown]] = {}
         for step_down in sorted(self._step_downs.values(), key=lambda step_down: -step_down.at):
-            by_reason.setdefault(step_down.why, []).append(step_down)
-        left = [(bytes(sorted({one.router_id for one in group})), why, group[0].at) for why, group in by_reason.items()]
+            by_reason.setdefault(step_down.reason, []).append(step_down)
+        left = [(bytes(sorted({one.router_id for one in group})), reason, group[0].at) for reason, group in by_reason.items()]
         self._daemon.broadcast(StepDownReasons(tuple(left), self._exit_reason))
 
     def _step_down(self, change: InstanceChanged) -> Reason:
         """Record why an instance is not master, and return its reason with the requester added."""
         name, reason = change.name, change.reason
         router_id = self._master_vrids.pop(name, None)
-        if reason.kind == Why.HANDED_OVER and name in self._step_downs:
-            return Reason(Why.HANDED_OVER_TO_BY, (*reason.values, *self._step_downs[name].why.values))
+        if reason.kind == ReasonKind.HANDED_OVER and name in self._step_downs:
+            return Reason(ReasonKind.HANDED_OVER_TO_BY, (*reason.values, *self._step_downs[name].reason.values))
         if change.state == "STOP" and self._exit_reason is not None:
             return self._exit_reason
         if router_id is not None:
-            why = {"FAULT": Reason(Why.FAULTED, (reason,)), "DELETED": Reason(Why.REMOVED)}.get(change.state, reason)
-            self._step_downs[name] = _StepDown(router_id, why, time.monotonic())
+            cause = {"FAULT": Reason(ReasonKind.FAULTED, (reason,)), "DELETED": Reason(ReasonKind.REMOVED)}.get(
+                change.state, reason
+            )
+            self._step_downs[name] = _StepDown(router_id, cause, time.monotonic())
             self._schedule_notice()
         return reason
 
@@ -153,8 +155,10 @@ class FailoverReasons:
 
     def _annotate_instance(self, router: InstanceSnapshot) -> InstanceSnapshot:
         reasons, takeover = self._reasons.get(router.name), self._last_takeovers.get(router.name)
-        if reasons and router.why and _without_cause(reasons[0]) == _without_cause(router.why):  # the same transition
-            router = replace(router, reason=str(reasons[1]), why=reasons[1])
+        if (
+            reasons and router.structured_reason and _without_cause(reasons[0]) == _without_cause(router.structured_reason)
+        ):  # the same transition
+            router = replace(router, reason=str(reasons[1]), structured_reason=reasons[1])
         if takeover is not None:
             router = replace(router, took_over_at=takeover.at, took_over=takeover.reason)
         return router

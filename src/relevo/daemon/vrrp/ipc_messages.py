@@ -24,13 +24,13 @@ from relevo.node.vrrp.effects import (
 from relevo.node.vrrp.hello_exchange import NodeStatus
 from relevo.node.vrrp.inputs import AnnouncementRequested, FailoverRequested, Fenced, Observation, PlaneReady, Synced
 from relevo.observe.failover_cause import Amended
-from relevo.observe.snapshot import DirectorPeerSnapshot, SilentDirectorSnapshot, VrrpSnapshot
+from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot, VrrpSnapshot
 
 
 class SnapshotResponse(Response, frozen=True, tag=True):
     snapshot: VrrpSnapshot
     directors: tuple[DirectorPeerSnapshot, ...] = ()
-    silent_directors: tuple[SilentDirectorSnapshot, ...] = ()
+    unreachable_directors: tuple[UnreachableDirectorSnapshot, ...] = msgspec.field(default=(), name="silent_directors")
 
 
 class CommandOutcomes(Response, frozen=True, tag=True):

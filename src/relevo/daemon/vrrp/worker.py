@@ -49,7 +49,7 @@ from relevo.host.sockets.vrrp_socket import ReceivedPacket
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
@@ -80,7 +80,7 @@ def serve(
 ) -> None:
     """Run the VRRP process. ``statuses`` are the contents of its first hello. The supervisor reads its ``recording``."""
     channel: VrrpChannel[ToWorker] = VrrpChannel(sock, ToWorker)
-    settings = configuration.global_defs.processes.director
+    settings = configuration.global_defs.processes.vrrp
     priority = settings.realtime_priority
     limitations = privileges.apply_settings(settings)
     keys = read_keys(key_files(configuration))
@@ -241,7 +241,9 @@ class VrrpWorker:
         if messages is None:  # the supervisor died and cannot restart this worker, so a peer must take over
             self._epoll.unregister(self.channel.socket.fileno())
             step_down = self.peers.sender.step_down
-            self.peers.update(StepDownReasons(step_down.left, step_down.ending or Reason(Why.DAEMON_DIED)), time.monotonic())
+            self.peers.update(
+                StepDownReasons(step_down.left, step_down.ending or Reason(ReasonKind.DAEMON_DIED)), time.monotonic()
+            )
             self._feed(inputs.StopRequested())
             return
         for message in messages:
@@ -335,7 +337,7 @@ class VrrpWorker:
         for message in self.peers.takeovers.explain(effect, self.engine.routers, time.monotonic()):
             self.channel.send(message)
         if isinstance(effect, do.HostProbed) and not effect.replies and effect.address in self.engine.context.peers.advertised_to:
-            return inputs.PeersUnreachable({effect.address: Reason(Why.HOST_UNREACHABLE)})
+            return inputs.PeersUnreachable({effect.address: Reason(ReasonKind.HOST_UNREACHABLE)})
         return None
 
     def _open_socket(self, effect: do.OpenSocket) -> inputs.Input:

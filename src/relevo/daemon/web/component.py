@@ -53,7 +53,7 @@ def rejection_reason(request: Request, web: Web | None) -> str:
         return "changes are disabled: the web block has no write_token"
     if isinstance(request, schema.Plan) and (request.file or request.former):
         return "only the daemon's own configuration file can be planned through the web process"
-    if isinstance(request, schema.Plan) and request.ask_checks and not may_change:  # that sends packets to servers
+    if isinstance(request, schema.Plan) and request.run_checks and not may_change:  # that sends packets to servers
         return "running health checks is disabled: the web block has no write_token"
     return ""
 
@@ -95,10 +95,10 @@ class WebComponent(WorkerComponent[ToWorker]):
         """Raise a problem for unreachable sockets. VIPs are exempt, because they are absent while another node is master."""
         virtual = self.daemon.configuration.virtual_addresses()
         foreign = (endpoint.address for endpoint in self._sockets.non_local_endpoints() if endpoint.address not in virtual)
-        why = "; ".join([*self._unopened, *(f"{address} is not an address of this node" for address in foreign)])
-        if why != self._socket_problem:
-            self._socket_problem = why
-            self.report(raise_or_clear(Kind.WEB_FAILS, "web listen", why))
+        reason = "; ".join([*self._unopened, *(f"{address} is not an address of this node" for address in foreign)])
+        if reason != self._socket_problem:
+            self._socket_problem = reason
+            self.report(raise_or_clear(Kind.WEB_FAILS, "web listen", reason))
 
     def inherited_fds(self) -> list[int]:
         return [self._previous_certificate, *(sock.fileno() for sock in self._sockets.listeners.values())]

@@ -59,7 +59,7 @@ def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], previous: i
     serving = HttpServer(
         [(tcp, application.with_access(by_token), files.context), (unix, application.with_access(trusted), None)]
     )
-    channel.send(raise_or_clear(Kind.WEB_FAILS, "web block", "; ".join(files.problems), ask="relevo check"))
+    channel.send(raise_or_clear(Kind.WEB_FAILS, "web block", "; ".join(files.problems), suggested_command="relevo check"))
     channel.send(process_limits_report("web", sandbox.confine(ROLE)))  # nothing can be imported from here on
     libc.freeze_and_trim_memory()
     gc.set_threshold(50_000)  # a snapshot of ten thousand servers is that many objects, and none of them is garbage yet

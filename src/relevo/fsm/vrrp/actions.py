@@ -51,7 +51,7 @@ from relevo.fsm.vrrp.states_and_inputs import (
 from relevo.fsm.vrrp.throttle import Throttle
 from relevo.model import VrrpInstance
 from relevo.model.problem_kinds import IncidentKind, Kind
-from relevo.model.reason import Reason, Why, join_reasons
+from relevo.model.reason import Reason, ReasonKind, join_reasons
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
 from relevo.wire.vrrp import PRIORITY_STOP, address_rank
 
@@ -86,7 +86,7 @@ class Actions:
         # In every state.
         self.state = State.INIT
         self.since = 0.0
-        self.reason = Reason(Why.NOT_STARTED)
+        self.reason = Reason(ReasonKind.NOT_STARTED)
         self.counters = Counters()
         self.was_announced = False  # ARP caches may still point here: this node was master, and no other has announced since
         self._timers: Timers[Symbol] = Timers()
@@ -166,13 +166,13 @@ class Actions:
         if self.faults:
             return self._enter(State.FAULT, now, self._fault_reason())
         if event.resume:
-            return self._become_master(now, Reason(Why.RESUMED))
+            return self._become_master(now, Reason(ReasonKind.RESUMED))
         plane_ready = self.preemption.plane_ready
         # RFC 9568 §6.4.1: the address owner becomes master immediately. With ``state BACKUP`` it waits, as in keepalived.
         is_owner = self.priority == PRIORITY_OWNER and self.instance.starts_as_master
         if is_owner and plane_ready and now >= self.hold_until:
-            return self._become_master(now, Reason(Why.OWNER))
-        effects = self._enter(State.BACKUP, now, Reason(Why.STARTED), remark=" (init)")
+            return self._become_master(now, Reason(ReasonKind.OWNER))
+        effects = self._enter(State.BACKUP, now, Reason(ReasonKind.STARTED), remark=" (init)")
         if is_owner and plane_ready:
             self._timers.set(Symbol.MASTER_DOWN_TIMER, self.hold_until)
         elif self._starts_quickly and plane_ready:
@@ -197,7 +197,7 @@ class Actions:
         return self.instance.advert_interval_s * 257 / 256
 
     def stop(self, _: object, now: float) -> list[Effect]:
-        return self._enter(State.INIT, now, Reason(Why.STOPPED))
+        return self._enter(State.INIT, now, Reason(ReasonKind.STOPPED))
 
     def leave(self, _: object, now: float) -> list[Effect]:
         """Begin to stop as master: send priority 0, but keep the VIPs until the new master advertises."""
@@ -218,7 +218,7 @@ class Actions:
         return self.release(received, now) if now >= self._earliest_takeover_at else []
 
     def release(self, _: object, now: float) -> list[Effect]:
-        return self._enter(State.INIT, now, Reason(Why.STOPPED), before=State.MASTER)
+        return self._enter(State.INIT, now, Reason(ReasonKind.STOPPED), before=State.MASTER)
 
     def fail(self, _: object, now: float) -> list[Effect]:
         effects = self._resign() if self.state is State.MASTER else []  # a planned failover has already sent priority 0
@@ -226,7 +226,7 @@ class Actions:
         return [*effects, *self._enter(State.FAULT, now, self._fault_reason(), before=before)]
 
     def recover(self, _: object, now: float) -> list[Effect]:
-        effects = self._enter(State.BACKUP, now, Reason(Why.RECOVERED))
+        effects = self._enter(State.BACKUP, now, Reason(ReasonKind.RECOVERED))
         self._await_master(now)
         return effects
 
@@ -310,7 +310,7 @@ class Actions:
             return [*logged, *self._stay_backup(received, now)]
         # To preempt is to ignore the advert (RFC 9568 §6.4.2): the master-down timer is not restarted, and fires soon.
         self._resigned_master = ""
-        self._preempt_reason = Reason(Why.MASTER_LOWER, (received.source, str(received.advert.priority)))
+        self._preempt_reason = Reason(ReasonKind.MASTER_LOWER, (received.source, str(received.advert.priority)))
         effects: list[Effect] = []
         if self._throttle.is_new_source(received.source):
             detail = f"received lower priority ({received.advert.priority}) {received.kind} from {received.source} - discarding"
@@ -367,16 +367,18 @@ class Actions:
     def _takeover_reason(self, now: float) -> Reason:
         """Return the reason for a takeover. Adverts do not carry the cause of a master's failure, so that part is unknown."""
         if self._resigned_master:
-            return Reason(Why.MASTER_STEPPED_DOWN, (self._resigned_master, Reason(Why.STEP_DOWN_CAUSE_UNKNOWN)))
+            return Reason(ReasonKind.MASTER_STEPPED_DOWN, (self._resigned_master, Reason(ReasonKind.STEP_DOWN_CAUSE_UNKNOWN)))
         if reason := self._early_reason or self._preempt_reason:
             return reason
         silence = f"{now - self._silent_since:.3g} s"
         if not self.master_address:
-            return Reason(Why.NO_ADVERT, (silence,))
-        return Reason(Why.MASTER_TIMED_OUT, (self.master_address, silence, Reason(Why.TIMEOUT_CAUSE_UNKNOWN)))
+            return Reason(ReasonKind.NO_ADVERT, (silence,))
+        return Reason(ReasonKind.MASTER_TIMED_OUT, (self.master_address, silence, Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
 
     def take_over_with_group(self, _: object, now: float) -> list[Effect]:
-        return self._become_master(now, self._takeover_reason(now) if self._group_request_pending else Reason(Why.WITH_GROUP))
+        return self._become_master(
+            now, self._takeover_reason(now) if self._group_request_pending else Reason(ReasonKind.WITH_GROUP)
+        )
 
     def _become_master(self, now: float, reason: Reason, *lines: Log) -> list[Effect]:
         """Advertise, announce, and enter MASTER. ``lines`` are logged before the change of state."""
@@ -417,7 +419,7 @@ class Actions:
         self.counters.latest_advert_s = max(self.counters.latest_advert_s, late_s)
         longest_wait_s = max(self._configured_down_s(), timers.MAX_WAIT_S + self.skew_s())  # a backup may have extended its wait
         if self.instance.backup_after_stall and late_s + self.instance.advert_interval_s > longest_wait_s:
-            return self._become_backup(now, Reason(Why.STALLED, (f"{late_s:.3g} s",)))
+            return self._become_backup(now, Reason(ReasonKind.STALLED, (f"{late_s:.3g} s",)))
         self._schedule_advert(now)
         return self._send_advert(self.priority)
 
@@ -499,13 +501,13 @@ class Actions:
         if self.instance.higher_prio_send_advert:  # so that the winner detects the split brain
             effects += self._send_advert(self.priority)
         effects += self._adapt_timeout(received, now)
-        effects += self._become_backup(now, Reason(Why.MASTER_HIGHER, (source, str(priority))), received)
+        effects += self._become_backup(now, Reason(ReasonKind.MASTER_HIGHER, (source, str(priority))), received)
         self._schedule_final_advert(now)
         return effects
 
     def step_down_with_group(self, _: object, now: float) -> list[Effect]:
         self.preemption.suppressed |= self.state is State.HANDING_OVER  # another member has seen the new master first
-        return self._become_backup(now, Reason(Why.WITH_GROUP))
+        return self._become_backup(now, Reason(ReasonKind.WITH_GROUP))
 
     def _become_backup(self, now: float, reason: Reason, received: AdvertReceived | None = None) -> list[Effect]:
         self.counters.released_master += 1
@@ -596,7 +598,7 @@ class Actions:
         if now < self._earliest_takeover_at:
             return []
         self.preemption.suppressed = True
-        return self._become_backup(now, Reason(Why.HANDED_OVER, (received.source,)), received)
+        return self._become_backup(now, Reason(ReasonKind.HANDED_OVER, (received.source,)), received)
 
     def abort_failover(self, _: object, now: float) -> list[Effect]:
         """Stay master. This is no transition, because the router has kept its VIPs; only the notify scripts must run again."""

@@ -72,7 +72,7 @@ def _take_ownership(directory: Path) -> None:
         os.fchown(descriptor, 0, 0)
 
 
-def why_unreadable(directory: Path) -> str:
+def unreadable_reason(directory: Path) -> str:
     """Return an error text for the first file or subdirectory that this process cannot read; empty if there is none."""
     for parent, directories, files in os.walk(directory):
         for name in sorted((*directories, *files)):
@@ -84,7 +84,7 @@ def why_unreadable(directory: Path) -> str:
     return ""
 
 
-def why_unwritable(directory: Path) -> str:
+def unwritable_reason(directory: Path) -> str:
     """Return the reason why a directory is not writable, without writing to it; empty if none is found."""
     try:
         disk = os.statvfs(directory)

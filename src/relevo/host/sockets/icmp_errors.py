@@ -10,7 +10,7 @@ from typing import Final
 
 from relevo.errors import HostError
 from relevo.host.sockets.socket_filter import attach_filter, reject_all
-from relevo.model.reason import Reason, Why, text_reason
+from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.wire import ah
 from relevo.wire.vrrp import PROTOCOL
 
@@ -73,7 +73,7 @@ class IcmpErrorListener:
 def _reason(extended_error: bytes) -> Reason:
     number, origin, icmp_type, icmp_code = _EXTENDED_ERROR.unpack_from(extended_error)
     if icmp_code in _PROHIBITED.get((origin, icmp_type), ()):
-        return Reason(Why.PROHIBITED)
+        return Reason(ReasonKind.PROHIBITED)
     if number in NO_LISTENER_ERRORS:
-        return Reason(Why.NO_VRRP_DAEMON)
-    return Reason(Why.HOST_UNREACHABLE) if number == errno.EHOSTUNREACH else text_reason(os.strerror(number).lower())
+        return Reason(ReasonKind.NO_VRRP_DAEMON)
+    return Reason(ReasonKind.HOST_UNREACHABLE) if number == errno.EHOSTUNREACH else text_reason(os.strerror(number).lower())

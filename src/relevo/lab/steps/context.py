@@ -111,7 +111,7 @@ class Context:
             return self.expectations.directors[0]
         for director in self.expectations.directors:
             with contextlib.suppress(ControlError):
-                instances = self.cluster.snapshot(director).director.instances
+                instances = self.cluster.snapshot(director).vrrp.instances
                 if tested <= {instance.name for instance in instances if instance.state == "MASTER"}:
                     return director
         return None

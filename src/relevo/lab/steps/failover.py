@@ -220,10 +220,10 @@ class FailoverSteps(Steps):
 
     def _is_backup(self, director: Host) -> bool:
         snapshot = self.context.snapshots().get(director.name)
-        return snapshot is not None and {instance.state for instance in snapshot.director.instances} == {"BACKUP"}
+        return snapshot is not None and {instance.state for instance in snapshot.vrrp.instances} == {"BACKUP"}
 
     def _has_fault(self, director: Host) -> bool:
-        return any(instance.faults for instance in self.cluster.snapshot(director).director.instances)
+        return any(instance.faults for instance in self.cluster.snapshot(director).vrrp.instances)
 
     def _sends_connections(self, director: Host) -> bool:
         sync = self.cluster.snapshot(director).balancer.sync

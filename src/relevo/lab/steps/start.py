@@ -68,7 +68,7 @@ class StartSteps(Steps):
     def _addresses_of(self, director: Host) -> set[str]:
         """Return a host's addresses from the kernel. On the loopback backend all hosts share them, so query the daemon."""
         if self.cluster.backend.name == "loopback":
-            instances = self.cluster.snapshot(director).director.instances
+            instances = self.cluster.snapshot(director).vrrp.instances
             masters = (instance for instance in instances if instance.state == "MASTER")
             return {address.partition("/")[0] for instance in masters for address in instance.addresses}
         with self.cluster.backend.inside(director), netlink() as ip:

@@ -7,7 +7,7 @@ import msgspec
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.fsm.reporting import Reportable
 from relevo.model import Check
-from relevo.node.balancer.flood_protection import ShieldChanged
+from relevo.node.balancer.flood_protection import FloodProtectionChanged
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
 from relevo.node.vrrp.inputs import PlaneReady
@@ -56,5 +56,5 @@ Effect = (
     | PlaneReady
     | RouteChanged
     | Drained
-    | ShieldChanged
+    | FloodProtectionChanged
 )

@@ -1,8 +1,8 @@
 """Reports the activity of SYN flood protection: the data plane's SYN challenge and its per-source limits.
 
 The data plane turns the protection on and off by itself and shows its state in the table. ``FloodProtectionMonitor`` compares
-each table with the previous one. Every difference becomes a ``ShieldChanged``, but at most one line per minute is logged, which
-summarises all services.
+each table with the previous one. Every difference becomes a ``FloodProtectionChanged``, but at most one line per minute is
+logged, which summarises all services.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ MESSAGES: Final = {
 }
 
 
-class ShieldChanged(msgspec.Struct, frozen=True, tag=True):
+class FloodProtectionChanged(msgspec.Struct, frozen=True, tag="ShieldChanged"):
     """A protective measure of a virtual server has started or ended."""
 
     service: str
@@ -66,13 +66,17 @@ class FloodProtectionMonitor:
         self._logged: frozenset[Activity] = frozenset()
         self._logged_at = -math.inf
 
-    def update(self, observed: Iterable[ServiceState], now: float) -> list[ShieldChanged | Log]:
+    def update(self, observed: Iterable[ServiceState], now: float) -> list[FloodProtectionChanged | Log]:
         """Return the changes since the last call."""
         previous, self._active = self._active, _active_measures(observed)
-        effects: list[ShieldChanged | Log] = [
-            ShieldChanged(name, state, reason) for (name, state), reason in self._active.items() if (name, state) not in previous
+        effects: list[FloodProtectionChanged | Log] = [
+            FloodProtectionChanged(name, state, reason)
+            for (name, state), reason in self._active.items()
+            if (name, state) not in previous
         ]
-        effects += [ShieldChanged(name, END_EVENTS[state]) for name, state in previous if (name, state) not in self._active]
+        effects += [
+            FloodProtectionChanged(name, END_EVENTS[state]) for name, state in previous if (name, state) not in self._active
+        ]
         return effects + self._log_changes(now)
 
     def _log_changes(self, now: float) -> list[Log]:
@@ -90,13 +94,17 @@ def _active_measures(observed: Iterable[ServiceState]) -> dict[Activity, str]:
     """Return the active measures, each with its reason."""
     events = {}
     for state in observed:
-        name, shield = str(state.service.key), state.shield
-        if shield is None:
+        name, flood_protection = str(state.service.key), state.flood_protection
+        if flood_protection is None:
             continue
-        if shield.up and shield.above:
-            events[name, FloodProtectionEvent.UP] = f"{shield.strangers_per_s} SYNs per second from unverified clients"
-        if shield.offenders:
-            events[name, FloodProtectionEvent.LIMITS] = _first_names([offender.source for offender in shield.offenders])
+        if flood_protection.up and flood_protection.above:
+            events[name, FloodProtectionEvent.UP] = (
+                f"{flood_protection.unverified_syns_per_s} SYNs per second from unverified clients"
+            )
+        if flood_protection.limited_sources:
+            events[name, FloodProtectionEvent.LIMITS] = _first_names(
+                [limited_source.source for limited_source in flood_protection.limited_sources]
+            )
     return events
 
 

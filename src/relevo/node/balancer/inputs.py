@@ -34,7 +34,7 @@ class MasterInstances(msgspec.Struct, frozen=True, tag="Masters"):
 class UseOverrides(msgspec.Struct, frozen=True, tag="Orders"):
     """The complete set of current server overrides."""
 
-    orders: tuple[ServerOverride, ...] = ()
+    overrides: tuple[ServerOverride, ...] = msgspec.field(default=(), name="orders")
 
 
 class RestoredState(msgspec.Struct, frozen=True, tag="Recalled"):
@@ -44,7 +44,7 @@ class RestoredState(msgspec.Struct, frozen=True, tag="Recalled"):
     with_quorum: frozenset[str]
     retries: tuple[tuple[CheckKey, int], ...] = ()
     """The checks that are still up, with their consecutive failures."""
-    may_be_kept: tuple[CheckKey, ...] = ()
+    may_fail_open: tuple[CheckKey, ...] = msgspec.field(default=(), name="may_be_kept")
     """The failing checks whose servers ``max_unavailable`` may have kept in service, the likeliest first."""
 
 

@@ -108,7 +108,9 @@ class PlaneTable:
         refusals = "; ".join(describe_rejections(self.rejected)[:MAX_NAMED])
         if refusals != self._refused:
             self._refused = refusals
-            effects.append(raise_or_clear(Kind.PLANE_LIMITED, "data plane", refusals, ask="relevo status --listing"))
+            effects.append(
+                raise_or_clear(Kind.PLANE_LIMITED, "data plane", refusals, suggested_command="relevo status --listing")
+            )
         problems = dict.fromkeys(describe_listen_errors(reconciled.observed), Kind.SERVICE_DOWN)
         if reconciled.problem:
             problems[f"connection sync failed: {reconciled.problem}"] = Kind.SYNC_FAILS
@@ -127,7 +129,7 @@ class PlaneTable:
     def error_of(self, key: ServiceKey, state: ServiceState | None) -> str:
         """Return why a service, whose ``state`` in the data plane is given, cannot serve any client; empty if it can."""
         if state is not None and state.servers:
-            return state.listening
+            return state.listen_error
         return self.rejected.get(key, "")
 
     def operations(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
@@ -264,7 +266,7 @@ def describe_rejections(causes: Mapping[ServiceKey, str]) -> list[str]:
 
 def describe_listen_errors(observed: Iterable[ServiceState]) -> list[str]:
     """Return a line for each cause for which services in the data plane cannot accept connections."""
-    return describe_rejections({state.service.key: state.listening for state in observed if state.cannot_listen})
+    return describe_rejections({state.service.key: state.listen_error for state in observed if state.cannot_listen})
 
 
 def _interfaces_of(instance: VrrpInstance) -> set[str]:

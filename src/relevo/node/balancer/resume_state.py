@@ -21,7 +21,7 @@ class BalancerState(msgspec.Struct, frozen=True, kw_only=True):
     masters: frozenset[str] = frozenset()
     local: frozenset[str] | None = None
     """The VIPs on this node; ``None`` without VRRP."""
-    orders: tuple[ServerOverride, ...] = ()
+    overrides: tuple[ServerOverride, ...] = msgspec.field(default=(), name="orders")
     observed: tuple[Observation, ...] = ()
     """The tracker values that checks use."""
     drained: bool = False
@@ -33,7 +33,7 @@ class BalancerState(msgspec.Struct, frozen=True, kw_only=True):
         """Yield the inputs that restore this state. They precede the first configuration."""
         yield MasterInstances(self.masters)
         yield from self.observed
-        yield UseOverrides(self.orders)
+        yield UseOverrides(self.overrides)
         if self.restored is not None:
             yield self.restored
         if self.local is not None:

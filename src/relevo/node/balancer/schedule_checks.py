@@ -31,7 +31,7 @@ from relevo.fsm import check as checking
 from relevo.fsm.check import CheckMachine, Failure, Result, Weight
 from relevo.model import Check, Endpoint, RealServer, TrackerKind, VirtualServer
 from relevo.model.checks import FAULT_WEIGHT, AgentCheck, BfdCheck, MiscCheck, TrackerCheck
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload_diff import CheckName, check_names
 
 FIRST_CHECK_S: Final = 1.0
@@ -103,7 +103,7 @@ class CheckRunner(msgspec.Struct, eq=False):
     @property
     def down_reason(self) -> Reason:
         last = self.machine.last
-        return (last.reason if last is not None else None) or Reason(Why.NOT_CHECKED)
+        return (last.reason if last is not None else None) or Reason(ReasonKind.NOT_CHECKED)
 
 
 class Checks:
@@ -391,6 +391,6 @@ def _agent_result(machine: CheckMachine, result: Result) -> Result:
     if result.failure in (None, Failure.AGENT) or not (last or machine.up):
         return result
     before = "" if last is None else last.detail
-    if isinstance(before, Reason) and before.kind == Why.AGENT_STALE:  # do not nest the reason deeper at every failure
+    if isinstance(before, Reason) and before.kind == ReasonKind.AGENT_STALE:  # do not nest the reason deeper at every failure
         before = before.values[0]
-    return replace(last or Result(), detail=Reason(Why.AGENT_STALE, (before, result.reason or "")))
+    return replace(last or Result(), detail=Reason(ReasonKind.AGENT_STALE, (before, result.reason or "")))

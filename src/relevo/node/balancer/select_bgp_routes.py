@@ -66,16 +66,16 @@ CAUSES: Final = {WithholdReason.QUORUM: Kind.SERVICE_DOWN, WithholdReason.DATA_P
 class WithholdDecision(msgspec.Struct, frozen=True):
     """Why a route is withheld, as a value and as text for the log."""
 
-    why: WithholdReason
+    reason: WithholdReason
     text: str
 
 
 class RouteChanged(msgspec.Struct, frozen=True, tag="RouteChanged"):
-    """Announce ``route`` for ``prefix``, or withdraw it with ``None``. ``why`` is empty if a reload has removed the prefix."""
+    """Announce ``route`` for ``prefix``, or withdraw it with ``None``. ``reason`` is empty if a reload has removed the prefix."""
 
     prefix: str
     route: BgpRoute | None
-    why: str = ""
+    reason: str = msgspec.field(default="", name="why")
     text: str = ""
 
 
@@ -133,10 +133,10 @@ class ServingState(msgspec.Struct, frozen=True):
 
 
 class RouteState(msgspec.Struct, frozen=True):
-    """The last decision for a prefix: the announced ``route``, or ``why`` there is none."""
+    """The last decision for a prefix: the announced ``route``, or the ``reason`` why there is none."""
 
     route: BgpRoute | None = None
-    why: WithholdReason | None = WithholdReason.STARTING
+    reason: WithholdReason | None = msgspec.field(default=WithholdReason.STARTING, name="why")
     withdrawn_at: tuple[float, ...] = ()
     """Times at which failures withdrew the route, oldest first."""
 
@@ -194,7 +194,7 @@ class BgpRoutes:
         waits = []
         for prefix in self._announcements:
             decision = self._decide(prefix, serving, now)
-            if isinstance(decision, WithholdDecision) and decision.why is WithholdReason.FLAPPING:
+            if isinstance(decision, WithholdDecision) and decision.reason is WithholdReason.FLAPPING:
                 waits.append(self.states[prefix].suppressed_until(now))
             effects += self._change(prefix, decision, now)
         if self._draining is not None and not self._draining.done:
@@ -224,18 +224,18 @@ class BgpRoutes:
         if isinstance(decision, BgpRoute):
             if decision == state.route:
                 return []
-            self.states[prefix] = replace(state, route=decision, why=None)
+            self.states[prefix] = replace(state, route=decision, reason=None)
             text = f"Announcing {prefix} with changed attributes" if was_announced else f"Announcing {prefix}"
             return [Log(text), RouteChanged(prefix, decision)]
-        if decision.why in UNDECIDED or decision.why is state.why:
+        if decision.reason in UNDECIDED or decision.reason is state.reason:
             return []
-        is_planned = decision.why in (WithholdReason.DRAINED, WithholdReason.ELSEWHERE)
+        is_planned = decision.reason in (WithholdReason.DRAINED, WithholdReason.ELSEWHERE)
         if was_announced and not is_planned:  # only failures count as flapping
             state = replace(state, withdrawn_at=(*state.withdrawn_at, now)[-MAX_WITHDRAWALS:])
-        self.states[prefix] = replace(state, route=None, why=decision.why)
+        self.states[prefix] = replace(state, route=None, reason=decision.reason)
         text = f"{'Withdrawing' if was_announced else 'Not announcing'} {prefix}: {decision.text}"
-        line = Log(text) if is_planned else ProblemLog(text, kind=CAUSES.get(decision.why, Kind.ROUTE_NOT_ANNOUNCED))
-        return [line, RouteChanged(prefix, None, decision.why, decision.text)]
+        line = Log(text) if is_planned else ProblemLog(text, kind=CAUSES.get(decision.reason, Kind.ROUTE_NOT_ANNOUNCED))
+        return [line, RouteChanged(prefix, None, decision.reason, decision.text)]
 
     def announced(self) -> list[str]:
         return [prefix for prefix, state in self.states.items() if state.route is not None]

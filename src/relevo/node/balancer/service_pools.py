@@ -99,7 +99,7 @@ class Services:
             if machine.is_unproven or isinstance(runner.check, TrackerCheck):
                 continue
             # A server that ``max_unavailable`` keeps in service is treated as up: it will fail again, and be kept again.
-            if machine.up or self.pools[key.service].servers[key.server].kept_since is not None:
+            if machine.up or self.pools[key.service].servers[key.server].fail_open_since is not None:
                 if machine.timing.alpha or runner.weight is not None:
                     results[key] = Result(weight=runner.weight)
             elif machine.last is not None:
@@ -115,8 +115,8 @@ class Services:
                 for runner, result in self.checks.observe((observed.kind, name), number):
                     effects += self._apply_result(runner, runner.machine.receive(result, now), now)
                 return effects
-            case UseOverrides(orders=orders):
-                self.overrides = orders
+            case UseOverrides(overrides=overrides):
+                self.overrides = overrides
                 return [*self._apply_overrides(now), ReconcileTable()]
             case LocalAddresses(addresses=addresses):
                 self.local_vips = addresses
@@ -158,7 +158,7 @@ class Services:
                     effects.append(ReconcileTable())
                 case checking.ProbeFailed(number=number, reason=reason):
                     effects += self._failure_line(runner, number, reason)
-        if not runner.machine.up and pool.servers[endpoint].kept_since is None:
+        if not runner.machine.up and pool.servers[endpoint].fail_open_since is None:
             effects += self._apply_weight(runner, None, now)
         is_new = runner.machine.not_run_result is None  # else the result is that of an earlier probe
         if result is not None and is_new:
@@ -287,8 +287,8 @@ class Services:
         if (restored := self._restored) is not None:
             runners = self.checks.runners
             checked = [server for server, name, _ in reasons if runners[CheckKey(service.name, server, name)].has_result]
-            kept = [key.server for key in restored.may_be_kept if key.service == service.name]
-            pool.restore(checked, kept, now, had_quorum=service.name in restored.with_quorum)
+            fail_open = [key.server for key in restored.may_fail_open if key.service == service.name]
+            pool.restore(checked, fail_open, now, had_quorum=service.name in restored.with_quorum)
         lines = [] if starting else [Log(f"Adding VS {service.label} on reload")]
         return [*lines, *self._forward_effects(pool, pool.report_initial_state())]
 

@@ -23,7 +23,7 @@ from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Endpoint, Forwarding, ServiceKey
 from relevo.model.checks import TrackerCheck
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import Handshakes, ServerKey, ServerState, ServiceState
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.effects import Effect
@@ -44,10 +44,10 @@ REFUSAL_REASONS: Final = ("no_destination", "connect_failed")
 """The reasons for which a service is responsible. The data plane raises its own problem when it runs out of a resource."""
 
 TIMEOUT_CAUSES: Final = {
-    Forwarding.NAT: Why.NO_RETURN_ROUTE,
-    Forwarding.DR: Why.NO_VIP_ON_SERVER,
-    Forwarding.TUN: Why.NO_TUNNEL_ON_SERVER,
-    Forwarding.FULLNAT: Why.SERVICE_PORT_FILTERED,
+    Forwarding.NAT: ReasonKind.NO_RETURN_ROUTE,
+    Forwarding.DR: ReasonKind.NO_VIP_ON_SERVER,
+    Forwarding.TUN: ReasonKind.NO_TUNNEL_ON_SERVER,
+    Forwarding.FULLNAT: ReasonKind.SERVICE_PORT_FILTERED,
 }
 _NONE: Final = Handshakes()
 
@@ -237,7 +237,7 @@ def _problems(records: Mapping[ServiceKey, _ServiceRecord]) -> dict[tuple[Kind, 
                 Kind.HANDSHAKES_FAILING,
                 _name(endpoint),
                 server.cause,
-                ask=f"relevo explain {_name(endpoint)}",
+                suggested_command=f"relevo explain {_name(endpoint)}",
                 owners=owners(SubjectKind.SERVER, str(endpoint)),
             )
             for endpoint, server in record.failing.items()
@@ -261,7 +261,7 @@ def _mostly_fail(new: Handshakes) -> bool:
 
 def _likely_cause(server: ServerState, new: Handshakes, *, terminates: bool) -> Reason:
     if new.refused > new.failed:
-        return Reason(Why.SERVICE_PORT_CLOSED)
+        return Reason(ReasonKind.SERVICE_PORT_CLOSED)
     return Reason(TIMEOUT_CAUSES[Forwarding.FULLNAT if terminates else server.server.forwarding])
 
 
@@ -278,8 +278,12 @@ def _is_full(state: ServiceState) -> bool:
 
 def _refusal_cause(state: ServiceState, reason: str | None) -> Reason:
     if reason == "connect_failed":
-        return Reason(Why.CONNECTS_FAIL)
+        return Reason(ReasonKind.CONNECTS_FAIL)
     if _is_full(state):
-        return Reason(Why.ALL_OVERLOADED)
+        return Reason(ReasonKind.ALL_OVERLOADED)
     scheduler = state.service.scheduler
-    return Reason(Why.HASHED_TO_UNAVAILABLE, (scheduler,)) if scheduler in ("sh", "mh", "dh") else Reason(Why.NO_CAPACITY)
+    return (
+        Reason(ReasonKind.HASHED_TO_UNAVAILABLE, (scheduler,))
+        if scheduler in ("sh", "mh", "dh")
+        else Reason(ReasonKind.NO_CAPACITY)
+    )

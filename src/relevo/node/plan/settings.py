@@ -23,8 +23,8 @@ def _differences(before: Any, after: Any, name: str) -> Iterator[str]:
     if before == after:
         return
     if _is_block(before) and type(before) is type(after):
-        for field in after.__struct_fields__:
-            yield from _differences(getattr(before, field), getattr(after, field), f"{name} {field}".lstrip())
+        for field, key in zip(after.__struct_fields__, after.__struct_encode_fields__, strict=True):
+            yield from _differences(getattr(before, field), getattr(after, field), f"{name} {key}".lstrip())
     elif isinstance(before, tuple) and len(before) == len(after) and _is_block(before[0]):
         for number, pair in enumerate(zip(before, after, strict=True), 1):
             yield from _differences(*pair, f"{name} {number}" if len(before) > 1 else name)

@@ -18,14 +18,14 @@ from relevo.node.balancer.inputs import Input as BalancerInput
 from relevo.node.recorder import record_balancer, record_vrrp
 from relevo.node.recorder.records import Called, Decided, Gap, Input, Record, Value
 from relevo.node.vrrp.hello_exchange import HealthSummary, StepDownReasons
-from relevo.node.vrrp.inputs import Input as DirectorInput
+from relevo.node.vrrp.inputs import Input as VrrpInput
 from relevo.node.vrrp.inputs import RouteFailed
 
 Decision = record_vrrp.Decision | record_balancer.Decision
 INPUTS: Final = {
     kind.__struct_config__.tag: kind
     for kind in (
-        *get_args(DirectorInput),
+        *get_args(VrrpInput),
         *get_args(BalancerInput),
         record_vrrp.VrrpStart,
         record_balancer.BalancerStart,

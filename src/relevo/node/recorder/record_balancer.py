@@ -74,7 +74,7 @@ class BalancerStart(BalancerState, frozen=True, kw_only=True, tag="BalancerStart
     # Part of the format, but set only by releases whose balancer sent the hellos:
     name: str = ""
     started_at: float = 0.0
-    silent: tuple[str, ...] = ()
+    unreachable: tuple[str, ...] = msgspec.field(default=(), name="silent")
 
 
 class BalancerRecorder(Recorder):
@@ -160,7 +160,7 @@ class BalancerRecorder(Recorder):
                     service=state.service,
                     servers=tuple(ServerState(server=server.server, overloaded=server.overloaded) for server in servers),
                     traffic=state.traffic if self._draining else Traffic(),
-                    listening=state.listening,
+                    listen_error=state.listen_error,
                 )
             )
         return replace(reconciled, observed=tuple(observed), operations=())
@@ -205,7 +205,7 @@ def snapshot(balancer: Balancer) -> BalancerStart:
         configuration=balancer.configuration,
         masters=balancer.table.masters,
         local=services.local_vips,
-        orders=services.overrides,
+        overrides=services.overrides,
         observed=tuple(Observation(kind, number, name) for (kind, name), number in services.checks.tracker_values.items()),
         checks=tuple(_check_snapshot(runner) for runner in services.checks.runners.values() if not _is_simply_up(runner)),
         without_quorum=frozenset(name for name, pool in balancer.pools.items() if pool.state is State.DOWN),

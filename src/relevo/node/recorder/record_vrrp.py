@@ -49,7 +49,7 @@ class VrrpStart(ResumeState, frozen=True, kw_only=True, tag="DirectorStart"):
     sessions: tuple[BfdSnapshot, ...] = ()
     fails: bool = False
     directors: tuple[PeerLiveness, ...] = ()
-    silent: tuple[see.HellosMissed, ...] = ()
+    unreachable: tuple[see.HellosMissed, ...] = msgspec.field(default=(), name="silent")
 
 
 class VrrpRecorder(Recorder):
@@ -130,7 +130,7 @@ def snapshot(engine: VrrpEngine, network: NetworkState, now: float) -> VrrpStart
         hold_s=max(0.0, engine.virtual_routers.hold_until - now),
         resumed=True,
         directors=tuple(context.peers.heartbeats()),
-        silent=tuple(see.HellosMissed(address, peer.name) for address, peer in context.peers.silent().items()),
+        unreachable=tuple(see.HellosMissed(address, peer.name) for address, peer in context.peers.unreachable().items()),
         fails=any(router.socket_backoff.fault or router.failed_to_send or router.address_failures.rejected for router in routers),
         sessions=tuple(
             BfdSnapshot(name, machine.discriminator, machine.remote_discriminator, machine.state is SessionState.UP)

@@ -90,7 +90,7 @@ class ReplayedBalancer:
 def _restored(start: BalancerStart) -> RestoredState:
     """Expand the compact state of the checks and pools in a snapshot."""
     services, known = start.configuration.virtual_servers, {snapshot.key: snapshot for snapshot in start.checks}
-    results, may_be_kept = [], []
+    results, may_fail_open = [], []
     for service, server in ((each, server) for each in services for server in each.real_servers):
         for name, check in check_names(server):
             key = CheckKey(service.name, server.endpoint, name)
@@ -98,12 +98,12 @@ def _restored(start: BalancerStart) -> RestoredState:
             last = snapshot.last or Result()
             if snapshot.state is CheckState.DOWN:
                 results.append((key, Result(Failure.LOCAL) if last.passed else last))  # a reload may have carried it over
-                may_be_kept += [key] if service.max_unavailable and not check.timing.alpha else []
+                may_fail_open += [key] if service.max_unavailable and not check.timing.alpha else []
             elif snapshot.state in (CheckState.UP, CheckState.RETRYING) and not isinstance(check, TrackerCheck):
                 results.append((key, last if last.passed else Result()))
     retries = tuple((snapshot.key, snapshot.failures) for snapshot in start.checks if snapshot.state is CheckState.RETRYING)
     with_quorum = frozenset(service.name for service in services) - start.without_quorum
-    return RestoredState(tuple(results), with_quorum, retries, tuple(reversed(may_be_kept)))
+    return RestoredState(tuple(results), with_quorum, retries, tuple(reversed(may_fail_open)))
 
 
 def _apply_operations(table: Sequence[ServiceState], operations: Iterable[Operation]) -> list[ServiceState]:

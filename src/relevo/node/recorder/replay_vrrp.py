@@ -45,7 +45,7 @@ class ReplayedEngine:
             return effects
         self.settled_at = math.inf if self._start.fails else now + CATCH_UP_S
         assume_success(self._engine, effects, now)
-        assume_success(self._engine, self._engine.receive_all(self._start.directors + self._start.silent, now), now)
+        assume_success(self._engine, self._engine.receive_all(self._start.directors + self._start.unreachable, now), now)
         declared = {session.name: session for session in self._start.configuration.bfd_sessions}
         for session in self._start.sessions:
             if session.up:

@@ -18,7 +18,7 @@ from relevo.fsm.base import earliest
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
 from relevo.node.vrrp.effects import Effect
@@ -51,12 +51,12 @@ class AddressConflicts:
 
     def record_advert(self, router: Router, source: str, interval_s: float, now: float) -> list[Effect]:
         """Record an advert of another master to which this master has not yielded."""
-        reason = Reason(Why.COMPETING_ADVERTS, (source,))
+        reason = Reason(ReasonKind.COMPETING_ADVERTS, (source,))
         return self._record(Kind.TWO_MASTERS, router.instance.name, reason, now, expiry_s=max(EXPIRY_S, 3.5 * interval_s))
 
     def record_claim(self, kind: Kind, subject: str, claim: AddressClaimed, now: float) -> list[Effect]:
         """Record that another host uses a master's VIP, or this node's own address."""
-        reason = Reason(Why.ADDRESS_IN_USE, (claim.hardware_address.hex(":"), claim.address))
+        reason = Reason(ReasonKind.ADDRESS_IN_USE, (claim.hardware_address.hex(":"), claim.address))
         effects = self._record(kind, subject, reason, now, expiry_s=EXPIRY_S)
         self._conflicts[kind, subject].host = claim.interface, claim.address
         self._update_probes(now + PROBES.interval_s)
@@ -68,7 +68,10 @@ class AddressConflicts:
         if now - conflict.first_at < CONFIRM_S:
             return []
         # Report once. Report again only if adverts follow a claim: they show the other master's IP address, and the cause.
-        if conflict.reported is not None and (conflict.reported.kind, reason.kind) != (Why.ADDRESS_IN_USE, Why.COMPETING_ADVERTS):
+        if conflict.reported is not None and (conflict.reported.kind, reason.kind) != (
+            ReasonKind.ADDRESS_IN_USE,
+            ReasonKind.COMPETING_ADVERTS,
+        ):
             return []
         conflict.reported = reason
         command = f"relevo explain {subject}" if kind is Kind.TWO_MASTERS else ""

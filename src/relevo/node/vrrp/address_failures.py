@@ -78,7 +78,7 @@ class AddressFailures:
             return
         present, links = {observed.set for observed in network.addresses}, {link.index for link in network.links.values()}
         self.rejected = {
-            address: why for address, why in self.rejected.items() if address not in present and address.index in links
+            address: reason for address, reason in self.rejected.items() if address not in present and address.index in links
         }
         if not self.rejected:
             self.reset()

@@ -119,7 +119,7 @@ class CommandExchange:
         for address in [address for address, outcome in pending.outcomes.items() if outcome is None]:
             peer = self._table.rows.get(address) or Peer()
             if peer.down or is_overdue:
-                pending.outcomes[address] = Outcome(self._why_unanswered(address, peer, was_sent=address in pending.sent_to))
+                pending.outcomes[address] = Outcome(self._unanswered_reason(address, peer, was_sent=address in pending.sent_to))
             elif peer.hello and not peer.hello.session:
                 pending.outcomes[address] = Outcome("the node runs an older release, which accepts no cluster commands")
             elif peer.hello:
@@ -128,12 +128,12 @@ class CommandExchange:
                 quoted = peer.hello.session, peer.hello.number, request.given_at - peer.since
                 yield Transmit(address, Command(self._session, request.number, self._sequence, *quoted, request.operation))
 
-    def _why_unanswered(self, address: str, peer: Peer, *, was_sent: bool) -> str:
+    def _unanswered_reason(self, address: str, peer: Peer, *, was_sent: bool) -> str:
         if error := self.hello_errors.get(address):
-            why = f"the node's hellos are rejected ({error}): it needs the same directors_key"
+            reason = f"the node's hellos are rejected ({error}): it needs the same directors_key"
         else:
-            why = "the node does not respond" if peer.hello and not peer.down else "the node is down or unreachable"
-        return f"{why}; it may have received the command" if was_sent else why
+            reason = "the node does not respond" if peer.hello and not peer.down else "the node is down or unreachable"
+        return f"{reason}; it may have received the command" if was_sent else reason
 
     def _finish(self, pending: _Pending) -> list[CommandEffect]:
         outcomes = [(address, outcome) for address, outcome in pending.outcomes.items() if outcome is not None]

@@ -112,9 +112,9 @@ class PacketReceiver:
         """Count a rejected advert, and log only the first: any host on the LAN could fill the log with them."""
         name, is_first = router.instance.name, router.count_rejected(refusal, source, now)
         if refusal is AdvertDropReason.OTHER_CLUSTER:  # a problem: it lasts until an operator changes a virtual router ID
-            why = f"{source} advertises different addresses with this ID, and its adverts are ignored"
+            reason = f"{source} advertises different addresses with this ID, and its adverts are ignored"
             problem = RaiseProblem(
-                Kind.ROUTER_ID_SHARED, name, why, expires_after_s=OTHER_CLUSTER_S, owners=owners(SubjectKind.INSTANCE, name)
+                Kind.ROUTER_ID_SHARED, name, reason, expires_after_s=OTHER_CLUSTER_S, owners=owners(SubjectKind.INSTANCE, name)
             )
             return self._context.raise_throttled(problem, now)
         if not is_first or refusal is AdvertDropReason.OWN:
@@ -224,9 +224,9 @@ class AdvertFloodGuards:
         effects: list[Effect] = [LimitSenders(min(socket), guard.limited_to)]
         if not was_flooded:
             senders = ", ".join(guard.limited_to) or "none"
-            why = f"last sender {source}; reading only known senders ({senders}) and 1 in {SAMPLE} other packets"
+            reason = f"last sender {source}; reading only known senders ({senders}) and 1 in {SAMPLE} other packets"
             effects.append(
-                RaiseProblem(Kind.ADVERTS_FLOOD, min(socket), why, owners=owners(SubjectKind.INSTANCE, *sorted(socket)))
+                RaiseProblem(Kind.ADVERTS_FLOOD, min(socket), reason, owners=owners(SubjectKind.INSTANCE, *sorted(socket)))
             )
         return effects
 

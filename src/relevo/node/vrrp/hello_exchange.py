@@ -31,7 +31,7 @@ class HealthSummary(msgspec.Struct, frozen=True, tag="Standing"):
     level: str = ""
     problems: int = 0
     worst: str = ""
-    why: Reason | None = None
+    structured_reason: Reason | None = msgspec.field(default=None, name="why")
 
 
 class StepDownReasons(msgspec.Struct, frozen=True, tag=STEP_DOWN_REASONS_TAG):
@@ -79,7 +79,9 @@ class HelloSender:
             **asdict(self.health),
             routes=len(services.announced),
             masters=tuple(sorted(name for name, router in routers.items() if router.machine.state is State.MASTER)),
-            departures=tuple(StepDownReport(vrids, why, now - at) for vrids, why, at in self.step_down.left[:MAX_STEP_DOWNS]),
+            departures=tuple(
+                StepDownReport(vrids, reason, now - at) for vrids, reason, at in self.step_down.left[:MAX_STEP_DOWNS]
+            ),
             ending=self.step_down.ending,
             heartbeats=bool(configuration.vrrp_instances),
         )

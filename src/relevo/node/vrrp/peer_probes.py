@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import ClassVar, Final
 
 from relevo.fsm.vrrp import State
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
 from relevo.node.vrrp.effects import Effect, HostProbed
 from relevo.node.vrrp.peer_table import sanitised
@@ -50,7 +50,11 @@ class PeerProbes:
                 continue
             unicast.update((instance.interface, address) for address in instance.unicast_peers)
             is_of_macvlan = instance.is_ipv6 and bool(instance.advert_link)  # its address exists only in MASTER state
-            if machine.reason.kind == Why.MASTER_TIMED_OUT and now - machine.since < PREVIOUS_MASTER_S and not is_of_macvlan:
+            if (
+                machine.reason.kind == ReasonKind.MASTER_TIMED_OUT
+                and now - machine.since < PREVIOUS_MASTER_S
+                and not is_of_macvlan
+            ):
                 master = instance.interface, str(machine.reason.values[0])
                 if self._prober.can_probe(*master, is_neighbour=not instance.unicast_peers):  # multicast is not routed
                     self._previous.add(master)
@@ -73,7 +77,7 @@ class PeerProbes:
         hosts = ((instance.interface, status.source) for status in heartbeat.statuses if status.router == router_key(instance))
         return next((host for host in hosts if host[1] and self._prober.can_probe(*host) and not _is_vip(router, host[1])), None)
 
-    def why_absent(self, router: Router, address: str, now: float) -> Reason | None:
+    def absence_reason(self, router: Router, address: str, now: float) -> Reason | None:
         """Return the evidence that a peer's daemon or host is down. Silence alone is none: only VRRP may reach the peer."""
         peer = self._context.peers.rows.get(address)
         if peer is None:
@@ -82,11 +86,11 @@ class PeerProbes:
             return sanitised(peer.hello.ending)
         if not peer.down:
             return None
-        if peer.error and peer.error.kind != Why.PROHIBITED:
+        if peer.error and peer.error.kind != ReasonKind.PROHIBITED:
             return peer.error if now - peer.error_at <= ERROR_VALID_S + router.instance.advert_interval_s else None
         if (host := self._host_of(router, address)) and self._lost.any_replies([host]) is False:
-            return Reason(Why.HOST_UNREACHABLE)
-        return Reason(Why.NO_VRRP_DAEMON) if peer.heartbeat and peer.heartbeat.refused else None
+            return Reason(ReasonKind.HOST_UNREACHABLE)
+        return Reason(ReasonKind.NO_VRRP_DAEMON) if peer.heartbeat and peer.heartbeat.refused else None
 
     def _results(self, now: float) -> list[Effect]:
         self._report_at = now + SCHEDULE.retry_s

@@ -1,7 +1,7 @@
 """The peer table: one row for each peer address. Only this table reports a peer as up or down.
 
     peer                  is down after                          is up again after
-    in ``directors``      ``SILENT_S`` without a hello           a hello
+    in ``directors``      ``UNREACHABLE_S`` without a hello           a hello
     other unicast peer    ``REPORT_AFTER_S`` of advert errors    an advert from it, or ``QUIET_S`` without an error
 
 A backup sends no adverts, so without hellos a master detects its absence only from errors. A host without a VRRP daemon responds
@@ -22,14 +22,14 @@ from relevo.fsm.heartbeat import PeerLiveness
 from relevo.fsm.reporting import Incident, ProblemLog, RaiseProblem
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind, Kind
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.vrrp.effects import Effect, PeerChanged
 from relevo.node.vrrp.inputs import HelloReceived, HellosMissed, Input, PeersConfigured, PeersUnreachable
 from relevo.non_utf8 import escape_line
 from relevo.wire.hello import Hello
 
-SILENT_S: Final = 3.0
+UNREACHABLE_S: Final = 3.0
 """About as long as a backup waits for its master."""
 LOST_S: Final = 5.0
 """Seconds for which the contents of a hello are valid."""
@@ -87,14 +87,14 @@ class PeerTable:
         """Return the hellos that are still valid, by address."""
         return {address: peer.hello for address, peer in self.rows.items() if peer.hello and now - peer.since <= LOST_S}
 
-    def silent(self) -> dict[str, Peer]:
+    def unreachable(self) -> dict[str, Peer]:
         """Return the peers whose hellos have stopped, by address."""
         return {address: peer for address, peer in self.rows.items() if peer.down and peer.sends_hellos}
 
     def overdue(self, now: float) -> list[HellosMissed]:
         """Return the inputs for the timeouts of hellos. They are not timers, so that idle hellos need not be recorded."""
         expected = ((address, peer) for address, peer in self.rows.items() if peer.sends_hellos and not peer.down)
-        return [HellosMissed(address, peer.name) for address, peer in expected if now - peer.since > SILENT_S]
+        return [HellosMissed(address, peer.name) for address, peer in expected if now - peer.since > UNREACHABLE_S]
 
     def configure(self, configuration: Configuration) -> None:
         instances, self._directors = configuration.vrrp_instances, configuration.directors.addresses
@@ -112,8 +112,8 @@ class PeerTable:
                     peer.sends_hellos, peer.since = True, now
             case HelloReceived(address=address, said=Hello() as hello):
                 return self._accept(address, hello, now)
-            case HelloReceived(address=address, said=str(why)):
-                return self._reject(address, why)
+            case HelloReceived(address=address, said=str(error)):
+                return self._reject(address, error)
             case HellosMissed(address=address, name=name):
                 self.rows[address].down = self.rows[address].sends_hellos = True
                 line = ProblemLog(f"Peer {name} ({address}) is down: no hellos received", kind=Kind.PEER_UNREACHABLE)
@@ -132,14 +132,14 @@ class PeerTable:
         peer.store(hello, now)
         return effects
 
-    def _reject(self, address: str, why: str) -> list[Effect]:
+    def _reject(self, address: str, error: str) -> list[Effect]:
         """Report a hello that could not be decoded. If its sender is down, this is the cause: often a wrong key."""
-        peer, is_first = self.rows[address], why not in self._rejections
-        self._rejections.add(why)
+        peer, is_first = self.rows[address], error not in self._rejections
+        self._rejections.add(error)
         if peer.down:
-            owner, reason = Subject(SubjectKind.PEER, peer.name or address), f"its hellos are rejected: {why}"
-            return [RaiseProblem(Kind.PEER_UNREACHABLE, str(owner), reason, expires_after_s=SILENT_S, owners=(owner,))]
-        return [Incident(f"Rejected a hello from peer {address}: {why}", kind=IncidentKind.IGNORED)] if is_first else []
+            owner, reason = Subject(SubjectKind.PEER, peer.name or address), f"its hellos are rejected: {error}"
+            return [RaiseProblem(Kind.PEER_UNREACHABLE, str(owner), reason, expires_after_s=UNREACHABLE_S, owners=(owner,))]
+        return [Incident(f"Rejected a hello from peer {address}: {error}", kind=IncidentKind.IGNORED)] if is_first else []
 
     # -- unicast peers without hellos --------------------------------------------------------------------------
 
@@ -154,7 +154,7 @@ class PeerTable:
     def record_advert(self, address: str) -> list[Effect]:
         """Record that a peer has sent an advert, so it is running. An error from a firewall's rejection still applies."""
         peer = self.rows.get(address)
-        return self._clear_error(address) if peer and peer.error and peer.error.kind != Why.PROHIBITED else []
+        return self._clear_error(address) if peer and peer.error and peer.error.kind != ReasonKind.PROHIBITED else []
 
     def _clear_error(self, address: str) -> list[Effect]:
         return [PeerChanged(address, "", heard=True)] if self.rows.pop(address).down else []

@@ -16,7 +16,7 @@ from relevo.fsm.tracker import TrackingResult
 from relevo.fsm.vrrp import State
 from relevo.model import VrrpInstance
 from relevo.model.problem_kinds import Kind
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
 from relevo.node.vrrp.effects import Effect, InstanceNoticed
 from relevo.node.vrrp.reconcile_addresses import with_static_last
@@ -121,7 +121,7 @@ class InstanceEvaluator:
         for name, router in starting.items():
             tracker = self._routers.groups.pending_tracker(name, pending)
             if tracker and tracker != router.pending_tracker:  # once for each tracker: this runs after every change
-                router.machine.reason = Reason(Why.AWAITS_TRACKER, (tracker,))
+                router.machine.reason = Reason(ReasonKind.AWAITS_TRACKER, (tracker,))
                 effects.append(Log(f"({name}) {router.machine.reason}"))
             router.pending_tracker = tracker
             if not tracker and (router.opened or router.machine.faults):

@@ -23,7 +23,7 @@ from relevo.fsm.tracker import TrackingResult, evaluate
 from relevo.fsm.vrrp import VrrpMachine
 from relevo.model import VrrpInstance
 from relevo.model.problem_kinds import IncidentKind
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp import PRIORITY_OWNER, is_link_local
 from relevo.node.vrrp.address_failures import AddressFailures
 from relevo.node.vrrp.build_and_check_adverts import AdvertCodec
@@ -338,7 +338,7 @@ def identity_change(previous: VrrpInstance, new: VrrpInstance) -> Reason | None:
     """Return the change by which peers would see a different virtual router; ``None`` if there is none."""
     for name in ("virtual_router_id", "interface", "version", "transport"):
         if getattr(previous, name) != getattr(new, name):
-            return Reason(Why.RECONFIGURED, (name,))
+            return Reason(ReasonKind.RECONFIGURED, (name,))
     if previous.advert_link != new.advert_link:
-        return Reason(Why.RECONFIGURED, ("the MAC address of its adverts",))
+        return Reason(ReasonKind.RECONFIGURED, ("the MAC address of its adverts",))
     return None

@@ -139,11 +139,11 @@ class VirtualRouters:
             case inputs.SendFailed(destination=destination, reason=reason):
                 router.record_send_failure(destination, reason, now)
                 # This is a problem of its own: a failure to one of several peers, or with dont_track_primary, causes no FAULT.
-                why = f"cannot send adverts to {destination}: {reason}"
+                text = f"cannot send adverts to {destination}: {reason}"
                 lasts_s = 3 + 3 * router.instance.advert_interval_s
                 if router.machine.state is State.MASTER:  # not for a backup's final advert: its virtual link is down on purpose
                     owner = Subject(SubjectKind.INSTANCE, router.instance.name)
-                    problem = RaiseProblem(Kind.CANNOT_SEND, owner.name, why, expires_after_s=lasts_s, owners=(owner,))
+                    problem = RaiseProblem(Kind.CANNOT_SEND, owner.name, text, expires_after_s=lasts_s, owners=(owner,))
                     effects = self._context.raise_throttled(problem, now)
         self.arm(router)
         return effects

@@ -33,9 +33,9 @@ def instance(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[Sentence]
         "{state} for {time}: {reason}.",
         state=router.state,
         time=format_duration(now - router.since_at),
-        reason=router.why or router.reason,
+        reason=router.structured_reason or router.reason,
     )
-    if router.took_over_at is not None and router.took_over != router.why:
+    if router.took_over_at is not None and router.took_over != router.structured_reason:
         yield Sentence(
             "It last took over {time} ago: {reason}.", time=format_duration(now - router.took_over_at), reason=router.took_over
         )
@@ -73,7 +73,9 @@ def _next_transition(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[S
             down = _seconds(router.master_down_s)
             yield Sentence("No master has been detected yet; this node takes over after {time} without an advert.", time=down)
         case "FAULT":
-            yield Sentence("It rejoins the election when the fault clears: {faults}.", faults=router.why or router.reason)
+            yield Sentence(
+                "It rejoins the election when the fault clears: {faults}.", faults=router.structured_reason or router.reason
+            )
 
 
 def _seconds(seconds: float) -> str:
@@ -85,8 +87,8 @@ def _takeover_by_a_peer(router: InstanceSnapshot, snapshot: Snapshot) -> Sentenc
     if router.no_successor:
         return Sentence("No peer can take over now: {reason}.", reason=router.no_successor)
     balancer, time = snapshot.balancer, _seconds(router.takeover_s or router.master_down_s)
-    if balancer.silent_directors and not balancer.directors[1:]:
-        peers = ", ".join(peer.name or peer.address for peer in balancer.silent_directors)
+    if balancer.unreachable_directors and not balancer.directors[1:]:
+        peers = ", ".join(peer.name or peer.address for peer in balancer.unreachable_directors)
         return Sentence("It is unknown whether a backup would take over, because no hellos arrive from {peers}.", peers=peers)
     if router.takeover_by == "heartbeats":
         return Sentence("If this node crashes, a backup detects that by heartbeats and takes over within {time}.", time=time)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.certificates import format_date
 from relevo.observe.explain.sentence import Sentence, format_duration, format_milliseconds
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot
@@ -23,12 +23,12 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
         yield Sentence("It was discovered through {source}.", source=real.source)
     if real.sorry:
         yield Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")
-    if real.ordered_at is not None:
+    if real.overridden_at is not None:
         yield Sentence("It was {override}.", override=describe_override(real, now))
         yield Sentence("This overrides its health checks until you run relevo server … ready.")
-    elif real.order:
-        yield Sentence("It is set to {order} by relevo server, which overrides its health checks.", order=real.order)
-    if real.kept:
+    elif real.override:
+        yield Sentence("It is set to {order} by relevo server, which overrides its health checks.", order=real.override)
+    if real.fail_open:
         yield Sentence("Its checks fail, but it stays in service because too many other servers are down (max_unavailable).")
     if real.grows:
         yield Sentence("It recovered recently, and its weight is ramping up (slow_start).")
@@ -84,11 +84,11 @@ def _check(check: CheckSnapshot, now: float) -> Sentence:
             "{kind} {target} was {result}. Its previous status still applies.",
             kind=check.kind,
             target=check.target,
-            result=check.why,
+            result=check.structured_reason,
         )
     if check.last_at is None:
         return Sentence("{kind} has not run yet.", kind=check.kind)
-    result = check.why or check.last_result
+    result = check.structured_reason or check.last_result
     values = {"kind": check.kind, "target": check.target, "result": result, "time": format_duration(now - check.last_at)}
     if check.up and not check.failures:  # a retrying check is up although its last probe failed
         return Sentence("{kind} {target} succeeded {time} ago: {result}.", **values)
@@ -102,9 +102,9 @@ def _check(check: CheckSnapshot, now: float) -> Sentence:
 
 def state_of_server(real: ServerSnapshot) -> str:
     """Return the state of a real server as one word. An override takes precedence over health checks."""
-    if real.order in ("drain", "maint"):  # a weight override is not a state
-        return real.order.upper()
-    if real.sorry or real.kept:
+    if real.override in ("drain", "maint"):  # a weight override is not a state
+        return real.override.upper()
+    if real.sorry or real.fail_open:
         return "SORRY" if real.sorry else "KEPT"
     return "UP" if real.up else "DOWN"
 
@@ -115,7 +115,7 @@ def remarks(real: ServerSnapshot, now: float) -> list[Reason | str]:
     return [remark for remark in candidates if remark]
 
 
-def why_idle(real: ServerSnapshot, now: float) -> Reason | str:
+def idle_reason(real: ServerSnapshot, now: float) -> Reason | str:
     """Return a phrase that explains why a server receives no new connections."""
     if is_disabled(real):
         return describe_override(real, now)
@@ -124,24 +124,24 @@ def why_idle(real: ServerSnapshot, now: float) -> Reason | str:
     failed = next((check for check in real.checks if not check.up), None)
     if failed is None:  # an older daemon reports no reason
         return describe_override(real, now) or "weight 0"
-    return Reason(Why.OF, (failed.kind, failed.why or failed.last_result or "-"))
+    return Reason(ReasonKind.OF, (failed.kind, failed.structured_reason or failed.last_result or "-"))
 
 
 def describe_override(real: ServerSnapshot, now: float) -> Reason | str:
     """Return a phrase such as ``drained by anna, 12 min ago: disk swap``. Older releases stored only the mode."""
-    if real.ordered_at is None:
-        return real.order
-    values = (real.ordered_by, format_duration(now - real.ordered_at))
-    match real.order:
+    if real.overridden_at is None:
+        return real.override
+    values = (real.overridden_by, format_duration(now - real.overridden_at))
+    match real.override:
         case "drain":
-            phrase = Reason(Why.DRAINED_BY, values)
+            phrase = Reason(ReasonKind.DRAINED_BY, values)
         case "maint":
-            phrase = Reason(Why.DISABLED_BY, values)
+            phrase = Reason(ReasonKind.DISABLED_BY, values)
         case _:
-            phrase = Reason(Why.SET_BY, (real.order, *values))
-    return Reason(Why.OF, (phrase, real.order_reason)) if real.order_reason else phrase
+            phrase = Reason(ReasonKind.SET_BY, (real.override, *values))
+    return Reason(ReasonKind.OF, (phrase, real.override_reason)) if real.override_reason else phrase
 
 
 def is_disabled(real: ServerSnapshot) -> bool:
     """Whether an override stops new connections to a server."""
-    return real.order in ("drain", "maint", "weight 0")
+    return real.override in ("drain", "maint", "weight 0")

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from relevo.model.reason import Reason, Why, join_reasons, text_reason
-from relevo.model.service_table import ShieldState
+from relevo.model.reason import Reason, ReasonKind, join_reasons, text_reason
+from relevo.model.service_table import FloodProtectionState
 from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
-from relevo.observe.explain.servers import why_idle
+from relevo.observe.explain.servers import idle_reason
 from relevo.observe.health import MAX_LISTED
 from relevo.observe.service_names import server_label
 from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
@@ -34,10 +34,10 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
         quorum=virtual.quorum,
     )
     yield from _traffic_destination(virtual)
-    if virtual.shield is not None:
-        yield from _flood_protection(virtual.shield, now)
-    if virtual.listening:
-        yield Sentence("It is not listening: {reason}.", reason=virtual.listening)
+    if virtual.flood_protection is not None:
+        yield from _flood_protection(virtual.flood_protection, now)
+    if virtual.listen_error:
+        yield Sentence("It is not listening: {reason}.", reason=virtual.listen_error)
     if balancer.plane_error:
         yield Sentence("The data plane has failed: {reason}.", reason=balancer.plane_error)
     if filtered := firewall(balancer, now):
@@ -46,7 +46,7 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
 
 
 def _traffic_destination(virtual: ServiceSnapshot) -> Iterator[Sentence]:
-    if virtual.waits:
+    if virtual.awaiting_checks:
         yield Sentence("It accepts no connections until the first health check results are available.")
     if virtual.uses_sorry_server:
         yield Sentence("The sorry server receives the traffic.")
@@ -61,7 +61,7 @@ def _idle_servers(virtual: ServiceSnapshot, now: float) -> Iterator[Sentence]:
     idle = [real for real in servers if real.unused or not real.gets_connections]
     if not idle:
         return
-    named = [Reason(Why.SUBJECT, (server_label(real), why_idle(real, now))) for real in idle[:MAX_LISTED]]
+    named = [Reason(ReasonKind.SUBJECT, (server_label(real), idle_reason(real, now))) for real in idle[:MAX_LISTED]]
     if len(idle) > MAX_LISTED:
         named.append(text_reason("…"))
     yield Sentence(
@@ -72,8 +72,8 @@ def _idle_servers(virtual: ServiceSnapshot, now: float) -> Iterator[Sentence]:
     )
 
 
-def _flood_protection(protection: ShieldState, now: float) -> Iterator[Sentence]:
-    rate = protection.strangers_per_s
+def _flood_protection(protection: FloodProtectionState, now: float) -> Iterator[Sentence]:
+    rate = protection.unverified_syns_per_s
     if protection.since_at is not None:
         yield Sentence(
             "The SYN challenge has been active for {time}; unverified clients are sending {rate} SYNs per second.",
@@ -86,8 +86,8 @@ def _flood_protection(protection: ShieldState, now: float) -> Iterator[Sentence]
             above=protection.above,
             rate=rate,
         )
-    if protection.offenders:
-        named = ", ".join(offender.source for offender in protection.offenders)
+    if protection.limited_sources:
+        named = ", ".join(limited_source.source for limited_source in protection.limited_sources)
         yield Sentence("New connections from sources that exceed their limits are rejected; top sources: {named}.", named=named)
 
 
@@ -125,7 +125,7 @@ def not_master_here(snapshot: Snapshot, virtual: ServiceSnapshot) -> Iterator[Se
 
 def inactive_instance(snapshot: Snapshot, address: str) -> InstanceSnapshot | None:
     """Return the VRRP instance that holds an address, if this node is not its master."""
-    for router in snapshot.director.instances:
+    for router in snapshot.vrrp.instances:
         if router.state != "MASTER" and any(virtual.partition("/")[0] == address for virtual in router.addresses):
             return router
     return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.explain.routers import instance, route
 from relevo.observe.explain.sentence import Sentence, format_duration
 from relevo.observe.explain.servers import server
@@ -48,14 +48,14 @@ def _services(snapshot: Snapshot, resolved: Resolved, *, with_names: bool) -> It
 def _peers(snapshot: Snapshot, resolved: Resolved) -> Iterator[Explanation]:
     """Explain a peer: how long it has been unreachable, or else the health that it last reported."""
     now = snapshot.taken_at
-    for peer in resolved.silent_peers:
+    for peer in resolved.unreachable_peers:
         since = Sentence("{state} for {time}.", state="SILENT", time=format_duration(now - peer.since_at))
         yield f"director {peer.name or peer.address}", [since]
-    unreachable = {peer.address for peer in snapshot.balancer.silent_directors}
+    unreachable = {peer.address for peer in snapshot.balancer.unreachable_directors}
     for node in resolved.peers:
         if node.address not in unreachable:
             state: Reason | str = node.level or "-"
             if node.worst:
-                state = Reason(Why.OF, (node.level, node.why or node.worst))
+                state = Reason(ReasonKind.OF, (node.level, node.structured_reason or node.worst))
             sentence = Sentence("Health reported {time} ago: {state}.", time=format_duration(now - node.heard_at), state=state)
             yield f"director {node.name}", [sentence]

@@ -16,9 +16,9 @@ from typing import Any
 import msgspec
 
 from relevo.model import RealServer
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload_diff import changed_fields
-from relevo.model.reload_plan import Certainty, Consequence, Step, StepAction
+from relevo.model.reload_plan import Consequence, Impact, Step, StepAction
 from relevo.observe.reload_impact import checks
 from relevo.observe.reload_impact.change import Change, ReloadContext, Rule, unknown_impact
 from relevo.observe.reload_impact.rules import FILE_RULES, RULES
@@ -37,21 +37,21 @@ def file_impact(purpose: str, path: str, context: ReloadContext) -> Iterable[Con
 def merge_consequences(consequences: Iterable[Consequence], steps: Sequence[Step]) -> list[Consequence]:
     """Merge identical consequences and sort them, most severe first. ``steps`` are the operations of the same reload."""
     operations_break = any(step.breaks for step in steps)
-    subjects: dict[tuple[Certainty, Reason], dict[str, None]] = {}
+    subjects: dict[tuple[Impact, Reason], dict[str, None]] = {}
     for consequence in consequences:
         # A disruptive operation cannot be attributed to one setting: a weight change may cause loss of quorum.
-        if not (operations_break and consequence.why.kind == Why.CONNECTIONS_STAY):
-            subjects.setdefault((consequence.certainty, consequence.why), {}).update(dict.fromkeys(consequence.subjects))
+        if not (operations_break and consequence.reason.kind == ReasonKind.CONNECTIONS_STAY):
+            subjects.setdefault((consequence.impact, consequence.reason), {}).update(dict.fromkeys(consequence.subjects))
     # Individually harmless settings, such as a lower quorum, may end an outage. Loss of quorum has its own disruptive step.
     gaining = dict.fromkeys(step.name for step in steps if step.do is StepAction.CHANGE_QUORUM and not step.breaks)
-    if gaining and all(certainty is Certainty.HARMLESS for certainty, _ in subjects):
-        subjects[Certainty.HAPPENS, Reason(Why.QUORUM_RETURNS)] = gaining
+    if gaining and all(impact is Impact.HARMLESS for impact, _ in subjects):
+        subjects[Impact.HAPPENS, Reason(ReasonKind.QUORUM_RETURNS)] = gaining
     # Individually harmless settings, such as a new check with ``alpha``, may remove a server that has just got a connection.
     leaving = dict.fromkeys(step.name for step in steps if step.do is StepAction.DELETE_SERVER)
-    if leaving and all(certainty is Certainty.HARMLESS for certainty, _ in subjects):
-        subjects[Certainty.HAPPENS, Reason(Why.SERVER_LEAVES)] = leaving
-    merged = (Consequence(certainty, tuple(names), why) for (certainty, why), names in subjects.items())
-    return sorted(merged, key=lambda consequence: list(Certainty).index(consequence.certainty))
+    if leaving and all(impact is Impact.HARMLESS for impact, _ in subjects):
+        subjects[Impact.HAPPENS, Reason(ReasonKind.SERVER_LEAVES)] = leaving
+    merged = (Consequence(impact, tuple(names), reason) for (impact, reason), names in subjects.items())
+    return sorted(merged, key=lambda consequence: list(Impact).index(consequence.impact))
 
 
 def _changes(before: Any, after: Any, subject: str, within: tuple[msgspec.Struct, ...]) -> Iterator[tuple[Rule, Change]]:
@@ -70,7 +70,8 @@ def _pairs(before: Any, after: Any, field: str) -> Iterator[tuple[str, Any, Any]
     """Yield a field's old and new value; for a list of blocks, yield those that differ, matched as in a reload."""
     previous, new = _declarations(before, field), _declarations(after, field)
     if previous is None or new is None:
-        yield field, getattr(before, field), getattr(after, field)
+        key = after.__struct_encode_fields__[after.__struct_fields__.index(field)]
+        yield key, getattr(before, field), getattr(after, field)
     else:
         yield from ((name, previous.get(name), new.get(name)) for name in previous | new if previous.get(name) != new.get(name))
 

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from relevo.model import Configuration
-from relevo.model.reason import Reason, Why
-from relevo.model.reload_plan import Certainty, Consequence
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.reload_plan import Consequence, Impact
 from relevo.observe.snapshot import InstanceSnapshot
 
 T = TypeVar("T")
@@ -36,18 +36,18 @@ class Change(NamedTuple):
     def enclosing(self, kind: type[T]) -> T:
         return next(declaration for declaration in self.within if isinstance(declaration, kind))
 
-    def impact(self, certainty: Certainty, why: Why, *values: str | Reason) -> list[Consequence]:
-        return [Consequence(certainty, (self.subject,), Reason(why, values))]
+    def impact(self, impact: Impact, kind: ReasonKind, *values: str | Reason) -> list[Consequence]:
+        return [Consequence(impact, (self.subject,), Reason(kind, values))]
 
 
 Rule = Callable[[Change, ReloadContext], Iterable[Consequence]]
 
 
-def always(certainty: Certainty, why: Why, *values: str) -> Rule:
+def always(impact: Impact, kind: ReasonKind, *values: str) -> Rule:
     """Return a rule whose result does not depend on the values of the setting."""
-    return lambda change, _: change.impact(certainty, why, *values)
+    return lambda change, _: change.impact(impact, kind, *values)
 
 
-unknown_impact = always(Certainty.NOT_KNOWN, Why.IMPACT_UNKNOWN)
+unknown_impact = always(Impact.NOT_KNOWN, ReasonKind.IMPACT_UNKNOWN)
 """The default rule."""
-no_impact = always(Certainty.HARMLESS, Why.NO_IMPACT)
+no_impact = always(Impact.HARMLESS, ReasonKind.NO_IMPACT)

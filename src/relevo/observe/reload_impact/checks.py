@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 from relevo.fsm.check import Failure, Result
 from relevo.model import Check, Configuration, Endpoint, HttpCheck, RealServer, VirtualServer
 from relevo.model.checks import AgentCheck, MiscCheck, ProbeCheck
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload_diff import check_names
-from relevo.model.reload_plan import Certainty, Consequence
+from relevo.model.reload_plan import Consequence, Impact
 from relevo.observe.reload_impact.change import Change, ReloadContext
 
 MAX_TRIALS: Final = 64
@@ -62,32 +62,32 @@ def trial_impact(
     """
     failing: defaultdict[str, set[Endpoint]] = defaultdict(set)  # by service; a server that fails two checks counts once
     for service, server, check in changed:
-        certainty, why = _assess(check, results)
-        if why.kind == Why.CHECK_PASSES and (service.name, server.endpoint) in down:
-            certainty, why = Certainty.HAPPENS, Reason(Why.CHECK_PASSES_AGAIN)
-        yield Consequence(certainty, (f"{service.name} {server.endpoint} {check.name}",), why)
-        if why.kind == Why.CHECK_FAILS:
+        impact, reason = _assess(check, results)
+        if reason.kind == ReasonKind.CHECK_PASSES and (service.name, server.endpoint) in down:
+            impact, reason = Impact.HAPPENS, Reason(ReasonKind.CHECK_PASSES_AGAIN)
+        yield Consequence(impact, (f"{service.name} {server.endpoint} {check.name}",), reason)
+        if reason.kind == ReasonKind.CHECK_FAILS:
             failing[service.name].add(server.endpoint)
     services = {service.name: service for service, _, _ in changed}
     for name, service in services.items():
         if len(failing[name]) == len(service.real_servers):
-            yield Consequence(Certainty.HAPPENS, (name,), Reason(Why.ALL_FAIL))
+            yield Consequence(Impact.HAPPENS, (name,), Reason(ReasonKind.ALL_FAIL))
 
 
-def _assess(check: Check, results: Mapping[Check, Result | None]) -> tuple[Certainty, Reason]:
+def _assess(check: Check, results: Mapping[Check, Result | None]) -> tuple[Impact, Reason]:
     """Return whether the reload takes a server out because of this check, and why."""
     if check not in results:
-        return Certainty.NOT_KNOWN, Reason(Why.SCRIPT_NOT_RUN if isinstance(check, MiscCheck) else Why.TRIAL_SKIPPED)
+        return Impact.NOT_KNOWN, Reason(ReasonKind.SCRIPT_NOT_RUN if isinstance(check, MiscCheck) else ReasonKind.TRIAL_SKIPPED)
     result = results[check]
     if result is None:
-        return Certainty.NOT_KNOWN, Reason(Why.TRIAL_TIMED_OUT)
+        return Impact.NOT_KNOWN, Reason(ReasonKind.TRIAL_TIMED_OUT)
     if isinstance(check, AgentCheck) and result.failure is not Failure.AGENT:  # may set the weight; no reply changes nothing
-        return Certainty.NOT_KNOWN, Reason(Why.AGENT_ANSWERED, (result.reason or result.detail,))
+        return Impact.NOT_KNOWN, Reason(ReasonKind.AGENT_ANSWERED, (result.reason or result.detail,))
     if result.reason is None:
-        return Certainty.HARMLESS, Reason(Why.CHECK_PASSES)
+        return Impact.HARMLESS, Reason(ReasonKind.CHECK_PASSES)
     if result.local:  # the reload may provide the missing source address or ping privilege
-        return Certainty.NOT_KNOWN, Reason(Why.TRIAL_IMPOSSIBLE, (result.reason,))
-    return Certainty.HAPPENS, Reason(Why.CHECK_FAILS, (result.reason,))
+        return Impact.NOT_KNOWN, Reason(ReasonKind.TRIAL_IMPOSSIBLE, (result.reason,))
+    return Impact.HAPPENS, Reason(ReasonKind.CHECK_FAILS, (result.reason,))
 
 
 def covered_by_trial(_change: Change, _context: ReloadContext) -> list[Consequence]:
@@ -97,7 +97,7 @@ def covered_by_trial(_change: Change, _context: ReloadContext) -> list[Consequen
 
 def added_or_removed(change: Change, _: ReloadContext) -> list[Consequence]:
     """Rule for a removed check. An added check gets a trial run instead."""
-    return change.impact(Certainty.NOT_KNOWN, Why.UNCHECKED) if change.after is None else []
+    return change.impact(Impact.NOT_KNOWN, ReasonKind.UNCHECKED) if change.after is None else []
 
 
 def by_name(server: RealServer) -> dict[str, Check]:

@@ -13,8 +13,8 @@ import msgspec
 from relevo.model import checks as check
 from relevo.model.configuration import Configuration, Directors, DumpFiles, GlobalDefs, Mail
 from relevo.model.process import ReloadSettings
-from relevo.model.reason import Why
-from relevo.model.reload_plan import Certainty
+from relevo.model.reason import ReasonKind
+from relevo.model.reload_plan import Impact
 from relevo.model.services import RealServer, VirtualServer
 from relevo.model.shared_settings import DIRECTORS_SETTINGS, INSTANCE_SETTINGS
 from relevo.model.trackers import Trackers
@@ -23,11 +23,11 @@ from relevo.model.web import Web
 from relevo.observe.reload_impact import checks, routers, services
 from relevo.observe.reload_impact.change import Rule, always, no_impact
 
-script: Final = always(Certainty.NOT_KNOWN, Why.SCRIPT_NOT_RUN)
-access: Final = always(Certainty.NOT_KNOWN, Why.CHANGES_ACCESS)
-web: Final = always(Certainty.HARMLESS, Why.WEB_RESTARTS)
-synchronisation: Final = always(Certainty.NOT_KNOWN, Why.SYNC_MUST_AGREE)
-directors: Final = always(Certainty.NOT_KNOWN, Why.DIRECTORS_MUST_AGREE)
+script: Final = always(Impact.NOT_KNOWN, ReasonKind.SCRIPT_NOT_RUN)
+access: Final = always(Impact.NOT_KNOWN, ReasonKind.CHANGES_ACCESS)
+web: Final = always(Impact.HARMLESS, ReasonKind.WEB_RESTARTS)
+synchronisation: Final = always(Impact.NOT_KNOWN, ReasonKind.SYNC_MUST_AGREE)
+directors: Final = always(Impact.NOT_KNOWN, ReasonKind.DIRECTORS_MUST_AGREE)
 
 
 def _all(rule: Rule, fields: str) -> dict[str, Rule]:
@@ -73,7 +73,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         **_must_agree(VrrpInstance),
         **_all(routers.election, "priority preempt preempt_delay_s preempt_when_synced_s"),
         **_all(no_impact, "interface_omitted starts_as_master smtp_alert promote_secondaries"),
-        **_all(always(Certainty.NOT_KNOWN, Why.ADDRESSES_MUST_AGREE), "addresses excluded_addresses"),
+        **_all(always(Impact.NOT_KNOWN, ReasonKind.ADDRESSES_MUST_AGREE), "addresses excluded_addresses"),
         "advert_interval_s": routers.interval,
         **_all(routers.tracked, "tracked preempt_failing_master"),
     },
@@ -90,7 +90,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         **_all(services.default_forwarding, "forwarding tunnel"),
         "delay_loop_s": services.inherited,
         **_all(script, "quorum_up quorum_down"),
-        "shield": access,
+        "flood_protection": access,
         **_all(no_impact, "display_name smtp_alert passive_check"),
         "port_ranges": services.derived,
     },

@@ -10,17 +10,17 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.model import RealServer, VirtualServer
-from relevo.model.reason import Reason, Why
-from relevo.model.reload_plan import Certainty, Consequence
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.reload_plan import Consequence, Impact
 from relevo.model.services import Forwarding
 from relevo.observe.reload_impact.change import Change, ReloadContext, unknown_impact
 from relevo.schedulers.remap_estimate import HASHING
 
 REQUIREMENTS: Final = {
-    Forwarding.NAT: Why.NEEDS_ROUTE,
-    Forwarding.DR: Why.NEEDS_ADDRESS,
-    Forwarding.TUN: Why.NEEDS_TUNNEL,
-    Forwarding.FULLNAT: Why.NEEDS_SHARED_SOURCE,
+    Forwarding.NAT: ReasonKind.NEEDS_ROUTE,
+    Forwarding.DR: ReasonKind.NEEDS_ADDRESS,
+    Forwarding.TUN: ReasonKind.NEEDS_TUNNEL,
+    Forwarding.FULLNAT: ReasonKind.NEEDS_SHARED_SOURCE,
 }
 """Requirements on a real server. Checks do not verify them, because they connect from the node to the server's own address."""
 _BY_ADDRESS: Final = HASHING | {"dh"}
@@ -31,7 +31,7 @@ def table_only(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess a setting that changes only the data plane's table: harmless if the balancer's dry run covered this service."""
     if change.enclosing(VirtualServer).name not in context.services:
         return list(unknown_impact(change, context))
-    return change.impact(Certainty.HARMLESS, Why.CONNECTIONS_STAY)
+    return change.impact(Impact.HARMLESS, ReasonKind.CONNECTIONS_STAY)
 
 
 def scheduler(change: Change, context: ReloadContext) -> list[Consequence]:
@@ -40,7 +40,7 @@ def scheduler(change: Change, context: ReloadContext) -> list[Consequence]:
 
 def moves_clients(change: Change, _: ReloadContext) -> list[Consequence]:
     """Assess a setting that keeps a client on the same server."""
-    return change.impact(Certainty.HAPPENS, Why.ANOTHER_SERVER)
+    return change.impact(Impact.HAPPENS, ReasonKind.ANOTHER_SERVER)
 
 
 def weight(change: Change, context: ReloadContext) -> list[Consequence]:
@@ -60,7 +60,7 @@ def forwarding(change: Change, context: ReloadContext) -> list[Consequence]:
 
 def method(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess ``lb_kind`` of a real server. IPVS stores the method per connection, the ebpf data plane per server."""
-    breaks = change.impact(Certainty.HAPPENS, Why.METHOD_BREAKS) if context.plane == "ebpf" else []
+    breaks = change.impact(Impact.HAPPENS, ReasonKind.METHOD_BREAKS) if context.plane == "ebpf" else []
     return breaks + forwarding(change, context)
 
 
@@ -83,13 +83,13 @@ def derived(_: Change, __: ReloadContext) -> list[Consequence]:
 
 def server_added_or_removed(change: Change, context: ReloadContext) -> list[Consequence]:
     if change.after is None:
-        return change.impact(Certainty.HAPPENS, Why.SERVER_LEAVES)
+        return change.impact(Impact.HAPPENS, ReasonKind.SERVER_LEAVES)
     return _requirements(change, change.after.forwarding, context)
 
 
 def service_added_or_removed(change: Change, context: ReloadContext) -> list[Consequence]:
     if change.after is None:
-        return change.impact(Certainty.HAPPENS, Why.SERVICE_ENDS)
+        return change.impact(Impact.HAPPENS, ReasonKind.SERVICE_ENDS)
     kinds = dict.fromkeys(server.forwarding for server in change.after.possible_servers) or [change.after.forwarding]
     return [consequence for kind in kinds for consequence in _requirements(change, kind, context)]
 
@@ -97,4 +97,4 @@ def service_added_or_removed(change: Change, context: ReloadContext) -> list[Con
 def _requirements(change: Change, kind: Forwarding, context: ReloadContext) -> list[Consequence]:
     # The proxy opens its own connections, so servers see the node's address, as with FULLNAT.
     need = REQUIREMENTS[Forwarding.FULLNAT if context.plane == "proxy" else kind]
-    return change.impact(Certainty.NOT_KNOWN, Why.SERVERS_NEED, kind.value, Reason(need))
+    return change.impact(Impact.NOT_KNOWN, ReasonKind.SERVERS_NEED, kind.value, Reason(need))

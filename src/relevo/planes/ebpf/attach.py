@@ -174,8 +174,8 @@ class Attacher:
             hook = self._attach_tc(device, after_tc_filters)
         except OSError as error:
             return Attachment(device.name, device.index, (), f"cannot attach to TC: {error.strerror or error}")
-        why_no_xdp = self._attach_xdp(device)
-        return Attachment(device.name, device.index, (hook,) if why_no_xdp else (hook, Hook.XDP), why_no_xdp)
+        xdp_error = self._attach_xdp(device)
+        return Attachment(device.name, device.index, (hook,) if xdp_error else (hook, Hook.XDP), xdp_error)
 
     def _write_device(self, device: Device, attachment: Attachment) -> None:
         """Write an interface's flags to the map ``devices``; with XDP also its MAC address, which may change at any time."""

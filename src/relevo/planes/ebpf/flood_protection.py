@@ -16,8 +16,8 @@ from collections import defaultdict
 from heapq import nlargest
 from typing import Final
 
-from relevo.model import Shield
-from relevo.model.service_table import Offender, ShieldState
+from relevo.model import FloodProtectionSettings
+from relevo.model.service_table import FloodProtectionState, LimitedSource
 from relevo.planes.ebpf.layout import Guard, Limit, ServiceFlag, ShieldKeys, Source, SourceKey
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import mask_bytes
@@ -30,7 +30,7 @@ HOLD_S: Final = 60
 """``CHALLENGE_HOLD``: seconds for which the SYN challenge stays active after the SYN rate was last above its threshold."""
 RECENT_S: Final = 60.0
 """Seconds for which the status lists the sources that were refused."""
-MAX_OFFENDERS: Final = 5
+MAX_LIMITED_SOURCES: Final = 5
 BATCH: Final = 4096
 """Entries of the map ``sources`` that one system call reads."""
 
@@ -49,22 +49,26 @@ class FloodProtection:
         self._keys = ShieldKeys.from_buffer(instance.maps["shield_keys"].mapped())
         self._rotated_at: float | None = None  # ``None``: the key is from a previous daemon, and its age is unknown
         self._times: dict[tuple[int, str], tuple[int, float]] = {}  # the cache of ``_unix_time``
-        self._offenders: dict[int, tuple[Offender, ...]] = {}  # the most refused sources of each service
+        self._limited_sources: dict[int, tuple[LimitedSource, ...]] = {}  # the most refused sources of each service
 
     # -- settings ----------------------------------------------------------------------------------------------
 
-    def write(self, number: int, old_flags: int, shield: Shield, *, ipv6: bool) -> ServiceFlag:
+    def write(self, number: int, old_flags: int, flood_protection: FloodProtectionSettings, *, ipv6: bool) -> ServiceFlag:
         """Write a service's flood protection settings; return the service flags that they require."""
         flags = ServiceFlag(0)
-        if shield.syn_proof is not None:
-            self._write_challenge(number, old_flags, shield.syn_proof)
+        if flood_protection.syn_proof is not None:
+            self._write_challenge(number, old_flags, flood_protection.syn_proof)
             flags |= ServiceFlag.SYN_PROOF
-        if shield.src_conn_rate or shield.src_conn_cur:
+        if flood_protection.src_conn_rate or flood_protection.src_conn_cur:
             limit = self._limits[number]
             if not old_flags & ServiceFlag.LIMITED:
                 ctypes.memset(ctypes.byref(limit), 0, ctypes.sizeof(limit))
-            limit.mask.bytes[:] = mask_bytes(shield.src_prefix_v6 if ipv6 else shield.src_prefix_v4, ipv6)
-            limit.burst, limit.rate, limit.open = shield.src_conn_burst, shield.src_conn_rate, shield.src_conn_cur
+            limit.mask.bytes[:] = mask_bytes(flood_protection.src_prefix_v6 if ipv6 else flood_protection.src_prefix_v4, ipv6)
+            limit.burst, limit.rate, limit.open = (
+                flood_protection.src_conn_burst,
+                flood_protection.src_conn_rate,
+                flood_protection.src_conn_cur,
+            )
             flags |= ServiceFlag.LIMITED
         return flags
 
@@ -77,14 +81,14 @@ class FloodProtection:
             challenge.up = threshold == 0  # a threshold of 0 keeps the challenge always active
         self.rotate_keys()
 
-    def read(self, number: int, flags: int, *, ipv6: bool) -> Shield:
+    def read(self, number: int, flags: int, *, ipv6: bool) -> FloodProtectionSettings:
         syn_proof = int(self._challenges[number].above) if flags & ServiceFlag.SYN_PROOF else None
         if not flags & ServiceFlag.LIMITED:
-            return Shield(syn_proof=syn_proof)
+            return FloodProtectionSettings(syn_proof=syn_proof)
         limit = self._limits[number]
         length = _prefix_length(limit)
         prefix = {"src_prefix_v6": length} if ipv6 else {"src_prefix_v4": length - IPV4_OFFSET}
-        return Shield(
+        return FloodProtectionSettings(
             syn_proof=syn_proof,
             src_conn_rate=int(limit.rate),
             src_conn_burst=int(limit.burst),
@@ -101,7 +105,7 @@ class FloodProtection:
 
     # -- status ------------------------------------------------------------------------------------------------
 
-    def state(self, number: int, flags: int) -> ShieldState | None:
+    def state(self, number: int, flags: int) -> FloodProtectionState | None:
         """Return the state and counters of a service's flood protection, or ``None`` if it has none."""
         if not flags & _PROTECTED:
             return None
@@ -114,16 +118,16 @@ class FloodProtection:
         up = has_challenge and bool(challenge.up) and is_held
         has_fresh_rate = has_challenge and self._age_s(challenge.began, now) < 2
         has_refused = bool(flags & ServiceFlag.LIMITED and limit.refused)
-        return ShieldState(
+        return FloodProtectionState(
             up=up,
             above=int(challenge.above) if has_challenge else None,
             since_at=self._unix_time(number, "up", challenge.since, now) if up else None,
-            strangers_per_s=int(challenge.rate) if has_fresh_rate else 0,
+            unverified_syns_per_s=int(challenge.rate) if has_fresh_rate else 0,
             asked=int(challenge.asked) if has_challenge else 0,
             proven=int(challenge.proven) if has_challenge else 0,
             refused=int(limit.refused) if has_refused else 0,
             refused_at=self._unix_time(number, "refused", limit.refused_at, now) if has_refused else None,
-            offenders=self._offenders.get(number, ()) if self.refused_recently(number, flags) else (),
+            limited_sources=self._limited_sources.get(number, ()) if self.refused_recently(number, flags) else (),
         )
 
     def refused_recently(self, number: int, flags: int) -> bool:
@@ -132,7 +136,7 @@ class FloodProtection:
         limit = self._limits[number]
         return bool(limit.refused) and self._age_s(limit.refused_at, self._instance.jiffies()) < RECENT_S
 
-    def find_offenders(self) -> None:
+    def find_limited_sources(self) -> None:
         """Find the most refused sources of each service. With 100,000 sources this takes 0.1 s."""
         refusals: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
         for keys, values in self._instance.maps["sources"].batches(BATCH):
@@ -141,12 +145,12 @@ class FloodProtection:
                 if refused:
                     key = SourceKey.from_buffer_copy(keys, index * ctypes.sizeof(SourceKey))
                     refusals[key.service].append((refused, bytes(key.client.bytes)))
-        self._offenders = {number: self._top_offenders(number, sources) for number, sources in refusals.items()}
+        self._limited_sources = {number: self._most_limited_sources(number, sources) for number, sources in refusals.items()}
 
-    def _top_offenders(self, number: int, sources: list[tuple[int, bytes]]) -> tuple[Offender, ...]:
+    def _most_limited_sources(self, number: int, sources: list[tuple[int, bytes]]) -> tuple[LimitedSource, ...]:
         length = _prefix_length(self._limits[number])
-        worst = nlargest(MAX_OFFENDERS, sources)
-        return tuple(Offender(source=text_of(KEY.pack(length, client)), refused=refused) for refused, client in worst)
+        worst = nlargest(MAX_LIMITED_SOURCES, sources)
+        return tuple(LimitedSource(source=text_of(KEY.pack(length, client)), refused=refused) for refused, client in worst)
 
     def _age_s(self, jiffies: int, now: int) -> float:
         return float(((now - jiffies) & 0xFFFFFFFF) / self._instance.settings.hz)

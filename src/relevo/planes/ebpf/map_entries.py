@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield, Tunnel
+from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey, Tunnel
 from relevo.model.service_table import ServerEntry, ServiceEntry, Traffic
 from relevo.planes.ebpf.layout import (
     Counters,
@@ -173,7 +173,7 @@ def is_ipv6(value: ServiceValue) -> bool:
     return value.family == 6 if value.family else ":" in address_text(bytes(value.address.bytes))
 
 
-def service_entry(value: ServiceValue, hz: int, shield: Shield, last_port: int) -> ServiceEntry:
+def service_entry(value: ServiceValue, hz: int, flood_protection: FloodProtectionSettings, last_port: int) -> ServiceEntry:
     address = address_text(bytes(value.address.bytes))
     prefix_length = int.from_bytes(bytes(value.mask.bytes), "big").bit_count()
     scheduler = {SchedulerNumber.SH: "sh", SchedulerNumber.MH: "mh"}.get(value.scheduler, "")
@@ -194,7 +194,7 @@ def service_entry(value: ServiceValue, hz: int, shield: Shield, last_port: int) 
         refuses_by_reset=bool(value.flags & ServiceFlag.RESET),
         persistence_timeout_s=value.persistence // hz,
         persistence_granularity=prefix_length if key.is_ipv6 else prefix_length - 96,
-        shield=shield,
+        flood_protection=flood_protection,
     )
 
 

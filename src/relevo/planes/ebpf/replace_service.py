@@ -13,18 +13,18 @@ from relevo.planes.ebpf.layout import Connection, ConnectionFlag, jiffies_of, si
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import Server, Service
 
-Heirs = dict[Server, tuple[Service, Server]]
+SuccessorServers = dict[Server, tuple[Service, Server]]
 """For each server of a deleted service: the successor and its server that inherit the slot."""
 
 
-def copy_templates(instance: Instance, heirs: Heirs, added: Container[Service]) -> list[int]:
+def copy_templates(instance: Instance, successor_servers: SuccessorServers, added: Container[Service]) -> list[int]:
     """Copy the templates of deleted services to their ``added`` successors; return the slots of the obsolete originals.
 
     If a client had templates for several ports, the most recent one is copied.
     """
     by_slot = {
-        (slot.number, slot.value.generation): heir
-        for server, heir in heirs.items()
+        (slot.number, slot.value.generation): successor_server
+        for server, successor_server in successor_servers.items()
         for slot in server.slots()
         if slot.value.templates
     }

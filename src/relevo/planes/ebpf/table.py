@@ -73,7 +73,7 @@ from relevo.planes.ebpf.map_entries import (
     traffic_of,
 )
 from relevo.planes.ebpf.mmap_array import MmapArray
-from relevo.planes.ebpf.replace_service import Heirs, copy_templates
+from relevo.planes.ebpf.replace_service import SuccessorServers, copy_templates
 from relevo.planes.ebpf.requirements import MAX_SERVERS
 from relevo.planes.ebpf.server_lists import ServerLists, restart_wrr
 from relevo.planes.ebpf.server_slots import ServerSlots
@@ -264,17 +264,17 @@ class Table:
         """Direct packets to the added services, now that they have servers. Then free the services that they replace."""
         added = dict.fromkeys(service for service in self._added if self.services.get(service.entry.key) is service)
         replaced, self._added, self._replaced = self._replaced, [], []
-        heirs = {
-            server: heir
+        successor_servers = {
+            server: successor_server
             for service, successors in replaced
             for server in service.all_servers()
-            if (heir := self._heir(server, service.entry.key, successors))
+            if (successor_server := self._successor_server(server, service.entry.key, successors))
         }
-        obsolete_templates = copy_templates(self._instance, heirs, added)
+        obsolete_templates = copy_templates(self._instance, successor_servers, added)
         for service in added:
             self._index.add(service.entry.key, service.number)
         for service, successors in replaced:
-            self._hand_over(service, heirs)
+            self._hand_over(service, successor_servers)
             self._free_service(service)
             if successor := self.services.get(successors[0]):
                 _add_traffic(successor.value.former, service.value.former)
@@ -282,29 +282,33 @@ class Table:
             self._instance.delete(slot, 0)
         self.ranges = KeyIndex(key for key in self.services if key.last_port)
 
-    def _heir(self, server: Server, key: ServiceKey, successors: tuple[ServiceKey, ...]) -> tuple[Service, Server] | None:
+    def _successor_server(
+        self, server: Server, key: ServiceKey, successors: tuple[ServiceKey, ...]
+    ) -> tuple[Service, Server] | None:
         """Return the successor of service ``key`` and its server that inherit the connections of ``server``, if there are any."""
         for successor in filter(None, map(self.services.get, successors)):
             for endpoint in equivalent_endpoints(server.entry.endpoint, key, successor.entry.key):
-                heir = successor.find(endpoint) or successor.retained.get(endpoint)
-                if heir is None and (successor.entry.key, endpoint) in self._retained and not self._slots.is_full:
-                    heir = successor.retained[endpoint] = self._new_server(successor, replace(server.entry, endpoint=endpoint))
-                    heir.value.is_retained = True
-                    self._write_server(heir)
-                if heir is not None and heir.entry.forwarding is server.entry.forwarding:
-                    return successor, heir
+                successor_server = successor.find(endpoint) or successor.retained.get(endpoint)
+                if successor_server is None and (successor.entry.key, endpoint) in self._retained and not self._slots.is_full:
+                    successor_server = successor.retained[endpoint] = self._new_server(
+                        successor, replace(server.entry, endpoint=endpoint)
+                    )
+                    successor_server.value.is_retained = True
+                    self._write_server(successor_server)
+                if successor_server is not None and successor_server.entry.forwarding is server.entry.forwarding:
+                    return successor, successor_server
         return None
 
-    def _hand_over(self, service: Service, heirs: Heirs) -> None:
-        """Move the server slots of a replaced service to their heirs. The other servers stay, and are freed with the service."""
-        for server in filter(heirs.__contains__, service.all_servers()):
-            successor, heir = heirs[server]
+    def _hand_over(self, service: Service, successor_servers: SuccessorServers) -> None:
+        """Move the server slots of a replaced service to their successors. The other servers are freed with the service."""
+        for server in filter(successor_servers.__contains__, service.all_servers()):
+            successor, successor_server = successor_servers[server]
             slots, server.inherited = server.slots(), []
             for slot in slots:
                 slot.value.service = successor.number
-                self._write_inherited(slot, heir)
-            heir.inherited += slots
-        service.servers, service.retained = [server for server in service.all_servers() if server not in heirs], {}
+                self._write_inherited(slot, successor_server)
+            successor_server.inherited += slots
+        service.servers, service.retained = [server for server in service.all_servers() if server not in successor_servers], {}
 
     def _add_to_filter(self, key: ServiceKey) -> None:
         """Add a service's address to the programs' Bloom filter. A firewall-mark service has no address."""
@@ -337,7 +341,7 @@ class Table:
             flags |= ServiceFlag.RESET
         if key.endpoint.address in (self._closed or ()):
             flags |= ServiceFlag.CLOSED
-        flags |= self._flood_protection.write(service.number, value.flags, entry.shield, ipv6=key.is_ipv6)
+        flags |= self._flood_protection.write(service.number, value.flags, entry.flood_protection, ipv6=key.is_ipv6)
         # Templates store a firewall mark as an address, as IPVS and its sync protocol do: mark 7 is 0.0.0.7.
         value.address.bytes[:] = packed(str(IPv4Address(key.mark)) if key.mark else key.endpoint.address)
         value.mask.bytes[:] = mask_bytes(entry.persistence_granularity, key.is_ipv6)
@@ -490,9 +494,12 @@ class Table:
         for slot in server.inherited:
             self._write_inherited(slot, server)
 
-    def _write_inherited(self, slot: Server, heir: Server) -> None:
-        """Give an inherited slot the settings of its heir. It keeps its port, which its connections use."""
-        slot.entry, slot.value.is_retained = replace(heir.entry, endpoint=slot.entry.endpoint), heir.value.is_retained
+    def _write_inherited(self, slot: Server, successor_server: Server) -> None:
+        """Give an inherited slot the settings of its successor. It keeps its port, which its connections use."""
+        slot.entry, slot.value.is_retained = (
+            replace(successor_server.entry, endpoint=slot.entry.endpoint),
+            successor_server.value.is_retained,
+        )
         self._write_server(slot)
 
     def _free_unused_inherited(self) -> None:
@@ -582,7 +589,7 @@ class Table:
         self._free_unused_inherited()
         services = self.services.values()
         if any(self._flood_protection.refused_recently(service.number, service.value.flags) for service in services):
-            self._flood_protection.find_offenders()
+            self._flood_protection.find_limited_sources()
         return [self._service_state(service) for service in self.services.values()]
 
     def _service_state(self, service: Service) -> ServiceState:
@@ -609,8 +616,8 @@ class Table:
             servers=tuple(reversed(servers)),
             traffic=total_traffic(parts),
             refused=self.handshakes.refused(service),
-            listening=NO_SPACE if service.dirty else "",
-            shield=self._flood_protection.state(service.number, service.value.flags),
+            listen_error=NO_SPACE if service.dirty else "",
+            flood_protection=self._flood_protection.state(service.number, service.value.flags),
         )
 
     def server_numbers(self) -> dict[int, tuple[ServiceKey, ServerEntry, int]]:
@@ -640,8 +647,8 @@ class Table:
         self._set_flags()
 
     def _adopt_service(self, number: int, value: ServiceValue, last_port: int) -> None:
-        shield = self._flood_protection.read(number, value.flags, ipv6=is_ipv6(value))
-        service = Service(service_entry(value, self._instance.settings.hz, shield, last_port), number, value)
+        flood_protection = self._flood_protection.read(number, value.flags, ipv6=is_ipv6(value))
+        service = Service(service_entry(value, self._instance.settings.hz, flood_protection, last_port), number, value)
         if value.flags & ServiceFlag.GROUPED:
             group = ServiceGroup.from_buffer_copy(
                 self._instance.maps["service_groups"].lookup(number.to_bytes(4, "little")) or b""
@@ -665,11 +672,13 @@ class Table:
             (server for server in service.servers if server.entry.endpoint.address == entry.endpoint.address) if service else ()
         )
         ports = (0, entry.endpoint.port)
-        heir = next((server for server in servers if server.entry.endpoint.port in ports or not entry.endpoint.port), None)
-        if heir is None:
+        successor_server = next(
+            (server for server in servers if server.entry.endpoint.port in ports or not entry.endpoint.port), None
+        )
+        if successor_server is None:
             value.generation += 1
         else:
-            heir.inherited.append(self._adopted_server(number, value))
+            successor_server.inherited.append(self._adopted_server(number, value))
 
     def _adopted_server(self, slot: int, value: ServerValue) -> Server:
         entry = server_entry(value, self._local_addresses(value))

@@ -274,7 +274,7 @@ class Engine(Loop):
                 self._listeners.pop(key).close()
                 listener = None
             if not wanted:
-                service.listening = "" if service.servers else "no server"
+                service.listen_error = "" if service.servers else "no server"
             elif listener is None:
                 self._open_listener(key, service)
 
@@ -283,10 +283,10 @@ class Engine(Loop):
         try:
             listener.open()
         except (OSError, OverflowError) as error:  # OverflowError: the port is above 65535
-            service.listening = f"cannot listen on {key.endpoint}: {getattr(error, 'strerror', None) or error}"
+            service.listen_error = f"cannot listen on {key.endpoint}: {getattr(error, 'strerror', None) or error}"
             self._next_bind = self.now + REBIND_S
             return
-        service.listening = ""
+        service.listen_error = ""
         self._listeners[key] = listener
 
     # -- connections -------------------------------------------------------------------------------------------

@@ -221,8 +221,8 @@ def _has_flag(row: ServiceRow, number: int) -> int:
 
 def _is_installed(row: ServiceRow) -> bool:
     """A service without servers does not listen on the proxy data plane, which is not a failure."""
-    cannot_listen = any(state.listening and any(server.in_plane for server in state.servers) for state in row.snapshots)
-    return row.plane_works and not row.snapshots[0].waits and not cannot_listen
+    cannot_listen = any(state.listen_error and any(server.in_plane for server in state.servers) for state in row.snapshots)
+    return row.plane_works and not row.snapshots[0].awaiting_checks and not cannot_listen
 
 
 def _netmask(row: ServiceRow) -> bytes | None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from relevo.model import VrrpInstance
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.keepalived_dumps import dropped
 from relevo.observe.snapshot import InstanceSnapshot
 from relevo.snmp.mibs.keepalived_global import scalars
@@ -32,7 +32,7 @@ _ACTIVE: Final = 1
 """The ``RowStatus`` of every row, the administrative state up, and the protocol IP."""
 _NOT_MASTER: Final = 0
 _MASTER_NO_RESPONSE: Final = 3
-_MASTER_REASONS: Final[Mapping[str, int]] = {Why.MASTER_STEPPED_DOWN: 1, Why.MASTER_LOWER: 2, Why.OWNER: 2}
+_MASTER_REASONS: Final[Mapping[str, int]] = {ReasonKind.MASTER_STEPPED_DOWN: 1, ReasonKind.MASTER_LOWER: 2, ReasonKind.OWNER: 2}
 """``vrrpv3StatisticsNewMasterReason``, in keepalived's interpretation: priority 0 was received, or this node preempted."""
 
 
@@ -84,14 +84,14 @@ def _master_reason(row: InstanceRow) -> int:
     if not row.snapshot.became_master:
         return _NOT_MASTER
     cause = _takeover_cause(row.snapshot)
-    if cause == Why.WITH_GROUP and (group := row.group) is not None:
+    if cause == ReasonKind.WITH_GROUP and (group := row.group) is not None:
         members = (member for member in row.node.vrrp.latest.snapshot.instances if member.name in group.members)
-        cause = next((cause for cause in map(_takeover_cause, members) if cause != Why.WITH_GROUP), cause)
+        cause = next((cause for cause in map(_takeover_cause, members) if cause != ReasonKind.WITH_GROUP), cause)
     return _MASTER_REASONS.get(cause, _MASTER_NO_RESPONSE)
 
 
 def _takeover_cause(snapshot: InstanceSnapshot) -> str:
-    reason = snapshot.why if snapshot.state == "MASTER" else snapshot.took_over
+    reason = snapshot.structured_reason if snapshot.state == "MASTER" else snapshot.took_over
     return reason.kind if isinstance(reason, Reason) else ""
 
 

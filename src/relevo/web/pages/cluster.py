@@ -19,7 +19,7 @@ MAX_ROUTES: Final = 100
 
 async def cluster(context: Context) -> Page:
     snapshot = context.snapshot
-    services, instances = service_rows(snapshot), table(snapshot.director.instances, context.view)
+    services, instances = service_rows(snapshot), table(snapshot.vrrp.instances, context.view)
     routes = sorted(snapshot.bgp.routes, key=lambda route: route.announced)[:MAX_ROUTES]
     values = {
         "flow": flow(snapshot, context.nodes, [(row.of, row.box()) for row in services], _hosts(services)) if services else None,

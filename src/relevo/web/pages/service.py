@@ -7,7 +7,7 @@ from typing import Final
 
 from relevo.api import schema
 from relevo.model import Endpoint
-from relevo.model.active_problem import Condition
+from relevo.model.active_problem import Problem
 from relevo.observe import explain
 from relevo.observe.chart_history import Metric, SeriesKey
 from relevo.observe.event_history import Event
@@ -108,7 +108,7 @@ def _searchable(row: ServerRow, now: float) -> str:
     return f"{row.of.display_name} {row.of.endpoint} {row.state} {row.reason(now)}".lower()
 
 
-def _problems(subject: str, context: Context) -> list[tuple[Condition, str]]:
+def _problems(subject: str, context: Context) -> list[tuple[Problem, str]]:
     """Return the problems that ``relevo status SUBJECT`` shows, without links."""
     selected = select(context.snapshot, subject, substrings=False)
     return [(problem, "") for problem in health_of(selected, with_names=True).problems[:MAX_PROBLEMS]] if selected else []

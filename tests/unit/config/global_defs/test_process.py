@@ -26,7 +26,7 @@ def declared(body: str, outside: str = "") -> GlobalDefs:
     ],
 )
 def test_worker_keywords_set_process_settings(line, changes):
-    assert declared(line).processes == Processes(director=ProcessSettings(**changes))
+    assert declared(line).processes == Processes(vrrp=ProcessSettings(**changes))
     assert declared(line.replace("vrrp_", "checker_")).processes == Processes(balancer=ProcessSettings(**changes))
 
 
@@ -114,11 +114,11 @@ def test_vrrp_process_gets_the_higher_priorities_of_its_own_and_the_bfd_settings
         "vrrp_priority -5\nbfd_priority -2\nvrrp_rt_priority 10\nbfd_rt_priority 20\nbfd_no_swap\n"
         "vrrp_cpu_affinity 1\nbfd_cpu_affinity 2\nbfd_process_name bfd"
     )
-    without_sessions = with_globals(keywords).configuration.global_defs.processes.director
+    without_sessions = with_globals(keywords).configuration.global_defs.processes.vrrp
     assert without_sessions == ProcessSettings(nice=-5, realtime_priority=10, cpus=(1,))
     model = with_instance("", f"global_defs {{\n{keywords}\n}}\nbfd_instance B {{\nneighbor_ip 192.0.2.9\n}}").configuration
     expected = ProcessSettings(name="bfd", nice=-5, realtime_priority=20, no_swap=True, cpus=(1, 2))
-    assert model.global_defs.processes.director == expected
+    assert model.global_defs.processes.vrrp == expected
 
 
 def test_invalid_include_check_types_are_errors_that_allow_a_strict_start():

@@ -276,7 +276,7 @@ def test_invalid_endpoint_is_rejected(line):
 
 
 @pytest.mark.parametrize(
-    ("word", "why", "hint"),
+    ("word", "reason", "hint"),
     [
         ("fe80::1%eth0", ": it has a zone, '%eth0'", "write fe80::1, "),
         ("192.0.2.1:80", ": it has a port, 80", "write 192.0.2.1 80, or only 192.0.2.1"),
@@ -286,9 +286,9 @@ def test_invalid_endpoint_is_rejected(line):
         ("[x]:80", "", "write a literal"),
     ],
 )
-def test_address_error_names_the_zone_port_or_brackets(word, why, hint):
+def test_address_error_names_the_zone_port_or_brackets(word, reason, hint):
     at = cursor(f"k {word}")
-    assert rejected(at, at.address)[:2] == (Severity.ERROR, f"'{word}' is not an IP address{why}")
+    assert rejected(at, at.address)[:2] == (Severity.ERROR, f"'{word}' is not an IP address{reason}")
     assert at.diagnostics.items[0].hint.startswith(hint)
 
 

@@ -68,7 +68,7 @@ def test_next_hop_without_gateway_or_device_uses_instance_interface():
 
 
 @pytest.mark.parametrize(
-    ("block", "line", "why"),
+    ("block", "line", "reason"),
     [
         ("routes", "via 192.0.2.9", "the route has no destination"),
         ("routes", "10.1.0.0/33 via 192.0.2.9", "invalid prefix length '/33'"),
@@ -92,14 +92,14 @@ def test_next_hop_without_gateway_or_device_uses_instance_interface():
         ("rules", "from all realms a/b lookup 5", "invalid realm 'a/b'"),
     ],
 )
-def test_invalid_line_is_ignored_with_reason(block, line, why):
+def test_invalid_line_is_ignored_with_reason(block, line, reason):
     result = with_instance(
         f"virtual_{block} {{\n{line}\n10.9.0.0/16 via 192.0.2.9\n}}" if block == "routes" else f"virtual_rules {{\n{line}\n}}"
     )
     (found,) = result.configuration.vrrp_instances
     assert len(found.routes) == (block == "routes")
     assert not found.rules
-    assert any(message.startswith(f"error: {why}") for message in messages(result))
+    assert any(message.startswith(f"error: {reason}") for message in messages(result))
 
 
 @pytest.mark.parametrize("line", ["to 10.1.0.0/16 table 5 from 10.0.0.0/8 lookup 7", "from 10.0.0.0/8 lookup 7 blackhole"])

@@ -592,7 +592,7 @@ def test_a_template_without_a_source_is_reported():
 @pytest.mark.parametrize(("argument", "threshold"), [("", 0), ("on", 0), ("off", None), ("above 500", 500)])
 def test_syn_proof_is_a_silent_synonym_of_syn_challenge(argument, threshold):
     new, old = with_service(f"syn_challenge {argument}"), with_service(f"syn_proof {argument}")
-    assert new.configuration.virtual_servers[0].shield.syn_proof == threshold
+    assert new.configuration.virtual_servers[0].flood_protection.syn_proof == threshold
     assert old.configuration == new.configuration
     assert messages(old) == messages(new) == []
 
@@ -600,5 +600,5 @@ def test_syn_proof_is_a_silent_synonym_of_syn_challenge(argument, threshold):
 @pytest.mark.parametrize("keyword", ["syn_challenge", "syn_proof"])
 def test_syn_challenge_is_ignored_for_udp(keyword):
     result = with_service(f"protocol UDP\n{keyword} on")
-    assert result.configuration.virtual_servers[0].shield.syn_proof is None
+    assert result.configuration.virtual_servers[0].flood_protection.syn_proof is None
     assert messages(result) == ["warning: syn_challenge applies only to TCP: ignored"]

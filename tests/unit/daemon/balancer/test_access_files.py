@@ -32,7 +32,7 @@ def send_files(settings: GlobalDefs) -> tuple[list[AccessPart], list[str]]:
         requests.append(request.chunk)
         return PlaneResponse(0)
 
-    return requests, [str(problem_report.why) for problem_report in raised_problems(settings, call)]
+    return requests, [str(problem_report.reason) for problem_report in raised_problems(settings, call)]
 
 
 def test_invalid_lines_raise_a_problem(tmp_path: Path) -> None:
@@ -82,5 +82,5 @@ def test_unresponsive_balancer_is_reported(tmp_path: Path) -> None:
     async def call(_: ReadAccess) -> None:
         raise NoResponse("the balancer process died")
 
-    problems = [problem_report.why for problem_report in raised_problems(GlobalDefs(), call)]
+    problems = [problem_report.reason for problem_report in raised_problems(GlobalDefs(), call)]
     assert problems == ["cannot update the data plane with the prefixes of a previous file: the balancer process died"] * 2

@@ -106,7 +106,7 @@ class Supervisor:
 
     def problems(self) -> Mapping[str, str]:
         reports = {message.subject: message for message in self.received if isinstance(message, RaiseProblem | ClearProblem)}
-        return {subject: str(report.why) for subject, report in reports.items() if isinstance(report, RaiseProblem)}
+        return {subject: str(report.reason) for subject, report in reports.items() if isinstance(report, RaiseProblem)}
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -165,7 +165,7 @@ async def test_services_that_do_not_fit_fail_plan_and_reload_and_withhold_only_t
         assert supervisor.routes() == [("192.0.2.1/32", True), ("192.0.2.2/32", False)]
         assert supervisor.problems() == {"data plane": TOO_MANY.removeprefix("cannot apply ")}
         services = (await supervisor.worker.snapshot()).services
-        assert [service.listening for service in services] == [""] * 4 + ["too many services"] * 5
+        assert [service.listen_error for service in services] == [""] * 4 + ["too many services"] * 5
 
         assert (await supervisor.response(Reload(3, configuration(3)))).rejections == ()
         assert (supervisor.problems(), supervisor.routes()[2:]) == ({}, [("192.0.2.2/32", True)])

@@ -47,7 +47,7 @@ class Daemon:
     def _receive(self, report: Reportable) -> None:
         match report:
             case RaiseProblem():
-                self.problems[report.kind] = str(report.why)
+                self.problems[report.kind] = str(report.reason)
             case ClearProblem():
                 self.problems.pop(report.kind, None)
             case _:

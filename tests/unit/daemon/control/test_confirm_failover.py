@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from relevo.daemon.control.confirm_failover import confirm_moved, require_successor
 from relevo.errors import ControlError
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.snapshot import GroupSnapshot, VrrpSnapshot
 from tests.unit.observe.test_health import PEER, instance, node
 
@@ -27,7 +27,7 @@ def confirm(*states_of_w, peer=PEER):
     async def snapshot():
         by_name = {"V": ANNOUNCED, "W": next(states), "ALONE": {}}
         instances = tuple(instance(name=name, advert_interval_s=0.2, **state) for name, state in by_name.items())
-        return node(director=VrrpSnapshot(instances=instances, groups=(GROUP,)), balancer={"directors": (PEER, peer)})
+        return node(vrrp=VrrpSnapshot(instances=instances, groups=(GROUP,)), balancer={"directors": (PEER, peer)})
 
     return [
         (moved.name, moved.describe_master()) for moved in asyncio.run(confirm_moved(SimpleNamespace(snapshot=snapshot), "V"))
@@ -45,8 +45,8 @@ def test_new_master_is_named_by_its_hellos(known_by):
 
 
 def test_failover_is_refused_if_no_peer_can_take_over_another_member_of_the_group():
-    cut_off = instance(name="W", no_successor=Reason(Why.PEER_CUT_OFF, ("192.0.2.2", "eth1")))
-    snapshot = node(director=VrrpSnapshot(instances=(instance(name="V"), cut_off, instance(name="ALONE")), groups=(GROUP,)))
+    cut_off = instance(name="W", no_successor=Reason(ReasonKind.PEER_CUT_OFF, ("192.0.2.2", "eth1")))
+    snapshot = node(vrrp=VrrpSnapshot(instances=(instance(name="V"), cut_off, instance(name="ALONE")), groups=(GROUP,)))
     require_successor(snapshot, "ALONE")
     with pytest.raises(ControlError, match=r"cannot fail over W: peer 192\.0\.2\.2 is unreachable on eth1"):
         require_successor(snapshot, "V")

@@ -4,7 +4,7 @@ import asyncio
 
 from relevo.daemon.vrrp.failover_reasons import FailoverReasons
 from relevo.model import Configuration, SyncGroup, VrrpInstance
-from relevo.model.reason import Reason, Why, text_reason
+from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.explain import instance as explained
@@ -14,7 +14,7 @@ from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.observe.test_health import NOW, instance, node
 
 PEER = "192.0.2.2"
-STEPPED_DOWN = Reason(Why.MASTER_STEPPED_DOWN, (PEER, Reason(Why.STEP_DOWN_CAUSE_UNKNOWN)))
+STEPPED_DOWN = Reason(ReasonKind.MASTER_STEPPED_DOWN, (PEER, Reason(ReasonKind.STEP_DOWN_CAUSE_UNKNOWN)))
 FILE = Configuration(
     vrrp_instances=tuple(VrrpInstance(name=f"VI_{n}", interface="eth0", virtual_router_id=n) for n in (1, 2, 3)),
     sync_groups=(SyncGroup(name="VG", members=("VI_1", "VI_2")),),
@@ -30,10 +30,10 @@ def sent_reasons(tmp_path, scenario):
         reasons = FailoverReasons(daemon)
         reasons.configure(FILE)
         for declared in FILE.vrrp_instances:
-            reasons.annotate_transition(InstanceChanged(declared.name, "MASTER", 100, Reason(Why.OWNER)))
+            reasons.annotate_transition(InstanceChanged(declared.name, "MASTER", 100, Reason(ReasonKind.OWNER)))
         scenario(reasons, daemon)
         await asyncio.sleep(0)
-        return [[(list(routers), str(why)) for routers, why, _ in notice.left] for notice in daemon.news]
+        return [[(list(routers), str(reason)) for routers, reason, _ in notice.left] for notice in daemon.news]
 
     return asyncio.run(work())
 
@@ -41,7 +41,7 @@ def sent_reasons(tmp_path, scenario):
 def test_sync_group_failover_is_one_message_and_names_the_requester(tmp_path):
     def scenario(reasons, _):
         reasons.begin_failover("VI_1", "anna")
-        change = reasons.annotate_transition(InstanceChanged("VI_1", "BACKUP", 100, Reason(Why.HANDED_OVER, (PEER,))))
+        change = reasons.annotate_transition(InstanceChanged("VI_1", "BACKUP", 100, Reason(ReasonKind.HANDED_OVER, (PEER,))))
         assert str(change.reason) == f"planned failover to {PEER} requested by anna"
 
     assert sent_reasons(tmp_path, scenario) == [[([1, 2], "planned failover requested by anna")]]
@@ -53,7 +53,7 @@ def test_instance_that_stays_or_becomes_master_has_no_step_down_reason(tmp_path)
         reasons.cancel_failover()
         for name in ("VI_2", "VI_3"):
             reasons.annotate_transition(InstanceChanged(name, "FAULT", 100, text_reason("no cable")))
-        reasons.annotate_transition(InstanceChanged("VI_3", "MASTER", 100, Reason(Why.OWNER)))
+        reasons.annotate_transition(InstanceChanged("VI_3", "MASTER", 100, Reason(ReasonKind.OWNER)))
 
     assert sent_reasons(tmp_path, scenario)[1:] == [[], [([2], "it entered FAULT state: no cable")]]
 
@@ -62,13 +62,15 @@ def test_late_reason_amends_the_event_and_the_status(tmp_path):
     def scenario(reasons, daemon):
         change = reasons.annotate_transition(InstanceChanged("VI_1", "MASTER", 100, STEPPED_DOWN))
         daemon.history_store.add(EventKind.INSTANCE, "VI_1", "MASTER", change.reason)
-        reasons.amend(Amended([("VI_1", STEPPED_DOWN, Reason(Why.MASTER_STEPPED_DOWN, (PEER, Reason(Why.DAEMON_DIED))))]))
+        reasons.amend(
+            Amended([("VI_1", STEPPED_DOWN, Reason(ReasonKind.MASTER_STEPPED_DOWN, (PEER, Reason(ReasonKind.DAEMON_DIED))))])
+        )
         died = "its daemon crashed or was killed"
         assert [(event.state, event.reason) for event in daemon.history_store.history.latest(9)] == [
             ("MASTER", f"master {PEER} stepped down: {died}"),
             ("EXPLAINED", died),
         ]
-        (router,) = reasons.annotate_snapshot(VrrpSnapshot(instances=(instance(why=STEPPED_DOWN),))).instances
+        (router,) = reasons.annotate_snapshot(VrrpSnapshot(instances=(instance(structured_reason=STEPPED_DOWN),))).instances
         assert router.reason == f"master {PEER} stepped down: {died}"
 
     sent_reasons(tmp_path, scenario)
@@ -76,8 +78,10 @@ def test_late_reason_amends_the_event_and_the_status(tmp_path):
 
 def test_next_daemon_recovers_the_last_takeover_and_reports_a_crash(tmp_path):
     def scenario(reasons, _):
-        takeover = Event(number=0, at=NOW - 7200, kind=EventKind.INSTANCE, name="VI_1", state="MASTER", why=STEPPED_DOWN)
-        reasons.recover([takeover], Reason(Why.HOST_CRASHED))
+        takeover = Event(
+            number=0, at=NOW - 7200, kind=EventKind.INSTANCE, name="VI_1", state="MASTER", structured_reason=STEPPED_DOWN
+        )
+        reasons.recover([takeover], Reason(ReasonKind.HOST_CRASHED))
         (router,) = reasons.annotate_snapshot(VrrpSnapshot(instances=(instance(),))).instances
         assert f"It last took over 2 h 0 min ago: {STEPPED_DOWN}." in map(str, explained(router, node()))
 

@@ -48,7 +48,7 @@ def keys_after(*messages: Any) -> tuple[dict[str, bytes], list[str]]:
         worker = VrrpWorker(Configuration(), FIRST_START, cast(Any, channel), {FILE: PREVIOUS}, Mock(PortKeeper), bytearray(SIZE))
         for message in messages:
             worker._handle_message(message)
-    return worker._keys, [message.why for message in channel.sent if isinstance(message, RaiseProblem)]
+    return worker._keys, [message.reason for message in channel.sent if isinstance(message, RaiseProblem)]
 
 
 def test_reload_replaces_the_key() -> None:

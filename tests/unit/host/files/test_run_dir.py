@@ -157,8 +157,8 @@ def test_unreadable_state_file_is_reported(tmp_path: Path, monkeypatch: pytest.M
     user = os.geteuid()
     os.seteuid(user or 65534)
     try:
-        assert state_dir.why_unreadable(Path()) == "./mail/1.mail: Permission denied"
+        assert state_dir.unreadable_reason(Path()) == "./mail/1.mail: Permission denied"
     finally:
         os.seteuid(user)
     (tmp_path / "mail" / "1.mail").chmod(0o600)
-    assert state_dir.why_unreadable(Path()) == ""
+    assert state_dir.unreadable_reason(Path()) == ""

@@ -12,7 +12,7 @@ from relevo.errors import HostError
 from relevo.host.sockets.icmp_errors import IcmpErrorListener
 from relevo.host.sockets.vrrp_socket import RawVrrpSocket, ReceivedPacket, UdpVrrpSocket, open_socket
 from relevo.lab.namespaces import NetworkNamespaces
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.flood_guard import SAMPLE
 from relevo.node.vrrp.effects import SocketSpec
 from relevo.wire import ah
@@ -197,4 +197,4 @@ def test_peer_without_vrrp_daemon_is_reported(cable: Cable, ours: str, peer: str
         listener = IcmpErrorListener(ipv6=":" in ours, with_ah=False)
         vrrp_socket.send(bytes(8), peer)  # the kernel ignores ICMP errors for shorter payloads
         await_input(listener)
-        assert (listener.receive(), listener.receive()) == ({peer: Reason(Why.NO_VRRP_DAEMON)}, {})
+        assert (listener.receive(), listener.receive()) == ({peer: Reason(ReasonKind.NO_VRRP_DAEMON)}, {})

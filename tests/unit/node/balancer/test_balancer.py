@@ -455,13 +455,13 @@ def test_data_plane_ready_and_each_problem_are_reported_once():
     balancer = Balancer(lambda: 0.0)
     operation = AddService(ServiceEntry(key=OTHER))
     listening = state(
-        listening="cannot listen on 192.0.2.1:80: in use", servers=(ServerState(server=ServerEntry(endpoint=at(1))),)
+        listen_error="cannot listen on 192.0.2.1:80: in use", servers=(ServerState(server=ServerEntry(endpoint=at(1))),)
     )
-    others = (listening, state(OTHER, listening="no server"))
+    others = (listening, state(OTHER, listen_error="no server"))
     refused = ((operation, "no room"),)
     first = balancer.receive(TableReconciled(others, (operation,), refused, "no such interface"), 0.0)
     assert first == [
-        RaiseProblem(Kind.PLANE_LIMITED, "data plane", "TCP 192.0.2.9:80: no room", ask="relevo status --listing"),
+        RaiseProblem(Kind.PLANE_LIMITED, "data plane", "TCP 192.0.2.9:80: no room", suggested_command="relevo status --listing"),
         ProblemLog("TCP 192.0.2.1:80: cannot listen on 192.0.2.1:80: in use", kind=Kind.SERVICE_DOWN),
         ProblemLog("connection sync failed: no such interface", kind=Kind.SYNC_FAILS),
         PlaneReady(),

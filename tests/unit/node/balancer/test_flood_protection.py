@@ -4,23 +4,25 @@ from __future__ import annotations
 
 from relevo.fsm.events import Log
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.service_table import Offender, ServiceEntry, ServiceState, ShieldState
-from relevo.node.balancer.flood_protection import LOG_INTERVAL_S, MAX_NAMED, FloodProtectionMonitor, ShieldChanged
+from relevo.model.service_table import FloodProtectionState, LimitedSource, ServiceEntry, ServiceState
+from relevo.node.balancer.flood_protection import LOG_INTERVAL_S, MAX_NAMED, FloodProtectionChanged, FloodProtectionMonitor
 
-FAST = Offender(source="198.51.100.7", refused=9)
+FAST = LimitedSource(source="198.51.100.7", refused=9)
 
 
-def table(*up: bool, above: int = 1000, offenders: tuple[Offender, ...] = ()) -> list[ServiceState]:
+def table(*up: bool, above: int = 1000, limited_sources: tuple[LimitedSource, ...] = ()) -> list[ServiceState]:
     return [
         ServiceState(
             service=ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80 + number))),
-            shield=ShieldState(up=each, above=above, strangers_per_s=5000, offenders=offenders),
+            flood_protection=FloodProtectionState(
+                up=each, above=above, unverified_syns_per_s=5000, limited_sources=limited_sources
+            ),
         )
         for number, each in enumerate(up)
     ]
 
 
-def rendered(effects: list[ShieldChanged | Log]) -> list[str]:
+def rendered(effects: list[FloodProtectionChanged | Log]) -> list[str]:
     return [each.text if isinstance(each, Log) else f"{each.service} {each.state} {each.reason}".strip() for each in effects]
 
 
@@ -40,7 +42,7 @@ def test_syn_challenge_changes_are_reported_once() -> None:
 
 def test_sources_above_their_limits_are_named() -> None:
     monitor = FloodProtectionMonitor()
-    assert rendered(monitor.update(table(False, offenders=(FAST,)), 0.0)) == [
+    assert rendered(monitor.update(table(False, limited_sources=(FAST,)), 0.0)) == [
         "TCP 192.0.2.1:80 LIMITS 198.51.100.7",
         "SYN flood protection: rejecting sources that exceed the limits of TCP 192.0.2.1:80",
     ]

@@ -29,7 +29,7 @@ def routes(scenario):
     """The route changes since the last call, each as a route or as the reason for withholding it."""
     found = [each for each in scenario.effects if isinstance(each, RouteChanged | Drained)]
     scenario.effects.clear()
-    return [each if isinstance(each, Drained) else each.route or each.why for each in found]
+    return [each if isinstance(each, Drained) else each.route or each.reason for each in found]
 
 
 def announced(*servers, dead=(), bgp=BGP, **changes):
@@ -171,8 +171,10 @@ def test_service_rejected_by_the_data_plane_is_not_announced():
     assert RouteChanged(PREFIX, None, WithholdReason.DATA_PLANE, missing) in announce(balancer, [], now)
     assert RouteChanged(PREFIX, ROUTE) in announce(balancer, table(1), now)
     servers = (ServerState(server=ServerEntry(endpoint=at(1))),)
-    busy = [msgspec.structs.replace(table(1)[0], listening="cannot listen on 192.0.2.1:80: Address in use", servers=servers)]
-    assert [each.why for each in announce(balancer, busy, now) if isinstance(each, RouteChanged)] == [WithholdReason.DATA_PLANE]
+    busy = [msgspec.structs.replace(table(1)[0], listen_error="cannot listen on 192.0.2.1:80: Address in use", servers=servers)]
+    assert [each.reason for each in announce(balancer, busy, now) if isinstance(each, RouteChanged)] == [
+        WithholdReason.DATA_PLANE
+    ]
 
 
 @pytest.mark.parametrize(("dead", "changes"), [([], []), ([at(1)], [WithholdReason.QUORUM])])
@@ -181,7 +183,7 @@ def test_any_service_treats_a_rejected_service_as_down(dead, changes):
     announcement = Announcement(ROUTE, (NAME, other.name), any_service=True)
     scenario = Scenario(service(server(1)), other, dead=dead, bgp=Bgp(announcements=(announcement,))).wait(8.0)
     found = announce(scenario.host.balancer, table(1), scenario.host.now)
-    assert [each.why for each in found if isinstance(each, RouteChanged)] == changes
+    assert [each.reason for each in found if isinstance(each, RouteChanged)] == changes
 
 
 def test_drained_state_survives_a_balancer_restart():
@@ -227,7 +229,7 @@ class DrainingNode:
         for each in effects if self.speaker_works else ():
             if isinstance(each, RouteChanged):
                 self.balancer.receive(RoutesInstalled(frozenset([each.route] if each.route else [])), self.now)
-        return [each if isinstance(each, Drained) else each.route or each.why for each in effects if not isinstance(each, Log)]
+        return [each if isinstance(each, Drained) else each.route or each.reason for each in effects if not isinstance(each, Log)]
 
 
 def test_drain_marks_then_withdraws_routes_as_traffic_stops():

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model import Forwarding, Protocol, ServiceKey, VirtualAddress, VrrpInstance
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Why
+from relevo.model.reason import ReasonKind
 from relevo.model.service_table import Handshakes
 from relevo.node.balancer.inputs import CountersRead
 from relevo.node.vrrp.effects import LocalAddresses
@@ -54,18 +54,18 @@ class Traffic(Scenario):
 @pytest.mark.parametrize(
     ("forwarding", "handshakes", "terminates", "cause"),
     [
-        (Forwarding.DR, TIMES_OUT, False, Why.NO_VIP_ON_SERVER),
-        (Forwarding.TUN, TIMES_OUT, False, Why.NO_TUNNEL_ON_SERVER),
-        (Forwarding.NAT, TIMES_OUT, False, Why.NO_RETURN_ROUTE),
-        (Forwarding.NAT, TIMES_OUT, True, Why.SERVICE_PORT_FILTERED),
-        (Forwarding.FULLNAT, TIMES_OUT, False, Why.SERVICE_PORT_FILTERED),
-        (Forwarding.NAT, REFUSES, False, Why.SERVICE_PORT_CLOSED),
+        (Forwarding.DR, TIMES_OUT, False, ReasonKind.NO_VIP_ON_SERVER),
+        (Forwarding.TUN, TIMES_OUT, False, ReasonKind.NO_TUNNEL_ON_SERVER),
+        (Forwarding.NAT, TIMES_OUT, False, ReasonKind.NO_RETURN_ROUTE),
+        (Forwarding.NAT, TIMES_OUT, True, ReasonKind.SERVICE_PORT_FILTERED),
+        (Forwarding.FULLNAT, TIMES_OUT, False, ReasonKind.SERVICE_PORT_FILTERED),
+        (Forwarding.NAT, REFUSES, False, ReasonKind.SERVICE_PORT_CLOSED),
     ],
 )
 def test_server_whose_handshakes_fail_is_a_problem_until_they_succeed(forwarding, handshakes, terminates, cause):
     traffic = Traffic(server(1, forwarding=forwarding), server(2), capabilities={"terminates": terminates})
     traffic.run(3, handshakes, WORKS)
-    assert {name: problem.why.kind for name, problem in traffic.problems.items()} == {FIRST_FAILS: cause}
+    assert {name: problem.reason.kind for name, problem in traffic.problems.items()} == {FIRST_FAILS: cause}
     assert not traffic.run(1, WORKS, WORKS).problems
 
 
@@ -118,7 +118,10 @@ def test_handshake_counters_persist_after_a_server_is_removed():
 
 def test_service_with_all_servers_at_their_threshold_is_critical_until_one_has_capacity():
     traffic = Traffic().run(1, refused={"no_destination": 1}, overloaded=(1, 2))
-    assert (traffic.problems[REFUSING].level, traffic.problems[REFUSING].why.kind) == (Level.CRITICAL, Why.ALL_OVERLOADED)
+    assert (traffic.problems[REFUSING].level, traffic.problems[REFUSING].reason.kind) == (
+        Level.CRITICAL,
+        ReasonKind.ALL_OVERLOADED,
+    )
     assert traffic.run(10, overloaded=(1, 2)).problems
     assert not traffic.run(1, overloaded=(1,)).problems
 
@@ -126,15 +129,15 @@ def test_service_with_all_servers_at_their_threshold_is_critical_until_one_has_c
 @pytest.mark.parametrize(
     ("scheduler", "reason", "cause"),
     [
-        ("sh", "no_destination", Why.HASHED_TO_UNAVAILABLE),
-        ("rr", "no_destination", Why.NO_CAPACITY),
-        ("rr", "connect_failed", Why.CONNECTS_FAIL),
+        ("sh", "no_destination", ReasonKind.HASHED_TO_UNAVAILABLE),
+        ("rr", "no_destination", ReasonKind.NO_CAPACITY),
+        ("rr", "connect_failed", ReasonKind.CONNECTS_FAIL),
     ],
 )
 def test_repeated_refusals_are_a_problem_but_one_burst_is_not(scheduler, reason, cause):
     traffic = Traffic(scheduler=scheduler).run(1, refused={reason: 100}).run(3)
     assert not traffic.ever
-    assert traffic.run(2, refused={reason: 1}).problems[REFUSING].why.kind == cause
+    assert traffic.run(2, refused={reason: 1}).problems[REFUSING].reason.kind == cause
     assert not traffic.run(3).problems
 
 

@@ -259,7 +259,7 @@ def test_flap_damping_is_restored_from_the_snapshot() -> None:
     node.begin(30.0)
     flap(200.0)
     *_, last = recordings.decisions(recordings.segments(balancer=memory)[1:], RouteChanged)
-    assert last.why == WithholdReason.FLAPPING
+    assert last.reason == WithholdReason.FLAPPING
 
 
 def test_slow_start_in_the_snapshot_causes_no_replay_difference() -> None:
@@ -287,4 +287,4 @@ def test_recording_of_a_release_whose_balancer_received_the_hellos_is_replayed()
     """Two peers outvote this node, until one of them goes silent."""
     recording = read(Path(__file__).with_name("hellos-in-balancer.txt").read_bytes())
     assert recordings.decisions(recording, PeerChanged) == [PeerChanged("10.0.0.3", "lb3", heard=False)]
-    assert WithholdReason.DIFFERENT in [change.why for change in recordings.decisions(recording, RouteChanged)]
+    assert WithholdReason.DIFFERENT in [change.reason for change in recordings.decisions(recording, RouteChanged)]

@@ -17,7 +17,7 @@ def pair(**changes):
 
 
 def kinds(cluster):
-    return [[condition.kind for condition in host.conditions()] for host in cluster.hosts[:2]]
+    return [[problem.kind for problem in host.active_problems()] for host in cluster.hosts[:2]]
 
 
 def foreign_host(cluster, address):
@@ -54,8 +54,8 @@ def test_takeover_is_not_reported_as_split_brain(end):
 def test_host_using_the_vip_is_reported_while_it_has_it():
     cluster = pair()
     printer = foreign_host(cluster, VIP.address)
-    (condition,) = cluster.run(100.0).hosts[0].conditions()
-    assert str(condition) == f"VI_1 may have two masters (split brain): 70:72:69:6e:74:65 is also using {VIP.address}"
+    (problem,) = cluster.run(100.0).hosts[0].active_problems()
+    assert str(problem) == f"VI_1 may have two masters (split brain): 70:72:69:6e:74:65 is also using {VIP.address}"
     printer.kernel.addresses.clear()
     assert kinds(cluster.run(106.0)) == [[], []]
 

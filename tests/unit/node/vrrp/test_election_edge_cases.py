@@ -34,7 +34,7 @@ def deliver_advert(host, *addresses, source=PEER, destination=GROUP, version=2, 
 
 
 def kinds(host):
-    return [condition.kind for condition in host.conditions()]
+    return [problem.kind for problem in host.active_problems()]
 
 
 # -- accepted adverts -------------------------------------------------------------------------------------------------
@@ -59,8 +59,8 @@ def test_only_an_interim_master_watches_for_the_address_owner(settings, heard, l
 def test_other_cluster_with_the_same_vrid_is_ignored_and_reported(changes):
     host = started(instance(**changes))
     assert deliver_advert(host, "10.0.0.8") is State.MASTER
-    (condition,) = host.conditions()
-    assert (condition.kind, PEER in str(condition)) == (Kind.ROUTER_ID_SHARED, True)
+    (problem,) = host.active_problems()
+    assert (problem.kind, PEER in str(problem)) == (Kind.ROUTER_ID_SHARED, True)
     assert host.engine.routers["V"].dropped is None, "this would be reported as split brain"
 
 

@@ -1036,7 +1036,7 @@ def test_address_that_cannot_be_removed_stays_owned():
     address = next(each.set for each in host.kernel.addresses if each.set.address == "10.0.0.9")
     host._send_input(AddressOperationFailed(address, False, "Operation not permitted"))
     assert address.key in host.engine.context.addresses.placed
-    assert [*map(str, host.conditions())] == ["address 10.0.0.9 was rejected by the kernel: Operation not permitted"]
+    assert [*map(str, host.active_problems())] == ["address 10.0.0.9 was rejected by the kernel: Operation not permitted"]
 
 
 def test_results_for_a_removed_router_are_ignored():
@@ -1198,7 +1198,7 @@ def test_clock_skew_is_reported_before_adverts_are_dropped():
     for _ in range(7):
         wait(host, 1.0)
         host.deliver("eth0", PEER, "224.0.0.18", signed_advert(host.simulation.now))
-    assert host.conditions() == []
+    assert host.active_problems() == []
 
 
 def test_signatures_are_introduced_and_keys_replaced_without_a_takeover():

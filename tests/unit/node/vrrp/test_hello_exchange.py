@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from relevo.fsm.vrrp import State
 from relevo.model import Configuration, GlobalDefs
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.balancer.config_consistency import ServiceStatus, declared_digest, table_digest
 from relevo.node.vrrp.hello_exchange import HealthSummary, HelloSender, StepDownReasons
 from relevo.wire.hello import MAX_MASTERS, MAX_PREFIXES, MAX_TEXT
@@ -38,7 +38,7 @@ def test_node_without_virtual_servers_has_the_digests_that_an_empty_balancer_wou
 
 
 def test_hello_is_due_for_each_balancer_status_and_each_new_step_down_reason():
-    (sender, _), stopping = make_sender(), Reason(Why.DAEMON_DIED)
+    (sender, _), stopping = make_sender(), Reason(ReasonKind.DAEMON_DIED)
     statuses = ServiceStatus(), ServiceStatus(), HealthSummary("ok"), StepDownReasons((), stopping), StepDownReasons((), stopping)
     assert [sender.receive(status) for status in statuses] == [True, True, False, True, False]
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec import UNSET
 
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.vrrp.effects import HostProbed, ProbeAddress
 from relevo.node.vrrp.inputs import HelloReceived, HellosMissed, PacketReceived, PeersUnreachable
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
@@ -49,14 +49,20 @@ def test_lost_peer_counts_as_down_only_without_hellos_and_arp_replies(hellos_sto
     if hellos_stop:
         cluster.hosts["a"].observe_source(HellosMissed("10.0.1.2", "b"))
     cluster.run(10.0)
-    expected = Reason(Why.PEER_ABSENT, ("10.0.1.2", Reason(Why.HOST_UNREACHABLE))) if hellos_stop and host_is_down else UNSET
+    expected = (
+        Reason(ReasonKind.PEER_ABSENT, ("10.0.1.2", Reason(ReasonKind.HOST_UNREACHABLE)))
+        if hellos_stop and host_is_down
+        else UNSET
+    )
     assert cluster.snapshot("a").no_successor == expected
 
 
 def test_stop_reason_of_a_peer_is_escaped():
     cluster = Cluster()
     cluster.crash("b")
-    cluster.hosts["a"].observe_source(HelloReceived("10.0.0.2", Hello("b", 1.0, 1, ending=Reason(Why.STOPPED_BY, ("x\ny",)))))
+    cluster.hosts["a"].observe_source(
+        HelloReceived("10.0.0.2", Hello("b", 1.0, 1, ending=Reason(ReasonKind.STOPPED_BY, ("x\ny",))))
+    )
     cluster.run(1.0)
     assert str(cluster.snapshot("a").no_successor).endswith("stopped by x\\x0ay")
 
@@ -69,7 +75,7 @@ def test_unicast_master_has_no_successor_while_errors_arrive_from_every_peer(pee
         return vrrp_snapshot(host.engine, 0.0, "", host.simulation.now).instances[0].no_successor
 
     for _ in range(7):
-        host.observe_source(PeersUnreachable({PEER: Reason(Why.NO_VRRP_DAEMON)}))
+        host.observe_source(PeersUnreachable({PEER: Reason(ReasonKind.NO_VRRP_DAEMON)}))
         wait(host, 1.0)
     assert bool(no_successor()) is is_known
     wait(host, 2.0)  # the peer's daemon has started, and sends nothing as a backup

@@ -6,13 +6,13 @@ from relevo.fsm.heartbeat import Liveness, PeerLiveness
 from relevo.fsm.reporting import Incident, RaiseProblem
 from relevo.model import Configuration
 from relevo.model.configuration import Directors, GlobalDefs
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.node.vrrp.effects import PeerChanged
 from relevo.node.vrrp.inputs import HelloReceived, PeersConfigured, PeersUnreachable
 from relevo.node.vrrp.peer_table import LOST_S, QUIET_S, REPLAY_MEMORY_S, REPORT_AFTER_S, PeerTable
 from relevo.wire.hello import Hello
 
-OWN, PEER, THIRD, WHY = "10.0.0.1", "10.0.0.2", "10.0.0.3", Reason(Why.NO_VRRP_DAEMON)
+OWN, PEER, THIRD, REASON = "10.0.0.1", "10.0.0.2", "10.0.0.3", Reason(ReasonKind.NO_VRRP_DAEMON)
 
 
 def expect(table: PeerTable, *peers: str, now: float = 0.0) -> PeerTable:
@@ -36,7 +36,7 @@ def test_silent_peer_and_its_return_are_reported_once() -> None:
         (13, PeerChanged(PEER, "b", heard=False)),
         (20, PeerChanged(PEER, "b", heard=True)),
     ]
-    assert list(table.silent()) == [THIRD]
+    assert list(table.unreachable()) == [THIRD]
 
 
 def test_peer_removed_by_a_reload_is_not_reported_until_it_is_added_again() -> None:
@@ -63,7 +63,7 @@ def test_rejected_hellos_are_logged_once_and_explain_a_peer_that_is_down() -> No
     changes(table, table.overdue(4.0), 4.0)
     (problem,) = table.receive(rejected, 4.0)
     assert isinstance(problem, RaiseProblem)
-    assert (problem.subject, problem.why) == (f"director {PEER}", "its hellos are rejected: another key")
+    assert (problem.subject, problem.reason) == (f"director {PEER}", "its hellos are rejected: another key")
 
 
 # -- unicast peers without hellos -------------------------------------------------------------------------------------
@@ -75,13 +75,13 @@ def advertising() -> PeerTable:
     return table
 
 
-def reported(table: PeerTable, seconds: range, why: Reason = WHY) -> list[tuple[int, PeerChanged]]:
-    return [(second, change) for second in seconds for change in changes(table, [PeersUnreachable({PEER: why})], second)]
+def reported(table: PeerTable, seconds: range, reason: Reason = REASON) -> list[tuple[int, PeerChanged]]:
+    return [(second, change) for second in seconds for change in changes(table, [PeersUnreachable({PEER: reason})], second)]
 
 
 def test_peer_without_vrrp_and_its_recovery_are_reported_once() -> None:
     table = advertising()
-    assert reported(table, range(20)) == [(int(REPORT_AFTER_S), PeerChanged(PEER, "", heard=False, reason=WHY))]
+    assert reported(table, range(20)) == [(int(REPORT_AFTER_S), PeerChanged(PEER, "", heard=False, reason=REASON))]
     assert (table.rows[PEER].since, table.deadline()) == (0.0, 19 + QUIET_S)
     assert table.expire(19 + QUIET_S - 1) == []
     assert table.expire(19 + QUIET_S) == [PeerChanged(PEER, "", heard=True)]
@@ -107,5 +107,5 @@ def test_peer_that_sends_hellos_is_not_monitored_by_errors() -> None:
 def test_advert_from_the_peer_clears_errors_except_firewall_rejections() -> None:
     reported(table := PeerTable(), range(10))
     assert (table.record_advert(PEER), table.rows) == ([PeerChanged(PEER, "", heard=True)], {})
-    reported(table, range(20, 30), Reason(Why.PROHIBITED))
+    reported(table, range(20, 30), Reason(ReasonKind.PROHIBITED))
     assert (table.record_advert(PEER), table.rows[PEER].down) == ([], True)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
+from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -110,13 +110,13 @@ def test_hash_table_that_does_not_fit_does_not_affect_other_services() -> None:
     hashed, last = keys[:3], keys[3]  # only two of the three hash tables fit
     services = [AddService(ServiceEntry(key=key, scheduler="rr" if key is last else "mh")) for key in keys]
     assert table.apply([*services, *(AddServer(key, SERVER) for key in keys)]) == []
-    assert [state.listening for state in table.observe()] == ["", "", NO_SPACE, ""]
+    assert [state.listen_error for state in table.observe()] == ["", "", NO_SPACE, ""]
     assert [published_server_count(table, key) for key in keys] == [1, 1, 0, 1]
     table.apply([DeleteServer(hashed[2], SERVER.endpoint), DeleteServer(last, SERVER.endpoint)])
     assert published_server_count(table, last) == 0
     assert table.apply([DeleteService(hashed[0]), AddServer(hashed[2], SERVER)]) == []
     assert published_server_count(table, hashed[2]) == 1
-    assert not any(state.listening for state in table.observe())
+    assert not any(state.listen_error for state in table.observe())
     memory.close()
 
 
@@ -144,7 +144,9 @@ def random_operation(rng: random.Random) -> Operation:
         scheduler=rng.choice(["rr", "wrr", "wlc", "sh", "dh", "mh"]),
         persistence_timeout_s=rng.choice([0, 60]),
         persistence_granularity=128 if key.is_ipv6 else 24,
-        shield=rng.choice([Shield(), Shield(syn_proof=5), Shield(src_conn_cur=9)]),
+        flood_protection=rng.choice(
+            [FloodProtectionSettings(), FloodProtectionSettings(syn_proof=5), FloodProtectionSettings(src_conn_cur=9)]
+        ),
     )
     forwarding = rng.choice(list(Forwarding))
     server = ServerEntry(
@@ -212,7 +214,7 @@ def test_service_that_does_not_fit_is_reported_until_space_is_freed() -> None:
     table.apply([AddService(ServiceEntry(key=KEY, scheduler="rr")), AddServer(KEY, SERVER)])
     table.apply([AddService(ServiceEntry(key=later, scheduler="mh")), AddServer(later, SERVER)])
     table.apply([EditService(ServiceEntry(key=KEY, scheduler="mh"))])
-    assert (table.has_unpublished, [state.listening for state in table.observe()]) == (True, [NO_SPACE, ""])
+    assert (table.has_unpublished, [state.listen_error for state in table.observe()]) == (True, [NO_SPACE, ""])
     table.apply([EditService(ServiceEntry(key=later, scheduler="rr"))])
     assert (table.has_unpublished, published_server_count(table, KEY)) == (False, 1)
     memory.close()

@@ -181,7 +181,7 @@ class ProxyProcess:
         key = ServiceKey(protocol, Endpoint(VIRTUAL, free_port(VIRTUAL, kind)))
         added = [AddServer(key, server) for server in servers]
         assert self.apply(AddService(ServiceEntry(key=key, scheduler=scheduler)), *added) == []
-        assert self.service(key).listening == ("" if servers else "no server")
+        assert self.service(key).listen_error == ("" if servers else "no server")
         return key
 
     def wait_idle(self, key: ServiceKey) -> ServiceState:

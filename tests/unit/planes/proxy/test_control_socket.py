@@ -54,7 +54,7 @@ def connect_control(plane: ProxyProcess) -> socket.socket:
 
 def assert_still_serving(plane: ProxyProcess, key: ServiceKey) -> None:
     assert plane.running(), "the proxy process has died"
-    assert plane.service(key).listening == ""
+    assert plane.service(key).listen_error == ""
     with dial(key) as client:
         assert read_line(client) == b"A\n"
 

@@ -20,11 +20,11 @@ def test_port_in_use_is_reported_and_bound_once_free(plane: ProxyProcess, backen
     key = ServiceKey(Protocol.TCP, occupant.endpoint)
     server = backend(echo("A")).entry
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, server)) == []
-    assert plane.service(key).listening == f"cannot listen on {occupant.endpoint}: Address already in use"
+    assert plane.service(key).listen_error == f"cannot listen on {occupant.endpoint}: Address already in use"
     with dial(key) as client:
         assert read_line(client) == b"occupant\n"
     occupant.close()
-    wait_until(lambda: plane.service(key).listening == "", "the proxy to bind the port")
+    wait_until(lambda: plane.service(key).listen_error == "", "the proxy to bind the port")
     with dial(key) as client:
         assert read_line(client) == b"A\n"
 
@@ -36,7 +36,7 @@ def test_port_in_use_does_not_affect_other_services(plane: ProxyProcess, backend
     server = backend(echo("A")).entry
     operations = [op for key in (taken, free) for op in (AddService(ServiceEntry(key=key)), AddServer(key, server))]
     assert plane.apply(*operations) == []
-    assert plane.service(free).listening == ""
+    assert plane.service(free).listen_error == ""
     with dial(free) as client:
         assert read_line(client) == b"A\n"
     assert plane.apply(DeleteService(taken)) == []
@@ -48,14 +48,14 @@ def test_udp_port_in_use_is_reported(plane: ProxyProcess, backend: Make) -> None
         occupant.bind((VIRTUAL, 0))
         key = ServiceKey(Protocol.UDP, Endpoint(*occupant.getsockname()))
         assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
-        assert plane.service(key).listening.endswith("Address already in use")
-    wait_until(lambda: plane.service(key).listening == "", "the proxy to bind the port")
+        assert plane.service(key).listen_error.endswith("Address already in use")
+    wait_until(lambda: plane.service(key).listen_error == "", "the proxy to bind the port")
 
 
 def test_non_local_address_can_be_bound(plane: ProxyProcess, backend: Make) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.240", 8080))
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
-    assert plane.service(key).listening == ""
+    assert plane.service(key).listen_error == ""
 
 
 def test_loopback_service_listens_only_while_its_vip_is_local(plane: ProxyProcess, backend: Make) -> None:
@@ -105,12 +105,12 @@ def test_non_loopback_vip_is_bound_even_when_not_local(plane: ProxyProcess, back
 
 def test_service_without_servers_reports_no_server(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve()
-    assert plane.service(key).listening == "no server"
+    assert plane.service(key).listen_error == "no server"
     server = backend(echo("A")).entry
     assert plane.apply(AddServer(key, server)) == []
-    assert plane.service(key).listening == ""
+    assert plane.service(key).listen_error == ""
     assert plane.apply(DeleteServer(key, server.endpoint)) == []
-    assert plane.service(key).listening == "no server"
+    assert plane.service(key).listen_error == "no server"
 
 
 def test_service_deleted_and_added_in_one_batch_accepts_clients(plane: ProxyProcess, backend: Make) -> None:

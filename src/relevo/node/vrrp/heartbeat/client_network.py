@@ -1,7 +1,7 @@
 """Collects evidence about the client networks (the links of the instances) by ARP or neighbour discovery.
 
     connected_until(other)   whether this node and a peer reach each other there
-    host_replies(peer)       whether the host of a silent peer is still there, on any of these links
+    host_replies(peer)       whether the host of an unreachable peer is still there, on any of these links
     reach[interface]         whether the witness, or else any neighbour, replies
 
 The witness is the configured one, or else the default gateway. An ARP reply alone never shows that a peer is connected, because a
@@ -16,7 +16,7 @@ from typing import ClassVar, Final
 
 from relevo.fsm.reporting import raise_or_clear, set_problems
 from relevo.model.problem_kinds import Kind
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
 from relevo.node.vrrp.effects import Effect, ListNeighbours, SendGarp
@@ -54,7 +54,7 @@ class ClientNetwork:
         self._announced_at: dict[Host, float] = {}  # the last announcement of each peer from which one is expected
         self._own_hosts: list[Host] = []  # the addresses that this node announces
         self._announce_at = math.inf
-        self._silent: dict[str, Reason] = {}  # the witnesses' problems as last reported
+        self._unreachable: dict[str, Reason] = {}  # the witnesses' problems as last reported
         self._unusable = ""
 
     @property
@@ -62,11 +62,11 @@ class ClientNetwork:
         return frozenset(address for _, address in self._announced_at)
 
     def investigate(
-        self, partitioned: list[PeerInstance], silent: list[PeerInstance], now: float, *, needs_witness: bool
+        self, partitioned: list[PeerInstance], unreachable: list[PeerInstance], now: float, *, needs_witness: bool
     ) -> list[Effect]:
-        """Probe from now on for the peers that miss adverts or whose adverts are missing, and for the silent masters."""
+        """Probe from now on for the peers that miss adverts or whose adverts are missing, and for unreachable masters."""
         partitioned = [other for other in partitioned if not other.shares_path]
-        others = [*partitioned, *silent]
+        others = [*partitioned, *unreachable]
         interfaces = dict.fromkeys(other.router.instance.interface for other in others)
         declared = self._context.configuration.directors
         monitored = self._all_interfaces() if declared.fence is not None and not declared.witnesses else ()
@@ -157,16 +157,18 @@ class ClientNetwork:
         return [host for host in hosts if self._prober.can_probe(*host, is_neighbour=True)]
 
     def _monitor_witnesses(self, now: float) -> list[Effect]:
-        """Report a witness that is silent or cannot be probed, before a failover depends on it."""
+        """Report a witness that is unreachable or cannot be probed, before a failover depends on it."""
         witnesses = self.witnesses()
         self._monitor.set_hosts(witnesses, now)
-        silent = [host for host in witnesses if self._monitor.any_replies([host]) is False]
+        unreachable = [host for host in witnesses if self._monitor.any_replies([host]) is False]
         usable = {address for _, address in witnesses}
         unusable = " ".join(address for address in self._context.configuration.directors.witnesses if address not in usable)
         text = f"{unusable} must be another host in the subnet of a non-virtual address on an instance's interface"
         reports: list[Effect] = []
-        if (reasons := {f"witness {address}": Reason(Why.NO_ARP_REPLY, (link,)) for link, address in silent}) != self._silent:
-            self._silent = reasons
+        if (
+            reasons := {f"witness {address}": Reason(ReasonKind.NO_ARP_REPLY, (link,)) for link, address in unreachable}
+        ) != self._unreachable:
+            self._unreachable = reasons
             reports += set_problems(Kind.WITNESS_UNREACHABLE, reasons)
         if unusable != self._unusable:
             self._unusable = unusable

@@ -52,7 +52,7 @@ class Evidence(NamedTuple):
     """The policy is ``yield``, and the peer's reachability is known to be no worse than this node's."""
     must_fence: bool = False
     """``fence_script`` is set, and no heartbeat shows that the peer is alive."""
-    all_paths_silent: bool = False
+    all_paths_lost: bool = False
 
 
 def decide(evidence: Evidence) -> Action:
@@ -64,7 +64,7 @@ def decide(evidence: Evidence) -> Action:
         return Action.FOLLOW
     if evidence.must_fence:
         return Action.FENCE
-    return Action.TAKE_OVER if evidence.all_paths_silent else Action.VRRP
+    return Action.TAKE_OVER if evidence.all_paths_lost else Action.VRRP
 
 
 def has_worse_reach(ours: list[Reachability], theirs: list[Reachability], *, yields: bool) -> bool:

@@ -33,7 +33,7 @@ class EvidenceCollector:
         self.by_instance: dict[str, list[PeerInstance]] = {}
         self.partitioned: dict[Key, PeerInstance] = {}
         """The instances of live peers between which and the local one adverts are missing."""
-        self.silent: dict[Key, PeerInstance] = {}
+        self.unreachable: dict[Key, PeerInstance] = {}
         """The masters of local backups from which neither heartbeats nor adverts arrive."""
         self.isolated: set[str] = set()
         """The local instances that have stepped down."""
@@ -41,7 +41,7 @@ class EvidenceCollector:
         self._master_since: dict[Key, float] = {}
         self.worse_since: dict[Key, float] = {}
         self._recheck_until: dict[Key, float] = {}
-        self._not_silent: set[Key] = set()  # the probes have not confirmed the current silence
+        self._unconfirmed: set[Key] = set()  # the probes have not confirmed the current silence
 
     def update(self, numbers: dict[str, int], now: float) -> list[PeerInstance]:
         """Return the peers' instances, given the ``numbers`` of the local ones."""
@@ -58,9 +58,9 @@ class EvidenceCollector:
         self._master_since = {other.key: self._master_since.get(other.key, now) for other in self.others if other.is_master}
         self._advertising_peers = {other.peer.address for other in self.others if other.advertised_in_silence}
         self.partitioned = {other.key: other for other in self.others if other.peer.is_alive and self._is_partitioned(other, now)}
-        silent = (other for other in self.others if not other.peer.is_alive and self._is_master_without_adverts(other, now))
-        self.silent = {other.key: other for other in silent if other.router.machine.state is State.BACKUP}
-        self._not_silent &= self.silent.keys()
+        unreachable = (other for other in self.others if not other.peer.is_alive and self._is_master_without_adverts(other, now))
+        self.unreachable = {other.key: other for other in unreachable if other.router.machine.state is State.BACKUP}
+        self._unconfirmed &= self.unreachable.keys()
         self.worse_since = {key: at for key, at in self.worse_since.items() if key in self.partitioned}
         return self.others
 
@@ -105,7 +105,7 @@ class EvidenceCollector:
             connected=self.is_connected(other, now),
             yields_to_peer=declared.yields_without_proof and peer_is_worse is False,
             must_fence=declared.fence is not None and not is_alive and not is_fenced,
-            all_paths_silent=other.key in self.silent
+            all_paths_lost=other.key in self.unreachable
             and (is_fenced or self._is_gone(other, now))
             and self._is_next_master(other),
         )
@@ -144,25 +144,25 @@ class EvidenceCollector:
             self._network.probes.recheck(now)
         return self._update.has_passed(self._recheck_until.setdefault(other.key, recheck_until or now + RECHECK_S), now)
 
-    # -- a silent master ---------------------------------------------------------------------------------------
+    # -- an unreachable master ---------------------------------------------------------------------------------
 
     def _is_gone(self, other: PeerInstance, now: float) -> bool:
         """Whether every path from a master has been silent for the detection time, although this node's own link works."""
         peer, machine = other.peer, other.router.machine
         replies, reach = self._network.host_replies(peer.address), self._network.reach.get(machine.instance.interface)
         if replies or reach is NONE:  # this lasts: when an outage ends, the replies and the heartbeats return in any order
-            self._not_silent.add(other.key)
+            self._unconfirmed.add(other.key)
         host_is_down = (
-            self._network.is_probed(other) and replies is False and reach is not None and other.key not in self._not_silent
+            self._network.is_probed(other) and replies is False and reach is not None and other.key not in self._unconfirmed
         )
         # A master that stopped receiving this node's heartbeats sent its fast adverts long ago, so their absence means nothing.
-        if not (peer.liveness is Liveness.LOST and peer.receives_us and machine.since <= peer.silent_since):
+        if not (peer.liveness is Liveness.LOST and peer.receives_us and machine.since <= peer.unreachable_since):
             return False
         seen_by_third_node = any(each.status.master_source == other.status.source for each in self.alive(machine.instance.name))
         if peer.address in self._advertising_peers or seen_by_third_node or not (peer.refused or host_is_down):
             return False
         detection_s = self._context.configuration.directors.detection_s(machine.instance.advert_interval_s)
-        return self._update.has_passed(max(peer.silent_since, other.advert_at) + detection_s, now)
+        return self._update.has_passed(max(peer.unreachable_since, other.advert_at) + detection_s, now)
 
     def _is_next_master(self, other: PeerInstance) -> bool:
         """Only the preferred backup takes over early. The skew time orders the others as usual."""

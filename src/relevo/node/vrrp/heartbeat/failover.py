@@ -18,7 +18,7 @@ from relevo.fsm.heartbeat import DOUBTED_AFTER, ECHO_TOLERANCE_S, POLL_INTERVAL_
 from relevo.fsm.reporting import set_problems
 from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import IncidentKind, Kind
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.vrrp.arp_prober import ArpProber
 from relevo.node.vrrp.effects import Effect, PublishInstanceStatus
@@ -129,10 +129,10 @@ class HeartbeatFailover:
         if not (self._is_enabled or was_enabled):  # one more evaluation withdraws everything
             return []
         others = self.evidence.update(self._numbers, now)
-        partitioned, silent = [*self.evidence.partitioned.values()], [*self.evidence.silent.values()]
+        partitioned, unreachable = [*self.evidence.partitioned.values()], [*self.evidence.unreachable.values()]
         fences = self._context.configuration.directors.fence is not None
-        needs_witness = self.quorum.lacks_majority or (fences and bool(silent))
-        effects = self.network.investigate(partitioned, silent, now, needs_witness=needs_witness)
+        needs_witness = self.quorum.lacks_majority or (fences and bool(unreachable))
+        effects = self.network.investigate(partitioned, unreachable, now, needs_witness=needs_witness)
         chosen: dict[Action, list[PeerInstance]] = {action: [] for action in Action}
         fenced = self.fencing.fenced_peers(others)
         for other in others:
@@ -145,12 +145,12 @@ class HeartbeatFailover:
         for name in self._numbers:
             self._context.routers[name].machine.awaits_fencing = name in fenced_first
         effects += self.fencing.update(
-            [other for other in chosen[Action.FENCE] if other.key in self.evidence.silent], others, now
+            [other for other in chosen[Action.FENCE] if other.key in self.evidence.unreachable], others, now
         )
         for other in chosen[Action.TAKE_OVER]:
-            silence = f"{now - other.peer.silent_since:.3g} s"
-            why = Reason(Why.MASTER_TIMED_OUT, (other.status.source, silence, Reason(Why.TIMEOUT_CAUSE_UNKNOWN)))
-            effects += self._routers.feed(other.router, vrrp.EarlyTakeover(why), now)
+            silence = f"{now - other.peer.unreachable_since:.3g} s"
+            reason = Reason(ReasonKind.MASTER_TIMED_OUT, (other.status.source, silence, Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
+            effects += self._routers.feed(other.router, vrrp.EarlyTakeover(reason), now)
             self._record_shortened_wait(other)
 
         self._advertising = [other for other in others if other.is_master and now < other.overdue_at]
@@ -289,8 +289,8 @@ class HeartbeatFailover:
                 status = replace(status, counterpart=counterpart.status.source, reach=reach, counterpart_reachable=connected)
             if machine.own_address:
                 statuses.append(status)
-            if why := _problem(machine.state, missed, [other for other in alive if other.status.misses_adverts]):
-                problems[name] = why
+            if reason := _problem(machine.state, missed, [other for other in alive if other.status.misses_adverts]):
+                problems[name] = reason
         effects: list[Effect] = []
         if tuple(statuses) != self._published:
             self._published = tuple(statuses)
@@ -305,7 +305,7 @@ class HeartbeatFailover:
 
 def _problem(state: State, missed: list[PeerInstance], missing_ours: list[PeerInstance]) -> Reason | None:
     if state is State.BACKUP and missed:
-        return Reason(Why.ADVERTS_MISSING, (missed[0].status.source,))
+        return Reason(ReasonKind.ADVERTS_MISSING, (missed[0].status.source,))
     if state is State.MASTER and (other := next(iter(missed + missing_ours), None)):
-        return Reason(Why.BOTH_SERVE if other.is_master else Why.ADVERTS_NOT_DELIVERED, (other.status.source,))
+        return Reason(ReasonKind.BOTH_SERVE if other.is_master else ReasonKind.ADVERTS_NOT_DELIVERED, (other.status.source,))
     return None

@@ -1,4 +1,4 @@
-"""Runs ``fence_script`` for a silent master, and reports why a takeover waits for it.
+"""Runs ``fence_script`` for an unreachable master, and reports why a takeover waits for it.
 
 The script starts when adverts and heartbeats have both been missing for the master-down time, and only if a witness replies:
 without that, this node may be the isolated one. The script is terminated if the peer returns, because the peer may
@@ -19,7 +19,7 @@ from relevo.fsm.base import NextUpdate
 from relevo.fsm.heartbeat import Liveness
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Owners, Subject, SubjectKind, owners
 from relevo.node.vrrp.effects import Effect, Fence
 from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
@@ -81,21 +81,21 @@ class Fencing:
             its_instances = _of_peer(others, address)
             if not self._is_overdue(_of_peer(waiting, address), now):
                 continue
-            if (obstacle := self._obstacle(its_instances, now)) is None:
+            if (blocker := self._blocker(its_instances, now)) is None:
                 previous = self._current_attempt(its_instances)
                 self._attempts[address] = _Attempt(now, failure=previous.failure if previous else "")
                 effects.append(Fence(address))
-                obstacle = self._obstacle(its_instances, now)
-            if obstacle:
+                blocker = self._blocker(its_instances, now)
+            if blocker:
                 master = Subject(SubjectKind.PEER, address)
-                problems[str(master)] = obstacle if isinstance(obstacle, Reason) else Reason(Why.TEXT, (obstacle,))
+                problems[str(master)] = blocker if isinstance(blocker, Reason) else Reason(ReasonKind.TEXT, (blocker,))
                 blocked = (other.router.instance.name for other in _of_peer(waiting, address))
                 affected[str(master)] = (master, *owners(SubjectKind.INSTANCE, *blocked))
         if problems != self._problems:
             self._problems = problems
             effects += (
-                RaiseProblem(Kind.NOT_FENCED, subject, why, Level.CRITICAL, owners=affected[subject])
-                for subject, why in problems.items()
+                RaiseProblem(Kind.NOT_FENCED, subject, reason, Level.CRITICAL, owners=affected[subject])
+                for subject, reason in problems.items()
             )
             effects.append(ClearProblem(Kind.NOT_FENCED, keep=frozenset(problems)))
         return effects
@@ -106,24 +106,28 @@ class Fencing:
         due = max(max(since, machine.since) + machine.master_down_s() for machine, since in machines)
         return masters[0].peer.liveness is Liveness.LOST and self._update.has_passed(due, now)
 
-    def _obstacle(self, others: list[PeerInstance], now: float) -> Reason | str | None:
+    def _blocker(self, others: list[PeerInstance], now: float) -> Reason | str | None:
         """Return why the script must not start now; an empty string if that is not worth a problem yet."""
         attempt = self._current_attempt(others)
         if attempt is not None and attempt.ended_at is None:
             return attempt.failure or (
-                Reason(Why.FENCE_SCRIPT_RUNNING) if self._update.has_passed(attempt.started_at + SLOW_S, now) else ""
+                Reason(ReasonKind.FENCE_SCRIPT_RUNNING) if self._update.has_passed(attempt.started_at + SLOW_S, now) else ""
             )
         advertising = [other for other in others if other.advertised_in_silence]
         if not all(self._update.has_passed(other.advert_at + other.router.machine.master_down_s(), now) for other in advertising):
-            return Reason(Why.ADVERTS_ON_OTHER_LINK)
+            return Reason(ReasonKind.ADVERTS_ON_OTHER_LINK)
         witnesses = self._network.witnesses()
         if witnesses and not (replies := self._network.probes.any_replies(witnesses)):
-            return "" if replies is None else Reason(Why.WITNESS_SILENT, (" ".join(address for _, address in witnesses),))
+            return (
+                ""
+                if replies is None
+                else Reason(ReasonKind.WITNESS_UNREACHABLE, (" ".join(address for _, address in witnesses),))
+            )
         failure = attempt.failure if attempt is not None else ""
         if failure and attempt is not None and not self._update.has_passed((attempt.ended_at or 0.0) + RETRY_S, now):
             return failure
         if self._may_fence_us(others) and not self._update.has_passed(self._next_turn(others, now), now):
-            return failure or Reason(Why.FENCING_TURN)
+            return failure or Reason(ReasonKind.FENCING_TURN)
         return None
 
     # -- turns -------------------------------------------------------------------------------------------------
@@ -164,4 +168,4 @@ def _of_peer(others: list[PeerInstance], address: str) -> list[PeerInstance]:
 
 
 def _last_seen(others: list[PeerInstance]) -> float:
-    return max(max(other.peer.silent_since, other.advert_at) for other in others)
+    return max(max(other.peer.unreachable_since, other.advert_at) for other in others)

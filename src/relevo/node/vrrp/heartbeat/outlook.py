@@ -7,7 +7,7 @@ from typing import NamedTuple
 from relevo.fsm.heartbeat import LOST_AFTER_S
 from relevo.fsm.vrrp import timers
 from relevo.model.configuration import Directors
-from relevo.model.reason import Reason, Why, join_reasons
+from relevo.model.reason import Reason, ReasonKind, join_reasons
 from relevo.node.vrrp.heartbeat.failover import HeartbeatFailover
 from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance
 from relevo.node.vrrp.peer_probes import PeerProbes
@@ -59,20 +59,20 @@ def _turn_begins_s(other: PeerInstance, failover: HeartbeatFailover, declared: D
 def _no_successor(
     router: Router, others: list[PeerInstance], declared: Directors, probes: PeerProbes, now: float
 ) -> Reason | None:
-    """Return the obstacle of each peer, if every peer has one. ``directors`` includes this node, which has none."""
+    """Return the blocker of each peer, if every peer has one. ``directors`` includes this node, which has none."""
     alive = {other.peer.address: other for other in others if other.peer.is_alive}
     unicast = [address for address in router.instance.unicast_peers if address != router.machine.own_address]
-    obstacles: list[Reason] = []
+    blockers: list[Reason] = []
     for address in declared.addresses or unicast:
         if address in alive:
-            obstacles += filter(None, [_obstacle(alive[address])])
-        elif why := probes.why_absent(router, address, now):
-            obstacles.append(Reason(Why.PEER_ABSENT, (address, why)))
-    return join_reasons(obstacles) if obstacles and len(obstacles) >= max(len(declared.addresses) - 1, len(unicast)) else None
+            blockers += filter(None, [_blocker(alive[address])])
+        elif reason := probes.absence_reason(router, address, now):
+            blockers.append(Reason(ReasonKind.PEER_ABSENT, (address, reason)))
+    return join_reasons(blockers) if blockers and len(blockers) >= max(len(declared.addresses) - 1, len(unicast)) else None
 
 
-def _obstacle(other: PeerInstance) -> Reason | None:
+def _blocker(other: PeerInstance) -> Reason | None:
     """Return why a live peer cannot serve, according to its heartbeats."""
     if other.status.misses_adverts and not other.status.counterpart_reachable:
-        return Reason(Why.PEER_CUT_OFF, (other.peer.address, other.router.instance.interface))
-    return None if other.status.priority else Reason(Why.PEER_NOT_READY, (other.peer.address,))
+        return Reason(ReasonKind.PEER_CUT_OFF, (other.peer.address, other.router.instance.interface))
+    return None if other.status.priority else Reason(ReasonKind.PEER_NOT_READY, (other.peer.address,))

@@ -58,7 +58,7 @@ class PeerInstance(NamedTuple):
     @property
     def advertised_in_silence(self) -> bool:
         """Whether an advert has arrived since its heartbeats stopped, too late to have been sent just before a crash."""
-        return not self.peer.is_alive and self.advert_at > self.peer.silent_since + ECHO_TOLERANCE_S
+        return not self.peer.is_alive and self.advert_at > self.peer.unreachable_since + ECHO_TOLERANCE_S
 
     @property
     def is_master(self) -> bool:
@@ -67,7 +67,7 @@ class PeerInstance(NamedTuple):
             return self.status.master
         if self.router.machine.master_address not in ("", self.status.source):  # another node has taken over since
             return False
-        return not self.has_resigned if self.advert_at > self.peer.silent_since else self.status.master
+        return not self.has_resigned if self.advert_at > self.peer.unreachable_since else self.status.master
 
     @property
     def is_preferred(self) -> bool:
