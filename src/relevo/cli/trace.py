@@ -30,6 +30,7 @@ from relevo.cli.endpoint_args import EndpointArg, EndpointType, mark_of, snapsho
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.model import Endpoint, Protocol
+from relevo.model.scheduling import ALGORITHMS
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, ServiceState, Trace, TraceDecision
 from relevo.observe import explain
 from relevo.observe.resolve import SubjectNames
@@ -38,19 +39,6 @@ from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 POLL_S: Final = 1.0
 """Polling interval of ``--watch``. A connection that opens and closes between two polls is missed."""
-SCHEDULER_METHODS: Final = {
-    "rr": "round robin",
-    "wrr": "weighted round robin",
-    "lc": "least connections",
-    "wlc": "weighted least connections",
-    "sed": "shortest expected delay: fewest active connections per weight",
-    "nq": "never queue: an idle server, else shortest expected delay",
-    "fo": "weighted failover: highest weight",
-    "ovf": "weighted overflow: highest weight with spare capacity",
-    "sh": "hash of the client address",
-    "dh": "hash of the destination address",
-    "mh": "Maglev hash of the client address",
-}
 
 
 @click.command()
@@ -174,7 +162,8 @@ def _reason(report: TraceReport, virtual: ServiceSnapshot | None) -> str:
             return f"sorry server: the real servers' weight is {virtual.live_weight}, below the quorum of {virtual.quorum}"
         case TraceDecision.SCHEDULER:
             scheduler = service.service.scheduler if service else ""
-            text = f"selected by {scheduler} ({SCHEDULER_METHODS.get(scheduler, 'from its internal state')})"
+            method = ALGORITHMS[scheduler].description if scheduler in ALGORITHMS else "from its internal state"
+            text = f"selected by {scheduler} ({method})"
             if service and any(flag.endswith("-port") for flag in service.service.scheduler_flags):  # sh-port, mh-port
                 text += "; the hash includes the client's port, so give CLIENT:PORT"
             return text if trace.server else f"{text}; IPVS does not expose which server is next"

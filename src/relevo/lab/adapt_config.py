@@ -13,6 +13,8 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from relevo.config.language.keyword_reference import roles
+from relevo.config.language.registry import Role
 from relevo.config.services.persistence import DEFAULT_PERSISTENCE_S
 from relevo.config.text.diagnostics import Diagnostics
 from relevo.config.text.parse_tree import Statement, parse
@@ -20,19 +22,10 @@ from relevo.config.tools.text_edits import Edits
 
 ADDRESS = re.compile(r"(\d+\.){3}[\d-]+")
 """An IPv4 address, or a range such as 10.0.0.1-9."""
-ENDPOINT_KEYWORDS = ("virtual_server", "real_server", "sorry_server", "smtp_server")
-"""Keywords followed by an address and a port."""
-TIME_KEYWORDS = ("delay_loop", "warmup", "persistence_timeout")
 DEFAULT_DELAY_LOOP_S = 60.0
 """Default ``delay_loop`` of a virtual server."""
 SHORTEST_DELAY_S = 0.01
 """Lower limit for an interval that is shortened."""
-INTERFACE_KEYWORDS = (
-    *("interface", "track_interface", "default_interface", "bind_if"),
-    *("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_sync_daemon_inteface"),
-)
-"""Keywords followed by an interface, or by a block of them."""
-FORWARDING_KEYWORDS = ("lb_kind", "lvs_method", "sorry_server_lvs_method")
 _PROXY_PLANE = "\nglobal_defs {\n    data_plane proxy\n}\n"
 """``data_plane auto`` selects the proxy if every service has a loopback address, but a firewall mark has no address."""
 
@@ -83,11 +76,11 @@ def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
         _speed_up(statement, changes.speed_up, edits)
     if statement.keyword == "smtp_server" and changes.mail_server:
         _move_mail_server(statement, changes.mail_server, edits)
-    elif statement.keyword in ENDPOINT_KEYWORDS and not _declares_mark(statement):
+    elif roles().get(statement.keyword) is Role.ENDPOINT and not _declares_mark(statement):
         _move_port(statement, 2, changes, edits)
     elif statement.keyword == "connect_port" or ADDRESS.fullmatch(statement.keyword):  # the latter is a member of a group
         _move_port(statement, 1, changes, edits)
-    elif statement.keyword in INTERFACE_KEYWORDS and changes.interface:
+    elif roles().get(statement.keyword) is Role.INTERFACE and changes.interface:
         _move_interface(statement, changes.interface, edits)
     elif statement.keyword == "vrrp_script" and statement.args and changes.script_flag_directory:
         _replace_script(statement, f"{changes.script_flag_directory}/{script_flag_name(statement.args[0])}", edits)
@@ -117,7 +110,7 @@ def _move_key_files(statement: Statement, key_files: Mapping[str, str], edits: E
 def _adapt_to_proxy(statement: Statement, edits: Edits) -> None:
     if statement.keyword == "data_plane" and statement.args:
         edits.replace_word(statement, 1, "proxy")
-    elif statement.keyword in FORWARDING_KEYWORDS and statement.args[:1] in (["DR"], ["TUN"]):
+    elif roles().get(statement.keyword) is Role.FORWARDING and statement.args[:1] in (["DR"], ["TUN"]):
         _replace_from(statement, 1, "NAT", edits)  # TUN may be followed by tunnel options
     elif statement.keyword == "preempt_when_synced":
         _replace_from(statement, 0, "", edits)
@@ -152,7 +145,7 @@ def _speed_up(statement: Statement, speed_up: float, edits: Edits) -> None:
 
 def _has_time_value(statement: Statement) -> bool:
     return (
-        statement.keyword in TIME_KEYWORDS
+        roles().get(statement.keyword) is Role.INTERVAL
         and bool(statement.args)
         and re.fullmatch(r"[0-9]*\.?[0-9]+", statement.args[0]) is not None
     )

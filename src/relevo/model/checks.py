@@ -21,11 +21,11 @@ A new check type needs a class here, an entry in one of the unions below, and a 
 
 from __future__ import annotations
 
-from typing import Final
+from typing import ClassVar, Final
 
 import msgspec
 
-from relevo.model.endpoint import Endpoint
+from relevo.model.endpoint import Endpoint, Protocol
 from relevo.model.script import Script
 from relevo.model.trackers import TrackerKind
 
@@ -83,6 +83,9 @@ class NetworkCheck(AnyCheck, frozen=True, kw_only=True, gc=False):
     ``fwmark`` (0: none). It first sends a header of version ``proxy_protocol`` (0: none). ``connect_timeout_s`` limits the
     connection and the whole exchange.
     """
+
+    transport: ClassVar[Protocol | None] = Protocol.TCP
+    """The protocol with which the check reaches the port of ``connect``; ``None`` if it uses no port."""
 
     timing: CheckTiming
     connect: Endpoint
@@ -173,6 +176,7 @@ RECORD_TYPES: Final = {
 class DnsCheck(NetworkCheck, frozen=True, kw_only=True, tag="DNS_CHECK"):
     """Up when a name server answers a query for records of ``domain`` without an error; ``record_type`` is IANA's number."""
 
+    transport = Protocol.UDP
     domain: str = "."
     record_type: int = RECORD_TYPES["SOA"]
 
@@ -183,6 +187,7 @@ class UdpCheck(NetworkCheck, frozen=True, kw_only=True, tag="UDP_CHECK"):
     Bits that are set in ``ignored`` are not compared with ``reply``. The length is checked only if a reply is configured.
     """
 
+    transport = Protocol.UDP
     payload: bytes = bytes(range(32))
     require_reply: bool = False
     reply: bytes = b""
@@ -197,6 +202,8 @@ class UdpCheck(NetworkCheck, frozen=True, kw_only=True, tag="UDP_CHECK"):
 
 class PingCheck(NetworkCheck, frozen=True, kw_only=True, tag="PING_CHECK"):
     """Up when the server answers an ICMP echo request."""
+
+    transport = None
 
     @property
     def attempt(self) -> str:

@@ -23,12 +23,13 @@ from msgspec.structs import astuple
 
 from relevo.model.configuration import PlaneTimeouts
 from relevo.model.endpoint import Endpoint, Protocol
+from relevo.model.scheduling import Trait, has_trait
 from relevo.model.services import FloodProtectionSettings, Forwarding, PersistenceGroup, ServiceKey, Tunnel
 
 
 def flag_names(scheduler: str) -> tuple[str, ...]:
     """Return the names of a scheduler's three flags in bit order. ipvsadm has specific names for two flags of sh and mh."""
-    if scheduler in ("sh", "mh"):
+    if has_trait(scheduler, Trait.SOURCE_HASH):
         return f"{scheduler}-fallback", f"{scheduler}-port", "flag-3"
     return "flag-1", "flag-2", "flag-3"
 

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from ipaddress import ip_address
-from typing import Final
 
 from relevo.model.endpoint import Endpoint
 from relevo.model.service_table import ServerEntry
 from relevo.schedulers import maglev, source_hash
 from relevo.schedulers.base import fold
 
-HASHING: Final = frozenset(("sh", "mh"))
-"""Schedulers that map clients to servers through a hash table."""
-
 
 def moved_share(scheduler: str, before: Sequence[ServerEntry], after: Sequence[ServerEntry]) -> float:
-    """Return the share of clients (0 to 1) that get another server, for one of ``HASHING``.
+    """Return the share of clients (0 to 1) that get another server, for a scheduler with ``Trait.SOURCE_HASH``.
 
     The servers are in the data plane's order, newest first. With mh, a server whose weight becomes 0 keeps its slots: its clients
     are refused, and do not move.

@@ -20,6 +20,8 @@ from typing import NamedTuple
 import msgspec
 
 from relevo.compat.ipvsadm.parse_command_line import Request
+from relevo.model.scheduling import Trait, has_trait
+from relevo.model.service_table import flag_names
 from relevo.planes.ipvs.convert import FULLNAT
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import (
@@ -45,9 +47,6 @@ _METHODS: dict[int, str] = {
     Method.BYPASS: "Bypass",
     FULLNAT: "FullNat",
 }
-# ipvsadm has no name for the third flag of these schedulers, and prints ().
-_FLAG_NAMES = {"sh": ("sh-fallback", "sh-port"), "mh": ("mh-fallback", "mh-port")}
-_OTHER_FLAGS = ("flag-1", "flag-2", "flag-3")
 _CHECKSUMS = {wire.TUNNEL_CHECKSUM: "+c", wire.TUNNEL_REMOTE_CHECKSUM: "r+c"}
 _SERVICE_TITLE, _SERVER_TITLE = "Prot LocalAddress:Port", "  -> RemoteAddress:Port"
 _NAME_WIDTH = 33
@@ -199,7 +198,9 @@ def scheduler_flags(service: Service) -> str | None:
     """Return the names of the scheduler's flags that are set, with commas between them; ``None`` if no flag is set."""
     if not service.flags & sum(wire.SCHEDULER_FLAGS):
         return None
-    names = _FLAG_NAMES.get(service.scheduler, _OTHER_FLAGS)
+    names = flag_names(service.scheduler)
+    if has_trait(service.scheduler, Trait.SOURCE_HASH):  # ipvsadm has no name for their third flag, and prints ()
+        names = names[:2]
     return ",".join(name for name, bit in zip(names, wire.SCHEDULER_FLAGS, strict=False) if service.flags & bit)
 
 

@@ -11,7 +11,7 @@ module rejects or reports the settings with which a move would break connections
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import Any, Final
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -21,9 +21,7 @@ from relevo.config.text.diagnostics import Severity
 from relevo.model import Forwarding, Sysctl, VirtualServer
 from relevo.model.address_index import AddressIndex
 from relevo.model.bgp import DEFAULT_CONTROL_PATHS, Announcement, Bgp, BgpRoute, RoutingDaemon
-
-_HASH_SCHEDULERS: Final = frozenset(("mh", "sh"))
-"""The schedulers with which every node chooses the same real server for a client."""
+from relevo.model.scheduling import Trait, has_trait
 
 
 def bgp(root: Fields, services: Sequence[VirtualServer], plane: str, *, synced: bool) -> Bgp | None:
@@ -69,7 +67,7 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
             fields.diagnostics.add(Severity.ERROR, at, f"{message}: the prefix is not announced", hint, ANNOUNCE.key)
             continue
         announcements[route.prefix] = Announcement(route, tuple(service.name for service in served), line.value.any_service)
-        not_hashed = [service.name for service in served if service.scheduler not in _HASH_SCHEDULERS]
+        not_hashed = [service.name for service in served if not has_trait(service.scheduler, Trait.SOURCE_HASH)]
         if not_hashed and not synced and plane != "proxy":
             message = f"connections to {not_hashed[0]} will break when routers move them to another node"
             fields.diagnostics.add(Severity.NOTE, at, message, "use lb_algo mh, or add lvs_sync_daemon", ANNOUNCE.key)

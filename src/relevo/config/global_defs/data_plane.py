@@ -22,7 +22,7 @@ import msgspec
 
 from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal, is_multicast
 from relevo.config.language.argument_types import MAX_UINT, Argument, absolute_path, choice, flag, integer, secret_file
-from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
+from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat, Role
 from relevo.config.text.diagnostics import Severity
 from relevo.model import PlaneTimeouts, SyncDaemon, Sysctl, sysctls
 from relevo.model.configuration import KERNEL_TIMEOUTS
@@ -92,6 +92,7 @@ SYNC_DAEMON: Final = Keyword(
     "instance whose master sends them; `id`: sync ID; `maxlen`, `port`, `ttl`: size, UDP port and TTL of the messages; "
     "`group`, `peer`: multicast or unicast destination",
     repeat=Repeat.FIRST,
+    role=Role.INTERFACE,
 )
 SYNC_KEY: Final = Keyword(
     "lvs_sync_key",

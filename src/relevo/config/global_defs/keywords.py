@@ -37,7 +37,7 @@ from relevo.config.language.argument_types import (
 )
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.no_effect_keywords import GLOBALS as NO_EFFECT_KEYWORDS
-from relevo.config.language.registry import ASSEMBLED, RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.language.registry import ASSEMBLED, RELEVO_ONLY, Block, Keyword, Repeat, Role
 from relevo.config.routes.table_names import KEYWORDS as TABLE_NAME_KEYWORDS
 from relevo.config.services.group_persistence import GROUP_KEYWORDS
 from relevo.config.snmp.keywords import GLOBAL_KEYWORDS as SNMP_KEYWORDS
@@ -65,7 +65,11 @@ def _bus_name(cursor: Cursor) -> str:
 
 
 DEFAULT_INTERFACE: Final = Keyword(
-    "default_interface", interface(), "interface for `static_ipaddress` entries that have no `dev`", default="eth0"
+    "default_interface",
+    interface(),
+    "interface for `static_ipaddress` entries that have no `dev`",
+    default="eth0",
+    role=Role.INTERFACE,
 )
 SCRIPT_USER: Final = Keyword(
     "script_user", user(), "default user and group that scripts run as", default_text=f"{DEFAULT_USER}, else root"
@@ -130,7 +134,7 @@ FENCE_SCRIPT: Final = Keyword(
 GLOBAL_DEFS: Final = Block(
     "global_defs",
     (
-        Keyword("router_id", text("a name"), "name of this node; also the prefix of email subjects", default_text="the hostname"),
+        Keyword("router_id", text("a name"), "name of this node; also the prefix of email subjects", default_text="the hostname", role=Role.NODE_NAME),
         Keyword(
             "lvs_id", text("a name"), "old spelling of router_id", alias_of="router_id",
             note="'lvs_id' was replaced in keepalived 1.1.7; it is treated as 'router_id'",

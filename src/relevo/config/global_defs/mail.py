@@ -34,7 +34,7 @@ from relevo.config.language.argument_types import (
     text,
     whole_seconds,
 )
-from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
+from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat, Role
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint
 from relevo.model.configuration import is_url
@@ -137,9 +137,9 @@ def _last_webhook(previous: str, url: str, cursor: Cursor) -> str:
 
 MAIL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("notification_email", Argument(_recipients, "{ ADDRESS … }", takes_block=True), "recipients of email alerts", target="recipients", repeat=Repeat.JOIN),
-    Keyword("notification_email_from", Argument(_sender, "ADDRESS"), "sender address of email alerts", target="sender", default_text="the daemon's user at the host's fully qualified name"),
-    Keyword("smtp_server", Argument(_server, "HOST [PORT]", "", "1..65535"), "SMTP server for email alerts", target="server", default_text=f"port {SMTP_PORT}"),
-    Keyword("smtp_helo_name", text("a name"), "name sent to the mail server in HELO or EHLO", target="helo_name", default_text="the host's fully qualified name"),
+    Keyword("notification_email_from", Argument(_sender, "ADDRESS"), "sender address of email alerts", target="sender", default_text="the daemon's user at the host's fully qualified name", role=Role.MAY_NAME_NODE),
+    Keyword("smtp_server", Argument(_server, "HOST [PORT]", "", "1..65535"), "SMTP server for email alerts", target="server", default_text=f"port {SMTP_PORT}", role=Role.ENDPOINT),
+    Keyword("smtp_helo_name", text("a name"), "name sent to the mail server in HELO or EHLO", target="helo_name", default_text="the host's fully qualified name", role=Role.NODE_NAME),
     Keyword("smtp_connect_timeout", whole_seconds(0, 4294, "a timeout", clamp_min=1), "timeout of each step of the SMTP session", target="connect_timeout_s"),
     Keyword("smtp_security", choice(("none", "starttls", "tls"), "an encryption mode", any_case=True), "encryption of the SMTP connection; `none`: plain text; `starttls`: upgrade with STARTTLS; `tls`: TLS from the start", target="security", since=RELEVO_ONLY),
     Keyword("smtp_user", text("a user"), "user name for SMTP authentication", target="user", since=RELEVO_ONLY),

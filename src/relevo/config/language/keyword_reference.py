@@ -5,13 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from difflib import get_close_matches
+from functools import cache
 from typing import Any, Final
 
 import msgspec
 
 from relevo.config.language.defaults import default_of, inheritors
 from relevo.config.language.keepalived_keywords import added_in
-from relevo.config.language.registry import BLOCKS, RELEVO_ONLY, Block, Keyword, Repeat, SupportLevel
+from relevo.config.language.registry import BLOCKS, RELEVO_ONLY, Block, Keyword, Repeat, Role, SupportLevel
 from relevo.config.root_block import ROOT
 
 REPEATED: Final = {
@@ -56,6 +57,14 @@ def blocks() -> Iterator[Block]:
                 yield from visit(keyword.argument.block)
 
     yield from visit(ROOT)
+
+
+@cache
+def roles() -> dict[str, Role]:
+    """Return the role of each keyword that has one, by name."""
+    keywords = [keyword for block in blocks() for keyword in block.keywords]
+    declared = {keyword.name: keyword.role for keyword in keywords if keyword.role}
+    return {keyword.name: declared[keyword.key] for keyword in keywords if keyword.key in declared} | declared
 
 
 def entry(block: Block, keyword: Keyword[Any]) -> Entry:

@@ -63,6 +63,21 @@ class SupportLevel(enum.Enum):
     """It is parsed and validated, but its function is missing."""
 
 
+class Role(enum.Enum):
+    """The meaning of a keyword's value for the tools that rewrite a file: ``relevo lab`` and ``relevo pair``."""
+
+    ENDPOINT = "an address and a port"
+    INTERFACE = "an interface, or a block of them"
+    INTERVAL = "a time that the lab shortens"
+    FORWARDING = "a forwarding method"
+    ROUTES = "a block of routes"
+    OWN_ADDRESS = "an address of this node"
+    OWN_ADDRESSES = "a block of addresses of this node"
+    PEER_ADDRESS = "the peer's address, unless it is a router"
+    NODE_NAME = "the name of this node"
+    MAY_NAME_NODE = "a word that may contain the name of this node"
+
+
 class Keyword(msgspec.Struct, Generic[T], frozen=True):
     """The declaration of one keyword in one block. Only the first three fields are required."""
 
@@ -94,6 +109,8 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     """A keyword that must come earlier in the block, and its value (empty for any): keepalived reads from top to bottom."""
     merge: Callable[[T, T, Cursor], T] | None = None
     """Combines the earlier value with that of a repetition, where no kind of ``Repeat`` fits."""
+    role: Role | None = None
+    """It also applies to the keyword's synonyms, and to the keywords of the same name in other blocks."""
     support: SupportLevel = SupportLevel.SUPPORTED
     reason: str = ""
     """For a ``support`` other than ``SUPPORTED``: the consequence for the user."""

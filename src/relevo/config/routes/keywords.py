@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Final
 
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, Located, listing, valid_entries
-from relevo.config.language.registry import Keyword, Repeat
+from relevo.config.language.registry import Keyword, Repeat, Role
 
 if TYPE_CHECKING:
     from relevo.config.routes.parse_route import RouteLine
@@ -58,6 +58,7 @@ VIRTUAL_ROUTES: Final = Keyword(
     _ROUTES,
     "routes that are installed while the instance is master, in the syntax of ip-route(8)",
     repeat=Repeat.JOIN,
+    role=Role.ROUTES,
 )
 VIRTUAL_RULES: Final = Keyword(
     "virtual_rules",
@@ -66,7 +67,11 @@ VIRTUAL_RULES: Final = Keyword(
     repeat=Repeat.JOIN,
 )
 STATIC_ROUTES: Final = Keyword(
-    "static_routes", _ROUTES, "routes that are installed while the daemon runs, whatever the VRRP state", repeat=Repeat.JOIN
+    "static_routes",
+    _ROUTES,
+    "routes that are installed while the daemon runs, whatever the VRRP state",
+    repeat=Repeat.JOIN,
+    role=Role.ROUTES,
 )
 STATIC_RULES: Final = Keyword(
     "static_rules",

@@ -37,8 +37,8 @@ from relevo.config.services.keywords import (
     endpoint_of,
 )
 from relevo.config.text.diagnostics import Severity
-from relevo.model import Check, Endpoint, Forwarding, RealServer
-from relevo.model.checks import AgentCheck, DnsCheck, HttpCheck, SmtpCheck, TcpCheck, UdpCheck
+from relevo.model import Endpoint, Forwarding, RealServer
+from relevo.model.checks import AgentCheck, NetworkCheck
 from relevo.model.discovery import ANY
 
 KEEPS_PORT: Final = (Forwarding.DR, Forwarding.TUN)
@@ -46,8 +46,6 @@ KEEPS_PORT: Final = (Forwarding.DR, Forwarding.TUN)
 MIXED_VERSIONS_HINT: Final = "mixing IP versions requires lb_kind TUN, lb_kind FULLNAT or data_plane proxy"
 _PLAIN_KEYS: Final = frozenset(("endpoint", WEIGHT.key, CHECKS))
 """The settings of a plain server. Most ``real_server`` blocks have no others."""
-_TCP_CHECKS: Final = (TcpCheck, HttpCheck, SmtpCheck, AgentCheck)
-_UDP_CHECKS: Final = (UdpCheck, DnsCheck)
 
 
 def real_servers(fields: Fields, enclosing: EnclosingBlocks, service: Endpoint, client_ports: Set[int]) -> tuple[RealServer, ...]:
@@ -199,12 +197,11 @@ def _with_proxy_header(server: RealServer, service: Fields, port: int) -> RealSe
     """Make the checks of the served ``port`` send the PROXY header too: the server refuses a connection without it."""
     if not server.proxy_protocol:
         return server
-    kinds = _TCP_CHECKS if service.effective(PROTOCOL) == "TCP" else _UDP_CHECKS
-    served = (Endpoint(server.endpoint.address, port), Endpoint(server.endpoint.address))
-    adapted: list[Check] = []
-    for check in server.checks:
-        if isinstance(check, kinds) and check.connect in served:
-            adapted.append(replace(check, proxy_protocol=server.proxy_protocol))
-        else:
-            adapted.append(check)
-    return replace(server, checks=tuple(adapted))
+    served, protocol = (Endpoint(server.endpoint.address, port), Endpoint(server.endpoint.address)), service.effective(PROTOCOL)
+    checks = (
+        replace(check, proxy_protocol=server.proxy_protocol)
+        if isinstance(check, NetworkCheck) and check.transport == protocol and check.connect in served
+        else check
+        for check in server.checks
+    )
+    return replace(server, checks=tuple(checks))

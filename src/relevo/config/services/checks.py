@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from relevo.config.language.argument_types import MAX_TIME_S, MAX_UINT, address_with_zone, boolean, integer, interface, seconds
 from relevo.config.language.block_values import Fields
 from relevo.config.language.inheritance import NO_BLOCKS
-from relevo.config.language.registry import Block, Keyword
+from relevo.config.language.registry import Block, Keyword, Role
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Check, Endpoint
 from relevo.model.checks import EVENT_DRIVEN, CheckTiming
@@ -52,7 +52,13 @@ CONNECT_PORT: Final = Keyword(
     "port that the health check connects to",
     default_text="the real server's port",
 )
-BINDTO: Final = Keyword("bindto", address_with_zone("a source address"), "source address of the health check", default_text="any")
+BINDTO: Final = Keyword(
+    "bindto",
+    address_with_zone("a source address"),
+    "source address of the health check",
+    default_text="any",
+    role=Role.OWN_ADDRESS,
+)
 BIND_PORT: Final = Keyword(
     "bind_port", integer(1, 65535, "a port number"), "source port of the health check; requires `bindto`", default_text="any"
 )
@@ -78,7 +84,7 @@ CONNECTION: Final[tuple[Keyword[Any], ...]] = (
         "connect_timeout", CONNECT_TIMEOUT, "time after which a health check without a response fails",
         target="connect_timeout_s", inherits=from_server("connect_timeout"),
     ),
-    Keyword("bind_if", interface(), "interface through which the health check is sent", target="device", default_text="chosen by the routing table"),
+    Keyword("bind_if", interface(), "interface through which the health check is sent", target="device", default_text="chosen by the routing table", role=Role.INTERFACE),
     Keyword("fwmark", integer(1, MAX_UINT, "a mark"), "firewall mark to set on the health check's packets", default_text="none"),
 )  # fmt: skip
 WARMUP: Final = Keyword(

@@ -27,7 +27,7 @@ from relevo.config.language.argument_types import (
 from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.no_effect_keywords import SERVICE_KEYWORDS
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat, Role
 from relevo.config.services.checkers import CHECK_TYPES
 from relevo.config.services.checks import CHECKS, CONNECT_TIMEOUT, DELAY, DELAY_LOOP
 from relevo.config.services.discovery import DISCOVER
@@ -39,6 +39,7 @@ from relevo.config.snmp.keywords import SNMP_NAME
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, FloodProtectionSettings, RealServer, VirtualServer
 from relevo.model.discovery import ANY, Discovery
+from relevo.model.scheduling import ALGORITHMS
 
 MAX_WEIGHT: Final = 2**31 - 1
 """keepalived's limit: weights in IPVS are signed integers."""
@@ -193,24 +194,6 @@ REAL_SERVER: Final = Block(
 #         }
 #     }
 
-_SCHEDULER_NAMES: Final = {
-    "rr": "round robin",
-    "wrr": "weighted round robin",
-    "lc": "least connections",
-    "wlc": "weighted least connections",
-    "lblc": "locality-based least connections",
-    "lblcr": "locality-based least connections with replication",
-    "sh": "source address hash",
-    "mh": "Maglev consistent hash of the source address",
-    "dh": "destination address hash",
-    "fo": "failover (always the available server with the highest weight)",
-    "ovf": "overflow (the highest weight first, until its connections exceed its weight)",
-    "sed": "shortest expected delay",
-    "nq": "never queue (an idle server, else as sed)",
-    "twos": "the less loaded of two random servers",
-}
-SCHEDULERS: Final = tuple(_SCHEDULER_NAMES)
-"""The IPVS schedulers, by the names of their kernel modules."""
 _SCHEDULER_FLAGS: Final = {
     "sh-port": "with `lb_algo sh`, hash the client's port as well as its address",
     "sh-fallback": "with `lb_algo sh`, choose another server if the hashed one is unavailable, instead of refusing the client",
@@ -256,7 +239,7 @@ def _flag_name(cursor: Cursor) -> str:
 def _scheduler_flag(name: str) -> Keyword[str]:
     """Declare a scheduler flag. A flag of a specific scheduler applies only after its ``lb_algo`` line."""
     scheduler = name.partition("-")[0]
-    prerequisite = ("lb_algo", scheduler) if scheduler in SCHEDULERS else None
+    prerequisite = ("lb_algo", scheduler) if scheduler in ALGORITHMS else None
     return Keyword(
         name, Argument(_flag_name), _SCHEDULER_FLAGS[name], sets="scheduler_flags", repeat=Repeat.EACH, prerequisite=prerequisite
     )
@@ -275,10 +258,10 @@ def _scheduler(cursor: Cursor) -> str:
     if (word := cursor.peek()) in _HAPROXY_ALGORITHMS:
         cursor.word("a scheduler")
         raise cursor.reject(f"'{word}' is not a scheduler", f"write {_HAPROXY_ALGORITHMS[word]}")
-    return cursor.choice(SCHEDULERS, "a scheduler")
+    return cursor.choice(tuple(ALGORITHMS), "a scheduler")
 
 
-_SCHEDULER: Final = Argument(_scheduler, "WORD", "", " ".join(SCHEDULERS))
+_SCHEDULER: Final = Argument(_scheduler, "WORD", "", " ".join(ALGORITHMS))
 SERVICE_NAME: Final = Keyword(
     "name",
     _NAME,
@@ -290,11 +273,15 @@ SCHEDULER: Final = Keyword(
     "lb_algo",
     _SCHEDULER,
     "scheduler that selects the real server for each new connection; "
-    + "; ".join(f"`{name}`: {meaning}" for name, meaning in _SCHEDULER_NAMES.items()),
+    + "; ".join(f"`{name}`: {algorithm.description}" for name, algorithm in ALGORITHMS.items()),
     target="scheduler",
 )
 KIND: Final = Keyword(
-    "lb_kind", METHOD_ARGUMENT, f"forwarding method for the real servers; {_METHODS} (not in keepalived)", default=Method()
+    "lb_kind",
+    METHOD_ARGUMENT,
+    f"forwarding method for the real servers; {_METHODS} (not in keepalived)",
+    default=Method(),
+    role=Role.FORWARDING,
 )
 PROTOCOL: Final = Keyword(
     "protocol",
@@ -327,10 +314,10 @@ HYSTERESIS: Final = Keyword(
     "margin around `quorum` that prevents flapping: quorum is lost below quorum - N, and regained at quorum + N",
 )
 SORRY_SERVER: Final = Keyword(
-    "sorry_server", Argument(lambda cursor: cursor.endpoint("a sorry server's address"), "ADDRESS [PORT]"), "fallback server that receives the traffic while the service has no quorum"
+    "sorry_server", Argument(lambda cursor: cursor.endpoint("a sorry server's address"), "ADDRESS [PORT]"), "fallback server that receives the traffic while the service has no quorum", role=Role.ENDPOINT
 )  # fmt: skip
 SORRY_METHOD: Final = Keyword(
-    "sorry_server_lvs_method", METHOD_ARGUMENT, f"forwarding method for the sorry server; {_METHODS}", default_text="the value of `lb_kind`", prerequisite=("sorry_server", "")
+    "sorry_server_lvs_method", METHOD_ARGUMENT, f"forwarding method for the sorry server; {_METHODS}", default_text="the value of `lb_kind`", prerequisite=("sorry_server", ""), role=Role.FORWARDING
 )  # fmt: skip
 HA_SUSPEND: Final = Keyword("ha_suspend", flag(), "run the health checks only while this node has the virtual server's address")
 MAX_UNAVAILABLE: Final = Keyword(
@@ -353,6 +340,7 @@ REAL_SERVERS: Final[Keyword[Any]] = Keyword(
     in_braces(REAL_SERVER),
     "backend server of the virtual server; with `*` as the address, the template for all servers that `discover` finds",
     repeat=Repeat.EACH,
+    role=Role.ENDPOINT,
 )
 SCHEDULER_FLAGS: Final = tuple(map(_scheduler_flag, _SCHEDULER_FLAGS))
 
@@ -372,10 +360,10 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     PERSISTENCE,
     GRANULARITY,
     ENGINE,
-    Keyword("delay_loop", DELAY_LOOP, "interval between health checks", target="delay_loop_s"),
+    Keyword("delay_loop", DELAY_LOOP, "interval between health checks", target="delay_loop_s", role=Role.INTERVAL),
     Keyword("retry", integer(1, MAX_UINT, "a count", lenient=False), "number of retries after a failed health check before the server is taken out of service", default_text="depends on the check type"),
     Keyword("delay_before_retry", DELAY, "delay between a failed health check and its retry", default_text="depends on the check type"),
-    Keyword("warmup", DELAY, "maximum random delay before the first health check"),
+    Keyword("warmup", DELAY, "maximum random delay before the first health check", role=Role.INTERVAL),
     Keyword("connect_timeout", CONNECT_TIMEOUT, "time after which a health check without a response fails", default=5.0),
     Keyword("virtualhost", host_name("a host name"), "Host header of the HTTP_GET and SSL_GET checks of all real servers"),
     Keyword("alpha", flag(), "keep the real servers out of service at startup until their checks have passed"),
@@ -417,4 +405,5 @@ SERVICES: Final[Keyword[Any]] = Keyword(
     in_braces(VIRTUAL_SERVER),
     "load-balanced service: an address and port, firewall mark or group, with its real servers",
     repeat=Repeat.EACH,
+    role=Role.ENDPOINT,
 )

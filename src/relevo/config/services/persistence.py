@@ -17,7 +17,7 @@ from relevo.config.language.argument_cursor import Cursor, is_decimal
 from relevo.config.language.argument_types import Argument, advisory
 from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
-from relevo.config.language.registry import Keyword
+from relevo.config.language.registry import Keyword, Role
 from relevo.config.services.groups import Member
 from relevo.config.text.diagnostics import Severity
 
@@ -81,6 +81,7 @@ PERSISTENCE: Final = Keyword(
     "time for which new connections of a client go to the same real server",
     target="persistence_timeout_s",
     default_text=f"{{}}; {DEFAULT_PERSISTENCE_S} without a value",
+    role=Role.INTERVAL,
 )
 GRANULARITY: Final = Keyword(
     "persistence_granularity",

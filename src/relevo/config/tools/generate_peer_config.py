@@ -24,6 +24,8 @@ import msgspec
 from relevo.config.compile import compile_text
 from relevo.config.language.argument_cursor import canonical_address, is_decimal
 from relevo.config.language.defaults import defaults_of
+from relevo.config.language.keyword_reference import roles
+from relevo.config.language.registry import Role
 from relevo.config.text.diagnostics import Diagnostics, Severity
 from relevo.config.text.expansion_map import ExpandedLine
 from relevo.config.text.includes import Reader
@@ -41,14 +43,6 @@ from relevo.model.vrrp import PRIORITY_OWNER
 PRIORITY_GAP: Final = 50
 """The difference between the priorities of the two nodes, as in keepalived's examples (150 and 100)."""
 DEFAULT_PRIORITY: Final[int] = defaults_of(VrrpInstance)["priority"]
-
-# Keywords whose values differ from node to node.
-_OWN_ADDRESS_KEYWORDS: Final = ("listen", "bindto", "source_ip", "mcast_src_ip")
-_OWN_ADDRESS_LISTS: Final = ("static_ipaddress", "local_address_group")
-_ROUTE_LISTS: Final = ("static_routes", "virtual_routes")
-_NEIGHBOUR_KEYWORDS: Final = ("neighbor_ip", "neighbour_ip")
-_NODE_NAME_KEYWORDS: Final = ("router_id", "lvs_id", "smtp_helo_name")
-_MAY_CONTAIN_NODE_NAME: Final = ("notification_email_from", "helo_name", "host_name")
 
 _NUMBER_AT_END = re.compile(r"\d+\Z")
 _LETTER_AT_END = re.compile(r"(?<=[^A-Za-z])[A-Za-z]\Z")
@@ -116,7 +110,7 @@ class _PeerEditor:
     def rename_node(self, block: Statement) -> None:
         """Give the peer its own name in ``global_defs``."""
         for statement in block.block or ():
-            if statement.keyword in _NODE_NAME_KEYWORDS and statement.args:
+            if roles().get(statement.keyword) is Role.NODE_NAME and statement.args:
                 self._replace(statement, 1, other_name(statement.args[0]))
 
     def exchange_instance(self, block: Statement) -> None:
@@ -128,19 +122,18 @@ class _PeerEditor:
     def exchange_own_lines(self, statement: Statement, within: str = "") -> None:
         """Exchange the addresses and names of this node in a statement and its block. ``within`` is the enclosing keyword."""
         keyword, words = statement.keyword, [statement.keyword, *statement.args]
-        if within in _OWN_ADDRESS_LISTS and "lo" not in words:  # a loopback address is a VIP that all nodes serve
+        role, block_role = roles().get(keyword), roles().get(within)
+        if block_role is Role.OWN_ADDRESSES and "lo" not in words:  # a loopback address is a VIP that all nodes serve
             self._exchange(statement, 0, within, "an address of this node")
-        elif within in _ROUTE_LISTS and "src" in words[:-1]:
+        elif block_role is Role.ROUTES and "src" in words[:-1]:
             self._exchange(statement, words.index("src") + 1, "src", "an address of this node")
-        elif keyword in _OWN_ADDRESS_KEYWORDS and statement.args:
-            self._exchange(statement, 1, keyword, "an address of this node")
-        elif keyword in _NEIGHBOUR_KEYWORDS and statement.args:
-            self._exchange(statement, 1, keyword, "the peer's address, unless it is a router")
+        elif role in (Role.OWN_ADDRESS, Role.PEER_ADDRESS) and statement.args:
+            self._exchange(statement, 1, keyword, role.value)
         elif keyword == "lvs_sync_daemon":
             for number in range(2, len(words)):
                 if words[number - 1] == "peer":
                     self._exchange(statement, number, "peer", "the address of another node")
-        elif keyword in _MAY_CONTAIN_NODE_NAME or (within == "web" and keyword in ("certificate", "key")):
+        elif role is Role.MAY_NAME_NODE or (within == "web" and keyword in ("certificate", "key")):
             self._rename(statement)
         for inner in statement.block or ():
             self.exchange_own_lines(inner, keyword)
@@ -205,7 +198,7 @@ class _PeerEditor:
         host = self._name.partition(".")[0]
         for number, word in enumerate(statement.args, 1):
             named = re.search(rf"(?<![\w-]){re.escape(host)}(?![\w-])", word, re.IGNORECASE) if host else None
-            if named and statement.keyword in _MAY_CONTAIN_NODE_NAME:
+            if named and roles().get(statement.keyword) is Role.MAY_NAME_NODE:
                 self._replace(statement, number, word[: named.start()] + other_name(named.group()) + word[named.end() :])
             elif named or (statement.keyword == "host_name" and word != "localhost"):
                 message = f"{statement.keyword} {word} may be specific to this node"

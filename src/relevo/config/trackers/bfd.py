@@ -24,7 +24,7 @@ from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, address, boolean, flag, format_value, integer
 from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces, read_name
-from relevo.config.language.registry import Block, Keyword, Repeat
+from relevo.config.language.registry import Block, Keyword, Repeat, Role
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.keywords import MAX_WEIGHT, Weight, weight, weight_help
 from relevo.model.bfd import BfdSession
@@ -40,7 +40,12 @@ def _milliseconds(low: float, high: float) -> Argument[float]:
 
 
 NEIGHBOUR: Final = Keyword(
-    "neighbor_ip", address("an address"), "IP address of the BFD neighbour", target="neighbour", default_text="none (required)"
+    "neighbor_ip",
+    address("an address"),
+    "IP address of the BFD neighbour",
+    target="neighbour",
+    default_text="none (required)",
+    role=Role.PEER_ADDRESS,
 )
 SOURCE: Final = Keyword(
     "source_ip",
@@ -48,6 +53,7 @@ SOURCE: Final = Keyword(
     "source address of the BFD packets",
     target="source",
     default_text="chosen by the routing table",
+    role=Role.OWN_ADDRESS,
 )
 FOR_VRRP: Final = Keyword("vrrp", flag(), "allow only `track_bfd` to use the session, unless `checker` is also set")
 FOR_CHECKS: Final = Keyword("checker", flag(), "allow only BFD_CHECK to use the session, unless `vrrp` is also set")

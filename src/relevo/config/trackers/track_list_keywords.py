@@ -26,7 +26,7 @@ import msgspec
 
 from relevo.config.language.argument_cursor import Cursor, Rejected, canonical_address
 from relevo.config.language.argument_types import Argument, Located, listing, valid_entries
-from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
+from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat, Role
 from relevo.config.trackers.keywords import MAX_FILE_OR_PROCESS_WEIGHT, MAX_WEIGHT
 from relevo.model import TrackerKind
 
@@ -96,6 +96,7 @@ TRACKS: Final[dict[TrackerKind, Keyword[Any]]] = {
         _references("an interface"),
         "interfaces to track: a link that is down causes FAULT or, with a weight, changes the priority",
         repeat=Repeat.JOIN,
+        role=Role.INTERFACE,
     ),
     TrackerKind.SCRIPT: Keyword(
         "track_script",

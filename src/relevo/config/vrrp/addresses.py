@@ -22,7 +22,7 @@ import msgspec
 
 from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal
 from relevo.config.language.argument_types import MAX_INTERFACE_NAME, MAX_UINT, Located, listing, valid_entries
-from relevo.config.language.registry import Keyword, Repeat
+from relevo.config.language.registry import Keyword, Repeat, Role
 from relevo.config.routes.common_options import skip_track_group
 from relevo.config.text.diagnostics import Severity
 from relevo.model import VirtualAddress
@@ -59,6 +59,7 @@ STATIC_ADDRESSES: Final = Keyword(
     listing(address_lines, "{ ADDRESS … }"),
     "addresses that are configured on this node while the daemon runs, whatever the VRRP state",
     repeat=Repeat.JOIN,
+    role=Role.OWN_ADDRESSES,
 )
 
 

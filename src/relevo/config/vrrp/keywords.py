@@ -29,7 +29,7 @@ from relevo.config.language.argument_types import (
 from relevo.config.language.defaults import defaults_of
 from relevo.config.language.evaluate import in_braces, read_single_word_name
 from relevo.config.language.no_effect_keywords import INSTANCE_KEYWORDS
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat, Role
 from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.track_list_keywords import TRACKS
@@ -137,7 +137,10 @@ STATE: Final = Keyword(
     merge=_merge_state,
 )
 INTERFACE: Final = Keyword(
-    "interface", interface(), "interface on which adverts are sent and received, and the default for VIPs without `dev`"
+    "interface",
+    interface(),
+    "interface on which adverts are sent and received, and the default for VIPs without `dev`",
+    role=Role.INTERFACE,
 )
 ROUTER_ID: Final = Keyword(
     "virtual_router_id",
@@ -213,6 +216,7 @@ SYNC_INTERFACE: Final = Keyword(
     "lvs_sync_daemon_interface",
     interface(),
     "obsolete form of `lvs_sync_daemon`: sync connections over this interface, from the master of this instance",
+    role=Role.INTERFACE,
 )
 
 _INSTANCE_KEYWORDS: tuple[Keyword[Any], ...] = (
@@ -228,7 +232,7 @@ _INSTANCE_KEYWORDS: tuple[Keyword[Any], ...] = (
     EXCLUDED,
     DUAL_STACK,
     SOURCE,
-    Keyword("mcast_src_ip", address("a source address"), "source address of multicast adverts", sets="unicast_src_ip"),
+    Keyword("mcast_src_ip", address("a source address"), "source address of multicast adverts", sets="unicast_src_ip", role=Role.OWN_ADDRESS),
     PEERS,
     GROUP_ADDRESS,
     Keyword("nopreempt", flag(value=False), "do not take over from a working master, even with a higher priority; requires `state BACKUP`", sets="preempt"),

@@ -20,7 +20,7 @@ from typing import Any, Final
 from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import Argument, flag, text
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat, Role
 from relevo.model import Endpoint
 from relevo.model.web import DEFAULT_PORT, Web
 
@@ -51,6 +51,7 @@ LISTEN: Final = Keyword(
     repeat=Repeat.JOIN,
     default_text=f"{DEFAULT_LISTEN.address} {DEFAULT_LISTEN.port}, unless a socket is set",
     since=RELEVO_ONLY,
+    role=Role.OWN_ADDRESS,
 )
 SOCKET: Final = Keyword(
     "socket",
@@ -93,6 +94,7 @@ HOST_NAMES: Final = Keyword(
     repeat=Repeat.JOIN,
     default_text="localhost",
     since=RELEVO_ONLY,
+    role=Role.MAY_NAME_NODE,
 )
 KEEPALIVED_METRICS: Final = Keyword(
     "keepalived_metrics",

@@ -12,6 +12,7 @@ from typing import Final
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.port_ranges import equivalent_endpoints
 from relevo.model.reload_plan import Step, StepAction
+from relevo.model.scheduling import Trait, has_trait
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -26,7 +27,7 @@ from relevo.model.service_table import (
 )
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.plan.settings import changed_settings
-from relevo.schedulers.remap_estimate import HASHING, moved_share
+from relevo.schedulers.remap_estimate import moved_share
 
 MIN_MOVED_SHARE: Final = 0.0005
 """The plan omits a smaller share of remapped clients, because it would be shown as 0.0 %."""
@@ -121,7 +122,7 @@ def _rehash_steps(operations: Sequence[Operation], observed: Mapping[ServiceKey,
             by_service.setdefault(operation.key, []).append(operation)
     for key, server_operations in by_service.items():
         scheduler = observed[key].service.scheduler
-        if scheduler in HASHING:
+        if has_trait(scheduler, Trait.SOURCE_HASH):
             before = [state.server for state in observed[key].servers]
             share = moved_share(scheduler, before, _servers_after(server_operations, before))
             if share >= MIN_MOVED_SHARE:

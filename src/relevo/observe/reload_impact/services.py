@@ -12,9 +12,9 @@ from typing import Final
 from relevo.model import RealServer, VirtualServer
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload_plan import Consequence, Impact
+from relevo.model.scheduling import ANY_HASH, has_trait
 from relevo.model.services import Forwarding
 from relevo.observe.reload_impact.change import Change, ReloadContext, unknown_impact
-from relevo.schedulers.remap_estimate import HASHING
 
 REQUIREMENTS: Final = {
     Forwarding.NAT: ReasonKind.NEEDS_ROUTE,
@@ -23,8 +23,6 @@ REQUIREMENTS: Final = {
     Forwarding.FULLNAT: ReasonKind.NEEDS_SHARED_SOURCE,
 }
 """Requirements on a real server. Checks do not verify them, because they connect from the node to the server's own address."""
-_BY_ADDRESS: Final = HASHING | {"dh"}
-"""Schedulers that clients rely on to reach the same server each time."""
 
 
 def table_only(change: Change, context: ReloadContext) -> list[Consequence]:
@@ -35,7 +33,8 @@ def table_only(change: Change, context: ReloadContext) -> list[Consequence]:
 
 
 def scheduler(change: Change, context: ReloadContext) -> list[Consequence]:
-    return moves_clients(change, context) if {change.before, change.after} & _BY_ADDRESS else table_only(change, context)
+    hashes = has_trait(change.before, ANY_HASH) or has_trait(change.after, ANY_HASH)
+    return moves_clients(change, context) if hashes else table_only(change, context)
 
 
 def moves_clients(change: Change, _: ReloadContext) -> list[Consequence]:
@@ -46,7 +45,7 @@ def moves_clients(change: Change, _: ReloadContext) -> list[Consequence]:
 def weight(change: Change, context: ReloadContext) -> list[Consequence]:
     if not change.before:  # with weight 0 it had no clients, so it is as untested as a new server
         return forwarding(change, context)
-    if change.enclosing(VirtualServer).scheduler not in _BY_ADDRESS:
+    if not has_trait(change.enclosing(VirtualServer).scheduler, ANY_HASH):
         return table_only(change, context)
     if not change.after:  # a hash scheduler may keep sending it clients, which are then refused
         return list(unknown_impact(change, context))

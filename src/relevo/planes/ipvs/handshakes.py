@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from relevo.model import Forwarding, Protocol
+from relevo.model.scheduling import ANY_HASH, Trait, has_trait
 from relevo.model.service_table import Handshakes, ServerKey, ServerState, ServiceEntry, ServiceState, Traffic
 
 RESET_BYTES: Final = {False: 40, True: 60}
@@ -85,5 +86,5 @@ def _confirmed(service: ServiceEntry, failed: int, refused: int) -> int:
     """Return the failures that neither a port scan nor forged SYNs can concentrate on one server."""
     if not service.key.endpoint.port:
         return 0
-    follows_source = service.scheduler in ("sh", "mh", "dh", "lblc", "lblcr") or service.persistence_timeout_s
+    follows_source = has_trait(service.scheduler, ANY_HASH | Trait.DESTINATION_CACHE) or service.persistence_timeout_s
     return refused if follows_source else failed + refused

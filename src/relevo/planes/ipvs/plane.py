@@ -22,6 +22,7 @@ import msgspec
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl, TunnelChecksum, TunnelKind, sysctls
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
+from relevo.model.scheduling import ALGORITHMS
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -61,9 +62,8 @@ from relevo.wire.ipvs_netlink import Command, Destination, Service, Timeouts
 from relevo.wire.ipvs_proc import read_connections
 from relevo.wire.netlink import Malformed
 
-SCHEDULERS: Final = frozenset(["rr", "wrr", "lc", "wlc", "lblc", "lblcr", "dh", "sh", "mh", "sed", "nq", "fo", "ovf", "twos"])
-"""The kernel's schedulers. If the module of one is missing, the service gets ``FALLBACK``."""
 FALLBACK: Final = "wlc"
+"""The scheduler that a service gets if the kernel module of its own is missing."""
 SYSCTLS: Final = Path("/proc/sys/net/ipv4/vs")
 TIME_WAIT_S: Final = 120.0
 """How long a closed connection stays in the table, and keeps its persistence template alive (ip_vs_proto_tcp.c)."""
@@ -77,7 +77,7 @@ def ipvs_capabilities() -> Capabilities:
     return Capabilities(
         name="ipvs",
         transports=frozenset(Protocol),
-        schedulers=SCHEDULERS,
+        schedulers=frozenset(ALGORITHMS),
         forwarding=frozenset((Forwarding.NAT, Forwarding.DR, Forwarding.TUN)),
         any_port=True,
         marks=True,

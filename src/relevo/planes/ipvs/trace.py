@@ -7,14 +7,13 @@ from ipaddress import ip_network
 from typing import Final
 
 from relevo.model import Endpoint, ServiceKey
+from relevo.model.scheduling import Trait, has_trait
 from relevo.model.service_table import Connection, Flow, ServerEntry, ServiceState, Trace, TraceDecision
 from relevo.planes.user_space_server import Server, folded
 from relevo.planes.user_space_table import find_connection
 from relevo.schedulers import SCHEDULERS
 from relevo.schedulers.base import eligible
 
-PREDICTABLE: Final = frozenset(("lc", "wlc", "sed", "nq", "fo", "ovf", "sh"))
-"""Schedulers whose choice follows from the visible table. The others depend on their last pick or on an internal table."""
 FTP_PORT: Final = 21
 """For a service on this port, the kernel creates templates with port 0, which apply to every port."""
 CLOSED_STATES: Final = ("TIME_WAIT", "CLOSE")
@@ -49,7 +48,7 @@ def _schedule(flow: Flow, state: ServiceState) -> Trace:
     candidates = tuple(server.entry.endpoint for server in servers if eligible(server))
     if not candidates:
         return Trace(by=TraceDecision.NO_SERVER, service=key)
-    if state.service.scheduler not in PREDICTABLE:
+    if not has_trait(state.service.scheduler, Trait.PREDICTABLE):
         return Trace(by=TraceDecision.SCHEDULER, service=key, candidates=candidates)
     # Relevo's schedulers pick as the kernel's do: the conformance suite compares their sequences.
     scheduler = SCHEDULERS[state.service.scheduler](state.service.scheduler_flags)

@@ -1,8 +1,8 @@
 import pytest
 
 from relevo.config.language.keepalived_keywords import REMOVED
-from relevo.config.services.keywords import SCHEDULERS
 from relevo.model import Endpoint, Forwarding, Protocol, Script, Tunnel
+from relevo.model.scheduling import ALGORITHMS
 from tests.unit.config.compile_shortcuts import (
     SECURED,
     compiled,
@@ -59,7 +59,7 @@ def test_service_keyword_sets_model_field(body, field, value):
     assert getattr(service(body), field) == value
 
 
-@pytest.mark.parametrize("name", SCHEDULERS)
+@pytest.mark.parametrize("name", ALGORITHMS)
 def test_every_scheduler_is_accepted(name):
     assert service(f"lb_algo {name}").scheduler == name
 

@@ -28,7 +28,7 @@ from relevo.config.language.argument_types import text
 from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.inheritance import NO_BLOCKS, plan_of
-from relevo.config.language.registry import Block, Keyword, Repeat
+from relevo.config.language.registry import Block, Keyword, Repeat, Role
 from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, bind_to, connect_to, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Check
@@ -47,7 +47,12 @@ HOSTS: Final[Keyword[Any]] = Keyword(
 )
 SMTP_CHECK: Final = Block(
     "SMTP_CHECK",
-    (*CONNECTION, *timing(), Keyword("helo_name", text("a name"), "name that the check sends in HELO"), HOSTS),
+    (
+        *CONNECTION,
+        *timing(),
+        Keyword("helo_name", text("a name"), "name that the check sends in HELO", role=Role.MAY_NAME_NODE),
+        HOSTS,
+    ),
     (SmtpCheck, CheckTiming),
 )
 
