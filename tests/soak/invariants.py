@@ -55,9 +55,10 @@ CAUSES: Final = {
     Kind.SYNC_INCOMPLETE: {*_PARTITION, *_LINK},
     Kind.PROCESS_UNRESPONSIVE: {"stall", "stall-worker"},
     Kind.CLIENTS_REFUSED: {"servers"},  # until the checks notice it, the proxy's connection attempts fail
+    Kind.CLIENTS_NOT_SERVED: {"servers", "steal", *_PARTITION, *_LINK},  # each can stop all clients of a master for seconds
 }
 """The faults that can cause each problem. A problem is spurious if its kind is not listed or the round has none of its causes."""
-DELAYED: Final = {Kind.CLIENTS_REFUSED}
+DELAYED: Final = {Kind.CLIENTS_REFUSED, Kind.CLIENTS_NOT_SERVED}
 """Problems that are derived from counters every few seconds, so that their cause may be in the previous round."""
 
 

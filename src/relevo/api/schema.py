@@ -20,6 +20,7 @@ import msgspec
 from relevo.errors import ControlError, DaemonInternalError, NoResponse, RelevoError, UnknownName
 from relevo.model import Endpoint, PlaneTimeouts, ServerMode, ServerOverride, ServiceKey
 from relevo.model.access_lists import AccessListSummary
+from relevo.model.path_check import PathResult
 from relevo.model.process import PlaneAtStop
 from relevo.model.reload_plan import Consequence, Step
 from relevo.model.server_activity import ServerActivity
@@ -205,6 +206,18 @@ class Trace(_Request[TraceReport], frozen=True, tag="trace"):
     """Return the real server that a new connection would be sent to, and why. No connection is opened."""
 
     flow: Flow
+
+
+class PathReport(msgspec.Struct, frozen=True):
+    """Response to ``CheckPaths``: one result for each real server in the data plane."""
+
+    results: list[PathResult] = []
+
+
+class CheckPaths(_Request[PathReport], frozen=True, tag="checkpaths"):
+    """Send a SYN along the clients' path to each real server of these services, or of all services."""
+
+    services: tuple[ServiceKey, ...] = ()
 
 
 class TableView(msgspec.Struct, frozen=True):
@@ -461,6 +474,7 @@ Request = (
     | Connections
     | Access
     | Trace
+    | CheckPaths
     | Table
     | Failover
     | Server
@@ -498,6 +512,7 @@ _SLOW_REQUESTS: Final = (
     Connections,
     Access,
     Trace,
+    CheckPaths,
     Table,
     Failover,
     Sync,

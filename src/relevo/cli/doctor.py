@@ -1,7 +1,7 @@
 """``relevo doctor``: tests which features work on this host, and reports why the others do not.
 
-It needs neither a daemon nor a configuration, and runs with the caller's privileges. Each function below tests one feature. A
-failure becomes a line of the report and never aborts it.
+It runs with the caller's privileges, and only the path check needs a daemon. Each function below tests one feature. A failure
+becomes a line of the report and never aborts it.
 """
 
 from __future__ import annotations
@@ -14,11 +14,14 @@ from pathlib import Path
 import click
 import msgspec
 
+from relevo.cli import path_check
+from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.daemon import sandbox
 from relevo.daemon.components import ROLES
-from relevo.errors import PlaneError
+from relevo.errors import PlaneError, RelevoError
 from relevo.lab.namespaces import unavailable_reason as namespaces_unavailable
+from relevo.model.path_check import PathStatus
 from relevo.planes import ebpf, ipvs
 from relevo.planes.ebpf.load_or_adopt import try_load
 from relevo.planes.ebpf.select_interfaces import describe_interfaces
@@ -42,10 +45,14 @@ class CheckResult(msgspec.Struct, frozen=True):
 @click.option(
     "--load", is_flag=True, help="Also load the eBPF programs to test them against the verifier (takes about a second)."
 )
-def doctor(as_json: bool, load: bool) -> None:
+@run_dir_option
+def doctor(as_json: bool, load: bool, run_dir: str | None) -> None:
     """Check which data planes and features work on this host.
 
     The report covers the data planes, the eBPF hooks of each interface, process sandboxing, IP forwarding and network namespaces.
+    If a daemon is running, it also sends a SYN along the clients' path to each real server, which finds a wrong return route
+    (NAT) or a missing VIP (DR, TUN).
+
     Exit 1 if neither the ipvs nor the ebpf data plane is available.
     """
     ipvs_plane, ebpf_plane = _ipvs(), _ebpf(load)
@@ -59,6 +66,7 @@ def doctor(as_json: bool, load: bool) -> None:
         _isolation(),
         *_forwarding(),
         *_interfaces(),
+        *_paths(run_dir),
     ]
     if as_json:
         echo(json_of(results))
@@ -133,3 +141,15 @@ def _interfaces() -> list[CheckResult]:
         return [CheckResult(f"interface {name}", ok, text) for name, ok, text in describe_interfaces()]
     except Exception as error:  # the netlink library raises its own types
         return [CheckResult("interfaces", ok=False, found=str(error))]
+
+
+def _paths(run_dir: str | None) -> list[CheckResult]:
+    try:
+        by_service = path_check.check_paths(run_dir)
+    except RelevoError as error:
+        return [CheckResult("path check", ok=False, found=f"{PathStatus.NOT_VERIFIED}: {error}")]
+    return [
+        CheckResult(f"path {key}", status is PathStatus.VERIFIED, text)
+        for key, results in by_service.items()
+        for status, text in path_check.describe(results)
+    ] or [CheckResult("path check", ok=False, found=f"{PathStatus.NOT_VERIFIED}: no real server is in service")]

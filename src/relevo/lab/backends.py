@@ -217,7 +217,8 @@ class NamespaceBackend(Backend):
                     ip.route("add", dst=str(CLIENTS), type="local", table=255, oif=index_of(ip, "lo"), scope="host")
                 elif host.return_gateway:
                     interface = index_of(ip, host.interface)
-                    ip.route("add", dst=str(CLIENTS), gateway=host.return_gateway, oif=interface, flags=RTNH_F_ONLINK)
+                    for prefix in (str(CLIENTS), "0.0.0.0/0"):  # the path check tests the default route
+                        ip.route("add", dst=prefix, gateway=host.return_gateway, oif=interface, flags=RTNH_F_ONLINK)
                 elif link := topology.client.link_to(topology.network_of(host.address)):
                     ip.route("add", dst=str(CLIENTS), gateway=link.address)
                 if host in topology.directors:

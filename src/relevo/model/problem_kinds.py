@@ -209,6 +209,10 @@ class Kind(enum.StrEnum):
     CLIENTS_REFUSED = "clients_refused", "is refusing new clients"
     """The virtual server has quorum but assigns no real server to new connections, usually because all servers have reached their
     ``uthreshold``. Add servers or raise the threshold. With hashing, also set ``sh-fallback`` or ``mh-fallback``."""
+    CLIENTS_NOT_SERVED = "clients_not_served", "is not serving its clients"
+    """Clients arrive, but none completes a TCP handshake, although the health checks pass. The usual causes are a wrong return
+    route (NAT), a missing VIP on the servers (DR, TUN), and this node's firewall or routes. Fix the cause that the problem names;
+    ``relevo explain`` on the virtual server repeats the path check. It is a warning if the clients might be forged."""
     HANDSHAKES_FAILING = "handshakes_failing", "passes its health checks, but TCP handshakes of clients with it fail"
     """Clients cannot connect to this real server, although they can connect to the other servers. The health check takes another
     path, so it does not detect a missing VIP (DR, TUN) or a wrong return route (NAT). Fix the cause that the problem names, and

@@ -188,6 +188,39 @@ class ReasonKind(enum.StrEnum):
         "a firewall probably drops the connections, or the server has no route to their source address",
     )
     SERVICE_PORT_CLOSED = "service_port_closed", "the server refuses them; the check probably tests another port or address"
+    # -- further causes of a service without successful clients
+    PORT_REFUSED = "port_refused", "the server refuses connections to the service's address and port"
+    SERVER_UNREACHABLE = (
+        "server_unreachable",
+        "the server does not respond on the service's port: it is down, a firewall drops the SYNs, or its MAC address is wrong",
+    )
+    NO_ROUTE_TO_SERVER = "no_route_to_server", "this node has no route to the server"
+    NO_ROUTE_TO_CLIENTS = "no_route_to_clients", "this node has no route to the clients"
+    NO_VIP_ON_NODE = "no_vip_on_node", "the VIP is not assigned to this node"
+    REVERSE_PATH_FILTER = "reverse_path_filter", "rp_filter drops the clients, because the route to them uses another interface"
+    FIREWALL_DROPS = "firewall_drops", "the firewall of this node probably drops the clients"
+    CLIENTS_IN_SERVER_SUBNET = (
+        "clients_in_server_subnet",
+        "the clients are in the servers' subnet, so the replies bypass this node (NAT)",
+    )
+    REPLIES_LOST = (
+        "replies_lost",
+        "the servers respond to this node, but clients receive no reply; check the routes and firewalls on the way to them",
+    )
+    CLIENTS_UNANSWERED = (
+        "clients_unanswered",
+        "their SYNs reach this node, but open no connection; check the data plane, and the neighbour entry of their gateway",
+    )
+    # -- why a path check cannot run
+    NEEDS_NET_RAW = "needs_net_raw", "the daemon does not have CAP_NET_RAW"
+    NOT_TCP = "not_tcp", "only TCP services can be checked"
+    NO_FIXED_PORT = "no_fixed_port", "the service has no fixed address and port"
+    SERVER_IS_LOCAL = "server_is_local", "the server is on this node"
+    NAT_ON_BACKUP = "nat_on_backup", "NAT replies return to the master; run the command there"
+    NO_PROBE_SOURCE = "no_probe_source", "this node has no source address other than a VIP"
+    PROBE_NOT_SENT = "probe_not_sent", "this node cannot send the SYN; its firewall may reject it"
+    PROBE_TRANSLATED = "probe_translated", "a source NAT rule changes the address of the SYN"
+    TOO_MANY_PATHS = "too_many_paths", "one request checks at most 256 servers; run relevo explain for a single service"
     ADVERTS_DROPPED = "adverts_dropped", "adverts from {} are dropped"
     MASTER_TOO = "master_too", "{} is also master, and adverts are not getting through"
     ALERTS_WAIT = "alerts_wait", "{} queued"

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final
 
-from relevo.wire.netlink import ACKED_REQUEST, LIST, Message, attribute, attributes, message, u32, unpack
+from relevo.wire.netlink import ACKED_REQUEST, CREATE, LIST, Message, attribute, attributes, message, u32, unpack
 from relevo.wire.rtnetlink import INET, INET6
 
 # States of an entry (NUD_…).
@@ -20,6 +20,7 @@ LEARNT: Final = REACHABLE | STALE | DELAY
 
 _RTM_NEWNEIGH, _RTM_GETNEIGH = 28, 30
 _NDA_DST, _NDA_LLADDR, _NDA_IFINDEX = 1, 2, 8
+_NTF_USE: Final = 1
 _NDMSG: Final = struct.Struct("=B3xiHBx")  # family, link, state, flags
 
 
@@ -32,6 +33,12 @@ def get_entry(sequence: int, link: int, address: str) -> bytes:
     """Return the request for one entry; it needs Linux 5.0."""
     header = _NDMSG.pack(INET6 if ":" in address else INET, link, NONE, 0)
     return message(_RTM_GETNEIGH, ACKED_REQUEST, sequence, header + attribute(_NDA_DST, ip_address(address).packed))
+
+
+def use_entry(sequence: int, link: int, address: str) -> bytes:
+    """Return the request that resolves a neighbour, as if a packet were sent to it."""
+    header = _NDMSG.pack(INET6 if ":" in address else INET, link, NONE, _NTF_USE)
+    return message(_RTM_NEWNEIGH, ACKED_REQUEST | CREATE, sequence, header + attribute(_NDA_DST, ip_address(address).packed))
 
 
 def mac_address(replies: Iterable[Message]) -> bytes:

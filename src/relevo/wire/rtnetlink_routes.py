@@ -12,7 +12,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address, ip_network
-from typing import Final
+from typing import Final, NamedTuple
 
 from relevo.model.routes import PROTOCOL, NextHop, Route
 from relevo.wire.netlink import (
@@ -44,7 +44,7 @@ _ROUTE = struct.Struct("=BBBBBBBBI")
 _HOP = struct.Struct("=HBBi")
 """``rtnexthop``: length, flags, weight minus one, interface index."""
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PRIORITY, _RTA_PREFSRC, _RTA_METRICS = 1, 4, 5, 6, 7, 8
-_RTA_MULTIPATH, _RTA_TABLE, _RTA_PREF = 9, 15, 20
+_RTA_SRC, _RTA_IIF, _RTA_MULTIPATH, _RTA_TABLE, _RTA_PREF = 2, 3, 9, 15, 20
 _RTNH_F_ONLINK: Final = 4
 _SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_HOST, _SCOPE_NOWHERE = 0, 253, 254, 255
 
@@ -67,6 +67,15 @@ Indices = Mapping[str, int]
 """The index of each interface by name."""
 
 
+class SelectedRoute(NamedTuple):
+    """The route that the kernel selects for a packet. ``next_hop`` is the gateway, or else the destination."""
+
+    link: int
+    next_hop: str
+    source: str
+    is_local: bool
+
+
 class UnknownInterface(Exception):
     """A route names an interface that does not exist."""
 
@@ -86,8 +95,17 @@ def list_reject_routes(sequence: int, *, kind: str) -> bytes:
 
 def get_default_route(sequence: int, *, ipv6: bool) -> bytes:
     """Return the request for the default route. It looks up a remote address, because a dump may have a million routes."""
-    remote = ip_address("2001:db8:ffff::1" if ipv6 else "203.0.113.255")  # reserved for documentation (RFC 3849, RFC 5737)
-    body = _selector(ipv6=ipv6, length=remote.max_prefixlen) + attribute(_RTA_DST, remote.packed)
+    return get_route(sequence, "2001:db8:ffff::1" if ipv6 else "203.0.113.255")  # reserved for documentation (RFC 3849, RFC 5737)
+
+
+def get_route(sequence: int, destination: str, source: str = "", ingress: int = 0) -> bytes:
+    """Return the request for the route of one packet. With ``ingress``, the packet arrives on the interface with that index."""
+    address = ip_address(destination)
+    body = _selector(ipv6=address.version == 6, length=address.max_prefixlen) + attribute(_RTA_DST, address.packed)
+    if source:
+        body += attribute(_RTA_SRC, ip_address(source).packed)
+    if ingress:
+        body += u32(_RTA_IIF, ingress)
     return message(GET_ROUTE, ACKED_REQUEST, sequence, body)
 
 
@@ -199,6 +217,14 @@ def gateways(replies: Iterable[Message], link: int) -> list[str]:
     """Return the gateways of all routes through the interface with the index ``link``, regardless of their owner."""
     routes = [attributes(reply.payload[_ROUTE.size :]) for reply in replies]
     return [_address(attrs[_RTA_GATEWAY]) for attrs in routes if _RTA_GATEWAY in attrs and read_u32(attrs.get(_RTA_OIF)) == link]
+
+
+def selected_route(reply: Message, destination: str) -> SelectedRoute:
+    """Decode the reply to ``get_route``."""
+    *_, kind, _flags = unpack(_ROUTE, reply.payload, "route")
+    attrs = attributes(reply.payload[_ROUTE.size :])
+    next_hop, source = _address(attrs.get(_RTA_GATEWAY)) or destination, _address(attrs.get(_RTA_PREFSRC))
+    return SelectedRoute(read_u32(attrs.get(_RTA_OIF)), next_hop, source, kind == _TYPES["local"])
 
 
 def decode_routes(replies: list[Message], names: Mapping[int, str]) -> Iterator[Route]:

@@ -91,6 +91,7 @@ OWNED: list[tuple[Kind, Snapshot, str]] = [
     (Kind.NOT_FENCED, raised(Kind.NOT_FENCED, PEER_2, VI_1), "lb2 VI_1"),
     (Kind.FLAPPING, raised(Kind.FLAPPING, WEB1), "web1 shop 10.0.0.1"),
     (Kind.HANDSHAKES_FAILING, raised(Kind.HANDSHAKES_FAILING, WEB1), "web1 shop"),
+    (Kind.CLIENTS_NOT_SERVED, raised(Kind.CLIENTS_NOT_SERVED, SHOP), "shop 192.0.2.80:80"),
     (Kind.CLIENTS_REFUSED, raised(Kind.CLIENTS_REFUSED, SHOP), "shop 192.0.2.80:80"),
     (Kind.STARTING, cluster(vi_1={"state": "INIT"}), "VI_1 G"),
     (Kind.STARTING, cluster(shop={"awaiting_checks": True}), "shop"),

@@ -18,8 +18,10 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from relevo.api import schema
 from relevo.daemon import sandbox
 from relevo.daemon.balancer import ENTRY, ROLES, ipc_messages, worker
+from relevo.daemon.balancer.diagnosis import Diagnostics
 from relevo.daemon.balancer.ipc_messages import PlaneResponse, ReadAccess
 from relevo.daemon.balancer.misc_check_runner import MiscCommands
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
@@ -42,8 +44,10 @@ from relevo.host.processes import systemd
 from relevo.model import Configuration, GlobalDefs, ServerOverride, ServiceKey, TrackerKind
 from relevo.model.access_lists import Access, AccessPart
 from relevo.model.checks import PingCheck
+from relevo.model.path_check import PathResult
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.subject import SubjectKind, owners
+from relevo.node.balancer.effects import StartDiagnosis
 from relevo.node.balancer.flood_protection import FloodProtectionChanged
 from relevo.node.balancer.inputs import DrainRoutes, MasterInstances, PeerDigests, RestoredState, UseConfiguration, UseOverrides
 from relevo.node.balancer.resume_state import BalancerState
@@ -92,6 +96,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self.overrides = ServerOverrides(daemon.options.state / "orders.json", self._send_overrides, self.report, _call_later)
         self.awaits_servers = False  # set by discovery to delay the first worker until real servers are found
         self._commands = MiscCommands(self.send, self.report)
+        self._diagnostics = Diagnostics(daemon)
         self._echo_range = PingGroupRange()
         self._access_files = asyncio.Lock()
         self._resize: asyncio.Task[None] | None = None
@@ -217,6 +222,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             case ipc_messages.PrepareResize(sizes=sizes):
                 self._cancel_resize()
                 self._resize = self.daemon.start_task(self._prepare_resize(sizes), "resize")
+            case StartDiagnosis():
+                self.daemon.start_task(self._diagnose(message), "diagnosis")
             case ipc_messages.ResultsChanged(changed=changed, removed=removed):
                 self._results.update(changed)
                 for key in removed:
@@ -234,6 +241,15 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 self.daemon.history_store.add(EventKind.FLOOD_PROTECTION, service, state, reason)
             case _:
                 self.daemon.broadcast(message)
+
+    async def _diagnose(self, request: StartDiagnosis) -> None:
+        self.send(await self._diagnostics.diagnose(request))
+
+    async def check_paths(self, request: schema.CheckPaths) -> list[PathResult]:
+        """Run the path check for a control socket client. Raise ``ControlError`` if the data plane cannot be read."""
+        response = (await self.call(schema.Table(show=True), schema.LONG_TIMEOUT_S)).table
+        table = response.table.services if response and response.table else []
+        return await self._diagnostics.check_on_request(table, request.services, self._local)
 
     async def _prepare_resize(self, sizes: Mapping[str, int]) -> None:
         name = self.daemon.plane.name

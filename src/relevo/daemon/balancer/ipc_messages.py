@@ -16,9 +16,10 @@ from relevo.model.access_lists import AccessListSummary, AccessPart
 from relevo.model.checks import ProbeCheck
 from relevo.model.service_table import SyncState
 from relevo.node.balancer.config_consistency import ServiceStatus
-from relevo.node.balancer.effects import ServerFound, ServiceFound
+from relevo.node.balancer.effects import ServerFound, ServiceFound, StartDiagnosis
 from relevo.node.balancer.flood_protection import FloodProtectionChanged
 from relevo.node.balancer.inputs import (
+    Diagnosed,
     DrainRoutes,
     MasterInstances,
     PeerDigests,
@@ -128,6 +129,7 @@ FromWorker = (
     | RunCheck
     | CancelCheck
     | PrepareResize
+    | StartDiagnosis
 )
 
 # -- to the balancer --------------------------------------------------------------------------------------------------
@@ -198,4 +200,5 @@ ToWorker = (
     | PeerDigests
     | PlaneRestarted
     | ResizePrepared
+    | Diagnosed
 )

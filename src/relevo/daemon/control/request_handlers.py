@@ -203,6 +203,11 @@ async def _trace(request: schema.Trace, daemon: Daemon) -> schema.TraceReport | 
 
 
 @dispatch.register
+async def _check_paths(request: schema.CheckPaths, daemon: Daemon) -> schema.PathReport:
+    return schema.PathReport(await daemon.find(BalancerComponent).check_paths(request))
+
+
+@dispatch.register
 async def _table(request: schema.Table, daemon: Daemon) -> schema.TableAnswer | None:
     return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).table
 

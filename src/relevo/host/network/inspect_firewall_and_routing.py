@@ -20,6 +20,7 @@ import msgspec
 
 from relevo.host.network.iptables import LegacyIptables
 from relevo.host.network.netlink import NETFILTER, ROUTE, XFRM, dump_or_empty
+from relevo.model import Endpoint
 from relevo.wire import nftables, rtnetlink, rtnetlink_rules, traffic_control, xfrm
 from relevo.wire.nftables import Source
 
@@ -82,6 +83,33 @@ def survey_host_network() -> HostNetworkSurvey:
         vrfs=tuple(link.name for link in links if link.kind == "vrf"),
         no_reuseport_addresses=frozenset(own.address for own in addresses if not can_assign_reuseport),
         cloned_packet_addresses=_cloned_packet_addresses(addresses),
+    )
+
+
+class FirewallSurvey(msgspec.Struct, frozen=True):
+    """How the firewall may treat the SYNs that arrive for one address and port."""
+
+    has_rules: bool
+    tests_source: bool
+    """Some rule may treat clients differently. This is assumed of legacy iptables, whose matches are not decoded."""
+    rejects: bool
+
+
+def survey_firewall_for(service: Endpoint) -> FirewallSurvey:
+    inbound = {nftables.PREROUTING, nftables.INPUT}
+    with contextlib.closing(LegacyIptables()) as legacy:
+        has_legacy = any(inbound & legacy.hooks_in_use(table) for table in ("raw", "mangle", "filter"))
+    chains, address = dump_or_empty(NETFILTER, nftables.list_chains), ip_address(service.address).packed
+    effects = {
+        nftables.effect_on(rule, address, service.port)
+        for chain in chains
+        if nftables.may_filter_input(chain, ipv6=":" in service.address)
+        for rule in dump_or_empty(NETFILTER, partial(nftables.list_rules, chain))
+    }
+    return FirewallSurvey(
+        has_rules=has_legacy or not inbound.isdisjoint(nftables.hooks_in_use(chains)),
+        tests_source=has_legacy or any(effect.tests_source for effect in effects),
+        rejects=any(effect.rejects for effect in effects),
     )
 
 

@@ -20,11 +20,12 @@ import contextlib
 import ctypes
 import socket
 import struct
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from relevo.model.vrrp import PRIORITY_OWNER
-from relevo.wire import ndp, vrrp
+from relevo.wire import ndp, tcp, vrrp
 
 SO_ATTACH_FILTER: Final = 26
 SO_DETACH_FILTER: Final = 27
@@ -32,6 +33,13 @@ SO_DETACH_FILTER: Final = 27
 _LOAD_WORD: Final = 0x20
 _LOAD_HALF: Final = 0x28
 _LOAD_BYTE: Final = 0x30
+_INDEXED: Final = 0x20
+"""Add this to a load, so that its offset is relative to the index register."""
+_LOAD_INDEX: Final = 0x01
+_LOAD_MEMORY: Final = 0x60
+_STORE: Final = 0x02
+_JUMP: Final = 0x05
+_JUMP_ANY_BIT: Final = 0x45
 _JUMP_EQUAL: Final = 0x15
 _JUMP_GREATER_EQUAL: Final = 0x35
 _RETURN: Final = 0x06
@@ -59,6 +67,8 @@ _PROTOCOL_IN_IPV6: Final = 6
 _TYPE_IN_ICMPV6: Final = 40
 _SOURCE_IN_IPV6: Final = 8 + 12
 _TARGET_IN_ADVERTISEMENT: Final = 48 + 12
+
+_SOURCE_PORT, _DESTINATION_PORT, _SEQUENCE, _ACKNOWLEDGED, _TCP_FLAGS = 0, 2, 4, 8, 13  # in the TCP header
 
 # Offsets in a netlink message about a route, and the types of such messages (rtnetlink(7)).
 _TYPE_IN_NETLINK: Final = 4
@@ -151,6 +161,57 @@ def accept_routes_of(protocol: int) -> list[Instruction]:
         *_require(_LOAD_BYTE, _PROTOCOL_IN_ROUTE, protocol),
         _ACCEPT,
     ]
+
+
+def accept_handshakes(addresses: Collection[str], ports: Collection[int]) -> list[Instruction]:
+    """Return a filter that passes the SYNs and SYN-ACKs that have one of ``addresses`` and one of ``ports``, at either end."""
+    suffixes = [int.from_bytes(ip_address(address).packed[-4:]) for address in addresses]
+    return [
+        *_require_tcp(),
+        Instruction(_LOAD_BYTE + _INDEXED, 0, 0, _TCP_FLAGS),
+        Instruction(_JUMP_ANY_BIT, 1, 0, tcp.SYN),
+        _REJECT,
+        *_require_any(_LOAD_MEMORY, (0, 1), suffixes),
+        *_require_any(_LOAD_HALF + _INDEXED, (_SOURCE_PORT, _DESTINATION_PORT), ports),
+        _ACCEPT,
+    ]
+
+
+def accept_sequence_prefix(prefix: int) -> list[Instruction]:
+    """Return a filter that passes the TCP segments whose sequence or acknowledgement number begins with these 16 bits."""
+    return [*_require_tcp(), *_require_any(_LOAD_HALF + _INDEXED, (_SEQUENCE, _ACKNOWLEDGED), [prefix]), _ACCEPT]
+
+
+def _require_tcp() -> list[Instruction]:
+    """Return a test that rejects all but TCP. It points the index register to the TCP header, assuming that IP has no options.
+
+    It stores the last four bytes of the source and destination address in the memory words 0 and 1.
+    """
+
+    def prepare(protocol: int, source: int, header: int) -> list[Instruction]:
+        return [
+            *_require(_LOAD_BYTE, protocol, socket.IPPROTO_TCP),
+            Instruction(_LOAD_WORD, 0, 0, source),
+            Instruction(_STORE, 0, 0, 0),
+            Instruction(_LOAD_WORD, 0, 0, header - 4),
+            Instruction(_STORE, 0, 0, 1),
+            Instruction(_LOAD_INDEX, 0, 0, header),
+        ]
+
+    ipv4 = prepare(_PROTOCOL_IN_IPV4, _SOURCE_IN_IPV4, 20)
+    ipv6 = [*_require(_LOAD_WORD, _ETHERTYPE, ndp.ETHERTYPE), *prepare(_PROTOCOL_IN_IPV6, _SOURCE_IN_IPV6, 40)]
+    is_ipv4 = [Instruction(_LOAD_WORD, 0, 0, _ETHERTYPE), Instruction(_JUMP_EQUAL, 0, len(ipv4) + 1, _IPV4)]
+    return [*is_ipv4, *ipv4, Instruction(_JUMP, 0, 0, len(ipv6)), *ipv6]
+
+
+def _require_any(load: int, offsets: Sequence[int], values: Collection[int]) -> list[Instruction]:
+    """Return a test that rejects a packet unless one of the fields has one of the values, of which there may be about 100."""
+    test = [_REJECT]
+    for offset in offsets:  # built from its end, to which a match jumps
+        for value in values:
+            test.insert(0, Instruction(_JUMP_EQUAL, len(test), 0, value))
+        test.insert(0, Instruction(load, 0, 0, offset))
+    return test
 
 
 def reject_all() -> list[Instruction]:

@@ -31,6 +31,7 @@ from relevo.node.balancer.inputs import (
     TableReconciled,
     UseConfiguration,
 )
+from relevo.node.balancer.outages import OutageMonitor
 from relevo.node.balancer.passive_checks import PassiveChecks
 from relevo.node.balancer.plane_table import PlaneTable
 from relevo.node.balancer.resume_state import BalancerState
@@ -57,6 +58,7 @@ class Balancer:
             RouteAnnouncer(routes, services, table, consistency),
             self.passive_checks,
             self.traffic,
+            OutageMonitor(services),
         )
 
     def copy(self) -> Balancer:

@@ -6,7 +6,8 @@ import msgspec
 
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.fsm.reporting import Reportable
-from relevo.model import Check
+from relevo.model import Check, ServiceKey
+from relevo.model.path_check import PathTarget
 from relevo.node.balancer.flood_protection import FloodProtectionChanged
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
@@ -30,6 +31,13 @@ class ReconcileTable(msgspec.Struct, frozen=True):
     """Reconcile the data plane's table now. The worker responds with ``TableReconciled`` or ``PlaneFailed``."""
 
 
+class StartDiagnosis(msgspec.Struct, frozen=True, tag=True):
+    """Run the path check of ``targets``, and sample the clients of ``sampled``. The supervisor responds with ``Diagnosed``."""
+
+    targets: tuple[PathTarget, ...]
+    sampled: tuple[ServiceKey, ...]
+
+
 class ServerFound(msgspec.Struct, frozen=True, tag=True):
     """A server is in service from the start (keepalived.conf(5), "rs_init_notifies")."""
 
@@ -49,6 +57,7 @@ Effect = (
     | StartProbe
     | CancelProbe
     | ReconcileTable
+    | StartDiagnosis
     | ServerChanged
     | ServerFound
     | QuorumChanged

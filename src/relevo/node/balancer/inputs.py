@@ -12,6 +12,7 @@ import msgspec
 from relevo.fsm.check import Result
 from relevo.model import Configuration, ServerOverride, ServiceKey
 from relevo.model.bgp import BgpRoute
+from relevo.model.path_check import ClientSample, PathResult
 from relevo.model.service_table import Operation, ServerKey, ServiceState
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.vrrp.effects import LocalAddresses
@@ -71,11 +72,22 @@ class TableReconciled(msgspec.Struct, frozen=True, tag="TableMatched"):
 
 
 class CountersRead(msgspec.Struct, frozen=True, tag="CountersRead"):
-    """The data plane's table before a reconciliation changes it. The other fields are from its ``Capabilities``."""
+    """The data plane's table before a reconciliation changes it. The next two fields are from its ``Capabilities``."""
 
     observed: tuple[ServiceState, ...]
     terminates: bool = False
     counts_refusals: bool = True
+    denies_clients: bool = False
+    """Whether its deny list has entries."""
+    discarded: int = 0
+    """A number that changes whenever this host drops packets, for example in its firewall."""
+
+
+class Diagnosed(msgspec.Struct, frozen=True, tag="Diagnosed"):
+    """The result of ``StartDiagnosis``."""
+
+    paths: tuple[PathResult, ...] = ()
+    samples: tuple[ClientSample, ...] = ()
 
 
 class HandshakesFailing(msgspec.Struct, frozen=True, tag="HandshakesFailing"):
@@ -128,6 +140,7 @@ Input = (
     | ProbeFinished
     | TableReconciled
     | CountersRead
+    | Diagnosed
     | HandshakesFailing
     | PlaneFailed
     | DrainRoutes

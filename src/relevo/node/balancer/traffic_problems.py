@@ -7,6 +7,7 @@
 
 A SYN flood, a port scan or a failure of this node's own network also makes handshakes fail, and must not raise a problem. Only
 ``Handshakes.confirmed`` failures are therefore used, and only those that began after another server was seen to work.
+``outages`` handles a service in which no server works.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from relevo.fsm.pool import PoolMachine, State
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Endpoint, Forwarding, ServiceKey
 from relevo.model.checks import TrackerCheck
+from relevo.model.path_check import TIMEOUT_CAUSES, is_active
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import Handshakes, ServerKey, ServerState, ServiceState
@@ -43,12 +45,6 @@ REFUSAL_LIFETIME_S: Final = 12.0
 REFUSAL_REASONS: Final = ("no_destination", "connect_failed")
 """The reasons for which a service is responsible. The data plane raises its own problem when it runs out of a resource."""
 
-TIMEOUT_CAUSES: Final = {
-    Forwarding.NAT: ReasonKind.NO_RETURN_ROUTE,
-    Forwarding.DR: ReasonKind.NO_VIP_ON_SERVER,
-    Forwarding.TUN: ReasonKind.NO_TUNNEL_ON_SERVER,
-    Forwarding.FULLNAT: ReasonKind.SERVICE_PORT_FILTERED,
-}
 _NONE: Final = Handshakes()
 
 
@@ -152,7 +148,7 @@ class TrafficMonitor:
             if server.handshakes is None or not server.server.weight:
                 continue
             new, known = server.handshakes.since(record.handshakes.get(endpoint, _NONE)), record.failing.get(endpoint)
-            if _mostly_fail(new):
+            if mostly_fail(new):
                 cause = _likely_cause(server, new, terminates=terminates)
                 known = failing[endpoint] = known or _FailingServer(now, now, cause)
                 known.failed_at, known.cause, failures[endpoint] = now, cause, new.confirmed
@@ -191,7 +187,7 @@ class TrafficMonitor:
         if pool.state is not State.UP or pool.since >= self._evaluated_at:
             record.refusal, record.refused_at = None, -math.inf
             return
-        is_full = _is_full(state) and self._receives_clients(state.service.key)
+        is_full = all_overloaded(state) and self._receives_clients(state.service.key)
         reason = next((name for name in REFUSAL_REASONS if state.refused.get(name, 0) > record.refused.get(name, 0)), None)
         if reason == "connect_failed" and pool.service.port_ranges and not _has_served(state):
             reason = None  # the proxy has a service for each port of a range, and a scan reaches those that no server uses
@@ -205,11 +201,8 @@ class TrafficMonitor:
             record.refusal = None
 
     def _receives_clients(self, key: ServiceKey) -> bool:
-        """Whether VRRP has not placed a service on another node. The synced connections of a backup also count as its load."""
-        local, floating = self._services.local_vips, self._services.configuration.virtual_addresses()
-        if local is None or not floating:
-            return True
-        return bool(local) if key.mark else key.endpoint.address in local or key.endpoint.address not in floating
+        """Whether a service is on this node. The synced connections of a backup also count as its load."""
+        return is_active(key, self._services.local_vips, self._services.configuration.virtual_addresses())
 
     # -- reports -----------------------------------------------------------------------------------------------
 
@@ -225,8 +218,7 @@ def _problems(records: Mapping[ServiceKey, _ServiceRecord]) -> dict[tuple[Kind, 
     problems = []
     for key, record in records.items():
         if record.refusal is not None:
-            name = f"mark {key.mark}" if key.mark else str(key)
-            command = f"relevo explain '{name}'" if key.mark else f"relevo explain {key.socket_address}"
+            name, command = subject_of(key), explain_command(key)
             problems.append(
                 RaiseProblem(
                     Kind.CLIENTS_REFUSED, name, record.refusal, Level.CRITICAL, command, owners=owners(SubjectKind.SERVICE, name)
@@ -246,6 +238,14 @@ def _problems(records: Mapping[ServiceKey, _ServiceRecord]) -> dict[tuple[Kind, 
     return {(problem.kind, problem.subject): problem for problem in problems}
 
 
+def subject_of(key: ServiceKey) -> str:
+    return f"mark {key.mark}" if key.mark else str(key)
+
+
+def explain_command(key: ServiceKey) -> str:
+    return f"relevo explain '{subject_of(key)}'" if key.mark else f"relevo explain {key.socket_address}"
+
+
 def _name(server: Endpoint) -> str:
     return str(server) if server.port else server.address
 
@@ -254,7 +254,7 @@ def _confirmed(servers: Mapping[Endpoint, Handshakes]) -> list[int]:
     return [handshakes.confirmed for handshakes in servers.values()]
 
 
-def _mostly_fail(new: Handshakes) -> bool:
+def mostly_fail(new: Handshakes) -> bool:
     """Whether most handshakes have failed. If few failures are confirmed, those may be a flood's chance matches."""
     return new.confirmed > new.succeeded and 2 * new.confirmed >= new.failed + new.refused
 
@@ -269,7 +269,7 @@ def _has_served(state: ServiceState) -> bool:
     return any(server.handshakes is not None and server.handshakes.succeeded for server in state.servers)
 
 
-def _is_full(state: ServiceState) -> bool:
+def all_overloaded(state: ServiceState) -> bool:
     """Whether all servers that may receive connections are at their ``uthreshold``."""
     return any(server.overloaded for server in state.servers) and all(
         server.overloaded for server in state.servers if server.server.weight
@@ -279,7 +279,7 @@ def _is_full(state: ServiceState) -> bool:
 def _refusal_cause(state: ServiceState, reason: str | None) -> Reason:
     if reason == "connect_failed":
         return Reason(ReasonKind.CONNECTS_FAIL)
-    if _is_full(state):
+    if all_overloaded(state):
         return Reason(ReasonKind.ALL_OVERLOADED)
     scheduler = state.service.scheduler
     return (

@@ -23,6 +23,7 @@ from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.inputs import (
     CountersRead,
+    Diagnosed,
     DrainRoutes,
     HandshakesFailing,
     Input,
@@ -133,7 +134,7 @@ class BalancerRecorder(Recorder):
                 return None if self._changes_nothing(observed) else observed
             case TableReconciled():
                 return self._reduced_reconciliation(observed)
-            case CountersRead() | HandshakesFailing():
+            case CountersRead() | Diagnosed() | HandshakesFailing():
                 return None  # the result of an early probe is recorded like any other
             case DrainRoutes(back=back):
                 self._draining = not back

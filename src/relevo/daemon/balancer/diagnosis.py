@@ -1,0 +1,92 @@
+"""Runs path checks and client samples in threads of the supervisor, because the balancer process has no CAP_NET_RAW."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import threading
+import time
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import Future
+from functools import partial
+from typing import Final, TypeVar
+
+from relevo.daemon.component import Daemon
+from relevo.model import ServiceKey
+from relevo.model.path_check import PathResult, PathStatus, PathTarget, is_active
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.service_table import ServiceState
+from relevo.node.balancer.effects import StartDiagnosis
+from relevo.node.balancer.inputs import Diagnosed
+from relevo.planes import registry
+
+COUNTER_DELAY_S: Final = 1.0
+"""Seconds after a capture until the counters show whether its clients were admitted. IPVS updates them every 2 s."""
+MAX_REQUESTED: Final = 256
+"""Servers that one request checks."""
+REQUEST_PAUSE_S: Final = 0.2
+"""Seconds between two requested checks, so that a script cannot flood the servers with SYNs."""
+
+T = TypeVar("T")
+
+
+class Diagnostics:
+    """The modules that do the work are imported on first use, because a healthy node may never need them."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        self._daemon = daemon
+        self._requests = asyncio.Lock()
+        self._next_request_at = -math.inf
+
+    async def diagnose(self, request: StartDiagnosis) -> Diagnosed:
+        """Run the diagnosis that the balancer has started. The balancer limits the rate."""
+        from relevo.probes.client_sample import sample_clients
+
+        paths, samples = await asyncio.gather(self._check(request.targets), _in_thread(partial(sample_clients, request.sampled)))
+        if any(sample.fault for sample in samples):
+            await asyncio.sleep(COUNTER_DELAY_S)
+        return Diagnosed(tuple(paths), tuple(samples))
+
+    async def check_on_request(
+        self, table: Sequence[ServiceState], services: Collection[ServiceKey], local_vips: frozenset[str] | None
+    ) -> list[PathResult]:
+        """Check the servers of these services, or of all services in the table."""
+        floating = self._daemon.configuration.virtual_addresses()
+        targets = [
+            PathTarget(state.service.key, server.server, is_active(state.service.key, local_vips, floating))
+            for state in table
+            if not services or state.service.key in services
+            for server in state.servers
+        ]
+        async with self._requests:
+            await asyncio.sleep(max(0.0, self._next_request_at - time.monotonic()))
+            self._next_request_at = time.monotonic() + REQUEST_PAUSE_S
+            results = await self._check(targets[:MAX_REQUESTED])
+        skipped = targets[MAX_REQUESTED:]
+        return results + [
+            PathResult(target.service, target.server.endpoint, PathStatus.NOT_VERIFIED, Reason(ReasonKind.TOO_MANY_PATHS))
+            for target in skipped
+        ]
+
+    async def _check(self, targets: Sequence[PathTarget]) -> list[PathResult]:
+        from relevo.probes.path_check import check_paths
+
+        configuration = self._daemon.configuration
+        vips = {key.endpoint.address for service in configuration.virtual_servers for key in service.keys}
+        terminates = registry.capabilities(self._daemon.plane.name).terminates
+        return await _in_thread(partial(check_paths, targets, vips, terminates=terminates)) if targets else []
+
+
+def _in_thread(work: Callable[[], T]) -> asyncio.Future[T]:
+    """Run a function in a thread that does not delay the daemon's exit, as those of ``asyncio.to_thread`` would."""
+    result: Future[T] = Future()
+    result.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            result.set_result(work())
+        except Exception as error:  # the awaiting task reports it
+            result.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return asyncio.wrap_future(result)

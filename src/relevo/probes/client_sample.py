@@ -1,0 +1,149 @@
+"""Captures a few SYNs of the clients of some services, and finds the setting of this node that stops them.
+
+The counters of a data plane do not include clients that the firewall drops, and cannot distinguish a client from a forged SYN. A
+capture shows both: a TCP stack sends options, and repeats an unanswered SYN after a second with the same sequence number. Nothing
+is sent to a client, and no payload is read.
+
+``sample_clients`` blocks, and returns nothing without CAP_NET_RAW.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import socket
+import time
+from collections import Counter
+from collections.abc import Sequence
+from ipaddress import ip_address
+from typing import Final
+
+import msgspec
+
+from relevo.errors import HostError
+from relevo.host.network.inspect_firewall_and_routing import FirewallSurvey, survey_firewall_for
+from relevo.host.network.local_addresses import local_addresses, local_networks
+from relevo.host.network.next_hop import is_unresolved, route_to
+from relevo.host.sockets.socket_filter import accept_handshakes
+from relevo.host.sockets.tcp_capture import Captured, TcpCapture
+from relevo.model import Endpoint, ServiceKey
+from relevo.model.path_check import ClientSample
+from relevo.model.reason import ReasonKind
+from relevo.wire import tcp
+
+COLLECT_S: Final = 1.2
+"""Seconds for which new connections are added to the sample."""
+FOLLOW_S: Final = 1.3
+"""Further seconds for which only the sampled connections are captured."""
+MAX_CONNECTIONS: Final = 32
+RETRANSMISSION_S: Final = 0.8
+"""Slightly less than the second after which TCP first retransmits a SYN (RFC 6298 §2.1)."""
+MIN_REPEATED: Final = 1 / 8
+"""The share of failing connections that repeat their SYN during a capture. The others have reached longer intervals."""
+MIN_OPTION_BYTES: Final = 12
+"""Every current TCP stack sends at least MSS, window scale and SACK. Scanners and flood tools rarely do."""
+
+
+class _Attempt(msgspec.Struct):
+    """A client's attempt to connect."""
+
+    syn: tcp.Segment
+    interface: str
+    began_at: float
+    is_repeated: bool = False
+    is_answered: bool = False
+
+
+def sample_clients(services: Sequence[ServiceKey]) -> list[ClientSample]:
+    """Return a sample for each service that has received a SYN. The services have an address and a single port."""
+    try:
+        attempts = _capture({key.endpoint for key in services}) if services else {}
+        return [_evaluate(key, attempts[key.endpoint]) for key in services if key.endpoint in attempts]
+    except (OSError, HostError):  # the path check reports a missing capability
+        return []
+
+
+def _capture(services: set[Endpoint]) -> dict[Endpoint, list[_Attempt]]:
+    """Return the attempts of each service that has received any SYN."""
+    by_service: dict[Endpoint, list[_Attempt]] = {}
+    vips = {service.address for service in services}
+    attempts: dict[tuple[Endpoint, Endpoint], _Attempt] = {}  # by client and service
+
+    def record(captured: Captured, *, accepts_new: bool) -> None:
+        segment, is_incoming = captured.segment, captured.packet_type == socket.PACKET_HOST and captured.interface != "lo"
+        flags = segment.flags & (tcp.SYN | tcp.ACK)
+        if flags == tcp.SYN | tcp.ACK and (answered := attempts.get((segment.destination, segment.source))):
+            answered.is_answered = True
+        if flags != tcp.SYN or not is_incoming or segment.destination not in services:
+            return
+        own = by_service.setdefault(segment.destination, [])
+        if known := attempts.get((segment.source, segment.destination)):
+            known.interface = captured.interface
+            known.is_repeated |= segment.sequence == known.syn.sequence and time.monotonic() - known.began_at >= RETRANSMISSION_S
+        elif accepts_new and segment.option_bytes >= MIN_OPTION_BYTES:
+            own.append(_Attempt(segment, captured.interface, time.monotonic()))
+            attempts[segment.source, segment.destination] = own[-1]
+
+    with contextlib.closing(TcpCapture(accept_handshakes(vips, {service.port for service in services}))) as capture:
+        for captured in capture.read(COLLECT_S):
+            record(captured, accepts_new=True)
+            if len(attempts) >= MAX_CONNECTIONS:
+                break
+        if attempts:
+            capture.set_filter(accept_handshakes(vips, {client.port for client, _ in attempts}))
+            for captured in capture.read(FOLLOW_S):
+                record(captured, accepts_new=False)
+    return by_service
+
+
+def _evaluate(key: ServiceKey, attempts: Sequence[_Attempt]) -> ClientSample:
+    if not attempts:
+        return ClientSample(service=key)
+    clients = {ip_address(attempt.syn.source.address) for attempt in attempts}
+    firewall, has_vip = survey_firewall_for(key.endpoint), key.endpoint.address in local_addresses()
+    findings = Counter(_find_fault(attempt, firewall, has_vip=has_vip) for attempt in attempts)
+    fault, may_be_ban = findings.most_common(1)[0][0]
+    is_rejected = (
+        fault is ReasonKind.FIREWALL_DROPS and firewall.rejects and len(attempts) > 1
+    )  # such a client does not retransmit
+    return ClientSample(
+        service=key,
+        addresses=len(clients),
+        subnet=next((str(network) for network in local_networks() if all(client in network for client in clients)), ""),
+        are_failing=is_rejected or sum(attempt.is_repeated for attempt in attempts) >= MIN_REPEATED * len(attempts),
+        fault=fault,
+        may_be_ban=may_be_ban,
+    )
+
+
+def _find_fault(attempt: _Attempt, firewall: FirewallSurvey, *, has_vip: bool) -> tuple[ReasonKind | None, bool]:
+    """Return the first setting of this node that would stop a client, and whether it may be a ban of this client."""
+    client, vip = attempt.syn.source.address, attempt.syn.destination.address
+    if attempt.is_answered:
+        return None, False
+    source = vip if has_vip else ""
+    try:
+        route = route_to(client, source)
+    except OSError as error:
+        # A ban by null route covers a single address.
+        return ReasonKind.NO_ROUTE_TO_CLIENTS, error.errno != errno.ENETUNREACH and _has_route(_adjacent(client), source)
+    if not has_vip:
+        return ReasonKind.NO_VIP_ON_NODE, False
+    if not _has_route(vip, client, socket.if_nametoindex(attempt.interface)):
+        return ReasonKind.REVERSE_PATH_FILTER, False
+    if is_unresolved(route):  # a SYN-ACK is waiting for the MAC address, so it has not been captured
+        return None, False
+    return (ReasonKind.FIREWALL_DROPS, firewall.tests_source) if firewall.has_rules else (None, False)
+
+
+def _has_route(destination: str, source: str, ingress: int = 0) -> bool:
+    try:
+        route_to(destination, source, ingress)
+    except OSError:
+        return False
+    return True
+
+
+def _adjacent(address: str) -> str:
+    parsed = ip_address(address)
+    return str(type(parsed)(int(parsed) ^ 1))
