@@ -40,7 +40,8 @@ from relevo.node.vrrp.effects import (
     InstanceNoticed,
     PeerChanged,
 )
-from relevo.observe.event_history import EventKind
+from relevo.observe.describe_decision import describe_decision
+from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.service_names import display_name, logged_subject
 
 
@@ -52,7 +53,7 @@ class Outbox(Protocol):
         """Queue an alert for the webhook and, if ``mail`` is set, for email."""
 
 
-EventRecorder = Callable[[EventKind, str, str, str | Reason, str], None]
+EventRecorder = Callable[[EventKind, str, EventState, str | Reason, str], None]
 """Adds an event to the history: its kind, name, state, reason, and real server (empty for other kinds)."""
 
 INSTANCE: Final = "INSTANCE"
@@ -131,7 +132,7 @@ class Dispatcher:
         self._notify_instance(name, state, priority)  # even if the state is not new: a restarted worker may undo a handover
         if not self._record_state(INSTANCE, name, state):
             return
-        self._record(EventKind.INSTANCE, name, state, reason, "")
+        self._record(*describe_decision(event))
         if (instance := self._instances.get(name)) is not None:
             state = _reported_state(instance, state)
             mail = instance.smtp_alert and self._is_mailed(state)
@@ -157,7 +158,7 @@ class Dispatcher:
 
     @receive.register
     def _on_address_conflict(self, event: InstanceContested) -> None:
-        self._record(EventKind.INSTANCE, event.name, "CONTESTED", event.reason, "")
+        self._record(EventKind.INSTANCE, event.name, EventState.DUPLICATE_VIP, event.reason, "")
         instance = self._instances.get(event.name)
         if instance is not None:
             self._outbox.send(address_conflict_alert(event.name, event.reason), mail=instance.smtp_alert)
@@ -168,7 +169,7 @@ class Dispatcher:
         self._notify_group(name, state)
         group = self._groups.get(name)
         if group is not None and self._record_state(GROUP, name, state):
-            self._record(EventKind.GROUP, name, state, "", "")
+            self._record(*describe_decision(event))
             self._outbox.send(vrrp_alert("Group", name, state), mail=group.smtp_alert and self._is_mailed(state))
 
     @receive.register
@@ -212,13 +213,9 @@ class Dispatcher:
         declared = self._servers.get((service, server))
         if declared is None:
             return
-        state = "UP" if up else "DOWN"
-        if not event.transition:  # one check changed, but the server's state did not
-            state = f"check {state.lower()}"
-        reason = event.check if event.reason is None else Reason(ReasonKind.OF, (event.check, event.reason))
-        self._record(EventKind.SERVER, service, state, reason, server)
+        self._record(*(fields := describe_decision(event)))
         if event.transition:
-            self._fifos.write_service(f"RS {server} {service} {state}")
+            self._fifos.write_service(f"RS {server} {service} {fields.state}")
             subject = str(logged_subject(service, server))
             self._notifier.begin_state(subject)
             self._notifier.run(subject, declared.notify_up if up else declared.notify_down)
@@ -244,7 +241,7 @@ class Dispatcher:
             return
         self._quorums[service] = up
         reason = Reason(ReasonKind.WEIGHT_OF_QUORUM, (str(weight), str(declared.quorum)))
-        state, script = ("UP", declared.quorum_up) if up else ("DOWN", declared.quorum_down)
+        state, script = (EventState.UP, declared.quorum_up) if up else (EventState.DOWN, declared.quorum_down)
         self._record(EventKind.SERVICE, service, state, reason, "")
         self._fifos.write_service(f"VS {service} {state}")
         self._notifier.begin_state(display_name(service))
@@ -264,12 +261,11 @@ class Dispatcher:
 
     @receive.register
     def _on_peer_changed(self, event: PeerChanged) -> None:
-        name = f"{event.name} ({event.address})" if event.name else event.address
-        self._record(EventKind.DIRECTOR, name, "HEARD" if event.heard else "SILENT", event.reason or "", "")
-        self._outbox.send(peer_alert(name, event.heard, str(event.reason or "")))
+        self._record(*(fields := describe_decision(event)))
+        self._outbox.send(peer_alert(fields.name, event.heard, str(event.reason or "")))
 
     def route_changed(self, prefix: str, reason: str, *, announced: bool) -> None:
-        state = "ANNOUNCED" if announced else "WITHDRAWN"
+        state = EventState.ANNOUNCED if announced else EventState.WITHDRAWN
         self._record(EventKind.ROUTE, prefix, state, reason, "")
         self._fifos.write_service(f"ROUTE {prefix} {state}")
         declared = self._configuration.bgp

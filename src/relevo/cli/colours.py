@@ -6,16 +6,18 @@ import os
 import sys
 from typing import Final
 
+from relevo.observe.event_history import EventState
+
 _RED, _GREEN, _YELLOW, _CYAN = "31", "32", "33", "36"
 """ECMA-48 (SGR) foreground colours, which every terminal supports."""
-_COLOURS: Final = {
+_COLOURS: Final[dict[str, str]] = {
     "MASTER": _GREEN,
     "UP": _GREEN,
     "ACTIVE": _GREEN,
     "ANNOUNCED": _GREEN,
     "WITHHELD": _YELLOW,
     "DIFFERENT": _RED,
-    "SILENT": _RED,
+    EventState.UNREACHABLE: _RED,
     "UNREACHABLE": _RED,
     "BACKUP": _CYAN,
     "FAULT": _RED,

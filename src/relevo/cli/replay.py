@@ -11,7 +11,7 @@ import signal
 import sys
 from collections.abc import Iterable
 from types import FrameType
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, NoReturn
 
 import click
 import msgspec
@@ -23,23 +23,23 @@ from relevo.cli.options import PATH
 from relevo.cli.output import echo, json_of
 from relevo.config import STATUS_UNREADABLE
 from relevo.errors import RecordingError
-from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.host.files.open_regular_file import NotRegularFile, open_regular
-from relevo.model.reason import Reason, ReasonKind
+from relevo.model.reason import Reason
 from relevo.model.reload_plan import StepAction
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, EditService, Operation
-from relevo.node.balancer.select_bgp_routes import RouteChanged
-from relevo.node.recorder.decode_calls import Decision
 from relevo.node.recorder.recording_file import MAX_SIZE, header, read
 from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay import Crashed, ReplayEvent, ReplayResult
 from relevo.node.recorder.replay import replay as make_again
-from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, PeerChanged, SessionChanged
-from relevo.observe.event_history import Event, EventKind
+from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
+from relevo.observe.describe_decision import describe_decision
+from relevo.observe.event_history import Event, EventKind, EventState
 
 STATUS_DIFFERENT: Final = 1
 MAX_S: Final = 60
 MAX_MEMORY: Final = 2 << 30
+_EventFields = tuple[EventKind, str, str, str | Reason, str]
+"""The kind, name, state, reason and server of an event. A replay has more states than ``EventState``."""
 
 
 class ReplayReport(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -140,19 +140,6 @@ def _show(outcome: ReplayResult, as_json: bool) -> None:
 
 
 # -- conversion to events, so that ``relevo replay`` prints the same lines as ``relevo events``
-# A new type in ``Decision`` needs a case in ``_describe_decision``.
-
-
-class EventFields(NamedTuple):
-    """An ``Event`` without its number and its time."""
-
-    kind: EventKind
-    name: str
-    state: str
-    reason: str | Reason = ""
-    server: str = ""
-
-
 def events_of(replay_events: Iterable[ReplayEvent]) -> list[Event]:
     return [_event(replay_event, number) for number, replay_event in enumerate(replay_events, 1)]
 
@@ -172,61 +159,35 @@ def _event(replay_event: ReplayEvent, number: int) -> Event:
     )
 
 
-def _describe_event(replay_event: ReplayEvent) -> EventFields:
+def _describe_event(replay_event: ReplayEvent) -> _EventFields:
     match replay_event.what:
         case AddService() | EditService() | DeleteService() | AddServer() | EditServer() | DeleteServer() as operation:
             return _describe_operation(operation)
         case Gap() as gap:
             reason = f"{gap.inputs} inputs within {gap.until - gap.since:.3g} s: {gap.reason}" if gap.until else gap.reason
-            return EventFields(EventKind.WORKER, replay_event.process, "not recorded", reason)
+            return EventKind.WORKER, replay_event.process, "not recorded", reason, ""
         case Crashed(error=error):
-            return EventFields(EventKind.WORKER, replay_event.process, "ended", error)
+            return EventKind.WORKER, replay_event.process, EventState.ENDED, error, ""
+        case InstanceChanged(name=name, state=state, reason=cause) if state not in set(EventState):  # a state of a later release
+            return EventKind.INSTANCE, name, state, cause, ""
+        case GroupChanged(name=name, state=state) if state not in set(EventState):
+            return EventKind.GROUP, name, state, "", ""
         case decision:
-            return _describe_decision(decision)
+            return describe_decision(decision)
 
 
-def _describe_decision(decision: Decision) -> EventFields:
-    """Describe a decision with the wording of ``alerts.dispatch``, so that it can be compared with the node's own events."""
-    match decision:
-        case InstanceChanged(name=name, state=state, reason=reason):
-            return EventFields(EventKind.INSTANCE, name, state, reason)
-        case GroupChanged(name=name, state=state):
-            return EventFields(EventKind.GROUP, name, state)
-        case SessionChanged(name=name, up=up):
-            return EventFields(EventKind.BFD, name, "UP" if up else "DOWN")
-        case PeerChanged(address=address, name=name, heard=heard, reason=reason):
-            peer = f"{name} ({address})" if name else address
-            return EventFields(EventKind.DIRECTOR, peer, "HEARD" if heard else "SILENT", reason or "")
-        case ServerChanged(service=name, server=server, up=up, check=check, reason=reason):
-            state = "UP" if up else "DOWN"
-            if not decision.transition:  # one check changed, but the server's state did not
-                state = f"check {state.lower()}"
-            return EventFields(
-                EventKind.SERVER, name, state, check if reason is None else Reason(ReasonKind.OF, (check, reason)), server
-            )
-        case QuorumChanged(service=name, up=up, weight=weight):
-            return EventFields(EventKind.SERVICE, name, "UP" if up else "DOWN", f"weight {weight}")
-        case RouteChanged(prefix=prefix, route=route, text=text):
-            return EventFields(EventKind.ROUTE, prefix, "WITHDRAWN" if route is None else "ANNOUNCED", text)
-    raise AssertionError(decision)
-
-
-def _describe_operation(operation: Operation) -> EventFields:
+def _describe_operation(operation: Operation) -> _EventFields:
     """Describe an operation on the data plane table with the wording of ``relevo plan``."""
     match operation:
         case AddService(service=service):
-            return EventFields(EventKind.SERVICE, str(service.key), StepAction.ADD_SERVICE.value, service.scheduler)
+            return EventKind.SERVICE, str(service.key), StepAction.ADD_SERVICE.value, service.scheduler, ""
         case EditService(service=service):
-            return EventFields(EventKind.SERVICE, str(service.key), StepAction.EDIT_SERVICE.value, service.scheduler)
+            return EventKind.SERVICE, str(service.key), StepAction.EDIT_SERVICE.value, service.scheduler, ""
         case DeleteService(key=key):
-            return EventFields(EventKind.SERVICE, str(key), StepAction.DELETE_SERVICE.value)
+            return EventKind.SERVICE, str(key), StepAction.DELETE_SERVICE.value, "", ""
         case AddServer(key=key, server=server):
-            return EventFields(
-                EventKind.SERVER, str(key), StepAction.ADD_SERVER.value, f"weight {server.weight}", str(server.endpoint)
-            )
+            return EventKind.SERVER, str(key), StepAction.ADD_SERVER.value, f"weight {server.weight}", str(server.endpoint)
         case EditServer(key=key, server=server):
-            return EventFields(
-                EventKind.SERVER, str(key), StepAction.EDIT_SERVER.value, f"weight {server.weight}", str(server.endpoint)
-            )
+            return EventKind.SERVER, str(key), StepAction.EDIT_SERVER.value, f"weight {server.weight}", str(server.endpoint)
         case DeleteServer(key=key, endpoint=endpoint):
-            return EventFields(EventKind.SERVER, str(key), StepAction.DELETE_SERVER.value, server=str(endpoint))
+            return EventKind.SERVER, str(key), StepAction.DELETE_SERVER.value, "", str(endpoint)

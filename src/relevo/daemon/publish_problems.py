@@ -33,8 +33,8 @@ from relevo.node.alert_debounce import AlertDebouncer
 from relevo.node.problem_registry import Change, Key
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.hello_exchange import HealthSummary
-from relevo.observe.event_history import EventKind
-from relevo.observe.health import derived_problems, health_of
+from relevo.observe.event_history import EventKind, EventState
+from relevo.observe.health import derived_problems, health_of, noticed_key
 from relevo.observe.problem_grouping import group_by_cause, truncate_fairly
 from relevo.observe.service_names import display_name
 from relevo.observe.snapshot import Snapshot
@@ -88,7 +88,7 @@ class ProblemsComponent(Component):
         raised = self.daemon.problems.active(exclude=SNAPSHOT_OWNER)
         return {
             "raised_problems": tuple(replace(problem, since_at=(problem.since_at or 0.0) + offset) for problem in raised),
-            "noticed_at": {f"{kind} {subject}": at + offset for (kind, subject), at in self._first_seen.items()},
+            "noticed_at": {noticed_key(*key): at + offset for key, at in self._first_seen.items()},
         }
 
     # -- reported problems -------------------------------------------------------------------------------------
@@ -100,7 +100,7 @@ class ProblemsComponent(Component):
             case RaiseProblem() | ClearProblem():
                 self._publish_at(time.monotonic() + BATCH_S)
             case Incident(kind=kind, text=text) if self._count(kind) <= MAX_PUBLISHED:
-                self.daemon.history_store.add(EventKind.PROBLEM, kind, "PAST", text)
+                self.daemon.history_store.add(EventKind.PROBLEM, kind, EventState.INCIDENT, text)
             case InstanceChanged(name=name):
                 self._record_change(name, Subject(SubjectKind.INSTANCE, name))
             case ServerChanged(service=service, server=server, transition=True):
@@ -180,7 +180,7 @@ class ProblemsComponent(Component):
             self.daemon.report(line)
         changes = [change for change in registry.changes() if change.problem.kind not in REPORTED_AS_STATE_CHANGES]
         for problem, begun in _grouped(changes):
-            state = problem.level.upper() if begun else "OVER"
+            state = EventState[problem.level.name] if begun else EventState.RESOLVED
             self.daemon.history_store.add(EventKind.PROBLEM, problem.subject, state, problem.predicate, owners=problem.owners)
         for problem, begun in _grouped(self._debouncer.process(changes, now)):
             if self._count(problem.kind) <= MAX_PUBLISHED:

@@ -35,7 +35,7 @@ from relevo.host.processes.fork import describe_exit
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.process import PlaneAtStop, process_label
 from relevo.model.reason import Reason, ReasonKind
-from relevo.observe.event_history import EventKind
+from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.snapshot import WorkerSnapshot
 from relevo.severity import Severity
 from relevo.wire.ipc_framing import decoder
@@ -255,7 +255,7 @@ class WorkerComponent(Component, Generic[To]):
             self.process = None
             self._spawn()
             return
-        self.daemon.history_store.add(EventKind.WORKER, self.name, "ended")
+        self.daemon.history_store.add(EventKind.WORKER, self.name, EventState.ENDED)
         self.on_death()
         if self.needed:
             self._replace(process, describe_exit(status))
@@ -287,7 +287,7 @@ class WorkerComponent(Component, Generic[To]):
         self._record_death()
         self._spawn()
         if not self._given_up:  # otherwise the fork failed
-            self.daemon.history_store.add(EventKind.WORKER, self.name, "restarted")
+            self.daemon.history_store.add(EventKind.WORKER, self.name, EventState.RESTARTED)
 
     def _record_death(self) -> None:
         """Report a worker that dies repeatedly even though each replacement starts."""

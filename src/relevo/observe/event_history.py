@@ -25,8 +25,6 @@ MAX_SERVER_EVENTS: Final = 10_000
 MAX_OTHER_EVENTS: Final = 2_000
 MAX_EVENT_OWNERS: Final = 100
 """Maximum number of owners in the event of a problem, which may stand for thousands of problems with one cause."""
-EXPLAINED: Final = "EXPLAINED"
-"""Event state for a previous master whose failure cause has been found; the takeover reasons have been updated."""
 
 
 class EventKind(enum.StrEnum):
@@ -46,6 +44,44 @@ class EventKind(enum.StrEnum):
     SERVER = "server"
     REQUEST = "request"
     PROBLEM = "problem"
+
+
+class EventState(enum.StrEnum):
+    """The states that this release records. ``Event.state`` is a string, because another release may have written the event."""
+
+    UP = "UP"
+    DOWN = "DOWN"
+    CHECK_UP = "check up"
+    CHECK_DOWN = "check down"
+    MASTER = "MASTER"
+    BACKUP = "BACKUP"
+    FAULT = "FAULT"
+    STOP = "STOP"
+    DELETED = "DELETED"
+    DUPLICATE_VIP = "CONTESTED"
+    REACHABLE = "HEARD"
+    UNREACHABLE = "SILENT"
+    CAUSE_FOUND = "EXPLAINED"
+    """The cause of a previous master's failure has been found, and the takeover reasons have been updated."""
+    IN_SYNC = "in sync"
+    NOT_IN_SYNC = "not in sync"
+    LIMITS = "LIMITS"
+    LIMITS_ENDED = "LIMITS NOBODY"
+    ANNOUNCED = "ANNOUNCED"
+    WITHDRAWN = "WITHDRAWN"
+    CRITICAL = "CRITICAL"
+    WARNING = "WARNING"
+    RESOLVED = "OVER"
+    INCIDENT = "PAST"
+    STARTED = "started"
+    STOPPING = "stopping"
+    CRASHED = "had died"
+    ENDED = "ended"
+    RESTARTED = "restarted"
+    CLOCK_SET = "set"
+    DONE = "done"
+    REFUSED = "refused"
+    FAILED = "failed"
 
 
 _SUBJECT_KINDS: Final = {

@@ -14,7 +14,7 @@ from typing import Final
 
 from relevo.api import schema
 from relevo.errors import ControlError
-from relevo.observe.event_history import EXPLAINED, Event
+from relevo.observe.event_history import Event, EventState
 from relevo.web.daemon_client import Daemon, send_request
 
 WAIT_S: Final = 25.0
@@ -76,7 +76,9 @@ class EventCache:
         while True:
             request = schema.Events(after=self._last_number(), started_at=self.started_at, wait_s=WAIT_S)
             response = await self._request_with_retry(request)
-            if any(event.state == EXPLAINED for event in response.events):  # the daemon has updated the reason of earlier events
+            if any(
+                event.state == EventState.CAUSE_FOUND for event in response.events
+            ):  # the daemon has updated the reason of earlier events
                 self._reset(await self._request_with_retry(_WHOLE_HISTORY))
             elif response.started_at != self.started_at:
                 self._reset(response)

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.cluster_nodes import Node
-from relevo.observe.event_history import EXPLAINED, Event, EventKind
+from relevo.observe.event_history import Event, EventKind, EventState
 from relevo.observe.failover_cause import TAKEOVERS, master_of
 from relevo.observe.snapshot import Snapshot
 
@@ -18,26 +18,26 @@ QUIET_S: Final = 15.0
 _NAMES_NEW_MASTER: Final = (ReasonKind.MASTER_HIGHER, ReasonKind.HANDED_OVER, ReasonKind.HANDED_OVER_TO_BY)
 """Reasons for leaving MASTER state whose first value is the address of the new master."""
 _SIGNIFICANCE: Final = (
-    (EventKind.DAEMON, "had died"),
-    (EventKind.INSTANCE, "CONTESTED"),
-    (EventKind.SERVICE, "DOWN"),
-    (EventKind.PROBLEM, "CRITICAL"),
-    (EventKind.INSTANCE, "FAULT"),
-    (EventKind.DIRECTOR, "SILENT"),
-    (EventKind.WORKER, "ended"),
-    (EventKind.SERVER, "DOWN"),
-    (EventKind.PROBLEM, "WARNING"),
-    (EventKind.DAEMON, "started"),
-    (EventKind.DAEMON, "stopping"),
-    (EventKind.RELOAD, "refused"),
-    (EventKind.RELOAD, "done"),
-    (EventKind.REQUEST, "done"),
-    (EventKind.SERVICE, "UP"),
-    (EventKind.DIRECTOR, "HEARD"),
-    (EventKind.SERVER, "UP"),
+    (EventKind.DAEMON, EventState.CRASHED),
+    (EventKind.INSTANCE, EventState.DUPLICATE_VIP),
+    (EventKind.SERVICE, EventState.DOWN),
+    (EventKind.PROBLEM, EventState.CRITICAL),
+    (EventKind.INSTANCE, EventState.FAULT),
+    (EventKind.DIRECTOR, EventState.UNREACHABLE),
+    (EventKind.WORKER, EventState.ENDED),
+    (EventKind.SERVER, EventState.DOWN),
+    (EventKind.PROBLEM, EventState.WARNING),
+    (EventKind.DAEMON, EventState.STARTED),
+    (EventKind.DAEMON, EventState.STOPPING),
+    (EventKind.RELOAD, EventState.REFUSED),
+    (EventKind.RELOAD, EventState.DONE),
+    (EventKind.REQUEST, EventState.DONE),
+    (EventKind.SERVICE, EventState.UP),
+    (EventKind.DIRECTOR, EventState.REACHABLE),
+    (EventKind.SERVER, EventState.UP),
 )
 """The events that can be the headline of an incident without a failover, the most significant first."""
-_RANKS: Final = {key: rank for rank, key in enumerate(_SIGNIFICANCE)}
+_RANKS: Final[dict[tuple[EventKind, str], int]] = {key: rank for rank, key in enumerate(_SIGNIFICANCE)}
 
 
 class Failover(NamedTuple):
@@ -104,18 +104,18 @@ class _Move(NamedTuple):
 def _moves(events: Sequence[Event]) -> Iterator[_Move]:
     states: dict[str, str] = {}
     for event in events:
-        if event.kind is EventKind.DAEMON and event.state == "started":
+        if event.kind is EventKind.DAEMON and event.state == EventState.STARTED:
             states.clear()  # the time at which a crashed daemon lost its VIPs is unknown
-        if event.kind is not EventKind.INSTANCE or event.state == "CONTESTED":
+        if event.kind is not EventKind.INSTANCE or event.state == EventState.DUPLICATE_VIP:
             continue
         previous, states[event.name], reason = states.get(event.name), event.state, event.structured_reason
-        if event.state == "MASTER" and reason and reason.kind in TAKEOVERS:
+        if event.state == EventState.MASTER and reason and reason.kind in TAKEOVERS:
             yield _Move(event.at, event.name, master_of(reason), "", reason)
-        elif reason and reason.kind in _NAMES_NEW_MASTER and previous != "BACKUP":
+        elif reason and reason.kind in _NAMES_NEW_MASTER and previous != EventState.BACKUP:
             yield _Move(event.at, event.name, "", str(reason.values[0]), reason)
         elif (
-            previous == "MASTER"
-            and event.state in ("BACKUP", "FAULT", "STOP")
+            previous == EventState.MASTER
+            and event.state in (EventState.BACKUP, EventState.FAULT, EventState.STOP)
             and not (reason and reason.kind == ReasonKind.WITH_GROUP)
         ):
             yield _Move(event.at, event.name, "", None, reason or event.reason)
@@ -129,7 +129,9 @@ def incidents(events: Sequence[Event], known_failovers: Sequence[Failover]) -> l
         failover = starts.pop(event.at, None)
         current = grouped[-1] if grouped else None
         # The cause of a failover can become known much later, when the previous master returns.
-        continues = current is not None and (abs(event.at - current.events[-1].at) <= QUIET_S or event.state == EXPLAINED)
+        continues = current is not None and (
+            abs(event.at - current.events[-1].at) <= QUIET_S or event.state == EventState.CAUSE_FOUND
+        )
         if current is None or not continues or (failover and current.failover):
             grouped.append(Incident([event], failover))
         else:

@@ -12,7 +12,7 @@ from relevo.api import schema
 from relevo.api.schema import _Request
 from relevo.observe.chart_history import SeriesKey
 from relevo.observe.cluster_nodes import Node, cluster_nodes
-from relevo.observe.event_history import Event, EventKind
+from relevo.observe.event_history import Event, EventKind, EventState
 from relevo.observe.explain import Sentence
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.resolve import SubjectNames
@@ -122,7 +122,7 @@ class Context:
         range_key = select_range(self.view.parameter("range"), self.now - self.snapshot.started_at)
         samples = await self._responses.send(schema.Charts(RANGES[range_key].seconds, tuple(keys)))
         markers = [Marker(each.at, "failover", self._describe(each)) for each in self.failovers]
-        reloads = (event for event in self.events if event.kind is EventKind.RELOAD and event.state == "done")
+        reloads = (event for event in self.events if event.kind is EventKind.RELOAD and event.state == EventState.DONE)
         markers += (Marker(event.at, "reload", self.translate("Configuration reload")) for event in reloads)
         return Timeline(range_key, self.now, samples, markers)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from relevo.observe.event_history import EXPLAINED
+from relevo.observe.event_history import EventState
 
 
 class Tone(enum.StrEnum):
@@ -25,28 +25,31 @@ class Tone(enum.StrEnum):
 
 _RANKS: Final = {tone: rank for rank, tone in enumerate(Tone)}
 
-EVENT_LABELS: Final = {
-    EXPLAINED: "CAUSE FOUND",
-    "HEARD": "REACHABLE",
-    "SILENT": "UNREACHABLE",
-    "CONTESTED": "DUPLICATE VIP",
-    "OVER": "RESOLVED",
-    "PAST": "NOTICE",
-    "had died": "had crashed",
+EVENT_LABELS: Final[dict[str, str]] = {
+    EventState.CAUSE_FOUND: "CAUSE FOUND",
+    EventState.REACHABLE: "REACHABLE",
+    EventState.UNREACHABLE: "UNREACHABLE",
+    EventState.DUPLICATE_VIP: "DUPLICATE VIP",
+    EventState.RESOLVED: "RESOLVED",
+    EventState.INCIDENT: "NOTICE",
+    EventState.CRASHED: "had crashed",
 }
 """Labels for the event states whose stored names, on which programs rely, are not self-explanatory."""
 
 _STATES: Final = {
     Tone.BAD: (
         *("DOWN", "FAULT", "UNREACHABLE", "CRITICAL", "REFUSING", "DUPLICATE VIP"),
-        *("refused", "failed", "ended", "had crashed"),
+        *(EventState.REFUSED, EventState.FAILED, EventState.ENDED, "had crashed"),
     ),
     Tone.WARN: (
         *("WARNING", "DEGRADED", "SORRY", "KEPT", "SLOW", "RETRYING", "UNSTABLE", "FULL", "FAILING", "WITHHELD", "WITHDRAWN"),
-        *("SYN CHALLENGE", "NOTICE", "stopping", "restarted", "not in sync", "check down"),
+        *("SYN CHALLENGE", "NOTICE", EventState.STOPPING, EventState.RESTARTED, EventState.NOT_IN_SYNC, EventState.CHECK_DOWN),
     ),
     Tone.IDLE: ("BACKUP", "STANDBY", "DRAIN", "MAINT"),
-    Tone.GOOD: ("UP", "OK", "MASTER", "ACTIVE", "ANNOUNCED", "REACHABLE", "RESOLVED", "done", "in sync", "check up"),
+    Tone.GOOD: (
+        *("UP", "OK", "MASTER", "ACTIVE", "ANNOUNCED", "REACHABLE", "RESOLVED"),
+        *(EventState.DONE, EventState.IN_SYNC, EventState.CHECK_UP),
+    ),
 }
 _TONES: Final = {state: tone for tone, states in _STATES.items() for state in states}
 

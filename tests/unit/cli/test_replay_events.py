@@ -36,6 +36,8 @@ SERVICE, SERVER = ServiceEntry(key=KEY, scheduler="rr"), ServerEntry(endpoint=En
     [
         (InstanceChanged("V", "MASTER", 150, REASON), "instance | V | MASTER | why"),
         (GroupChanged("G", "FAULT"), "group | G | FAULT"),
+        (InstanceChanged("V", "FUTURE", 150, REASON), "instance | V | FUTURE | why"),
+        (GroupChanged("G", "FUTURE"), "group | G | FUTURE"),
         (SessionChanged("B", up=True), "bfd | B | UP"),
         (PeerChanged("10.0.0.2", "lb2", heard=True), "director | lb2 (10.0.0.2) | HEARD"),
         (PeerChanged("10.0.0.2", "", heard=False, reason=REASON), "director | 10.0.0.2 | SILENT | why"),

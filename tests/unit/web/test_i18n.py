@@ -13,6 +13,7 @@ from relevo.fsm.check import Failure
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES, Reason
 from relevo.observe import explain, plan_text
+from relevo.observe.event_history import EventState
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.observe.usage import RESOURCE_LABELS
 from relevo.web.action_forms import BUTTONS, PROMPTS
@@ -20,27 +21,14 @@ from relevo.web.i18n import CATALOGUES, LOCALE, parse_catalogue, preferred_langu
 from relevo.web.page_layout import Layout, translate_for
 from relevo.web.pages.overview import CHARTS
 from relevo.web.pages.service import SERVER_CHARTS
+from relevo.web.states import EVENT_LABELS
 from tests.unit.observe.test_health import NOW, REFUSED, server, service
 
 DIRECTORY = Path(web.__file__).parent
 SPANISH = CATALOGUES["es"]
 TERMS = {"tls", "not http", "status", "digest", "regex", "number in a file", "bfd session", "agent says"}
 """Check failures that are named after a setting, and are therefore not translated."""
-EVENT_STATES = {
-    "done",
-    "refused",
-    "failed",
-    "started",
-    "stopping",
-    "ended",
-    "restarted",
-    "in sync",
-    "not in sync",
-    "had crashed",
-    "check up",
-    "check down",
-    "set",
-}
+EVENT_STATES = {label for state in EventState if not (label := EVENT_LABELS.get(state, state.value)).isupper()}
 """The event states that are translated. States in capitals are not."""
 TRANSLATING_CALLS = {
     explain.Sentence.__name__: (0,),

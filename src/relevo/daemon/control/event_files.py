@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from relevo.host.files.open_regular_file import nonblocking_opener
 from relevo.model.reason import Reason, ReasonKind
-from relevo.observe.event_history import Event, EventKind
+from relevo.observe.event_history import Event, EventKind, EventState
 
 MAX_FILE: Final = 1 << 20
 """Size in bytes at which a file is rotated: about three thousand events."""
@@ -81,7 +81,7 @@ class EventFiles:
         """Return how the previous daemon ended, or ``None`` if there was none or it stopped normally."""
         last, stopped = None, None
         for last in self._lines(_OTHERS):
-            if (last.event.kind, last.event.state) == (EventKind.DAEMON, "stopping"):
+            if (last.event.kind, last.event.state) == (EventKind.DAEMON, EventState.STOPPING):
                 stopped = last.run
         if last is None or last.run == stopped:
             return None

@@ -12,7 +12,7 @@ from relevo.daemon.control.event_files import EventFiles
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason
-from relevo.observe.event_history import MAX_OTHER_EVENTS, Event, EventKind
+from relevo.observe.event_history import MAX_OTHER_EVENTS, Event, EventKind, EventState
 
 WRITE_RETRY_S: Final = 5.0
 
@@ -45,7 +45,7 @@ class EventPersistence(Component):
             self._enqueue(event)
         if crash_reason is not None:
             self.daemon.log(f"the previous run on this node ended abnormally: {crash_reason}")
-            store.add(EventKind.DAEMON, "relevo", "had died", crash_reason)
+            store.add(EventKind.DAEMON, "relevo", EventState.CRASHED, crash_reason)
 
     async def shutdown(self) -> None:
         self._write()

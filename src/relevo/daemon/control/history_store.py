@@ -19,7 +19,7 @@ from relevo.daemon.control.event_files import EventFiles
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Owners
 from relevo.observe.chart_history import ChartHistory, ChartSamples
-from relevo.observe.event_history import Event, EventKind, History
+from relevo.observe.event_history import Event, EventKind, EventState, History
 from relevo.observe.rate_history import INTERVAL_S, Rates
 from relevo.observe.snapshot import Snapshot
 
@@ -67,7 +67,7 @@ class HistoryStore:
 
             self._offset = self._clock.offset  # update first, because ``add`` calls this method again
             reason = Reason(ReasonKind.SET_FORWARD if step_s > 0 else ReasonKind.SET_BACK, (format_duration(abs(step_s)),))
-            self.add(EventKind.DAEMON, "clock", "set", reason)
+            self.add(EventKind.DAEMON, "clock", EventState.CLOCK_SET, reason)
 
     def _in_period(self, request: schema.Events, limit: int) -> list[Event]:
         since_at = -math.inf if request.since_at is None else request.since_at

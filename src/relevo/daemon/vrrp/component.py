@@ -45,7 +45,7 @@ from relevo.node.vrrp.engine import startup_hold_s
 from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
 from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneReady, Synced
 from relevo.node.vrrp.resume_state import ResumeState
-from relevo.observe.event_history import EventKind
+from relevo.observe.describe_decision import describe_decision
 from relevo.observe.failover_cause import Amended
 from relevo.severity import Severity
 
@@ -152,8 +152,8 @@ class VrrpComponent(WorkerComponent[ToWorker]):
                 self.daemon.log(f"peer {address} is reachable again: terminating fence_script", Severity.NOTICE)
             case LinkCreated(name=name):
                 self._allow_ipv6(name)
-            case SessionChanged(name=name, up=up):
-                self.daemon.history_store.add(EventKind.BFD, name, "UP" if up else "DOWN")
+            case SessionChanged():
+                self.daemon.history_store.add(*describe_decision(message))
         self.daemon.broadcast(message)
 
     def snapshot_fields(self, response: SnapshotResponse) -> Mapping[str, Any]:

@@ -20,7 +20,7 @@ from relevo.model import Configuration, VrrpInstance
 from relevo.model.reason import Reason, ReasonKind
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.hello_exchange import StepDownReasons
-from relevo.observe.event_history import EXPLAINED, Event, EventKind
+from relevo.observe.event_history import Event, EventKind, EventState
 from relevo.observe.failover_cause import TAKEOVERS, Amended, cause_of, master_of
 from relevo.observe.snapshot import InstanceSnapshot, VrrpSnapshot
 from relevo.severity import Severity
@@ -140,7 +140,7 @@ class FailoverReasons:
         # Add one event per master for clients that follow the events and have already received the takeovers.
         for master, cause in dict.fromkeys((master_of(reason), cause_of(reason)) for *_, reason in amended.takeovers):
             self._daemon.log(f"previous master {master}: {cause}", Severity.NOTICE)
-            self._daemon.history_store.add(EventKind.DIRECTOR, master, EXPLAINED, cause)
+            self._daemon.history_store.add(EventKind.DIRECTOR, master, EventState.CAUSE_FOUND, cause)
 
     # -- adding causes to events and snapshots -----------------------------------------------------------------
 
