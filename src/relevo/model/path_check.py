@@ -70,6 +70,8 @@ class ClientSample(msgspec.Struct, frozen=True, kw_only=True):
     """The subnet of this node that contains all of these addresses, if there is one."""
     are_failing: bool = False
     """Whether they behave like TCP stacks that cannot connect. A SYN flood or a port scan does not."""
+    are_answered: bool = False
+    """Whether this node has sent a SYN-ACK to most of them."""
     fault: ReasonKind | None = None
     """The setting of this node that prevents most of them from connecting, if there is one."""
     may_be_ban: bool = False

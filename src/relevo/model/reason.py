@@ -203,13 +203,17 @@ class ReasonKind(enum.StrEnum):
         "clients_in_server_subnet",
         "the clients are in the servers' subnet, so the replies bypass this node (NAT)",
     )
+    SERVERS_IGNORE_CLIENTS = (
+        "servers_ignore_clients",
+        "the servers respond to this node but not to the clients; their default route or their firewall is probably wrong",
+    )
     REPLIES_LOST = (
         "replies_lost",
-        "the servers respond to this node, but clients receive no reply; check the routes and firewalls on the way to them",
+        "the replies that this node sends do not reach the clients; check its route to the clients and the gateway's MAC address",
     )
     CLIENTS_UNANSWERED = (
         "clients_unanswered",
-        "their SYNs reach this node, but open no connection; check the data plane, and the neighbour entry of their gateway",
+        "their SYNs reach this node, which sends no reply; check its outbound firewall, its gateway and the data plane",
     )
     # -- why a path check cannot run
     NEEDS_NET_RAW = "needs_net_raw", "the daemon does not have CAP_NET_RAW"

@@ -111,6 +111,7 @@ def _evaluate(key: ServiceKey, attempts: Sequence[_Attempt]) -> ClientSample:
         addresses=len(clients),
         subnet=next((str(network) for network in local_networks() if all(client in network for client in clients)), ""),
         are_failing=is_rejected or sum(attempt.is_repeated for attempt in attempts) >= MIN_REPEATED * len(attempts),
+        are_answered=2 * sum(attempt.is_answered for attempt in attempts) > len(attempts),
         fault=fault,
         may_be_ban=may_be_ban,
     )

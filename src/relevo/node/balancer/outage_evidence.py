@@ -1,10 +1,10 @@
 """Collects the evidence that one TCP service serves no client, and derives a cause and a level from it.
 
-An outage is critical only with evidence that forged packets cannot produce:
+An outage is critical only with evidence that forged packets alone cannot produce:
 
 - The path check fails with every server that it tests.
 - A setting of this node stops clients, whatever their address.
-- Clients were succeeding steadily, and now retransmit their SYNs instead.
+- Clients retransmit their SYNs, and the service was serving steadily until then, or has never served a client.
 
 Failing clients without such evidence are a warning.
 """
@@ -28,8 +28,9 @@ from relevo.node.balancer.traffic_problems import MIN_HANDSHAKES, mostly_fail
 
 REPEAT_S: Final = 9.0
 """Minimum time between two path checks of a service, because clients can cause a suspicion at any time."""
+STEADY_CLIENTS: Final = 10
 STEADY_S: Final = 20.0
-"""For this long after an interval with ``MIN_HANDSHAKES`` successes, the absence of successes is evidence."""
+"""For this long after two intervals with that many successes, the absence of successes is evidence."""
 LIFETIME_S: Final = 30.0
 """Evidence expires unless it is renewed within this time, for example because the clients have given up."""
 RETRANSMISSIONS_S: Final = 10.0
@@ -57,10 +58,10 @@ class _Interval(NamedTuple):
 
     connections: int
     handshakes: Handshakes | None
+    succeeded: int
+    """At most this many clients have connected."""
     counts_half_open: bool
     has_only_syns: bool
-    is_stalled: bool
-    """Whether no new connection got beyond the reply of its server, which NAT counts as a successful handshake."""
 
     @classmethod
     def between(cls, earlier: ServiceState | None, state: ServiceState) -> _Interval:
@@ -72,15 +73,15 @@ class _Interval(NamedTuple):
         connections = max(0, state.traffic.connections - earlier.traffic.connections)
         packets, size = state.traffic.packets_in - earlier.traffic.packets_in, state.traffic.bytes_in - earlier.traffic.bytes_in
         smallest, largest = SYN_BYTES[state.service.key.is_ipv6]
-        replies = state.traffic.packets_out - earlier.traffic.packets_out
-        sees_replies = packets > 0 and all(server.server.forwarding in _TRANSLATING for server in state.servers)
-        return cls(
-            connections,
-            sum(handshakes, _NONE) if len(handshakes) == len(pairs) else None,
-            bool(half_open),
-            0 < packets <= MAX_SYNS * connections and smallest * packets <= size <= largest * packets,
-            sees_replies and (not replies or (bool(half_open) and sum(half_open) == connections > 0)),
-        )
+        has_only_syns = 0 < packets <= MAX_SYNS * connections and smallest * packets <= size <= largest * packets
+        total = sum(handshakes, _NONE) if len(handshakes) == len(pairs) else None
+        succeeded = connections if total is None else total.succeeded
+        # NAT counts a success at the server's reply, even if that never reaches the client.
+        if packets > 0 and all(server.server.forwarding in _TRANSLATING for server in state.servers):
+            succeeded = min(succeeded, max(0, state.traffic.packets_out - earlier.traffic.packets_out))
+            if 0 < sum(half_open) <= connections:
+                succeeded = min(succeeded, connections - sum(half_open))
+        return cls(connections, total, succeeded, bool(half_open), has_only_syns)
 
 
 class _Failures(msgspec.Struct):
@@ -103,6 +104,7 @@ class ServiceEvidence(msgspec.Struct, gc=False):
     _state: ServiceState | None = None  # at the last reading; ``None`` until there is traffic, which saves memory
     _checked_at: float = -math.inf
     _served_at: float = -math.inf
+    _last_succeeded: int = 0
     _steady_at: float = -math.inf
     _refused_at: float = -math.inf
     _verdict_at: float = -math.inf
@@ -157,7 +159,7 @@ class ServiceEvidence(msgspec.Struct, gc=False):
             self.verdict = self._failures = None
 
     def _count(self, new: _Interval, now: float) -> None:
-        succeeded = 0 if new.is_stalled else new.connections if new.handshakes is None else new.handshakes.succeeded
+        succeeded = new.succeeded
         # The half-open connections stop growing when the first ones expire, so an outage then continues by this estimate.
         is_estimate = bool(succeeded) and new.has_only_syns and (not new.counts_half_open or self.verdict is not None)
         if succeeded and not is_estimate:
@@ -166,8 +168,9 @@ class ServiceEvidence(msgspec.Struct, gc=False):
                 self._check_passes, self._needs_calibration = None, True
             elif self._check_passes is None and was_flooded and self._is_flooded:  # one such interval also begins an outage
                 self._needs_calibration = True
-            self.has_served, self._served_at = True, now
-            self._steady_at = now if succeeded >= MIN_HANDSHAKES else self._steady_at
+            if succeeded + (self._last_succeeded if now - self._served_at < REPEAT_S else 0) >= STEADY_CLIENTS:
+                self._steady_at = now
+            self.has_served, self._served_at, self._last_succeeded = True, now, succeeded
             self.reset()
             return
         if new.connections:
@@ -238,7 +241,7 @@ class ServiceEvidence(msgspec.Struct, gc=False):
         if PathStatus.FAILED in statuses:
             cause = _most_common_cause(paths)
         elif PathStatus.VERIFIED in statuses:
-            cause = ReasonKind.REPLIES_LOST
+            cause = ReasonKind.REPLIES_LOST if failures.handshakes.succeeded else ReasonKind.SERVERS_IGNORE_CLIENTS
         else:
             cause = TIMEOUT_CAUSES[min(methods)]
         if sample is None or read.terminates:  # XDP hides clients from a capture, and those of a proxy have connected to it
@@ -247,7 +250,7 @@ class ServiceEvidence(msgspec.Struct, gc=False):
         if not sample.are_failing:
             return None
         if sample.fault is ReasonKind.NO_ROUTE_TO_CLIENTS and methods <= _TRANSLATING:
-            return Verdict(sample.fault, self._level(now) if sample.may_be_ban else Level.CRITICAL)
+            return Verdict(sample.fault, self._level(now, may_be_ban=True) if sample.may_be_ban else Level.CRITICAL)
         if methods == {Forwarding.NAT} and _shares_subnet(sample, state):
             return Verdict(ReasonKind.CLIENTS_IN_SERVER_SUBNET, Level.CRITICAL)
         if failures.is_estimate:
@@ -260,16 +263,17 @@ class ServiceEvidence(msgspec.Struct, gc=False):
         if not sample.are_failing or (is_restricted and sample.fault is None):
             return None
         if sample.fault is None:
-            return Verdict(ReasonKind.CLIENTS_UNANSWERED, self._level(now))
+            return Verdict(ReasonKind.REPLIES_LOST if sample.are_answered else ReasonKind.CLIENTS_UNANSWERED, self._level(now))
         if not (sample.may_be_ban or is_restricted):
             return Verdict(sample.fault, Level.CRITICAL)
         is_ban = sample.addresses < MIN_ADDRESSES and sample.fault is not ReasonKind.NO_ROUTE_TO_CLIENTS
-        return None if is_ban else Verdict(sample.fault, self._level(now))
+        return None if is_ban else Verdict(sample.fault, self._level(now, may_be_ban=True))
 
-    def _level(self, now: float) -> Level:
-        """Return the level for failing clients that might be forged."""
+    def _level(self, now: float, *, may_be_ban: bool = False) -> Level:
+        """Return the level for failing clients that might be forged, or banned from a service that is otherwise idle."""
+        has_never_worked = not self.has_served and not may_be_ban
         stays_critical = self.verdict is not None and self.verdict.level is Level.CRITICAL
-        return Level.CRITICAL if stays_critical or self._was_steady(now) else Level.WARNING
+        return Level.CRITICAL if stays_critical or has_never_worked or self._was_steady(now) else Level.WARNING
 
     def _was_steady(self, now: float) -> bool:
         return now - self._steady_at <= STEADY_S

@@ -23,6 +23,7 @@ FAILING = replace(CONNECTING, are_failing=True)
 DROPPED = replace(FAILING, fault=ReasonKind.FIREWALL_DROPS)
 BANNED = replace(DROPPED, may_be_ban=True)
 NO_RETURN_ROUTE = (Level.CRITICAL, ReasonKind.NO_RETURN_ROUTE)
+UNCONFIRMED = (Level.WARNING, ReasonKind.SERVERS_IGNORE_CLIENTS)
 
 
 class Node(Scenario):
@@ -109,8 +110,15 @@ def test_forged_syns_cause_no_problem_and_few_probes(path, served):
     assert 0 < sum(len(diagnosis.targets) for diagnosis in node.diagnoses) <= 3 * 11
 
 
-def test_imitated_clients_are_a_warning_at_most():
-    assert Node(PASSES, FAILING).run(10, failing=20).ever == {(Level.WARNING, ReasonKind.REPLIES_LOST)}
+def test_retransmitting_clients_are_critical_for_a_service_that_has_never_worked():
+    assert Node(PASSES, FAILING).run(1, failing=20).problem == (Level.CRITICAL, ReasonKind.SERVERS_IGNORE_CLIENTS)
+
+
+def test_imitated_clients_of_a_quiet_service_are_a_warning_at_most():
+    assert Node(PASSES, FAILING).run(1, served=4, replies_lost=20).run(10, replies_lost=20).ever == {
+        (Level.WARNING, ReasonKind.REPLIES_LOST)
+    }
+    assert Node(PASSES, FAILING).run(1, served=4).run(10, failing=20).ever == {UNCONFIRMED}
     assert Node(CANNOT_RUN).run(2, served=20).run(10, failing=20).ever == {(Level.WARNING, ReasonKind.NO_RETURN_ROUTE)}
 
 
@@ -126,7 +134,7 @@ def test_outage_during_a_flood_is_detected_if_the_path_check_has_passed_before()
 
 
 def test_clients_that_are_all_hashed_to_a_broken_server_are_an_outage():
-    node = Node(PASSES, FAILING)
+    node = Node(PASSES, FAILING).run(1, served=1)
     node.paths = {at(1): FAILS}
     assert node.run(1, failing=20).problem == NO_RETURN_ROUTE
 
@@ -139,14 +147,14 @@ def test_clients_that_are_all_hashed_to_a_broken_server_are_an_outage():
             Forwarding.NAT,
             (Level.CRITICAL, ReasonKind.NO_ROUTE_TO_CLIENTS),
         ),
-        (replace(FAILING, fault=ReasonKind.NO_ROUTE_TO_CLIENTS), Forwarding.DR, (Level.WARNING, ReasonKind.REPLIES_LOST)),
+        (replace(FAILING, fault=ReasonKind.NO_ROUTE_TO_CLIENTS), Forwarding.DR, UNCONFIRMED),
         (replace(FAILING, subnet="10.0.0.0/24"), Forwarding.NAT, (Level.CRITICAL, ReasonKind.CLIENTS_IN_SERVER_SUBNET)),
-        (replace(FAILING, subnet="10.1.0.0/24"), Forwarding.NAT, (Level.WARNING, ReasonKind.REPLIES_LOST)),
-        (DROPPED, Forwarding.NAT, (Level.WARNING, ReasonKind.REPLIES_LOST)),
+        (replace(FAILING, subnet="10.1.0.0/24"), Forwarding.NAT, UNCONFIRMED),
+        (DROPPED, Forwarding.NAT, UNCONFIRMED),
     ],
 )
 def test_cause_of_forwarded_clients_that_fail_although_the_path_check_passes(sample, forwarding, problem):
-    assert Node(PASSES, sample, forwarding=forwarding).run(3, failing=20).ever == {problem}
+    assert Node(PASSES, sample, forwarding=forwarding).run(1, served=1).run(3, failing=20).ever == {problem}
 
 
 def test_steady_service_whose_replies_stop_reaching_the_clients_stays_critical():
