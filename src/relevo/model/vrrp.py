@@ -188,6 +188,8 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     track_primary: bool = True
     """Off with ``dont_track_primary``: there is no fault while the interface is down."""
     tracked: tuple[Tracked, ...] = ()
+    ignored_trackers: tuple[Tracked, ...] = ()
+    """The ``track_…`` lines that have no effect, because the instance may not have weights."""
     garp: GarpPolicy = GarpPolicy()
     smtp_alert: bool = False
     notify: VrrpNotify = VrrpNotify()

@@ -72,6 +72,7 @@ class Trackers:
         self._services: frozenset[str] = frozenset()
         self._files: tuple[TrackFile, ...] = ()
         self._unusable: set[str] = set()
+        self._ignored: set[str] = set()  # the subjects of the problems about ignored lines
         # Scripts by run, and runs by script. The result of a stopped run matches no script and is ignored.
         self._runs: dict[int, str] = {}
         self._run_of: dict[str, int] = {}
@@ -81,7 +82,7 @@ class Trackers:
         """Apply a configuration. ``unusable`` maps scripts that cannot run to the reason; like keepalived, it ignores them."""
         declared = configuration.trackers
         effects = self._configure_scripts(declared.scripts, unusable, now)
-        effects += self._configure_processes(declared.processes)
+        effects += self._configure_processes(declared.processes) + self._report_ignored(configuration)
         if self._files != declared.files:
             self._files = declared.files
             effects.append(WatchFiles(declared.files))
@@ -89,6 +90,23 @@ class Trackers:
         sources = declared_trackers(configuration)
         self.observed = {key: value for key, value in self.observed.items() if key in sources}
         return effects
+
+    def _report_ignored(self, configuration: Configuration) -> list[Effect]:
+        """Raise a problem for each ignored ``track_…`` line: the operator expects a failover that will not happen."""
+        reason = "its weight is not allowed for an address owner, or in a sync group without sync_group_tracking_weight"
+        problems = [
+            RaiseProblem(
+                Kind.NOT_IN_EFFECT,
+                f"tracker {tracked.name} of {instance.name}",
+                reason,
+                suggested_command="relevo check",
+                owners=(Subject(SubjectKind.INSTANCE, instance.name),),
+            )
+            for instance in configuration.vrrp_instances
+            for tracked in instance.ignored_trackers
+        ]
+        previous, self._ignored = self._ignored, {problem.subject for problem in problems}
+        return [*(ClearProblem(Kind.NOT_IN_EFFECT, subject) for subject in sorted(previous - self._ignored)), *problems]
 
     # -- scripts -----------------------------------------------------------------------------------------------
 

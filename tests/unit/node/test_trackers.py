@@ -185,3 +185,17 @@ def test_the_state_of_a_virtual_server_is_observed_if_an_instance_tracks_it():
     assert trackers.service_changed(name, True) == []
     trackers.configure(file(), {}, 2.0)
     assert trackers.observed == {}
+
+
+def test_ignored_tracker_is_a_problem_until_a_reload_corrects_it():
+    instance = VrrpInstance(
+        name="V", interface="eth0", virtual_router_id=1, ignored_trackers=(Tracked(TrackerKind.SCRIPT, "chk", -20),)
+    )
+    trackers = node.Trackers()
+    (problem,) = trackers.configure(Configuration(vrrp_instances=(instance,)), {}, 0.0)
+    assert (problem.kind, problem.subject, problem.owners) == (
+        Kind.NOT_IN_EFFECT,
+        "tracker chk of V",
+        (Subject(SubjectKind.INSTANCE, "V"),),
+    )
+    assert trackers.configure(file(), {}, 1.0) == [ClearProblem(Kind.NOT_IN_EFFECT, "tracker chk of V")]

@@ -7,7 +7,7 @@ and skipped; nothing here raises.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -152,12 +152,16 @@ def _process(name: str, fields: Fields) -> TrackProcess:
     )
 
 
-def used(declared: DeclaredTrackers, instances: Iterable[VrrpInstance]) -> Trackers:
+def used(declared: DeclaredTrackers, instances: Sequence[VrrpInstance]) -> Trackers:
     """Return the declared trackers without the untracked scripts, which keepalived does not run either."""
     tracked = {source.name for instance in instances for source in instance.tracked if source.kind is TrackerKind.SCRIPT}
+    ignored = {source.name for instance in instances for source in instance.ignored_trackers if source.kind is TrackerKind.SCRIPT}
     for name, fields in declared.blocks[TrackerKind.SCRIPT].items():
         if name not in tracked:
             message = f"vrrp_script '{name}' is not used: it does not run"
-            fields.report(Severity.WARNING, "name", message, f"add track_script {{ {name} }} to an instance, or remove the block")
+            remedy = (
+                "correct its ignored track_script line" if name in ignored else f"add track_script {{ {name} }} to an instance"
+            )
+            fields.report(Severity.WARNING, "name", message, f"{remedy}, or remove the block")
     scripts = tuple(script for script in declared.trackers.scripts if script.name in tracked)
     return msgspec.structs.replace(declared.trackers, scripts=scripts)

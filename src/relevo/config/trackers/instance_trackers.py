@@ -82,7 +82,10 @@ def with_trackers(
         # keepalived keeps the ``reverse`` of a process line even if it ignores that line otherwise.
         processes = [line for line in written if line.tracked.kind is TrackerKind.PROCESS]
         _note_mixed_reverse([*processes, *own, *routed], from_group, fields)
-        tracking.append(msgspec.structs.replace(instance, tracked=_merged([*own, *routed], from_group)))
+        tracked = _merged([*own, *routed], from_group)
+        in_effect = {(each.kind, each.name) for each in tracked}
+        ignored = tuple(line.tracked for line in written if (line.tracked.kind, line.tracked.name) not in in_effect)
+        tracking.append(msgspec.structs.replace(instance, tracked=tracked, ignored_trackers=ignored))
     return tuple(tracking)
 
 

@@ -195,6 +195,7 @@ def test_weights_are_dropped_without_sync_group_tracking_weight():
     result = tracking(WEIGHTED, SOURCES + PLAIN_FILE, "smtp_alert off")
     found = result.configuration.vrrp_instances[0].tracked
     assert {each.name: each.weight for each in found} == {"eth1": 5, "plain": 0, "web": 7}
+    assert [each.name for each in result.configuration.vrrp_instances[0].ignored_trackers] == ["chk", "mode"]
     assert [message for message in messages(result) if "sync_group_tracking_weight" in message] == [
         "warning: the line is ignored, as in keepalived: the sync group has no sync_group_tracking_weight",  # chk
         "warning: the weight applies although the sync group has no sync_group_tracking_weight: "
