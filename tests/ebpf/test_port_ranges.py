@@ -130,6 +130,20 @@ def test_inherited_connections_follow_their_server(director: Director) -> None:
     assert send(director, 5002, "A") is None
 
 
+@pytest.mark.parametrize("removed_first", [False, True], ids=["removed after the change", "removed before the change"])
+@pytest.mark.parametrize("change", CHANGES)
+def test_connections_continue_when_their_server_returns(director: Director, change: str, removed_first: bool) -> None:
+    before, after = CHANGES[change]
+    configure(director, *(service(key, SERVER[4]) for key in before))
+    opened = {port: send(director, port) for port in range(5000, 5004)}
+    first = (service(key) for key in before) if removed_first else (service(key, SERVER[4]) for key in after)
+    for services in (first, map(service, after), (service(key, SERVER[4]) for key in after)):
+        configure(director, *services)
+    assert all(opened.values())
+    assert {port: send(director, port, "A") for port in opened} == opened
+    assert sum(server.active for state in director.table.observe() for server in state.servers) == len(opened)
+
+
 def test_inherited_slot_is_adopted_after_a_restart_and_freed_with_its_last_connection(director: Director) -> None:
     configure(director, *(service(port, SERVER[4]) for port in PER_PORT))
     send(director, 5002)

@@ -15,9 +15,11 @@ A free slot is reused as late as possible, so that a server whose health check f
 from __future__ import annotations
 
 import ctypes
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from relevo.model import Endpoint, Forwarding, ServiceKey
+from relevo.model.port_ranges import equivalent_endpoints
 from relevo.model.service_table import ServerEntry
 from relevo.planes.ebpf.array_slot_allocator import SlotAllocator
 from relevo.planes.ebpf.layout import BUCKET_SLOTS, NOWHERE, Bucket, ServerValue
@@ -37,7 +39,7 @@ class ServerSlots:
         self._maps = instance.maps
         self._values = MmapArray(instance.maps["servers"], ServerValue)
         self._free = SlotAllocator(FIRST, self.capacity, ())
-        self._slot_of: dict[_ServerKey, int] = {}  # the last slot of each removed server, until it is reused
+        self._freed: dict[_ServerKey, dict[int, Endpoint]] = {}  # a removed server's slots and their endpoints, until reused
         self._last_owner: dict[int, _ServerKey] = {}  # the inverse
 
     def __getitem__(self, number: int) -> ServerValue:
@@ -73,16 +75,26 @@ class ServerSlots:
 
     def allocate(self, key: ServiceKey, entry: ServerEntry) -> tuple[int, ServerValue]:
         """Return a slot for a server, and the slot's memory, cleared except for its generation and counters."""
-        number = self._slot_of.get((key, entry.endpoint), 0)
-        # A server gets its old slot only with the same forwarding method: its connections' flags depend on that.
-        if number and self._values[number].forwarding == FORWARDINGS[entry.forwarding]:
-            return number, self._reallocate(number)
+        for number, endpoint in self._slots_of(key, entry):
+            if endpoint == entry.endpoint:
+                return number, self._reallocate(number)
         return self._allocate_new()
+
+    def reallocate_inherited(self, key: ServiceKey, entry: ServerEntry) -> Iterator[tuple[Endpoint, int, ServerValue]]:
+        """After ``allocate``, give a returning server its other slots that still have connections."""
+        for number, endpoint in self._slots_of(key, entry):
+            if self._values[number].active or self._values[number].inactive:
+                yield endpoint, number, self._reallocate(number)
+
+    def _slots_of(self, key: ServiceKey, entry: ServerEntry) -> list[tuple[int, Endpoint]]:
+        """Return a removed server's slots, the last one first. Its connections' flags require the same forwarding method."""
+        slots = reversed(self._freed.get((key, entry.endpoint), {}).items())
+        return [slot for slot in slots if self._values[slot[0]].forwarding == FORWARDINGS[entry.forwarding]]
 
     def _reallocate(self, number: int) -> ServerValue:
         """Give a returning server its old slot and generation. Connections that had no packet in the meantime continue."""
         self._free.reallocate(number)
-        del self._slot_of[self._last_owner.pop(number)]
+        self._forget_owner(number)
         value = self._values[number]
         counters = value.active, value.inactive, value.templates
         _clear(value, value.generation - 1)
@@ -92,9 +104,8 @@ class ServerSlots:
     def _allocate_new(self) -> tuple[int, ServerValue]:
         number = self._free.allocate()
         value = self._values[number]
-        previous_owner = self._last_owner.pop(number, None)
-        if previous_owner is not None:
-            del self._slot_of[previous_owner]
+        if number in self._last_owner:
+            self._forget_owner(number)
         if value.forwarding == FORWARDINGS[Forwarding.FULLNAT]:
             self._release_ports(number, value)
         # A slot in use has an even generation. A free one is even too if it is new, or the daemon was killed during a removal.
@@ -102,14 +113,30 @@ class ServerSlots:
         return number, value
 
     def release(self, key: ServiceKey, server: Server) -> None:
-        """Free a server's slot, which orphans its connections."""
-        server.value.generation += 1
-        server.value.weight = server.value.is_retained = 0
-        self._free.release(server.number)
-        server_key = (key, server.entry.endpoint)
-        self._last_owner.pop(self._slot_of.get(server_key, 0), None)  # an older slot, from another forwarding method
-        self._slot_of[server_key] = server.number
-        self._last_owner[server.number] = server_key
+        """Free a server's slots, which orphans its connections."""
+        for slot in reversed(server.slots()):
+            slot.value.generation += 1
+            slot.value.weight = slot.value.is_retained = 0
+            self._free.release(slot.number)
+            self._set_owner(slot.number, slot.entry.endpoint, (key, server.entry.endpoint))
+
+    def hand_over(self, successors: Mapping[ServiceKey, ServiceKey]) -> None:
+        """Keep the slots of the removed servers of replaced services for their return to a successor."""
+        for number, (key, server) in list(self._last_owner.items()):
+            if successor := successors.get(key):
+                *_, equivalent = equivalent_endpoints(server, key, successor)
+                self._set_owner(number, self._forget_owner(number), (successor, equivalent))
+
+    def _set_owner(self, number: int, endpoint: Endpoint, owner: _ServerKey) -> None:
+        self._freed.setdefault(owner, {})[number] = endpoint
+        self._last_owner[number] = owner
+
+    def _forget_owner(self, number: int) -> Endpoint:
+        owner = self._last_owner.pop(number)
+        endpoint = self._freed[owner].pop(number)
+        if not self._freed[owner]:
+            del self._freed[owner]
+        return endpoint
 
     def _release_ports(self, number: int, value: ServerValue) -> None:
         """Free the FULLNAT ports that connections to the slot's previous server have reserved.

@@ -278,6 +278,8 @@ class Table:
             self._free_service(service)
             if successor := self.services.get(successors[0]):
                 _add_traffic(successor.value.former, service.value.former)
+        if replaced:
+            self._slots.hand_over({service.entry.key: successors[0] for service, successors in replaced})
         for slot in obsolete_templates:
             self._instance.delete(slot, 0)
         self.ranges = KeyIndex(key for key in self.services if key.last_port)
@@ -404,7 +406,12 @@ class Table:
         return Server(entry, server.number, server.value, entry.weight, server.inherited)
 
     def _new_server(self, service: Service, entry: ServerEntry) -> Server:
-        number, value = self._slots.allocate(service.entry.key, entry)
+        server = self._occupy(service, entry, *self._slots.allocate(service.entry.key, entry))
+        for endpoint, number, value in self._slots.reallocate_inherited(service.entry.key, entry):
+            server.inherited.append(self._occupy(service, replace(entry, endpoint=endpoint), number, value))
+        return server
+
+    def _occupy(self, service: Service, entry: ServerEntry, number: int, value: ServerValue) -> Server:
         value.service = service.number
         self._instance.maps["traffic"].update(number.to_bytes(4, "little"), bytes(ctypes.sizeof(Counters)))
         self._server_filter.add(entry.endpoint.address)
@@ -452,11 +459,10 @@ class Table:
                 self._free_server(service, service.retained.pop(endpoint))
 
     def _free_server(self, service: Service, server: Server) -> None:
-        """Free a removed server's slot, which orphans its connections, and add its traffic counters to the service's."""
-        while server.inherited:
-            self._free_server(service, server.inherited.pop())
-        _add_traffic(service.value.former, self._traffic(server.number))
-        self._server_filter.discard(server.entry.endpoint.address)
+        """Free a removed server's slots, which orphans its connections, and add its traffic counters to the service's."""
+        for slot in server.slots():
+            _add_traffic(service.value.former, self._traffic(slot.number))
+            self._server_filter.discard(slot.entry.endpoint.address)
         self._slots.release(service.entry.key, server)
 
     def _unsupported_reason(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
