@@ -665,26 +665,19 @@ def vrf(host: Host, *members: str) -> None:
 
 def priority_tags(host: Host) -> None:
     """Send a datagram in a frame tagged with VLAN 0. The reply is untagged."""
-    key = ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[4], PORT))
-    host.serve(key=key)
-    with host.topology.inside("server"):
-        server = socket.socket(type=socket.SOCK_DGRAM)
+    host.serve(key=ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[4], PORT)))
+    client, server = (host.socket(namespace, socket.SOCK_DGRAM) for namespace in ("client", "server"))
+    server.bind(("", PORT))
+    client.bind((CLIENT[4], 0))
     with host.topology.inside("director"), netlink() as ip:
         address = ip.get_links(index_of(ip, "veth10"))[0].get("address")
-    with host.topology.inside("client"):
-        client = socket.socket(type=socket.SOCK_DGRAM)
-        wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-    with server, client, wire:
-        server.bind(("", PORT))
-        client.bind((CLIENT[4], 0))
+    with host.topology.inside("client"), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as wire:
         wire.bind(("br0", 0))
-        for each in (server, client):
-            each.settimeout(TIMEOUT_S)
         packet = IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(sport=client.getsockname()[1], dport=PORT) / b"tagged"
         wire.send(bytes(Ether(dst=address, src="02:00:00:00:00:77") / Dot1Q(vlan=0, prio=5) / packet))
-        data, sender = server.recvfrom(99)
-        server.sendto(data, sender)
-        assert client.recvfrom(99) == (b"tagged", (VIRTUAL[4], PORT))
+    data, sender = server.recvfrom(99)
+    server.sendto(data, sender)
+    assert client.recvfrom(99) == (b"tagged", (VIRTUAL[4], PORT))
 
 
 def bridge(host: Host) -> None:
@@ -876,12 +869,6 @@ class HostSuite:
     """Base class. A subclass sets ``plane`` to the name of its data plane and defines the fixture ``host``."""
 
     plane = ""
-
-    @pytest.fixture
-    def topology(self) -> Iterator[Topology]:
-        created = Topology()
-        yield created
-        created.close()
 
     @pytest.mark.parametrize(
         "feature", [pytest.param(row, id=row.key, marks=[pytest.mark.full] * (row.key in FULL_SUITE_HOSTS)) for row in FEATURES]

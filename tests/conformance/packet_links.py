@@ -9,32 +9,28 @@ from collections.abc import Iterator
 from itertools import count, cycle
 from typing import ClassVar
 
-from relevo.model import Endpoint, ServiceKey
+from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
+from relevo.planes.interface import Plane
+from tests.blocking_plane import BlockingPlane
 from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Link, OptionalFeature
 from tests.ebpf.rig import PORT, VIRTUAL, Network, Servers, socket_type
 from tests.unit.planes.proxy.harness import read_line
 
 
-class PacketLink:
-    """A real client connection, or the way in which it failed."""
+class SocketLink:
+    """A real client connection from a bound socket, or the way in which it failed."""
 
-    def __init__(self, adapter: PacketAdapter, key: ServiceKey, client: str) -> None:
-        self._adapter, self._key = adapter, key
-        self.socket = adapter.network.socket("client", socket_type(key.protocol))
-        self.socket.bind((client, next(adapter.client_ports)))
-        self.local = Endpoint(*self.socket.getsockname())
+    def __init__(self, sock: socket.socket, key: ServiceKey) -> None:
+        self.socket, self.local = sock, Endpoint(*sock.getsockname())
         try:
-            self.socket.connect((key.endpoint.address, key.endpoint.port))
-            self.server = self._read_name()
+            sock.connect((key.endpoint.address, key.endpoint.port))
+            greeting = self._exchange() if key.protocol is UDP else read_line(sock)
+            self.server = greeting.split()[0].decode()
         except ConnectionRefusedError:
             self.server = REFUSED
         except ConnectionResetError:
             self.server = RESET
-
-    def _read_name(self) -> str:
-        line = self._exchange() if self._key.protocol is UDP else read_line(self.socket)
-        return line.split()[0].decode()
 
     def _exchange(self) -> bytes:
         self.socket.send(b"x")
@@ -42,6 +38,28 @@ class PacketLink:
 
     def alive(self) -> bool:
         return self._exchange().endswith(b"x")
+
+    def half_close(self) -> None:
+        self.socket.shutdown(socket.SHUT_WR)
+
+    def echo(self, size: int) -> None:
+        """Send ``size`` bytes and read the echo."""
+        sender = threading.Thread(target=self.socket.sendall, args=(bytes(size),))
+        sender.start()
+        remaining = size
+        while remaining:
+            remaining -= len(self.socket.recv(1 << 16))
+        sender.join()
+
+
+class PacketLink(SocketLink):
+    """A connection from the client's namespace."""
+
+    def __init__(self, adapter: PacketAdapter, key: ServiceKey, client: str) -> None:
+        self._adapter = adapter
+        sock = adapter.network.socket("client", socket_type(key.protocol))
+        sock.bind((client, next(adapter.client_ports)))
+        super().__init__(sock, key)
 
     def was_reset(self) -> bool:
         try:
@@ -51,9 +69,6 @@ class PacketLink:
             return True
         return False
 
-    def half_close(self) -> None:
-        self.socket.shutdown(socket.SHUT_WR)
-
     def close(self) -> None:
         """Close the connection and remove its entry from the data plane, where it would otherwise stay for two minutes."""
         self.socket.close()
@@ -61,8 +76,8 @@ class PacketLink:
         self._adapter.remove_connections(self.local)
 
 
-class PacketAdapter:
-    """Adapter with real time and real packets. A subclass implements applying operations and removing connections."""
+class PacketAdapter(BlockingPlane):
+    """Adapter with real time and real packets. A subclass implements removing connections."""
 
     transfers_data = True
     counts_headers = True
@@ -74,8 +89,9 @@ class PacketAdapter:
     client_ports: ClassVar[Iterator[int]] = cycle(range(10_000, 32_000))
     """Ports are reused as late as possible: a server may still have an old connection from a port and reply on that one."""
 
-    def __init__(self, network: Network, servers: Servers) -> None:
-        self.network, self.servers = network, servers
+    def __init__(self, network: Network, plane: Plane, servers: Servers) -> None:
+        super().__init__(plane, network)
+        self.servers = servers
         self.links: list[PacketLink] = []
 
     def key(self, protocol: Transport = TCP) -> ServiceKey:
@@ -86,6 +102,9 @@ class PacketAdapter:
 
     def client(self, network: int, host: int) -> str:
         return f"10.7.{network}.{host}"
+
+    def set_sysctls(self, *wanted: Sysctl) -> None:
+        assert self._run(lambda: self.plane.set_sysctls(wanted)) == []
 
     def remove_connections(self, client: Endpoint) -> None:
         """Remove a client's connections from the data plane, and wait until they are gone."""
@@ -98,12 +117,7 @@ class PacketAdapter:
 
     def send_many(self, link: Link, size: int) -> int:
         assert isinstance(link, PacketLink)
-        sender = threading.Thread(target=link.socket.sendall, args=(bytes(size),))
-        sender.start()
-        remaining = size
-        while remaining:
-            remaining -= len(link.socket.recv(1 << 16))
-        sender.join()
+        link.echo(size)
         return size
 
     def elapse(self, seconds: float) -> None:

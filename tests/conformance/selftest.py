@@ -12,15 +12,15 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from scapy.layers.inet import IP
 
-from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
+from relevo.lab.namespaces import await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.interface import Refused
+from tests.ebpf.rig import Hosts
 
 PORT = 8080
 DATA = bytes(range(32))
@@ -37,15 +37,11 @@ REPLY_S = 30.0
 """An emulated host that shares its CPU may lose a packet during neighbour resolution; TCP retransmits it."""
 
 
-class Topology:
+class Topology(Hosts):
     """The namespaces ``client``, ``director`` and ``server``, with IPv4 and IPv6 addresses and the scenarios' sysctls."""
 
     def __init__(self) -> None:
-        self._namespaces = NetworkNamespaces()
-        for name in ("client", "director", "server"):
-            self._namespaces.create(name)
-            with self._namespaces.inside(name), netlink() as ip:
-                bring_up(ip, "lo")
+        super().__init__("client", "director", "server")
         self.add_veth("client", "veth01", "director", "veth10")
         self.add_veth("client", "veth02", "server", "veth20")
         self.add_veth("director", "veth12", "server", "veth21")
@@ -67,23 +63,6 @@ class Topology:
         for family, address in VIRTUAL.items():
             self.address("director", "lo", address, 32 if family == 4 else 128)
             self.route("client", address, GATEWAY[family])
-
-    def add_veth(self, first: str, name: str, second: str, other: str) -> None:
-        with self.inside(first), netlink() as ip:
-            ip.link("add", ifname=name, kind="veth", peer={"ifname": other})
-            ip.link("set", index=index_of(ip, other), net_ns_fd=self._namespaces.descriptor(second))
-            bring_up(ip, name)
-        with self.inside(second), netlink() as ip:
-            bring_up(ip, other)
-            await_carrier(ip, other)
-
-    def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
-        return self._namespaces.inside(name)
-
-    def address(self, namespace: str, interface: str, address: str, length: int) -> None:
-        extra: dict[str, Any] = {"flags": 2} if ":" in address else {}  # IFA_F_NODAD
-        with self.inside(namespace), netlink() as ip:
-            ip.addr("add", index=index_of(ip, interface), address=address, prefixlen=length, **extra)
 
     def route(self, namespace: str, destination: str, gateway: str) -> None:
         with self.inside(namespace), netlink() as ip:
@@ -157,21 +136,12 @@ class Topology:
                 accepted.settimeout(REPLY_S)
                 return reader.read()
 
-    def close(self) -> None:
-        self._namespaces.close()
-
 
 class SelftestSuite:
     """Base class. A subclass defines the fixture ``apply``, which changes the data plane's table on the director."""
 
     nat_needs_forwarding = False
     """Whether the servers' replies require IP forwarding in the kernel."""
-
-    @pytest.fixture
-    def topology(self) -> Iterator[Topology]:
-        created = Topology()
-        yield created
-        created.close()
 
     def serve(self, apply: Callable[..., list[Refused]], family: int, method: Forwarding) -> None:
         key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[family], PORT))

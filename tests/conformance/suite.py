@@ -8,7 +8,6 @@ from __future__ import annotations
 import enum
 import random
 import time
-from collections.abc import Callable
 from itertools import count, islice
 from typing import Protocol
 
@@ -40,6 +39,7 @@ from relevo.model.services import PersistenceGroup
 from relevo.model.sysctls import EXPIRE_QUIESCENT
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.planes.interface import Refused
+from tests.unit.planes.proxy.harness import wait_until
 
 TCP, UDP = Transport.TCP, Transport.UDP
 REFUSED = "refused"
@@ -215,12 +215,6 @@ class PlaneSuite:
         if feature in plane.unsupported:
             pytest.skip(f"the data plane does not support {feature.value}: {plane.unsupported[feature]}")
 
-    def until(self, check: Callable[[], bool], description: str) -> None:
-        deadline = time.monotonic() + 5
-        while not check():
-            assert time.monotonic() < deadline, f"timed out waiting until {description}"
-            time.sleep(0.005)
-
     # -- scheduling --------------------------------------------------------------------------------------------
 
     @pytest.mark.parametrize(("scheduler", "weights", "expected"), EXPECTED_ORDERS)
@@ -327,7 +321,7 @@ class PlaneSuite:
         assert plane.apply(DeleteService(key)) == []
         assert [link.was_reset() for link in links] == [True] * 3
         assert plane.connect(key, plane.client(0, 1)).server == REFUSED
-        self.until(lambda: plane.connections() == [], "no connection is left")
+        wait_until(lambda: plane.connections() == [], "no connection is left")
 
     def test_service_with_only_weight_0_servers_rejects_and_counts_clients(self, plane: Adapter) -> None:
         key = self.add_service(plane, (("A", 0), ("B", 0)))
@@ -394,7 +388,7 @@ class PlaneSuite:
         assert self.names(links) == "BA"
         assert plane.apply(DeleteServer(key, plane.endpoint("B", UDP))) == []
         assert links[1].alive()
-        self.until(lambda: {c.server for c in plane.connections()} == {plane.endpoint("A", UDP)}, "all flows use A")
+        wait_until(lambda: {c.server for c in plane.connections()} == {plane.endpoint("A", UDP)}, "all flows use A")
 
     # -- persistence -------------------------------------------------------------------------------------------
 
@@ -576,7 +570,7 @@ class PlaneSuite:
         assert before == [(2, 0, 2), (2, 0, 2)]
         assert self.service(plane, key).traffic.connections == 4
         links[0].half_close()
-        self.until(lambda: self.server(plane, key, "B").inactive == 1, "one connection is inactive")
+        wait_until(lambda: self.server(plane, key, "B").inactive == 1, "one connection is inactive")
         assert self.server(plane, key, "B").active == 1
         for link in links:
             link.close()

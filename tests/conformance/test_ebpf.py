@@ -2,32 +2,24 @@
 
 from __future__ import annotations
 
-import asyncio
 import fcntl
 import os
 import socket
 import struct
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
 
 import pytest
 
-from relevo.model import Endpoint, Forwarding, Sysctl
+from relevo.model import Endpoint, Forwarding
 from relevo.model.service_table import (
-    Connection,
     ConnectionFilter,
-    DeleteService,
-    Flow,
-    Operation,
-    RetainedServers,
-    ServiceState,
-    Trace,
 )
 from relevo.planes.ebpf import loopback_sysctls as forwarding
 from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.planes.interface import Refused
+from tests.blocking_plane import BlockingPlane
 from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import DATA, SelftestSuite, Topology
@@ -35,47 +27,14 @@ from tests.conformance.suite import PlaneSuite
 from tests.ebpf.rig import SMALL, Network, Plane, Servers, running
 from tests.unit.planes.proxy.harness import wait_until
 
-Result = TypeVar("Result")
+pytestmark = pytest.mark.usefixtures("ebpf")
 
 
 class EbpfAdapter(PacketAdapter):
     """Adapter for the data plane of ``tests.ebpf.rig``."""
 
-    def __init__(self, network: Network, plane: Plane, servers: Servers) -> None:
-        super().__init__(network, servers)
-        self.plane = plane
-
-    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
-        return self.plane.apply(*operations, retained=retained)
-
-    def observe(self) -> list[ServiceState]:
-        return self.plane.observe()
-
-    def connections(self) -> list[Connection]:
-        return self.plane.connections()
-
-    def trace(self, flow: Flow) -> Trace:
-        return self.plane.trace(flow)
-
-    def set_sysctls(self, *wanted: Sysctl) -> None:
-        self.plane.set_sysctls(wanted)
-
     def remove_connections(self, client: Endpoint) -> None:
-        self.plane.drop(ConnectionFilter(client=client.address, client_port=client.port))
-
-
-@pytest.fixture(scope="module")
-def network(ebpf: None) -> Iterator[Network]:
-    created = Network()
-    yield created
-    created.close()
-
-
-@pytest.fixture(scope="module")
-def servers(network: Network) -> Iterator[Servers]:
-    created = Servers(network)
-    yield created
-    created.close()
+        self.drop(ConnectionFilter(client=client.address, client_port=client.port))
 
 
 @pytest.fixture(scope="module")
@@ -89,44 +48,34 @@ class TestEbpfPlane(PlaneSuite):
 
     @pytest.fixture
     def plane(self, network: Network, loaded: Plane, servers: Servers) -> Iterator[EbpfAdapter]:
-        adapter = EbpfAdapter(network, loaded, servers)
+        adapter = EbpfAdapter(network, loaded.plane, servers)
         yield adapter
         for link in adapter.links:
             link.socket.close()
         servers.release()
-        loaded.apply(*(DeleteService(state.service.key) for state in loaded.observe()))
-        loaded.drop(ConnectionFilter())
+        loaded.clear()
         wait_until(lambda: not loaded.connections(), "the table is empty")
 
 
-class Director:
+class Director(BlockingPlane):
     """A data plane in the director namespace of a test network."""
 
     def __init__(self, topology: Topology, path: Path | None = None) -> None:
         """If ``path`` is given, reuse the programs that are already loaded there."""
-        self._stage = topology
         if path is None:
             path = ROOT / "relevo" / f"selftest-{os.getpid()}"
             remove_pins(path)
-        self.plane = EbpfPlane(path, SMALL)
-        self.run(self.plane.observe)
-
-    def run(self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
-        with self._stage.inside("director"):
-            return asyncio.run(call())
-
-    def apply(self, *operations: Operation) -> list[Refused]:
-        return self.run(lambda: self.plane.apply(operations))
+        super().__init__(EbpfPlane(path, SMALL), topology)
+        self.observe()
 
     def clear(self) -> None:
         """Empty and close the data plane. Its programs stay loaded for the next test."""
-        self.apply(*(DeleteService(state.service.key) for state in self.run(self.plane.observe)))
-        self.run(lambda: self.plane.drop(ConnectionFilter()))
-        self.run(self.plane.close)
+        super().clear()
+        self._run(self.plane.close)
 
     def lo_forwarding(self) -> list[str]:
         """Return the IPv4 and the IPv6 forwarding sysctl of ``lo``."""
-        with self._stage.inside("director"):
+        with self.network.inside("director"):
             return [Path(f"/proc/sys/net/ipv{family}/conf/lo/forwarding").read_text().strip() for family in (4, 6)]
 
     def events(self) -> list[str]:
@@ -142,30 +91,28 @@ def loaded_programs() -> Iterator[Path]:
     remove_pins(path)
 
 
-@pytest.mark.usefixtures("ebpf")
+@pytest.fixture
+def director(topology: Topology, loaded_programs: Path) -> Iterator[Director]:
+    created = Director(topology, loaded_programs)
+    yield created
+    created.clear()
+
+
+@pytest.fixture
+def host(topology: Topology, director: Director) -> Iterator[Host]:
+    created = Host(topology, director.apply, forwards_packets=True, refresh=director.observe)
+    yield created
+    created.close()
+
+
 class TestEbpfHosts(HostSuite):
     """The common host setups."""
 
     plane = "ebpf"
 
-    @pytest.fixture
-    def host(self, topology: Topology, loaded_programs: Path) -> Iterator[Host]:
-        director = Director(topology, loaded_programs)
-        created = Host(topology, director.apply, forwards_packets=True, refresh=lambda: director.run(director.plane.observe))
-        yield created
-        created.close()
-        director.clear()
 
-
-@pytest.mark.usefixtures("ebpf")
 class TestEbpfSelftest(SelftestSuite):
     """The kernel's selftest scenarios. This data plane needs IP forwarding for none of them."""
-
-    @pytest.fixture
-    def director(self, topology: Topology, loaded_programs: Path) -> Iterator[Director]:
-        created = Director(topology, loaded_programs)
-        yield created
-        created.clear()
 
     @pytest.fixture
     def apply(self, director: Director) -> Callable[..., list[Refused]]:
@@ -181,7 +128,7 @@ class TestEbpfSelftest(SelftestSuite):
         assert director.lo_forwarding() == ["1", before[1]]
         self.serve(director.apply, 6, Forwarding.NAT)
         assert director.lo_forwarding() == ["1", "1"]
-        director.run(director.plane.remove)
+        director._run(director.plane.remove)
         assert director.lo_forwarding() == before
 
     def test_forwarding_turned_off_later_is_detected(self, topology: Topology, director: Director) -> None:
@@ -189,7 +136,7 @@ class TestEbpfSelftest(SelftestSuite):
         topology.add_vip_to_server()
         self.serve(director.apply, 4, Forwarding.DR)
         topology.set_forwarding(0)
-        director.run(director.plane.observe)  # as the daemon does every few seconds
+        director.observe()  # as the daemon does every few seconds
         assert topology.send(4) == DATA
 
     def test_ipv6_forwarding_is_not_enabled_if_it_would_delete_ra_routes(self, topology: Topology, director: Director) -> None:
@@ -201,10 +148,10 @@ class TestEbpfSelftest(SelftestSuite):
         (notice,) = director.events()
         assert "would delete the routes learned from router advertisements on veth10" in notice
         assert director.lo_forwarding() == ["0", "0"]
-        director.run(director.plane.observe)
+        director.observe()
         assert director.events() == [notice], "the problem must be reported for as long as it lasts"
         topology.sysctl("director", "ipv6/conf/veth10/accept_ra", 2)
-        director.run(director.plane.observe)
+        director.observe()
         assert director.lo_forwarding() == ["0", "1"]
         with topology.inside("director"):
             assert "veth10" in [line.split()[-1] for line in Path("/proc/thread-self/net/ipv6_route").read_text().splitlines()]

@@ -5,64 +5,33 @@ and nothing else consumes the packet.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import select
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey
 from relevo.model.access_lists import AccessChange
-from relevo.model.service_table import AddServer, AddService, ConnectionFilter, DeleteService, ServerEntry, ServiceEntry
+from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.netfilter import Reinjector
-from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from tests.conformance.host_setups import CLIENT_BAN, SECOND_CLIENT, TIMEOUT_S, TUN, UNRELATED_RULE, Host
 from tests.conformance.selftest import CLIENT, PORT, SERVER, VIRTUAL, Topology
-from tests.conformance.test_ebpf import Director
+from tests.conformance.test_ebpf import Director, director, host, loaded_programs
 from tests.unit.planes.proxy.harness import wait_until
 
+__all__ = ["director", "host", "loaded_programs"]
 pytestmark = [
     pytest.mark.usefixtures("ebpf"),
     pytest.mark.skipif(bool(netfilter_unavailable_reason()), reason="this kernel cannot run netfilter BPF programs"),
 ]
 UDP_SEGMENT = 103
 MARKS = (f"ip daddr {VIRTUAL[4]} meta mark set 7", "")
-
-
-@pytest.fixture(scope="module")
-def programs() -> Iterator[Path]:
-    path = ROOT / "relevo" / f"order-{os.getpid()}"
-    yield path
-    remove_pins(path)
-
-
-@pytest.fixture
-def topology() -> Iterator[Topology]:
-    with contextlib.closing(Topology()) as created:
-        yield created
-
-
-@pytest.fixture
-def director(topology: Topology, programs: Path) -> Iterator[Director]:
-    created = Director(topology, programs)
-    yield created
-    created.apply(*(DeleteService(state.service.key) for state in created.run(created.plane.observe)))
-    created.run(lambda: created.plane.drop(ConnectionFilter()))
-    created.run(created.plane.close)
-
-
-@pytest.fixture
-def host(topology: Topology, director: Director) -> Iterator[Host]:
-    with contextlib.closing(
-        Host(topology, director.apply, forwards_packets=True, refresh=lambda: director.run(director.plane.observe))
-    ) as created:
-        yield created
 
 
 def counter_deltas(director: Director) -> Callable[[str], int]:
@@ -124,7 +93,7 @@ def test_reinjection_overflow_is_counted(host: Host, director: Director, monkeyp
 def test_retransmission_passes_a_queue_without_a_daemon(host: Host, director: Director) -> None:
     host.serve()
     with host.queue():
-        director.run(director.plane.close)
+        director._run(director.plane.close)
         assert host.request(limit_s=TIMEOUT_S) == "server"
 
 
@@ -135,25 +104,25 @@ def test_two_daemons_ignore_each_others_packet_copies(host: Host, topology: Topo
     try:
         other.apply(AddService(ServiceEntry(key=key)), AddServer(key, ServerEntry(endpoint=Endpoint(SERVER[4], PORT))))
         with host.rules("input", CLIENT_BAN):
-            other.run(other.plane.observe)
+            other.observe()
             assert [host.serves(port, (SECOND_CLIENT, 0)) for port in (PORT, PORT + 1)] == [True, True]
             assert [host.request(port, (CLIENT[4], 0), limit_s=0.3) for port in (PORT, PORT + 1)] == ["", ""]
     finally:
-        other.run(other.plane.remove)
+        other._run(other.plane.remove)
 
 
 def test_fwmark_service_has_syn_challenge_and_access_lists(host: Host, director: Director) -> None:
     host.serve(key=ServiceKey.of_mark(7), server_port=0, flood_protection=FloodProtectionSettings(syn_proof=0))
     with host.rules("prerouting", ("ct state invalid drop", ""), MARKS):
         assert host.serves(source=(CLIENT[4], 0))
-        (state,) = director.run(director.plane.observe)
+        (state,) = director.observe()
         assert state.flood_protection is not None
         assert state.flood_protection.asked >= state.flood_protection.proven >= 1
-        director.run(lambda: director.plane.change_access(AccessChange(deny=(CLIENT[4],)), 1))
+        director._run(lambda: director.plane.change_access(AccessChange(deny=(CLIENT[4],)), 1))
         try:
             assert not host.request(source=(CLIENT[4], 0), limit_s=0.3)
         finally:
-            director.run(lambda: director.plane.change_access(AccessChange(forget=(CLIENT[4],)), 1))
+            director._run(lambda: director.plane.change_access(AccessChange(forget=(CLIENT[4],)), 1))
 
 
 def test_fullnat_replies_are_not_treated_as_clients_of_a_fwmark_service(host: Host) -> None:
@@ -229,4 +198,4 @@ def test_new_rule_and_new_interface_take_effect_without_an_audit(host: Host, dir
         host.run("director", "ip", "link", "add", "name", "fresh", "type", "veth", "peer", "name", "other")
         await wait_for(lambda: any(line.startswith("fresh: tc") for line in director.plane.attachments()))
 
-    director.run(change)
+    director._run(change)

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Iterator
 from ipaddress import ip_address
 from itertools import count
 from pathlib import Path
-from typing import Any, TypeVar
 
 import pytest
 
@@ -24,12 +23,7 @@ from relevo.model.service_table import (
     ConnectionFilter,
     DeleteServer,
     DeleteService,
-    Flow,
-    Operation,
-    RetainedServers,
     ServerEntry,
-    ServiceState,
-    Trace,
 )
 from relevo.model.services import PersistenceGroup
 from relevo.planes.interface import Refused
@@ -39,6 +33,7 @@ from relevo.planes.ipvs.plane import IpvsPlane
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
 from relevo.wire.nftables_marks import Chain
+from tests.blocking_plane import BlockingPlane
 from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import SelftestSuite, Topology
@@ -49,7 +44,6 @@ from tests.ebpf.rig import PORT, Network, Servers
 if unavailable_reason():
     pytest.skip(unavailable_reason(), allow_module_level=True)
 
-Result = TypeVar("Result")
 MEMBER_HOSTS = count(1)
 STATES = {"ESTABLISHED": 1, "FIN_WAIT": 4, "TIME_WAIT": 5, "CLOSE": 6, "CLOSE_WAIT": 7}
 
@@ -66,8 +60,7 @@ class IpvsAdapter(PacketAdapter):
     }
 
     def __init__(self, network: Network, plane: IpvsPlane, servers: Servers) -> None:
-        super().__init__(network, servers)
-        self.plane = plane
+        super().__init__(network, plane, servers)
         if not self._has_nftables():
             self.unsupported = self.unsupported | {OptionalFeature.GROUPS: "this kernel has no nftables for IPv4"}
 
@@ -78,25 +71,6 @@ class IpvsAdapter(PacketAdapter):
             except OSError:
                 return False
         return True
-
-    def _run(self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
-        with self.network.inside("director"):
-            return asyncio.run(call())
-
-    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
-        return self._run(lambda: self.plane.apply(operations, retained))
-
-    def observe(self) -> list[ServiceState]:
-        return self._run(self.plane.observe)
-
-    def connections(self) -> list[Connection]:
-        return self._run(self.plane.connections)
-
-    def trace(self, flow: Flow) -> Trace:
-        return self._run(lambda: self.plane.trace(flow))
-
-    def set_sysctls(self, *wanted: Sysctl) -> None:
-        assert self._run(lambda: self.plane.set_sysctls(wanted)) == []
 
     def wait_for_counters(self) -> None:
         time.sleep(2.2)  # the kernel updates its counters every two seconds, or later if it is busy
@@ -142,20 +116,6 @@ def _expiring(connection: Connection) -> ipvs_sync.Entry:
 
 
 @pytest.fixture(scope="module")
-def network() -> Iterator[Network]:
-    created = Network()
-    yield created
-    created.close()
-
-
-@pytest.fixture(scope="module")
-def servers(network: Network) -> Iterator[Servers]:
-    created = Servers(network)
-    yield created
-    created.close()
-
-
-@pytest.fixture(scope="module")
 def kernel(network: Network) -> Iterator[IpvsPlane]:
     plane = IpvsPlane()
     with network.inside("director"):
@@ -191,7 +151,7 @@ class TestIpvsPlane(PlaneSuite):
 
     def test_dropping_connections_raises_plane_error(self, plane: IpvsAdapter) -> None:
         with pytest.raises(PlaneError, match="cannot drop connections"):
-            plane._run(lambda: plane.plane.drop(ConnectionFilter()))
+            plane.drop(ConnectionFilter())
 
     @pytest.mark.parametrize(("engine", "first_servers"), [("sip", 2), ("absent", 1)])
     def test_sip_engine_binds_each_call_of_one_client_to_a_server(
@@ -281,15 +241,9 @@ class TestIpvsPlane(PlaneSuite):
 @pytest.fixture
 def apply(topology: Topology) -> Iterator[Callable[..., list[Refused]]]:
     """Yield a function that changes the IPVS table on the director."""
-    plane = IpvsPlane()
-
-    def change(*operations: Operation) -> list[Refused]:
-        with topology.inside("director"):
-            return asyncio.run(plane.apply(operations))
-
-    yield change
-    with topology.inside("director"):
-        asyncio.run(plane.close())
+    director = BlockingPlane(IpvsPlane(), topology)
+    yield director.apply
+    director._run(director.plane.close)
 
 
 @pytest.mark.full

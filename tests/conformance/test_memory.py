@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import ClassVar
 
 import pytest
 
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
-from relevo.model.service_table import Connection, Flow, Operation, RetainedServers, ServiceState, Trace
-from relevo.planes.interface import Refused, RejectReason
+from relevo.planes.interface import RejectReason
 from relevo.planes.memory import MemoryPlane
+from tests.blocking_plane import BlockingPlane
 from tests.conformance.suite import REFUSED, RESET, TCP, Link, OptionalFeature, PlaneSuite, source_hash
 
 
@@ -35,7 +34,7 @@ class MemoryLink:
             self._plane.disconnect(self._handle)
 
 
-class MemoryAdapter:
+class MemoryAdapter(BlockingPlane):
     """Time passes only in ``elapse``."""
 
     transfers_data = False
@@ -46,7 +45,7 @@ class MemoryAdapter:
 
     def __init__(self) -> None:
         self.now = 1000.0
-        self.plane = MemoryPlane(lambda: self.now)
+        super().__init__(MemoryPlane(lambda: self.now))
         self._ports = iter(range(40_000, 65_000))
         self._keys = 0
 
@@ -59,18 +58,6 @@ class MemoryAdapter:
 
     def client(self, network: int, host: int) -> str:
         return f"10.7.{network}.{host}"
-
-    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
-        return asyncio.run(self.plane.apply(operations, retained))
-
-    def observe(self) -> list[ServiceState]:
-        return asyncio.run(self.plane.observe())
-
-    def connections(self) -> list[Connection]:
-        return asyncio.run(self.plane.connections())
-
-    def trace(self, flow: Flow) -> Trace:
-        return asyncio.run(self.plane.trace(flow))
 
     def set_sysctls(self, *wanted: Sysctl) -> None:
         """Do nothing: this data plane has no sysctls and always drains its servers."""

@@ -12,20 +12,21 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
-from relevo.model.service_table import Connection, Flow, Operation, RetainedServers, ServiceState, Trace
-from relevo.planes.interface import Refused
+from tests.blocking_plane import BlockingPlane
 from tests.conformance.host_setups import Host, HostSuite
+from tests.conformance.packet_links import SocketLink
 from tests.conformance.selftest import Topology
-from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Link, OptionalFeature, PlaneSuite
+from tests.conformance.suite import RESET, TCP, Link, OptionalFeature, PlaneSuite
+from tests.ebpf.rig import socket_type
 from tests.unit.planes.proxy.harness import (
     RELAYS,
     VIRTUAL,
     Backend,
     DatagramBackend,
     ProxyProcess,
+    echo,
     free_port,
     proxy_process,
-    read_line,
     wait_until,
 )
 
@@ -43,9 +44,7 @@ class Servers:
 
     def _handler(self, name: str):  # type: ignore[no-untyped-def]
         def handle(sock: socket.socket) -> None:
-            sock.sendall(name.encode() + b"\n")
-            while data := sock.recv(1 << 16):
-                sock.sendall(data)
+            echo(name)(sock)
             with self._lock:
                 self.held.append(sock.dup())
 
@@ -64,40 +63,15 @@ class Servers:
             server.close()
 
 
-class SocketLink:
-    """A real client connection, or the way in which it failed."""
+class ProxyLink(SocketLink):
+    """A connection from a loopback address."""
 
     def __init__(self, adapter: ProxyAdapter, key: ServiceKey, client: str) -> None:
-        self._adapter, self._key = adapter, key
-        kind = socket.SOCK_STREAM if key.protocol is TCP else socket.SOCK_DGRAM
-        self.socket = socket.socket(socket.AF_INET, kind)
-        self.socket.settimeout(5.0)
-        self.socket.bind((client, 0))
-        self.local = Endpoint(*self.socket.getsockname())
-        try:
-            self.socket.connect((key.endpoint.address, key.endpoint.port))
-        except ConnectionRefusedError:
-            self.server = REFUSED
-            return
-        except ConnectionResetError:  # reset before connect had returned
-            self.server = RESET
-            return
-        try:
-            self.server = self._read_name()
-        except ConnectionResetError:
-            self.server = RESET
-
-    def _read_name(self) -> str:
-        if self._key.protocol is UDP:
-            return self._exchange().split(b"\n")[0].decode()
-        return read_line(self.socket).decode().rstrip("\n")
-
-    def _exchange(self) -> bytes:
-        self.socket.send(b"x")
-        return self.socket.recv(100)
-
-    def alive(self) -> bool:
-        return self._exchange().endswith(b"x")
+        self._adapter = adapter
+        sock = socket.socket(socket.AF_INET, socket_type(key.protocol))
+        sock.settimeout(5.0)
+        sock.bind((client, 0))
+        super().__init__(sock, key)
 
     def was_reset(self) -> bool:
         try:
@@ -105,9 +79,6 @@ class SocketLink:
         except ConnectionResetError:
             return True
         return False
-
-    def half_close(self) -> None:
-        self.socket.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
         self.socket.close()
@@ -119,7 +90,7 @@ class SocketLink:
         wait_until(gone, "the data plane has removed the connection")
 
 
-class ProxyAdapter:
+class ProxyAdapter(BlockingPlane):
     """Adapter with real time and real sockets."""
 
     transfers_data = True
@@ -129,12 +100,12 @@ class ProxyAdapter:
     unsupported: ClassVar[dict[OptionalFeature, str]] = {}
 
     def __init__(self, process: ProxyProcess, servers: Servers) -> None:
-        self.process, self.servers = process, servers
+        super().__init__(process.plane)
+        self._run, self.servers = process._run, servers
         self.links: list[SocketLink] = []
 
     def key(self, protocol: Transport = TCP) -> ServiceKey:
-        kind = socket.SOCK_STREAM if protocol is TCP else socket.SOCK_DGRAM
-        return ServiceKey(protocol, Endpoint(VIRTUAL, free_port(VIRTUAL, kind)))
+        return ServiceKey(protocol, Endpoint(VIRTUAL, free_port(VIRTUAL, socket_type(protocol))))
 
     def endpoint(self, name: str, protocol: Transport = TCP) -> Endpoint:
         return (self.servers.tcp if protocol is TCP else self.servers.udp)[name].endpoint
@@ -142,34 +113,17 @@ class ProxyAdapter:
     def client(self, network: int, host: int) -> str:
         return f"127.7.{network}.{host}"
 
-    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
-        return self.process.apply(*operations, retained=retained)
-
-    def observe(self) -> list[ServiceState]:
-        return self.process.observe()
-
-    def connections(self) -> list[Connection]:
-        return self.process.connections()
-
-    def trace(self, flow: Flow) -> Trace:
-        return self.process.trace(flow)
-
     def set_sysctls(self, *wanted: Sysctl) -> None:
         """Do nothing: this data plane has no sysctls and always drains its servers."""
 
     def connect(self, key: ServiceKey, client: str) -> Link:
-        link = SocketLink(self, key, client)
+        link = ProxyLink(self, key, client)
         self.links.append(link)
         return link
 
     def send_many(self, link: Link, size: int) -> int:
         assert isinstance(link, SocketLink)
-        sender = threading.Thread(target=link.socket.sendall, args=(bytes(size),))
-        sender.start()
-        remaining = size
-        while remaining:
-            remaining -= len(link.socket.recv(1 << 16))
-        sender.join()
+        link.echo(size)
         return size + len(f"{link.server}\n")
 
     def elapse(self, seconds: float) -> None:

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from relevo.model.service_table import ConnectionFilter, DeleteService
 from tests.ebpf.packets import Director, clear_array
 from tests.ebpf.rig import Network, Plane, running
 
@@ -42,6 +41,5 @@ def loaded(network: Network) -> Iterator[Plane]:
 def plane(loaded: Plane) -> Iterator[Plane]:
     """A data plane for real traffic, with an empty table."""
     yield loaded
-    loaded.apply(*(DeleteService(state.service.key) for state in loaded.observe()))
-    loaded.drop(ConnectionFilter())
+    loaded.clear()
     clear_array(loaded.plane.open()[0].maps["neighbours"])  # the next test may begin before a cached MTU expires

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import ctypes
 import os
@@ -10,18 +9,17 @@ import shutil
 import socket
 import struct
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
-from relevo.model import Endpoint, Protocol, Sysctl
-from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, RetainedServers, ServiceState, Trace
+from relevo.model import Endpoint, Protocol
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.map_sizes import Sizes
 from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
-from relevo.planes.interface import Refused
+from tests.blocking_plane import BlockingPlane
 
 VIRTUAL = "10.1.0.240"
 VIRTUAL_6 = "fd00:1::240"
@@ -30,24 +28,51 @@ NAMES = "ABCD"
 SMALL = Sizes(connections=8192, services=256, servers=1024, server_lists=1 << 18)
 
 
-class Network:
+class Hosts:
+    """Network namespaces with these names, each with its loopback interface up."""
+
+    def __init__(self, *names: str) -> None:
+        self._namespaces = NetworkNamespaces()
+        for name in names:
+            self._namespaces.create(name)
+            with self.inside(name), netlink() as ip:
+                bring_up(ip, "lo")
+
+    def add_veth(self, first: str, name: str, second: str, other: str) -> None:
+        with self.inside(first), netlink() as ip:
+            ip.link("add", ifname=name, kind="veth", peer={"ifname": other})
+            ip.link("set", index=index_of(ip, other), net_ns_fd=self._namespaces.descriptor(second))
+            bring_up(ip, name)
+        with self.inside(second), netlink() as ip:
+            bring_up(ip, other)
+            await_carrier(ip, other)
+
+    def address(self, namespace: str, interface: str, address: str, length: int) -> None:
+        extra: dict[str, Any] = {"flags": 2} if ":" in address else {}  # IFA_F_NODAD
+        with self.inside(namespace), netlink() as ip:
+            ip.addr("add", index=index_of(ip, interface), address=address, prefixlen=length, **extra)
+
+    def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
+        return self._namespaces.inside(name)
+
+    def close(self) -> None:
+        self._namespaces.close()
+
+
+class Network(Hosts):
     """Namespaces ``client``, ``director``, ``servers``, and ``neighbour`` on the servers' LAN; addresses of both families."""
 
     def __init__(self) -> None:
-        self._namespaces = NetworkNamespaces()
-        for name in ("client", "director", "servers", "neighbour", "lan"):
-            self._namespaces.create(name)
-            with self._namespaces.inside(name), netlink() as ip:
-                bring_up(ip, "lo")
-        self._add_veth("client", "eth0", "director", "outside")
+        super().__init__("client", "director", "servers", "neighbour", "lan")
+        self.add_veth("client", "eth0", "director", "outside")
         with self._namespaces.inside("lan"), netlink() as ip:
             ip.link("add", ifname="br0", kind="bridge")
             bring_up(ip, "br0")
         for name, interface in (("servers", "eth0"), ("director", "inside"), ("neighbour", "eth0")):
-            self._add_veth(name, interface, "lan", f"p-{name}")
+            self.add_veth(name, interface, "lan", f"p-{name}")
             with self._namespaces.inside("lan"), netlink() as ip:
                 ip.link("set", index=index_of(ip, f"p-{name}"), master=index_of(ip, "br0"))
-        self._add_veth("servers", "side", "client", "flank")
+        self.add_veth("servers", "side", "client", "flank")
         self._add_addresses("servers", "side", "10.3.0.2/24")
         self._add_addresses("client", "flank", "10.3.0.1/24")
         self._add_addresses("neighbour", "eth0", "10.2.0.99/24")
@@ -70,24 +95,10 @@ class Network:
         with self._namespaces.inside("client"), netlink() as ip:
             ip.route("add", dst="10.7.0.0/16", oif=index_of(ip, "lo"), type="local", table=255, scope=254)
 
-    def _add_veth(self, first: str, name: str, second: str, other: str) -> None:
-        with self._namespaces.inside(first), netlink() as ip:
-            ip.link("add", ifname=name, kind="veth", peer={"ifname": other})
-            ip.link("set", index=index_of(ip, other), net_ns_fd=self._namespaces.descriptor(second))
-            bring_up(ip, name)
-        with self._namespaces.inside(second), netlink() as ip:
-            bring_up(ip, other)
-            await_carrier(ip, other)
-
     def _add_addresses(self, namespace: str, interface: str, *addresses: str) -> None:
-        with self._namespaces.inside(namespace), netlink() as ip:
-            for address in addresses:
-                text, length = address.split("/")
-                extra: dict[str, Any] = {"flags": 2} if ":" in text else {}  # IFA_F_NODAD
-                ip.addr("add", index=index_of(ip, interface), address=text, prefixlen=int(length), **extra)
-
-    def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
-        return self._namespaces.inside(name)
+        for address in addresses:
+            text, length = address.split("/")
+            self.address(namespace, interface, text, int(length))
 
     def socket(self, namespace: str, kind: int = socket.SOCK_STREAM, family: int = socket.AF_INET) -> socket.socket:
         """Create a socket in a namespace."""
@@ -96,9 +107,6 @@ class Network:
         created.settimeout(5.0)
         created.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         return created
-
-    def close(self) -> None:
-        self._namespaces.close()
 
 
 class Servers:
@@ -159,40 +167,12 @@ class Servers:
             sock.close()
 
 
-class Plane:
+class Plane(BlockingPlane):
     """A synchronous wrapper for an eBPF data plane in the director's namespace."""
 
     def __init__(self, network: Network, name: str = "test", sizes: Sizes = SMALL, *, hooks: str = "auto") -> None:
-        self.network = network
         self.path = ROOT / "relevo" / f"{name}-{os.getpid()}"  # parallel test processes share the BPF file system
-        self.plane = EbpfPlane(self.path, sizes, hooks=hooks)
-
-    def _run(self, call: Callable[[], Any]) -> Any:
-        with self.network.inside("director"):
-            return asyncio.run(call())
-
-    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
-        refused: list[Refused] = self._run(lambda: self.plane.apply(operations, retained))
-        return refused
-
-    def observe(self) -> list[ServiceState]:
-        found: list[ServiceState] = self._run(self.plane.observe)
-        return found
-
-    def connections(self) -> list[Connection]:
-        found: list[Connection] = self._run(self.plane.connections)
-        return found
-
-    def trace(self, flow: Flow) -> Trace:
-        found: Trace = self._run(lambda: self.plane.trace(flow))
-        return found
-
-    def set_sysctls(self, wanted: Sequence[Sysctl]) -> None:
-        assert self._run(lambda: self.plane.set_sysctls(wanted)) == []
-
-    def drop(self, matching: ConnectionFilter) -> int:
-        dropped: int = self._run(lambda: self.plane.drop(matching))
-        return dropped
+        super().__init__(EbpfPlane(self.path, sizes, hooks=hooks), network)
 
     def reasons(self) -> dict[str, int]:
         return self.plane.drop_counters()

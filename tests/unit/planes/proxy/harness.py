@@ -14,7 +14,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from ctypes import CDLL
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import pytest
 
@@ -24,18 +24,13 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import (
     AddServer,
     AddService,
-    Connection,
-    Flow,
-    Operation,
-    RetainedServers,
     ServerEntry,
     ServiceEntry,
     ServiceState,
-    Trace,
 )
-from relevo.planes.interface import Refused
 from relevo.planes.proxy import native_relay, worker
 from relevo.planes.proxy.control_client import ProxyPlane
+from tests.blocking_plane import BlockingPlane
 
 VIRTUAL = "127.0.40.1"
 SERVERS = "127.0.41."
@@ -109,7 +104,7 @@ def read_all(sock: socket.socket) -> bytes:
     return bytes(received)
 
 
-class ProxyProcess:
+class ProxyProcess(BlockingPlane):
     """The proxy process and its client, with blocking calls."""
 
     def __init__(self, directory: Path, descriptors: int = 0, library: CDLL | None = None, *, sandboxed: bool = False) -> None:
@@ -124,23 +119,14 @@ class ProxyProcess:
         theirs.close()
         commands.close()
         self._runner = asyncio.Runner()
-        self.plane = ProxyPlane(self.path)
+        super().__init__(ProxyPlane(self.path))
         assert self.observe() == []
 
-    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
-        return self._runner.run(self.plane.apply(operations, retained))
-
-    def observe(self) -> list[ServiceState]:
-        return self._runner.run(self.plane.observe())
+    def _run(self, call: Callable[[], Any]) -> Any:
+        return self._runner.run(call())  # the client's connection belongs to one event loop
 
     def service(self, key: ServiceKey) -> ServiceState:
         return next(state for state in self.observe() if state.service.key == key)
-
-    def connections(self) -> list[Connection]:
-        return self._runner.run(self.plane.connections())
-
-    def trace(self, flow: Flow) -> Trace:
-        return self._runner.run(self.plane.trace(flow))
 
     def set_local(self, *addresses: str) -> None:
         """Set the VIPs that are on this node; ``VIRTUAL`` is always managed by VRRP."""

@@ -1,0 +1,51 @@
+"""Blocking calls to a data plane, for tests that have no event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import Any
+
+from relevo.model.service_table import (
+    Connection,
+    ConnectionFilter,
+    DeleteService,
+    Flow,
+    Operation,
+    RetainedServers,
+    ServiceState,
+    Trace,
+)
+from relevo.planes.interface import Refused
+
+
+class BlockingPlane:
+    """A synchronous wrapper for ``plane``. With a ``network``, each call runs in its namespace ``director``."""
+
+    def __init__(self, plane: Any, network: Any = None) -> None:
+        self.plane, self.network = plane, network
+
+    def _run(self, call: Callable[[], Any]) -> Any:
+        with self.network.inside("director") if self.network else contextlib.nullcontext():
+            return asyncio.run(call())
+
+    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
+        return self._run(lambda: self.plane.apply(operations, retained))
+
+    def observe(self) -> list[ServiceState]:
+        return self._run(self.plane.observe)
+
+    def connections(self) -> list[Connection]:
+        return self._run(self.plane.connections)
+
+    def trace(self, flow: Flow) -> Trace:
+        return self._run(lambda: self.plane.trace(flow))
+
+    def drop(self, matching: ConnectionFilter) -> int:
+        return self._run(lambda: self.plane.drop(matching))
+
+    def clear(self) -> None:
+        """Delete all services and connections."""
+        self.apply(*(DeleteService(state.service.key) for state in self.observe()))
+        self.drop(ConnectionFilter())
