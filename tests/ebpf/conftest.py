@@ -6,8 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from relevo.model import Endpoint
 from tests.ebpf.packets import Director, clear_array
-from tests.ebpf.rig import Network, Plane, running
+from tests.ebpf.rig import PORT, Network, Plane, Servers, running
 
 
 @pytest.fixture(scope="package")
@@ -27,6 +28,16 @@ def director(loaded_director: Director) -> Iterator[Director]:
 @pytest.fixture(scope="module")
 def network(ebpf: None) -> Iterator[Network]:
     created = Network()
+    yield created
+    created.close()
+
+
+@pytest.fixture(scope="module")
+def servers(network: Network) -> Iterator[Servers]:
+    """The servers A, B, C and D. The first two also have an IPv6 address."""
+    created = Servers(network)
+    created.serve("A", Endpoint("fd00:2::11", PORT))
+    created.serve("B", Endpoint("fd00:2::12", PORT))
     yield created
     created.close()
 

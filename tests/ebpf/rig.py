@@ -100,6 +100,17 @@ class Network(Hosts):
             text, length = address.split("/")
             self.address(namespace, interface, text, int(length))
 
+    @contextlib.contextmanager
+    def low_mtu(self, address: str, interface: str, mtu: int) -> Iterator[None]:
+        """Give the director a temporary host route with a locked MTU."""
+        with self.inside("director"), netlink() as ip:
+            route = {"dst": f"{address}/{128 if ':' in address else 32}", "oif": index_of(ip, interface)}
+            ip.route("add", **route, metrics={"mtu": mtu, "lock": 1 << 2})
+            try:
+                yield
+            finally:
+                ip.route("del", **route)
+
     def socket(self, namespace: str, kind: int = socket.SOCK_STREAM, family: int = socket.AF_INET) -> socket.socket:
         """Create a socket in a namespace."""
         with self.inside(namespace):

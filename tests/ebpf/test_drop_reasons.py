@@ -46,6 +46,7 @@ from tests.ebpf.packets import (
     XDP_PASS,
     Director,
     datagram,
+    families,
     from_client,
     from_server,
     ip,
@@ -57,7 +58,6 @@ from tests.ebpf.packets import (
 
 LOOPBACK = 1
 NAT, DR, TUN, FULLNAT = Forwarding.NAT, Forwarding.DR, Forwarding.TUN, Forwarding.FULLNAT
-families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
 
 # -- every reason ------------------------------------------------------------------------------------------------------
 
@@ -106,29 +106,20 @@ def without_forwarding(director: Director) -> tuple[int, dict[Reason, int]]:
         return run_tc(director, syn())
 
 
-def fill(director: Director, key: ServiceKey, state: TcpState = TcpState.ESTABLISHED) -> None:
-    """Limit the table to two buckets and fill all their slots."""
-    director.settings.bucket_mask = 1
-    port = 1000
-    while len(director.entries()) < 16:
-        director.insert(key, state, client_port=port)
-        port += 1
-
-
 def with_a_full_table(director: Director) -> tuple[int, dict[Reason, int]]:
-    fill(director, director.serve())
+    director.fill(director.serve())
     return run_tc(director, syn())
 
 
 def without_a_slot_for_a_template(director: Director) -> tuple[int, dict[Reason, int]]:
-    fill(director, director.serve(persistence_timeout_s=60))
+    director.fill(director.serve(persistence_timeout_s=60))
     verdict, reasons = run_tc(director, syn())
     reasons.pop(Reason.DROP_TABLE_FULL)
     return verdict, reasons
 
 
 def with_half_open_connections(director: Director) -> tuple[int, dict[Reason, int]]:
-    fill(director, director.serve(), TcpState.SYN_RECV)
+    director.fill(director.serve(), TcpState.SYN_RECV)
     return run_tc(director, syn())
 
 
@@ -316,8 +307,9 @@ def test_a_reason_is_counted_once(director: Director, reason: Reason) -> None:
 
 
 @families
-def test_packets_to_a_server_with_an_unreachable_route_are_dropped(director: Director, family: int) -> None:
-    director.serve(family, Protocol.TCP, server(UNREACHABLE[family]))
+@pytest.mark.parametrize("address", [UNREACHABLE, {4: "192.0.2.1", 6: "2001:db8::1"}], ids=["unreachable-route", "no-route"])
+def test_packets_to_a_server_without_a_usable_route_are_dropped(director: Director, family: int, address: dict[int, str]) -> None:
+    director.serve(family, Protocol.TCP, server(address[family]))
     assert run_tc(director, syn(family)) == (SHOT, {Reason.DROP_NO_ROUTE: 1})
 
 
@@ -325,12 +317,6 @@ def test_packets_to_a_server_with_an_unreachable_route_are_dropped(director: Dir
 def test_packets_to_a_local_server_are_passed_to_the_stack(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, server(LOCAL[family], port=PORT))
     assert director.run(syn(family)) == (PASS, bytes(syn(family)))
-
-
-@families
-def test_packets_to_a_server_without_a_route_are_dropped(director: Director, family: int) -> None:
-    director.serve(family, Protocol.TCP, server({4: "192.0.2.1", 6: "2001:db8::1"}[family]))
-    assert run_tc(director, syn(family)) == (SHOT, {Reason.DROP_NO_ROUTE: 1})
 
 
 # -- without forwarding ------------------------------------------------------------------------------------------------
@@ -585,7 +571,7 @@ def test_a_tcp_header_longer_than_its_packet_is_passed_to_the_stack(director: Di
 
 def test_new_connection_evicts_a_half_open_one_and_updates_the_counters(director: Director) -> None:
     key = director.serve()
-    fill(director, key, TcpState.SYN_RECV)
+    director.fill(key, TcpState.SYN_RECV)
     assert director.run(syn())[0] == REDIRECT
     assert len(director.entries()) == 16
     assert (director.server(key).active, director.server(key).inactive) == (16, 0)
@@ -593,7 +579,7 @@ def test_new_connection_evicts_a_half_open_one_and_updates_the_counters(director
 
 def test_expired_connection_in_any_slot_is_replaced_without_an_eviction(director: Director) -> None:
     key = director.serve()
-    fill(director, key, TcpState.SYN_RECV)
+    director.fill(key, TcpState.SYN_RECV)
     for slot in range(16):
         director.change(slot, expires=director.instance.jiffies())
         assert run_tc(director, syn(port=30_000 + slot)) == (REDIRECT, {})

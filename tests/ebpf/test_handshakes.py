@@ -189,8 +189,7 @@ def test_scan_of_closed_ports_is_not_confirmed(director: Director) -> None:
 
 def test_reused_port_starts_another_handshake(director: Director) -> None:
     key = serve(director, DR)
-    for flags in ("S", "A", "FA", "S"):
-        director.run(syn(flags=flags))
+    director.run_segments("S", "A", "FA", "S")
     wait(director, key, 4)
     assert state(director).handshakes == Handshakes(succeeded=1, failed=1, confirmed=1)
 

@@ -57,14 +57,3 @@ def test_previous_layout_keeps_services_and_connections(path: Path, version: int
     assert (state.service.key, state.servers[0].server.endpoint) == (KEY, SERVER)
     assert (str(found.client), found.server) == ("198.51.100.7:40000", SERVER)
     asyncio.run(restarted.remove())
-
-
-def test_unknown_layout_is_recreated(path: Path) -> None:
-    with_a_connection(path)
-    plane = EbpfPlane(path, SMALL, attach=False)
-    instance, _ = plane.open()
-    instance.settings.version = 3
-    asyncio.run(plane.close())
-    restarted = EbpfPlane(path, SMALL, attach=False)
-    assert asyncio.run(restarted.observe()) == []
-    asyncio.run(restarted.remove())

@@ -136,15 +136,9 @@ def test_one_megabyte_is_echoed(network, plane, front, back, client, server):
 
 @pytest.mark.parametrize("narrow", ["outside", "inside"])
 def test_path_mtu_discovery_works_in_both_directions(network, plane, front, back, narrow):
-    with network.inside("director"), netlink() as ip:
-        target = {"outside": p.GATEWAY[front], "inside": SERVER[back]}[narrow]
-        route = {"dst": f"{target}/{128 if ':' in target else 32}", "oif": index_of(ip, narrow)}
-        ip.route("add", **route, metrics={"mtu": 1300, "lock": 1 << 2})
-        try:
-            with connected(network, plane, Protocol.TCP, front, back) as sock:
-                assert_echoed(sock, back)
-        finally:
-            ip.route("del", **route)
+    target = {"outside": p.GATEWAY[front], "inside": SERVER[back]}[narrow]
+    with network.low_mtu(target, narrow, 1300), connected(network, plane, Protocol.TCP, front, back) as sock:
+        assert_echoed(sock, back)
 
 
 @pytest.mark.parametrize("size", [10, 1400, len(PAYLOAD)])
@@ -164,15 +158,9 @@ def test_closed_server_port_is_reported_to_the_client(network, plane, front, bac
 @pytest.mark.parametrize("size", [1100, 3000])
 def test_next_ipv4_hop_below_1280_bytes_gets_fragments(network, plane, front, back, size):
     target, link = (p.GATEWAY[4], "outside") if front == 4 else (SERVER[4], "inside")
-    with network.inside("director"), netlink() as ip:
-        route = {"dst": f"{target}/32", "oif": index_of(ip, link)}
-        ip.route("add", **route, metrics={"mtu": 1000, "lock": 1 << 2})
-        try:
-            with connected(network, plane, Protocol.UDP, front, back) as sock:
-                sock.settimeout(0.05)
-                wait_until(lambda: is_answered(sock, PAYLOAD[:size]), "the sender has lowered its path MTU to 1280")
-        finally:
-            ip.route("del", **route)
+    with network.low_mtu(target, link, 1000), connected(network, plane, Protocol.UDP, front, back) as sock:
+        sock.settimeout(0.05)
+        wait_until(lambda: is_answered(sock, PAYLOAD[:size]), "the sender has lowered its path MTU to 1280")
 
 
 def is_answered(sock, payload):

@@ -7,7 +7,6 @@ import random
 from collections import Counter
 from dataclasses import dataclass
 from ipaddress import ip_address
-from typing import Any
 
 import msgspec
 import pytest
@@ -59,6 +58,7 @@ from tests.ebpf.packets import (
     VIRTUAL,
     Director,
     datagram,
+    families,
     from_client,
     from_server,
     ip,
@@ -68,7 +68,6 @@ from tests.ebpf.packets import (
 )
 
 NAT, DR, TUN, FULLNAT = Forwarding.NAT, Forwarding.DR, Forwarding.TUN, Forwarding.FULLNAT
-families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
 
 
 def client_address(entry: Connection) -> str:
@@ -80,9 +79,7 @@ def selected_server(director: Director, packet: Packet | bytes) -> str:
     verdict, frame = director.run(packet)
     if verdict != REDIRECT or (frame[ETHERNET] >> 4 == 4 and frame[ETHERNET + 9] == 1):
         return ""
-    is_ipv6 = frame[ETHERNET] >> 4 == 6
-    data = frame[ETHERNET + 24 : ETHERNET + 40] if is_ipv6 else frame[ETHERNET + 16 : ETHERNET + 20]
-    found = str(ip_address(data))
+    found = destination(frame)
     return found if found.startswith(("10.2.", "fd00:2:")) else ""
 
 
@@ -189,7 +186,7 @@ def test_one_packet_scheduling_does_not_hold_a_template(director: Director) -> N
 
 
 def test_one_packet_scheduling_does_not_apply_to_tcp(director: Director) -> None:
-    serve_mark(director, 4, one_packet=True)
+    director.serve_mark(4, one_packet=True)
     for packet in (syn(), datagram(port=9)):
         assert IP(director.run(packet, mark=7)[1][ETHERNET:]).sport == packet.sport
     assert director.connection().protocol == 6
@@ -198,16 +195,9 @@ def test_one_packet_scheduling_does_not_apply_to_tcp(director: Director) -> None
 # -- firewall marks ----------------------------------------------------------------------------------------------------
 
 
-def serve_mark(director: Director, family: int, *servers: ServerEntry, mark: int = 7, **fields: Any) -> ServiceKey:
-    key = ServiceKey.of_mark(mark, ipv6=family == 6)
-    entries = servers or (server(SERVER[family]),)
-    director.apply(AddService(ServiceEntry(key=key, **fields)), *(AddServer(key, entry) for entry in entries))
-    return key
-
-
 @families
 def test_a_service_is_found_by_mark_before_address(director: Director, family: int) -> None:
-    serve_mark(director, family)
+    director.serve_mark(family)
     director.serve(family, Protocol.TCP, server(SECOND[family]))
     for mark, expected in ((7, SERVER), (0, SECOND), (8, SECOND)):
         verdict, frame = director.run(syn(family, port=1000 + mark), mark=mark)
@@ -216,12 +206,12 @@ def test_a_service_is_found_by_mark_before_address(director: Director, family: i
 
 @families
 def test_a_firewall_mark_service_has_one_family(director: Director, family: int) -> None:
-    serve_mark(director, 10 - family)
+    director.serve_mark(10 - family)
     assert director.run(syn(family), mark=7)[0] == PASS
 
 
 def test_a_firewall_mark_service_serves_any_address_port_and_protocol(director: Director) -> None:
-    serve_mark(director, 4, server(SERVER[4], port=0))
+    director.serve_mark(4, server(SERVER[4], port=0))
     for packet in (syn(), from_client(ip(CLIENT[4], "10.9.9.9") / TCP(sport=77, dport=88, flags="S")), datagram()):
         verdict, frame = director.run(packet, mark=7)
         assert (verdict, destination(frame)) == (REDIRECT, SERVER[4])
@@ -230,13 +220,13 @@ def test_a_firewall_mark_service_serves_any_address_port_and_protocol(director: 
 
 @pytest.mark.parametrize(("persistence_s", "port"), [(0, SERVER_PORT), (60, PORT)])
 def test_fwmark_server_port_is_used_only_without_persistence(director: Director, persistence_s: int, port: int) -> None:
-    serve_mark(director, 4, persistence_timeout_s=persistence_s)
+    director.serve_mark(4, persistence_timeout_s=persistence_s)
     _, frame = director.run(syn(), mark=7)
     assert int.from_bytes(frame[ETHERNET + 22 : ETHERNET + 24], "big") == port
 
 
 def test_later_packets_of_a_fwmark_connection_need_no_mark(director: Director) -> None:
-    serve_mark(director, 4)
+    director.serve_mark(4)
     director.run(syn(), mark=7)
     assert director.run(syn(flags="A"))[0] == REDIRECT
     assert len(director.connections()) == 1
@@ -244,7 +234,7 @@ def test_later_packets_of_a_fwmark_connection_need_no_mark(director: Director) -
 
 @pytest.mark.parametrize("method", [NAT, FULLNAT], ids=lambda method: method.value)
 def test_marked_reply_opens_no_connection(director: Director, method: Forwarding) -> None:
-    serve_mark(director, 4, server(SERVER[4], forwarding=method))
+    director.serve_mark(4, server(SERVER[4], forwarding=method))
     director.run(syn(), mark=7)
     address, port = (LOCAL[4], local_port(director.connection())) if method is FULLNAT else (CLIENT[4], CLIENT_PORT)
     reply = from_server(IP(src=SERVER[4], dst=address) / TCP(sport=SERVER_PORT, dport=port, flags="SA"))
@@ -255,7 +245,7 @@ def test_marked_reply_opens_no_connection(director: Director, method: Forwarding
 @families
 def test_fwmark_template_applies_to_every_port(director: Director, family: int) -> None:
     both = (server(SERVER[family], port=0), server(SECOND[family], port=0))
-    serve_mark(director, family, *both, scheduler="rr", persistence_timeout_s=60)
+    director.serve_mark(family, *both, scheduler="rr", persistence_timeout_s=60)
     seen = set()
     for port in (80, 443, 8080):
         frame = director.run(from_client(ip(CLIENT[family], VIRTUAL[family]) / TCP(sport=port, dport=port, flags="S")), mark=7)[1]
@@ -268,7 +258,7 @@ def test_fwmark_template_applies_to_every_port(director: Director, family: int) 
 
 
 def test_templates_of_a_firewall_mark_are_deleted_when_persistence_ends(director: Director) -> None:
-    key = serve_mark(director, 4, persistence_timeout_s=60)
+    key = director.serve_mark(4, persistence_timeout_s=60)
     director.run(syn(), mark=7)
     director.delete_all_but_templates()
     director.apply(EditService(ServiceEntry(key=key)))
@@ -276,8 +266,8 @@ def test_templates_of_a_firewall_mark_are_deleted_when_persistence_ends(director
 
 
 def test_without_a_firewall_mark_service_marks_are_ignored(director: Director) -> None:
-    key = serve_mark(director, 4)
-    other = serve_mark(director, 4, mark=9)
+    key = director.serve_mark(4)
+    other = director.serve_mark(4, mark=9)
     director.apply(DeleteService(key))
     assert director.settings.flags & SettingFlag.MARKS
     assert director.run(syn(), mark=7)[0] == PASS
@@ -409,12 +399,8 @@ def test_only_a_new_connection_restarts_the_template_timeout(director: Director)
 def test_a_connection_that_found_no_slot_is_not_counted_at_its_template(director: Director) -> None:
     key = director.serve(persistence_timeout_s=60)
     director.settings.bucket_mask = 1
-    director.run(syn(port=999))
-    director.run(syn(port=999, flags="A"))
-    port = 1000
-    while len(director.entries()) < 16:
-        director.insert(key, client_port=port)
-        port += 1
+    director.run_segments("S", "A", port=999)
+    director.fill(key)
     assert director.run(syn())[0] == SHOT
     assert [template.master for template in director.templates()] == [1]
 
@@ -665,11 +651,7 @@ def test_fullnat_spreads_over_its_local_addresses(director: Director) -> None:
 
 def test_local_port_is_released_when_a_full_table_rejects_the_connection(director: Director) -> None:
     key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
-    director.settings.bucket_mask = 1
-    port = 1000
-    while len(director.entries()) < 16:
-        director.insert(key, client_port=port)
-        port += 1
+    director.fill(key)
     assert director.tc(syn()).reasons == {Reason.DROP_TABLE_FULL: 1}
     assert not director._keys("translations")
 
@@ -713,9 +695,7 @@ def test_the_sweep_leaves_a_template_that_controls_a_connection(director: Direct
     director.serve(persistence_timeout_s=60)
     director.run(syn(port=1001))
     if not count:
-        director.run(syn(port=1001, flags="R"))
-        director.run(syn(port=1001, flags="A"))
-        director.run(syn(port=1001, flags="R"))
+        director.run_segments("R", "A", "R", port=1001)
     place, template = next(each for each in director.entries() if each[1].flags & ConnectionFlag.TEMPLATE)
     assert template.master == count
     director.change(place, expires=director.instance.jiffies())
@@ -724,14 +704,8 @@ def test_the_sweep_leaves_a_template_that_controls_a_connection(director: Direct
 
 
 def test_spilled_connections_are_found_and_deleted(director: Director) -> None:
-    key = director.serve()
-    director.settings.bucket_mask = 1
-    ports = []
-    port = 1000
-    while len(director.entries()) < 16:
-        if director.insert(key, client_port=port) != 0xFFFFFFFF:
-            ports.append(port)
-        port += 1
+    director.fill(director.serve())
+    ports = [port_from_network(entry.client_port) for entry in director.connections()]
     assert [director.run(syn(port=port, flags="A"))[0] for port in ports] == [REDIRECT] * 16
     replies = (IP(src=SERVER[4], dst=CLIENT[4]) / TCP(sport=SERVER_PORT, dport=port, flags="A") for port in ports)
     assert [director.run(from_server(reply), director.inside)[0] for reply in replies] == [REDIRECT] * 16

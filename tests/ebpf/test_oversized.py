@@ -21,8 +21,9 @@ from scapy.packet import Packet
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
-from tests.ebpf.packets import ETH_P_ALL, FAMILIES
+from tests.ebpf.packets import ETH_P_ALL, families
 from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, Plane
+from tests.forked import errno_of
 from tests.unit.planes.proxy.harness import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
@@ -40,7 +41,6 @@ CAPTURE_TIMEOUT_S = 0.2
 
 ports = count(20_000)
 orders = pytest.mark.parametrize("order", list(permutations(range(3))), ids=lambda order: "".join(map(str, order)))
-families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
 
 
 class UdpFlow:
@@ -201,41 +201,23 @@ def test_a_datagram_too_big_for_a_tunnel_arrives_if_it_may_be_fragmented(network
 
 def test_a_datagram_with_a_partial_checksum_is_fragmented(network: Network, plane: Plane) -> None:
     """The sender is on the same host. The kernel would complete the checksum over only one fragment."""
-    with network.inside("director"), netlink() as ip:
-        route = {"dst": f"{SERVER[4]}/32", "oif": index_of(ip, "inside")}
-        ip.route("add", **route, metrics={"mtu": 1000, "lock": 1 << 2})
-        try:
-            with UdpFlow(network, plane, 4) as flow:
-                flow.client.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
-                flow.client.send(PAYLOAD[:1471])
-                assert flow.server.recv(1 << 16) == PAYLOAD[:1471]
-        finally:
-            ip.route("del", **route)
+    with network.low_mtu(SERVER[4], "inside", 1000), UdpFlow(network, plane, 4) as flow:
+        flow.client.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
+        flow.client.send(PAYLOAD[:1471])
+        assert flow.server.recv(1 << 16) == PAYLOAD[:1471]
 
 
 @families
 def test_oversized_datagram_with_df_returns_an_error_to_the_sender(network: Network, plane: Plane, family: int) -> None:
-    with network.inside("director"), netlink() as ip:
-        index = index_of(ip, "inside")
-        ip.link("set", index=index, mtu=1400)
+    set_mtu(network, [("director", "inside")], 1400)
     try:
         with UdpFlow(network, plane, family) as flow:
             level, option = (socket.IPPROTO_IP, IP_MTU_DISCOVER) if family == 4 else (socket.IPPROTO_IPV6, 23)
             flow.client.setsockopt(level, option, IP_PMTUDISC_DO)
             flow.client.send(PAYLOAD[:1440])
-            wait_until(lambda: send_errno(flow.client, PAYLOAD[:1440]) == errno.EMSGSIZE, "send fails")
+            wait_until(lambda: errno_of(flow.client.send, PAYLOAD[:1440]) == errno.EMSGSIZE, "send fails")
     finally:
-        with network.inside("director"), netlink() as ip:
-            ip.link("set", index=index, mtu=1500)
-
-
-def send_errno(sock: socket.socket, payload: bytes) -> int:
-    """Send a datagram and return the errno, or 0 on success."""
-    try:
-        sock.send(payload)
-    except OSError as error:
-        return error.errno or 0
-    return 0
+        set_mtu(network, [("director", "inside")], 1500)
 
 
 @contextlib.contextmanager

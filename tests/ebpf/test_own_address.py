@@ -4,29 +4,18 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, AddService, ConnectionFilter, ServerEntry, ServiceEntry
+from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.layout import ConnectionFlag, port_from_network
-from tests.ebpf.rig import PORT, Network, Plane, Servers, socket_type
+from tests.ebpf.rig import PORT, Plane, socket_type
 
 OWN, SERVER = "10.2.0.1", Endpoint("10.2.0.11", PORT)
+pytestmark = pytest.mark.usefixtures("servers")
 protocols = pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
-
-
-@pytest.fixture(scope="module", autouse=True)
-def servers(network: Network) -> Iterator[None]:
-    with contextlib.closing(Servers(network)):
-        yield
-
-
-@pytest.fixture(autouse=True)
-def drop_connections(plane: Plane) -> Iterator[None]:
-    yield
-    plane.drop(ConnectionFilter())
 
 
 def serve(plane: Plane, protocol: Protocol, first: int, last: int = 0, single_ports: Iterable[int] = ()) -> None:

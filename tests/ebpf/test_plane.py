@@ -13,7 +13,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -31,15 +30,6 @@ from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers, ma
 from tests.unit.planes.proxy.harness import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
-
-
-@pytest.fixture(scope="module")
-def servers(network: Network) -> Iterator[Servers]:
-    created = Servers(network)
-    created.serve("A", Endpoint("fd00:2::11", PORT))
-    created.serve("B", Endpoint("fd00:2::12", PORT))
-    yield created
-    created.close()
 
 
 def serve(plane: Plane, key: ServiceKey, *servers: ServerEntry) -> None:
@@ -172,10 +162,12 @@ def test_closed_plane_keeps_forwarding_and_is_adopted_with_connections_and_count
         second._run(second.plane.close)
 
 
-def test_pins_of_another_layout_are_replaced(network: Network) -> None:
+@pytest.mark.parametrize("version", [3, 999], ids=["too-old", "newer"])
+def test_pins_of_another_layout_are_replaced(network: Network, version: int) -> None:
     with running(network, "layout") as previous:
+        serve(previous, ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, 93)), ServerEntry(endpoint=Endpoint("10.2.0.11", PORT)))
         instance, _ = previous.plane.open()
-        instance.settings.version = 999
+        instance.settings.version = version
         previous._run(previous.plane.close)
         fresh = Plane(network, "layout")
         assert fresh.observe() == []

@@ -17,7 +17,6 @@ from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,
     ETHERNET,
-    FAMILIES,
     NOWHERE,
     PORT,
     REDIRECT,
@@ -28,6 +27,7 @@ from tests.ebpf.packets import (
     VIRTUAL,
     Director,
     datagram,
+    families,
     from_client,
     from_server,
     ip,
@@ -35,7 +35,6 @@ from tests.ebpf.packets import (
     syn,
 )
 
-families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
 FULLNAT = Forwarding.FULLNAT
 OTHER_PORT = 443
 

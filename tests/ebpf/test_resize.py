@@ -7,7 +7,6 @@ import contextlib
 import errno
 import os
 import socket
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -16,7 +15,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import resize_maps, syscall
 from relevo.planes.ebpf.map_sizes import Sizes
-from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, Servers, running
+from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
 
 TINY = Sizes(connections=1024, services=2, servers=3, server_lists=300, snat_addresses=1)
 LARGER = {"services": 600, "servers": 1200, "server_lists": 1 << 17, "snat_addresses": 300}
@@ -38,12 +37,6 @@ def echoes(sock: socket.socket) -> bool:
 
 def refuse_tcx(*_: object) -> int:
     raise OSError(errno.EINVAL, "this kernel has no TCX")
-
-
-@pytest.fixture(scope="module")
-def servers(network: Network) -> Iterator[Servers]:
-    with contextlib.closing(Servers(network)) as created:
-        yield created
 
 
 @pytest.mark.usefixtures("servers")

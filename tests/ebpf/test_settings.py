@@ -53,8 +53,7 @@ def test_secure_tcp_by_memory_pressure_is_rejected_with_a_hint(director: Directo
 
 def test_timeouts_change_individually_and_apply_from_the_next_packet(director: Director) -> None:
     director.serve()
-    for flags in ("S", "A"):
-        director.run(syn(flags=flags))
+    director.run_segments("S", "A")
     asyncio.run(director.plane.set_timeouts(PlaneTimeouts(tcp_s=7200)))
     director.run(syn(flags="A"))
     assert director.expires_in(director.connection()) == 7200
@@ -68,8 +67,7 @@ def test_longest_timeout_fits_the_clock_range(director: Director) -> None:
     director.settings.hz, default = 1000, director.settings.hz
     asyncio.run(director.plane.set_timeouts(PlaneTimeouts(tcp_s=2_678_400)))
     director.settings.hz = default
-    for flags in ("S", "A", "A"):
-        director.run(syn(flags=flags))
+    director.run_segments("S", "A", "A")
     assert director.connection().state == TcpState.ESTABLISHED
     assert director.expires_in(director.connection()) > 86_400
 

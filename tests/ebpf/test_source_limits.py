@@ -8,22 +8,15 @@ import random
 import pytest
 from scapy.packet import Packet
 
-from relevo.model import FloodProtectionSettings, Protocol, ServiceKey
+from relevo.model import Protocol, Shield
 from relevo.model.access_lists import AccessChange
-from relevo.model.service_table import EditService, FloodProtectionState, LimitedSource, ServiceEntry
+from relevo.model.service_table import EditService, Offender, ServiceEntry
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import SettingFlag, packed
-from tests.ebpf.packets import CLIENT, FAMILIES, REDIRECT, SERVER, SHOT, XDP_DROP, XDP_PASS, Director, datagram, syn
+from tests.ebpf.packets import CLIENT, REDIRECT, SERVER, SHOT, XDP_DROP, XDP_PASS, Director, datagram, families, syn
 from tests.ebpf.test_port_ranges import configure, ports, send, service
 
-families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
 ANOTHER = {4: "10.7.9.9", 6: "fd00:7:0:1::2"}
-
-
-def state_of(director: Director, key: ServiceKey) -> FloodProtectionState:
-    found = next(each.flood_protection for each in director.table.observe() if each.service.key == key)
-    assert found is not None
-    return found
 
 
 def open_connections(director: Director, ports: range, family: int = 4, **fields: str) -> int:
@@ -44,10 +37,10 @@ def test_source_is_limited_to_its_burst_without_affecting_others(director: Direc
     assert director.tc(first(2000)).reasons == {Reason.DROP_SOURCE_RATE: 1}
     assert director.run(first(1000))[0] == REDIRECT  # an open connection is not affected
     assert director.run(first(1000, ANOTHER[family]))[0] == REDIRECT
-    state = state_of(director, key)
+    state = director.shield(key)
     client = "10.7.0.2" if family == 4 else "fd00:7::/64"
     assert (state.refused, state.limited_sources) == (3, (LimitedSource(source=client, refused=3),))
-    assert state.refused_at == state_of(director, key).refused_at
+    assert state.refused_at == director.shield(key).refused_at
 
 
 def test_xdp_and_tc_take_one_token_for_a_connection(director: Director) -> None:
@@ -99,8 +92,7 @@ def test_connections_closed_before_a_sweep_are_not_subtracted_from_its_count(dir
     director.serve(flood_protection=FloodProtectionSettings(src_conn_cur=3))
     director.instance.sweep()
     for port in range(1000, 1020):
-        for flags in ("S", "A", "RA"):
-            director.run(syn(port=port, flags=flags))
+        director.run_segments("S", "A", "RA", port=port)
     for _ in range(2):
         director.instance.sweep()
         assert open_connections(director, range(2000, 2010)) == 3

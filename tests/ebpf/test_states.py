@@ -243,13 +243,11 @@ def test_later_fragment_does_not_change_the_state(director: Director) -> None:
 
 # -- new connections ---------------------------------------------------------------------------------------------------
 
-OPENERS = {"S": "SR", "SA": "SR", "SF": "SR", "SFA": "SR"}
 
-
-@pytest.mark.parametrize(("flags", "code"), OPENERS.items(), ids=OPENERS.keys())
-def test_a_segment_with_syn_opens(director: Director, flags: str, code: str) -> None:
+@pytest.mark.parametrize("flags", ["S", "SA", "SF", "SFA"])
+def test_a_segment_with_syn_opens(director: Director, flags: str) -> None:
     serve(director, INPUT)
-    assert TcpState(run_segment(director, INPUT, flags).state) is CODES[code]
+    assert TcpState(run_segment(director, INPUT, flags).state) is TcpState.SYN_RECV
 
 
 @pytest.mark.parametrize("flags", ["A", "F", "FA", "R", "RA", "SR", "PA", ""])

@@ -38,14 +38,6 @@ table inet guard {
 """Typical rules of a home or office gateway."""
 
 
-@pytest.fixture(scope="module")
-def servers(network: Network) -> Iterator[Servers]:
-    created = Servers(network)
-    created.serve("A", Endpoint("fd00:2::11", PORT))
-    yield created
-    created.close()
-
-
 @pytest.fixture(autouse=True)
 def clear_verified_clients(plane: Plane) -> Iterator[None]:
     """Clear the verified clients after each test."""

@@ -18,7 +18,7 @@ from relevo.planes.ebpf.layout import SettingFlag
 from relevo.planes.ebpf.sync_daemon import SyncDaemon
 from relevo.wire import ipvs_sync
 from relevo.wire.sync_messages import Message, ResyncEnd, verify
-from tests.ebpf.packets import Director, syn
+from tests.ebpf.packets import Director
 
 KEY = "a key for tests only"
 MASTER, BACKUP = frozenset((SyncRole.MASTER,)), frozenset((SyncRole.BACKUP,))
@@ -62,8 +62,7 @@ def entries_received(peer: socket.socket) -> int:
 def export(director: Director, count: int) -> None:
     """Make the programs write entries of ``count`` connections to the ring."""
     for port in range(2000, 2000 + count):
-        for flags in ("S", "FA"):
-            director.run(syn(port=port, flags=flags))
+        director.run_segments("S", "FA", port=port)
 
 
 def run(director: Director, given: SyncTask, scenario: Callable[[SyncDaemon], Awaitable[None]]) -> None:
@@ -106,29 +105,21 @@ def test_more_entries_than_the_read_limit_are_all_sent(director: Director, peer:
     run(director, task(peer), scenario)
 
 
-def test_entries_left_in_the_ring_by_a_crashed_daemon_are_sent_by_the_next(director: Director, peer: socket.socket) -> None:
+@pytest.mark.parametrize(("turned_off", "sent"), [(False, 3), (True, 0)], ids=["daemon-crashed", "sync-turned-off"])
+def test_entries_left_in_the_ring_are_sent_by_the_next_daemon_unless_sync_was_turned_off(
+    director: Director, peer: socket.socket, turned_off: bool, sent: int
+) -> None:
     director.serve()
     director.settings.flags |= SettingFlag.SYNC
     export(director, 3)
+    if turned_off:
+        director.settings.flags &= ~SettingFlag.SYNC
 
     async def scenario(daemon: SyncDaemon) -> None:
         pass
 
     run(director, task(peer), scenario)
-    assert entries_received(peer) == 3
-
-
-def test_entries_left_from_before_sync_was_turned_off_are_not_sent(director: Director, peer: socket.socket) -> None:
-    director.serve()
-
-    async def scenario(daemon: SyncDaemon) -> None:
-        pass
-
-    director.settings.flags |= SettingFlag.SYNC
-    export(director, 3)
-    director.settings.flags &= ~SettingFlag.SYNC
-    run(director, task(peer), scenario)
-    assert entries_received(peer) == 0
+    assert entries_received(peer) == sent
 
 
 @pytest.fixture

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from ipaddress import ip_address
 from typing import Any
 
 import pytest
 
-from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, AddService, DeleteServer, ServerEntry, ServiceEntry
+from relevo.model import Forwarding, Protocol
+from relevo.model.service_table import AddServer, DeleteServer
 from relevo.planes.ebpf import sync_import
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, port_from_network
 from relevo.planes.ebpf.ring_buffer import RingBuffer
@@ -32,13 +31,10 @@ from tests.ebpf.packets import (
     syn,
 )
 from tests.ebpf.test_new_connections import random_clients, syn_from
+from tests.ebpf.test_sync_export import packed
 from tests.unit.wire.test_fuzz import COUNT, corrupted
 
 families = pytest.mark.parametrize("family", [4, 6])
-
-
-def packed(address: str) -> bytes:
-    return ip_address(address).packed
 
 
 def entry(family: int = 4, *, to: str = "", **fields: Any) -> Entry:
@@ -85,11 +81,7 @@ def test_exported_connections_are_identical_after_import(director: Director, imp
     director.settings.flags |= SettingFlag.SYNC
     director.serve(persistence_timeout_s=50)
     director.serve(4, Protocol.UDP)
-    key = ServiceKey.of_mark(7)
-    director.apply(
-        AddService(ServiceEntry(key=key, persistence_timeout_s=60)),
-        AddServer(key, ServerEntry(endpoint=Endpoint(SECOND[4], 0), forwarding=Forwarding.NAT)),
-    )
+    director.serve_mark(4, server(SECOND[4], 0), persistence_timeout_s=60)
     for flags in ("S", "A", "PA"):
         director.run(syn(flags=flags))
         director.run(datagram())
@@ -194,13 +186,10 @@ def test_nothing_is_imported_for_a_fullnat_server(director: Director, importer: 
 
 def test_entries_that_do_not_fit_in_the_table_are_counted(director: Director, importer: SyncImport) -> None:
     key = director.serve()
-    number = director.instance.maps["buckets"].max_entries * 8 * 2
-    importer.receive(
-        [entry(client=packed("10.7.1.1") if n >> 16 else packed("10.7.1.2"), client_port=n & 0xFFFF) for n in range(number)],
-        0.0,
-    )
+    entries = forged(director)
+    importer.receive(entries, 0.0)
     held = director.connections()
-    assert importer.refused[NO_ROOM] == number - len(held) > 0
+    assert importer.refused[NO_ROOM] == len(entries) - len(held) > 0
     assert director.server(key).active == len(held)
 
 
@@ -319,22 +308,14 @@ def test_waiting_entry_is_inserted_with_its_remaining_timeout_unless_expired(dir
 
 def test_the_cache_of_targets_is_limited(director: Director, importer: SyncImport, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sync_import, "MAX_TARGETS", 500)
-    key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], 0))
-    director.apply(
-        AddService(ServiceEntry(key=key, persistence_timeout_s=60)),
-        AddServer(key, ServerEntry(endpoint=Endpoint(SERVER[4], 0), forwarding=Forwarding.NAT)),
-    )
+    director.serve(4, Protocol.TCP, server(SERVER[4], 0), port=0, persistence_timeout_s=60)
     for port in (range(1000), range(10)):
         importer.receive([entry(virtual_port=n, server_port=n, client_port=1) for n in port], 0.0)
     assert len(importer._targets) <= 500
 
 
 def test_replaced_fwmark_template_is_removed_from_the_server_counter(director: Director, importer: SyncImport) -> None:
-    key = ServiceKey.of_mark(7)
-    director.apply(
-        AddService(ServiceEntry(key=key, persistence_timeout_s=60)),
-        AddServer(key, ServerEntry(endpoint=Endpoint(SERVER[4], 0), forwarding=Forwarding.NAT)),
-    )
+    key = director.serve_mark(4, server(SERVER[4], 0), persistence_timeout_s=60)
     clients = [packed(f"10.7.{n >> 8}.{n & 255}") for n in range(6000)]
     for seconds in (1, 60):
         template = {
