@@ -98,9 +98,9 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.write_line(f"replay: {pytest_command} {shlex.quote(test)}")
 
 
-def program(name: str) -> str:
+def program(name: str, path: str = PATH) -> str:
     """Return the path of a program, or skip the test."""
-    found = shutil.which(name, path=PATH)
+    found = shutil.which(name, path=path)
     if found is None:
         pytest.skip(f"{name} is not installed")
     return found

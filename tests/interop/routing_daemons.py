@@ -6,12 +6,15 @@ import os
 import shutil
 import signal
 import sys
+import tempfile
+from ipaddress import IPv4Network
 from pathlib import Path
 
-import pytest
-
+from relevo.config import compile_text
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import DIRECTOR_AS, EXPORT_FILTER, HIGH_PRIORITY, ROUTER_AS, Cluster
-from relevo.lab.topology import Host
+from relevo.lab.topology import Host, Topology
+from tests import conftest
 from tests.netns.conftest import wait_until
 
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/usr/lib/frr"
@@ -61,10 +64,7 @@ neighbor {router} {{
 
 def program(name: str) -> str:
     """Return the path of a program, or skip the test if it is not installed."""
-    found = shutil.which(name, path=PATH)
-    if found is None:
-        pytest.skip(f"{name} is not installed")
-    return found
+    return conftest.program(name, PATH)
 
 
 def run_frr(cluster: Cluster, host: Host, directory: Path, bgpd: str) -> None:
@@ -137,3 +137,33 @@ class RoutingDaemon:
             self.directory / "bfdd.sock",
         ):
             stale.unlink(missing_ok=True)
+
+
+class RouterLab:
+    """A LAN with Relevo, configured by ``text``, on the host ``ours``, and another implementation on the host ``theirs``."""
+
+    def __init__(self, text: str) -> None:
+        self.directory = Path(tempfile.mkdtemp(prefix="relevo-frr-"))  # the frr user cannot access the lab's directory
+        self.ours, self.theirs = Host("director-1", "192.168.6.251"), Host("router", "192.168.6.252")
+        topology = Topology(IPv4Network("192.168.6.0/24"), [self.ours, self.theirs], [], Host("client", "192.168.6.250"))
+        self.cluster = Cluster(topology, NamespaceBackend())
+        self.ours.file = str(self.cluster.directory / "director.in.conf")
+        Path(self.ours.file).write_text(text)
+        self.ours.configuration = compile_text(text, self.ours.file).configuration
+
+    def run_frr_daemon(self, name: str, text: str, *options: str) -> None:
+        """Start zebra, and the FRR daemon ``name`` with the configuration ``text``."""
+        programs = {daemon: program(daemon) for daemon in ("zebra", name)}
+        (self.directory / "zebra.conf").write_text("")
+        (self.directory / f"{name}.conf").write_text(text)
+        for path in (self.directory, *self.directory.iterdir()):
+            shutil.chown(path, "frr", "frr")
+        for daemon, more in (("zebra", ()), (name, options)):
+            argv = [programs[daemon], "-f", str(self.directory / f"{daemon}.conf"), "-i", str(self.directory / f"{daemon}.pid")]
+            argv += ["--vty_socket", str(self.directory), "-z", str(self.directory / "zserv"), "-P", "0", "--log", "stdout"]
+            self.cluster.run_in(self.theirs, daemon, [*argv, *more], self.cluster.directory / f"{daemon}.log")
+            wait_until((self.directory / f"{daemon}.pid").exists, 10, f"{daemon} is running")
+
+    def close(self) -> None:
+        self.cluster.close()
+        shutil.rmtree(self.directory)

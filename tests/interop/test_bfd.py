@@ -6,20 +6,12 @@ packets.
 
 from __future__ import annotations
 
-import os
-import shutil
-import tempfile
 import time
 from collections.abc import Iterator
-from ipaddress import IPv4Network
-from pathlib import Path
 
 import pytest
 
-from relevo.config import compile_text
-from relevo.lab.backends import NamespaceBackend
-from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host, Topology
+from tests.interop.routing_daemons import RouterLab, program
 from tests.netns.conftest import state_of, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -69,51 +61,17 @@ bfd
 STEADY_S = 5.0
 
 
-class BfdPeers:
+class BfdPeers(RouterLab):
     """A LAN with Relevo on one host and another BFD implementation on the other."""
 
-    def __init__(self) -> None:
-        self.ours, self.theirs = Host("director-1", OURS), Host("gateway", THEIRS)
-        topology = Topology(IPv4Network("192.168.6.0/24"), [self.ours, self.theirs], [], Host("client", "192.168.6.250"))
-        self.cluster = Cluster(topology, NamespaceBackend())
-        self._directory: Path | None = None
-        self.ours.file = str(self.cluster.directory / "director.in.conf")
-        Path(self.ours.file).write_text(CONF)
-        self.ours.configuration = compile_text(CONF, self.ours.file).configuration
-
     def start_bird(self) -> None:
-        bird = shutil.which("bird", path=f"{os.environ['PATH']}:/usr/sbin")
-        if bird is None:
-            pytest.skip("bird is not installed")
         conf = self.cluster.directory / "bird.conf"
         conf.write_text(BIRD)
-        self._run("bird", [bird, "-f", "-c", str(conf), "-s", str(self.cluster.directory / "bird.ctl")])
+        argv = [program("bird"), "-f", "-c", str(conf), "-s", str(self.cluster.directory / "bird.ctl")]
+        self.cluster.run_in(self.theirs, "bird", argv, self.cluster.directory / "bird.log")
 
     def start_frr(self) -> None:
-        programs = Path("/usr/lib/frr")
-        if not (programs / "bfdd").exists():
-            pytest.skip("frr is not installed")
-        directory = self._directory = Path(
-            tempfile.mkdtemp(prefix="relevo-frr-")
-        )  # the frr user cannot access the lab's directory
-        (directory / "bfdd.conf").write_text(FRR)
-        (directory / "zebra.conf").write_text("")
-        for path in (directory, *directory.iterdir()):
-            shutil.chown(path, "frr", "frr")
-        shared = ["--vty_socket", str(directory), "-z", str(directory / "zserv"), "-P", "0", "--log", "stdout"]
-        for name, more in (("zebra", []), ("bfdd", ["--bfdctl", str(directory / "bfdd.sock")])):
-            files = ["-f", str(directory / f"{name}.conf"), "-i", str(directory / f"{name}.pid")]
-            self._run(name, [str(programs / name), *files, *shared, *more])
-            wait_until((directory / f"{name}.pid").exists, 10, f"{name} is running")
-
-    def _run(self, name: str, argv: list[str]) -> None:
-        key = name if name == "zebra" else self.theirs.name
-        self.cluster.run_in(self.theirs, key, argv, self.cluster.directory / f"{name}.log")
-
-    def close(self) -> None:
-        self.cluster.close()
-        if self._directory is not None:
-            shutil.rmtree(self._directory)
+        self.run_frr_daemon("bfdd", FRR, "--bfdctl", str(self.directory / "bfdd.sock"))
 
     def session(self) -> str:
         (session,) = self.cluster.snapshot(self.ours).vrrp.sessions
@@ -122,7 +80,7 @@ class BfdPeers:
 
 @pytest.fixture(params=["bird", "frr"])
 def neighbours(request: pytest.FixtureRequest) -> Iterator[BfdPeers]:
-    peers = BfdPeers()
+    peers = BfdPeers(CONF)
     try:
         peers.cluster.start_director(peers.ours)
         getattr(peers, f"start_{request.param}")()

@@ -93,9 +93,6 @@ class Rack:
         argv = [program("bird"), "-f", "-c", str(self.directory / "router.conf"), "-s", str(self.directory / "router.ctl")]
         self.cluster.run_in(self.router, "router", argv, self.directory / "router.log")
 
-    def start_daemon(self) -> None:
-        self.routing_daemon.start()
-
     def change_route_manually(self, prefix: str, *, add: bool) -> None:
         """Add or remove a route directly in the routing daemon, as an administrator might."""
         match self.daemon:
@@ -120,9 +117,6 @@ class Rack:
     def next_hop_interface(self) -> str:
         """Return the next-hop interface of Relevo's static routes."""
         return re.findall(rf"ip route {ADDRESS} (\S+)", self.vtysh("show running-config"))[0]
-
-    def kill_daemon(self) -> None:
-        self.routing_daemon.kill()
 
     def router_routes(self, options: str = "") -> str:
         shown = _birdc(self.directory / "router.ctl", f"show route {options}".strip())
@@ -167,7 +161,7 @@ def rack(request: pytest.FixtureRequest) -> Iterator[Rack]:
         made.cluster.start_servers()
         made.start_router()
         made.cluster.start_director(made.ours)
-        made.start_daemon()
+        made.routing_daemon.start()
         yield made
     finally:
         made.close()
@@ -189,9 +183,9 @@ def test_route_follows_service_health_and_routing_daemon_restart(rack: Rack) -> 
     rack.cluster.start_service(rack.server, rack.server.services[0])
     rack.wait_for_route(True, 10, "after the server has recovered")
 
-    rack.kill_daemon()
+    rack.routing_daemon.kill()
     rack.wait_for_route(False, 5, "without the routing daemon")
-    rack.start_daemon()
+    rack.routing_daemon.start()
     rack.wait_for_route(True, 20, "after a restart of the routing daemon")
 
 

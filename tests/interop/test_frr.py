@@ -3,39 +3,19 @@
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
-import tempfile
 from collections.abc import Iterator
-from ipaddress import IPv4Network
-from pathlib import Path
 
 import pytest
 
-from relevo.config import compile_text
-from relevo.lab.backends import NamespaceBackend
-from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import bring_up, index_of, netlink
-from relevo.lab.topology import Host, Topology
+from tests.interop.pair import CONF
+from tests.interop.routing_daemons import RouterLab
 from tests.netns.conftest import state_of, wait_for_state, wait_until
 
-pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces"), pytest.mark.parametrize("family", ["IPv4", "IPv6"])]
 
-FRR = Path("/usr/lib/frr")
 VRID = 51
-CONF = """
-vrrp_instance VI_1 {{
-    state BACKUP
-    interface eth0
-    virtual_router_id 51
-    priority {priority}
-    version 3
-    advert_int 0.1
-    virtual_ipaddress {{
-        {addresses}
-    }}
-}}
-"""
 VRRPD_CONF = """
 interface eth0
  vrrp 51 version 3
@@ -47,19 +27,13 @@ interface eth0
 ADDRESSES = {"IPv4": ("192.168.6.240",), "IPv6": ("fe80::240", "2001:db8:6::240")}
 
 
-class Pair:
+class Pair(RouterLab):
     """Relevo on one host, and vrrpd with priority 120 on the other."""
 
     def __init__(self, family: str, priority: int) -> None:
         self.family = family
-        self.directory = Path(tempfile.mkdtemp(prefix="relevo-frr-"))  # the frr user cannot access the lab's directory
-        self.ours, self.theirs = Host("director-1", "192.168.6.251"), Host("frr", "192.168.6.252")
-        topology = Topology(IPv4Network("192.168.6.0/24"), [self.ours, self.theirs], [], Host("client", "192.168.6.250"))
-        self.cluster = Cluster(topology, NamespaceBackend())
-        text = CONF.format(priority=priority, addresses="\n        ".join(ADDRESSES[family]))
-        self.ours.file = str(self.cluster.directory / "director.in.conf")
-        Path(self.ours.file).write_text(text)
-        self.ours.configuration = compile_text(text, self.ours.file).configuration
+        addresses = "\n        ".join(ADDRESSES[family])
+        super().__init__(CONF.format(priority=priority, version=3, interval=0.1, more="", addresses=addresses))
 
     def start_vrrpd(self) -> None:
         """Start vrrpd. It needs an existing macvlan with the virtual MAC address and the VIPs, which it sets up and down."""
@@ -71,16 +45,7 @@ class Pair:
                 ip.addr("add", index=index_of(ip, "vrrp"), address=each, prefixlen=64 if ipv6 else 24)
             bring_up(ip, "vrrp")
         lines = [f" vrrp 51 {'ipv6' if ipv6 else 'ip'} {each}" for each in ADDRESSES[self.family]]
-        (self.directory / "zebra.conf").write_text("")
-        (self.directory / "vrrpd.conf").write_text(VRRPD_CONF.format(addresses="\n".join(lines)))
-        for path in (self.directory, *self.directory.iterdir()):
-            shutil.chown(path, "frr", "frr")
-        for name in ("zebra", "vrrpd"):
-            argv = [str(FRR / name), "-f", str(self.directory / f"{name}.conf"), "-i", str(self.directory / f"{name}.pid")]
-            argv += ["--vty_socket", str(self.directory), "-z", str(self.directory / "zserv"), "-P", "0", "--log", "stdout"]
-            key = self.theirs.name if name == "vrrpd" else name
-            self.cluster.run_in(self.theirs, key, argv, self.cluster.directory / f"{name}.log")
-            wait_until((self.directory / f"{name}.pid").exists, 10, f"{name} is running")
+        self.run_frr_daemon("vrrpd", VRRPD_CONF.format(addresses="\n".join(lines)))
 
     def vrrpd_state(self) -> str:
         """Return the state that vrrpd reports for its virtual router."""
@@ -92,17 +57,6 @@ class Pair:
         except ValueError:
             return done.stdout + done.stderr
         return str(router["v6" if self.family == "IPv6" else "v4"]["status"])
-
-    def close(self) -> None:
-        self.cluster.close()
-        shutil.rmtree(self.directory)
-
-
-@pytest.fixture(params=["IPv4", "IPv6"])
-def family(request: pytest.FixtureRequest) -> str:
-    if not (FRR / "vrrpd").exists():
-        pytest.skip("frr is not installed")
-    return str(request.param)
 
 
 @pytest.fixture

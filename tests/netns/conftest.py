@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import socket
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -11,6 +14,7 @@ import pytest
 
 from relevo.daemon.config.compile_file import compile_file
 from relevo.lab.cluster import Cluster
+from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host
 from relevo.planes import registry
 from tests.netns.shared_clusters import FILES, SharedCluster, build
@@ -49,14 +53,33 @@ def wait_for_log(cluster: Cluster, director: Host, text: str, limit_s: float = 1
     wait_until(lambda: text in cluster.log_text(director), limit_s, f"{director.name} logs: {text}")
 
 
+def run_relevo(cluster: Cluster, director: Host, *words: str, check: bool = False) -> subprocess.CompletedProcess[str]:
+    """Run a command against the daemon of a director."""
+    argv = [sys.executable, "-m", "relevo", *words, "--run-dir", str(cluster.run_dir(director))]
+    return subprocess.run(argv, capture_output=True, text=True, check=check, timeout=60)
+
+
+def daemon_command(directory: Path) -> list[str]:
+    """Return the command line of a daemon whose file ``conf``, run directory and state directory are in ``directory``."""
+    files = ["-f", str(directory / "conf"), "--run-dir", str(directory / "run"), "--state-dir", str(directory / "state")]
+    return [sys.executable, "-m", "relevo", "run", "-l", *files]
+
+
+def addresses_of(cluster: Cluster, host: Host) -> set[str]:
+    with cluster.backend.inside(host), netlink() as ip:
+        return {str(each.get_attr("IFA_ADDRESS")) for each in ip.get_addr(family=socket.AF_INET)}
+
+
+def edited_example(directory: Path, edit: Callable[[str], str]) -> tuple[str, ...]:
+    """Write edited copies of the example's files, and return their paths."""
+    for file in map(Path, FILES):
+        (directory / file.name).write_text(edit(file.read_text()))
+    return tuple(str(directory / Path(file).name) for file in FILES)
+
+
 def proxy_configs(directory: Path) -> tuple[str, ...]:
     """Write copies of the example's files that use the proxy data plane."""
-    written = []
-    for file in map(Path, FILES):
-        changed = directory / file.name
-        changed.write_text(file.read_text().replace("global_defs {", "global_defs {\n    data_plane proxy", 1))
-        written.append(str(changed))
-    return tuple(written)
+    return edited_example(directory, lambda text: text.replace("global_defs {", "global_defs {\n    data_plane proxy", 1))
 
 
 def run_all(cluster: Cluster, *, backups: bool = True) -> Cluster:

@@ -6,7 +6,6 @@ import signal
 import socket
 import socketserver
 import subprocess
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -18,7 +17,7 @@ from relevo.lab.topology import Host
 from relevo.model.problem_kinds import Kind
 from relevo.wire.arp import ETHERTYPE, gratuitous_arp
 from tests.conftest import PATH, program
-from tests.netns.conftest import wait_for_state
+from tests.netns.conftest import run_relevo, wait_for_state
 from tests.unit.probes.certificates import DAY, self_signed
 
 KEY = "a key of thirty-two bytes or so."
@@ -35,8 +34,7 @@ class ScenarioRig(NamedTuple):
         return self.cluster.topology.directors
 
     def relevo(self, *words: str, on: int = 0) -> subprocess.CompletedProcess[str]:
-        argv = [sys.executable, "-m", "relevo", *words, "--run-dir", str(self.cluster.run_dir(self.directors[on]))]
-        return subprocess.run(argv, capture_output=True, text=True, check=False, timeout=60)
+        return run_relevo(self.cluster, self.directors[on], *words)
 
     @contextmanager
     def with_config_change(self, on: int, change: Callable[[str], str]) -> Iterator[None]:

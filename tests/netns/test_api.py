@@ -25,6 +25,7 @@ from tests.conftest import program
 from tests.netns.conftest import StartExample, state_of, wait_until
 from tests.netns.test_dashboard import WEB_URL, with_web
 from tests.scale import FRESH, sized
+from tests.unit.probes.certificates import self_signed
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -53,10 +54,6 @@ def listeners(cluster: Cluster, host: Host) -> set[str]:
     with cluster.backend.inside(host):
         shown = subprocess.run([program("ss"), "-Hltunp"], check=True, capture_output=True, text=True).stdout
     return {line.split()[4] for line in shown.splitlines() if "relevo" in line}
-
-
-def worker(cluster: Cluster, role: str) -> int:
-    return next(each.pid for each in cluster.snapshot(cluster.topology.directors[0]).workers if each.role == role)
 
 
 @pytest.mark.usefixtures("master_only")
@@ -122,11 +119,11 @@ def test_http_status_codes_distinguish_unchanged_unknown_invalid_and_conflict(
 def test_hung_or_killed_web_process_does_not_affect_other_processes(start_example: StartExample, tmp_path: Path) -> None:
     cluster = start_example(with_web(tmp_path))
     master = cluster.topology.directors[0]
-    hung = worker(cluster, "web")
+    hung = cluster.worker_pid(master, "web")
     os.kill(hung, signal.SIGSTOP)
     assert send_request(cluster.run_dir(master), schema.Status(), 2.0).vrrp.instances[0].state == "MASTER"
     os.kill(hung, signal.SIGKILL)
-    wait_until(lambda: worker(cluster, "web") != hung, 10, "the web process is restarted")
+    wait_until(lambda: cluster.worker_pid(master, "web") != hung, 10, "the web process is restarted")
     with cluster.backend.inside(master), urllib.request.urlopen(f"{WEB_URL}/api/v1/status", timeout=20) as answer:
         assert msgspec.json.decode(answer.read(), type=Snapshot).router_id == "LVS_EXAMPLE_01"
     assert state_of(cluster, master) == "MASTER"
@@ -134,27 +131,14 @@ def test_hung_or_killed_web_process_does_not_affect_other_processes(start_exampl
 
 @pytest.mark.usefixtures("master_only")
 def test_non_loopback_listener_uses_tls_and_requires_a_token(start_example: StartExample, tmp_path: Path) -> None:
-    certificate = tmp_path / "certificate.pem"
-    subject = ["-subj", "/CN=lb", "-addext", "subjectAltName=IP:192.168.6.251", "-days", "2"]
-    made = [
-        program("openssl"),
-        "req",
-        "-x509",
-        "-newkey",
-        "rsa:2048",
-        "-nodes",
-        "-keyout",
-        str(certificate),
-        "-out",
-        str(tmp_path / "c"),
-    ]
-    subprocess.run([*made, *subject], check=True, capture_output=True)
-    certificate.write_text(certificate.read_text() + (tmp_path / "c").read_text())
+    public, key = self_signed(tmp_path, "lb", address="192.168.6.251")
+    certificate = tmp_path / "both.pem"
+    certificate.write_text(Path(key).read_text() + Path(public).read_text())
     files = with_web(tmp_path)
     path = tmp_path / "web.sock"
     block = f"    listen 192.168.6.251\n    certificate {certificate}\n    read_token {tmp_path}/token\n    socket {path}\n"
     Path(files[0]).write_text(Path(files[0]).read_text().replace("    listen 127.0.0.1\n", block))
-    trust = ssl.create_default_context(cafile=str(tmp_path / "c"))
+    trust = ssl.create_default_context(cafile=public)
     address = "https://192.168.6.251:9165/api/v1/status"
     cluster = start_example(files)
     with cluster.backend.inside(cluster.topology.directors[1]):
@@ -183,12 +167,12 @@ def test_reload_keeps_http_connections_unless_the_tokens_change(start_example: S
     with cluster.backend.inside(master):
         connection = HTTPConnection(WEB_URL[7:], timeout=20)
         connection.connect()
-    first = worker(cluster, "web")
+    first = cluster.worker_pid(master, "web")
     assert [reload(connection, "change it") for _ in range(5)] == [200] * 5
-    assert worker(cluster, "web") == first
+    assert cluster.worker_pid(master, "web") == first
     (tmp_path / "token").write_text("changed\n")
     assert reload(connection, "change it") == 200
-    wait_until(lambda: worker(cluster, "web") != first, 10, "the web process is restarted with the new token")
+    wait_until(lambda: cluster.worker_pid(master, "web") != first, 10, "the web process is restarted with the new token")
     with cluster.backend.inside(master):
         renewed = HTTPConnection(WEB_URL[7:], timeout=20)
         renewed.connect()

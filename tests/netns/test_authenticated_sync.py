@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import socket
-import subprocess
-import sys
 import time
 from pathlib import Path
 
@@ -19,7 +17,7 @@ from relevo.model import Endpoint
 from relevo.model.service_table import SyncState
 from relevo.wire import ipvs_sync
 from relevo.wire.sync_messages import Message, ResyncRequest, authenticate
-from tests.netns.conftest import FILES, StartExample, state_of, wait_for_log, wait_for_state, wait_until
+from tests.netns.conftest import FILES, StartExample, run_relevo, state_of, wait_for_log, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -52,11 +50,6 @@ def sync(cluster: Cluster, director: Host) -> SyncState:
     return state
 
 
-def relevo(cluster: Cluster, director: Host, *words: str) -> None:
-    command = [sys.executable, "-m", "relevo", *words, "--run-dir", str(cluster.run_dir(director))]
-    subprocess.run(command, check=True, capture_output=True, timeout=30)
-
-
 @pytest.fixture
 def cluster(ebpf: None, start_example: StartExample, tmp_path: Path) -> Cluster:
     return start_example(files(tmp_path), speed_up=1.0)
@@ -76,7 +69,7 @@ def test_planned_failover_loses_no_connection(ebpf: None, start_example: StartEx
     cluster = start_example(files(tmp_path, unicast=unicast), speed_up=1.0)
     first, second = cluster.topology.directors
     held = open_connections(cluster)
-    relevo(cluster, first, "failover", "VI_1")
+    run_relevo(cluster, first, "failover", "VI_1", check=True)
     assert state_of(cluster, second) == "MASTER"
     state = sync(cluster, second)
     assert state.received is not None and state.received >= HELD

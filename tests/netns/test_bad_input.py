@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from relevo.lab.backends import NamespaceBackend
+from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host
 from tests.interop.pair import PASS, VIP, Pair
 from tests.netns.conftest import build, proxy_configs, state_of, wait_for_log, wait_until
@@ -97,8 +98,6 @@ def test_equal_priorities_elect_one_master_and_log_a_warning() -> None:
 
 
 def test_instance_stays_in_fault_until_its_interface_exists(pair: Pair) -> None:
-    import pyroute2
-
     node = pair.nodes[0]
     text = Path(node.conf).read_text().replace("interface eth0", "interface late0")
     Path(node.conf).write_text(text)
@@ -107,7 +106,7 @@ def test_instance_stays_in_fault_until_its_interface_exists(pair: Pair) -> None:
     faults = pair.cluster.snapshot(node.host).vrrp.instances[0].faults
     assert any("late0" in fault for fault in faults)
     wait_for_log(pair.cluster, node.host, "interface late0 does not exist")
-    with pair.cluster.backend.inside(node.host), pyroute2.IPRoute() as ip:
+    with pair.cluster.backend.inside(node.host), netlink() as ip:
         ip.link("add", ifname="late0", kind="veth", peer={"ifname": "late1"})
         ip.link("set", index=ip.link_lookup(ifname="late1")[0], state="up")
         index = ip.link_lookup(ifname="late0")[0]
@@ -130,12 +129,10 @@ def test_interface_down_causes_fault_until_it_is_up_again(pair: Pair) -> None:
 
 
 def test_adverts_use_the_new_source_after_an_address_change(pair: Pair) -> None:
-    import pyroute2
-
     node = pair.nodes[0]
     pair.start(node)
     pair.wait_for_master(node)
-    with pair.cluster.backend.inside(node.host), pyroute2.IPRoute() as ip:
+    with pair.cluster.backend.inside(node.host), netlink() as ip:
         index = ip.link_lookup(ifname="eth0")[0]
         ip.addr("del", index=index, address=node.host.address, prefixlen=24)
         ip.addr("add", index=index, address="192.168.6.77", prefixlen=24)

@@ -19,7 +19,7 @@ from relevo.errors import ControlError
 from relevo.host.network.ping_group_range import SETTING
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from tests.conftest import program
-from tests.netns.conftest import wait_until
+from tests.netns.conftest import daemon_command, wait_until
 from tests.unit.probes.certificates import self_signed
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -112,9 +112,7 @@ class Daemon:
         with self._spaces.inside("here"), netlink() as ip:
             bring_up(ip, "lo")
             self.before = SETTING.read_text()
-            argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(directory / "conf")]
-            argv += ["--run-dir", str(directory / "run"), "--state-dir", str(directory / "state")]
-            self._process = subprocess.Popen(argv, stderr=(directory / "log").open("w"))
+            self._process = subprocess.Popen(daemon_command(directory), stderr=(directory / "log").open("w"))
 
     def serve_pages(self) -> None:
         """Run nginx with client certificate verification. Initially, nginx and the checks use the same certificate."""

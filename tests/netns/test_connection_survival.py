@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import subprocess
 import sys
 import threading
 import time
@@ -20,7 +19,7 @@ from relevo.model import Endpoint
 from relevo.planes import ebpf, ipvs
 from relevo.wire.ipvs_proc import read_connections
 from tests.conftest import program
-from tests.netns.conftest import FILES, build, wait_until
+from tests.netns.conftest import FILES, addresses_of, build, run_relevo, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -145,19 +144,14 @@ def start(cluster: Cluster, director: Host, name: str) -> None:
 
 
 def has_vip(cluster: Cluster, director: Host) -> bool:
-    import pyroute2
-
-    with cluster.backend.inside(director), pyroute2.IPRoute() as ip:
-        return SERVICE.address in {message.get_attr("IFA_LOCAL") for message in ip.get_addr()}
+    return SERVICE.address in addresses_of(cluster, director)
 
 
 def has_connection(cluster: Cluster, director: Host, plane: str, client: Endpoint) -> bool:
     """Return whether a director's data plane has the client's connection in state ESTABLISHED."""
     if plane == "ebpf":
-        directory = ["--run-dir", str(cluster.run_dir(director))]
         wanted = [f"--client={client}", f"--virtual={SERVICE}", "--state=established"]
-        command = [sys.executable, "-m", "relevo", "connections", "--count", *wanted, *directory]
-        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=30)
+        done = run_relevo(cluster, director, "connections", "--count", *wanted)
         return done.returncode == 0 and int(done.stdout) == 1
     with cluster.backend.inside(director):
         lines = Path("/proc/thread-self/net/ip_vs_conn").read_text().splitlines()

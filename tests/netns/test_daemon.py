@@ -16,7 +16,7 @@ from typing import IO
 
 import pytest
 
-from tests.netns.conftest import wait_until
+from tests.netns.conftest import daemon_command, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -66,9 +66,7 @@ def daemon(
     directory: Path, text: str = CONF, *, stderr: IO[str] | int = subprocess.PIPE, **environment: str
 ) -> subprocess.Popen[str]:
     (directory / "conf").write_text(text)
-    argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(directory / "conf")]
-    argv += ["--run-dir", str(directory / "run"), "--state-dir", str(directory / "state")]
-    _running.append(subprocess.Popen(argv, stderr=stderr, text=True, env={**os.environ, **environment}))
+    _running.append(subprocess.Popen(daemon_command(directory), stderr=stderr, text=True, env={**os.environ, **environment}))
     return _running[-1]
 
 

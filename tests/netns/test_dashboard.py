@@ -22,7 +22,7 @@ from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.model import Endpoint
 from tests.netns.browser import chromium, emulate_colour_scheme, emulate_screen, fresh_tab
-from tests.netns.conftest import FILES, build, run_all, wait_until
+from tests.netns.conftest import build, edited_example, run_all, wait_until
 from tests.scale import sized
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -69,12 +69,7 @@ def with_web(directory: Path) -> tuple[str, ...]:
     token = directory / "token"
     token.write_text("change it\n")
     token.chmod(0o600)
-    written = []
-    for file in map(Path, FILES):
-        changed = directory / file.name
-        changed.write_text(file.read_text() + f"web {{\n    listen 127.0.0.1\n    write_token {token}\n}}\n")
-        written.append(str(changed))
-    return tuple(written)
+    return edited_example(directory, lambda text: text + f"web {{\n    listen 127.0.0.1\n    write_token {token}\n}}\n")
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,6 @@ import json
 import queue
 import socket
 import subprocess
-import sys
 import tempfile
 import threading
 import urllib.request
@@ -24,7 +23,7 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import ControlError
 from tests.conftest import free_ports, program
-from tests.netns.conftest import START_LIMIT_S, wait_until
+from tests.netns.conftest import START_LIMIT_S, daemon_command, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -52,11 +51,9 @@ class Daemon:
         self.start()
 
     def start(self) -> None:
-        argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(self.directory / "conf")]
-        argv += ["--run-dir", str(self.directory / "run"), "--state-dir", str(self.directory / "state")]
         with self.log.open("a") as log:
             starts = self.log.read_text().count("data plane: ")
-            self.process = subprocess.Popen(argv, stdout=log, stderr=log)
+            self.process = subprocess.Popen(daemon_command(self.directory), stdout=log, stderr=log)
         wait_until(lambda: self.log.read_text().count("data plane: ") > starts, START_LIMIT_S, "the daemon has started")
 
     def stop(self) -> None:
@@ -371,19 +368,14 @@ def test_http_source_polls_a_json_list(relevo: Callable[[str], Daemon]) -> None:
     api.server.shutdown()
 
 
-def test_file_source_follows_a_replaced_directory(tmp_path: Path) -> None:
-    with tempfile.TemporaryDirectory() as name:
-        top = Path(name)
-        for directory, servers in ((top / "lists", "10.0.0.1\n"), (top / "next", "10.0.0.1\n10.0.0.2\n")):
-            directory.mkdir()
-            (directory / "web").write_text(servers)
-        for path in (top, *top.rglob("*")):
-            path.chmod(0o755)  # the worker runs as its own user
-        daemon = Daemon(tmp_path, f"file {top}/lists/web")
-        try:
-            daemon.wait_for({"10.0.0.1": 7})
-            (top / "lists").rename(top / "former")
-            (top / "next").rename(top / "lists")
-            daemon.wait_for({"10.0.0.1": 7, "10.0.0.2": 7})
-        finally:
-            daemon.stop()
+def test_file_source_follows_a_replaced_directory(shared: Path, relevo: Callable[[str], Daemon]) -> None:
+    for directory, servers in ((shared / "lists", "10.0.0.1\n"), (shared / "next", "10.0.0.1\n10.0.0.2\n")):
+        directory.mkdir()
+        (directory / "web").write_text(servers)
+    for path in shared.rglob("*"):
+        path.chmod(0o755)  # the worker runs as its own user
+    daemon = relevo(f"file {shared}/lists/web")
+    daemon.wait_for({"10.0.0.1": 7})
+    (shared / "lists").rename(shared / "former")
+    (shared / "next").rename(shared / "lists")
+    daemon.wait_for({"10.0.0.1": 7, "10.0.0.2": 7})

@@ -15,14 +15,13 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.lab.cluster import Cluster
 from relevo.observe.event_history import Event
-from tests.netns.conftest import on_backends, wait_for_state, wait_until
+from tests.netns.conftest import on_backends, run_relevo, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]
 
 
 def events(cluster: Cluster, *options: str) -> list[Event]:
-    argv = [sys.executable, "-m", "relevo", "events", "--run-dir", str(cluster.run_dir(cluster.topology.directors[0])), "-j"]
-    out = subprocess.run([*argv, *options], check=True, capture_output=True).stdout
+    out = run_relevo(cluster, cluster.topology.directors[0], "events", "-j", *options, check=True).stdout
     return [msgspec.json.decode(line, type=Event) for line in out.splitlines()]
 
 

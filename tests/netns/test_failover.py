@@ -3,29 +3,20 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import time
-from pathlib import Path
 
 import pytest
 
 from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host
-from tests.netns.conftest import on_backends, state_of, wait_for_state, wait_until
+from tests.netns.conftest import on_backends, run_relevo, state_of, wait_for_state, wait_until
 
 pytestmark = pytest.mark.slow
-
-
-def relevo(cluster: Cluster, director: Host, *words: str) -> subprocess.CompletedProcess[str]:
-    command = [str(Path(sys.executable).with_name("relevo")), *words, "--run-dir", str(cluster.run_dir(director))]
-    return subprocess.run(command, check=False, capture_output=True, text=True, timeout=30)
 
 
 @on_backends("namespaces")
 def test_planned_failover_lasts_until_failback(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
-    done = relevo(cluster, master, "failover", "VI_1")
+    done = run_relevo(cluster, master, "failover", "VI_1")
     assert (done.returncode, done.stdout.splitlines()[:1]) == (0, ["planned failover of VI_1 completed"]), done.stderr
     assert done.stdout.splitlines()[1:] == [f"  VI_1 moved to {backup.address}"]
     assert state_of(cluster, backup) == "MASTER"
@@ -33,9 +24,9 @@ def test_planned_failover_lasts_until_failback(cluster: Cluster) -> None:
     assert cluster.snapshot(master).vrrp.instances[0].reason.startswith("planned failover to ")
     time.sleep(1.0)  # lower-priority adverts arrive during this time
     assert state_of(cluster, master) == "BACKUP"
-    again = relevo(cluster, master, "failover", "VI_1")
+    again = run_relevo(cluster, master, "failover", "VI_1")
     assert (again.returncode, again.stderr) == (1, "relevo: VI_1 is not master on this node: run the command on the master\n")
-    assert relevo(cluster, master, "failover", "--back", "VI_1").returncode == 0
+    assert run_relevo(cluster, master, "failover", "--back", "VI_1").returncode == 0
     wait_for_state(cluster, master, "MASTER")
     wait_for_state(cluster, backup, "BACKUP")
 
@@ -44,12 +35,12 @@ def test_planned_failover_lasts_until_failback(cluster: Cluster) -> None:
 def test_planned_failover_without_a_peer_changes_nothing(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     cluster.stop_director(backup)
-    done = relevo(cluster, master, "failover", "VI_1")
+    done = run_relevo(cluster, master, "failover", "VI_1")
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr == "relevo: no peer took over VI_1 within 3 s: this node is still master\n"
     assert state_of(cluster, master) == "MASTER"
     assert cluster.snapshot(master).vrrp.instances[0].became_master == 1
-    unknown = relevo(cluster, master, "failover", "VI_9")
+    unknown = run_relevo(cluster, master, "failover", "VI_9")
     assert unknown.stderr == "relevo: unknown vrrp_instance 'VI_9'; available: VI_1\n"
 
 
@@ -57,11 +48,11 @@ def test_planned_failover_without_a_peer_changes_nothing(cluster: Cluster) -> No
 def test_sync_status_shows_the_role_of_each_director(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     if cluster.snapshot(master).balancer.plane == "proxy":
-        done = relevo(cluster, master, "sync", "status")
+        done = run_relevo(cluster, master, "sync", "status")
         assert done.returncode == 1
         assert "connection sync is not running on the " in done.stderr
         return
     for director, role in ((master, "master"), (backup, "backup")):
         head = f"{role} on eth0, sync id 51, 224.0.0.81:8848\n"  # the role follows the director's state
-        wait_until(lambda d=director, h=head: relevo(cluster, d, "sync", "status").stdout.startswith(h), 10.0, head)
-    assert json.loads(relevo(cluster, backup, "sync", "status", "-j").stdout)["roles"] == ["backup"]
+        wait_until(lambda d=director, h=head: run_relevo(cluster, d, "sync", "status").stdout.startswith(h), 10.0, head)
+    assert json.loads(run_relevo(cluster, backup, "sync", "status", "-j").stdout)["roles"] == ["backup"]

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,21 +12,14 @@ import pytest
 from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.lab.cluster import Cluster
-from tests.netns.conftest import FILES, StartExample, wait_for_state, wait_until
+from tests.netns.conftest import StartExample, edited_example, run_relevo, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.slow]
 
 
-def relevo(cluster: Cluster, on: int, *words: str) -> str:
-    argv = [sys.executable, "-m", "relevo", *words, "--run-dir", str(cluster.run_dir(cluster.topology.directors[on]))]
-    return subprocess.run(argv, capture_output=True, text=True, check=False, timeout=60).stdout
-
-
 def pair(start_example: StartExample, directory: Path, *, hellos: bool) -> Cluster:
     head = "global_defs {\n    directors 192.168.6.250 192.168.6.251" if hellos else "global_defs {"
-    for file in map(Path, FILES):
-        (directory / file.name).write_text(file.read_text().replace("global_defs {", head, 1))
-    cluster = start_example(tuple(str(directory / Path(file).name) for file in FILES), speed_up=5.0)
+    cluster = start_example(edited_example(directory, lambda text: text.replace("global_defs {", head, 1)), speed_up=5.0)
     master, backup = cluster.topology.directors
 
     def has_detected_master() -> bool:
@@ -107,11 +98,11 @@ def test_new_master_reports_the_takeover_reason(
     way(cluster)
     wait_until(lambda: words in str(cluster.snapshot(backup).vrrp.instances[0].took_over), 15, words)
     for command in (("status",), ("explain", "VI_1"), ("events", "VI_1")):
-        assert words in relevo(cluster, 1, *command)
+        assert words in run_relevo(cluster, backup, *command).stdout
     if words.startswith("stepped down"):  # the other reasons are determined after the email is sent
         wait_until(lambda: any(words in str(mail) for mail in cluster.inbox(backup)), 10, "the email has the reason")
 
     cluster.stop_director(backup)
     cluster.start_director(backup)
-    wait_until(lambda: words in relevo(cluster, 1, "explain", "VI_1"), 10, "the reason survives a restart")
-    assert words in relevo(cluster, 1, "events", "--since", "1h", "--kind", "instance")
+    wait_until(lambda: words in run_relevo(cluster, backup, "explain", "VI_1").stdout, 10, "the reason survives a restart")
+    assert words in run_relevo(cluster, backup, "events", "--since", "1h", "--kind", "instance").stdout

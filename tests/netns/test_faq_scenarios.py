@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import shlex
 import socket
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -16,9 +14,8 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host
 from relevo.model import Endpoint
-from tests.netns.conftest import FILES, StartExample, proxy_configs, wait_for_state, wait_until
+from tests.netns.conftest import FILES, StartExample, proxy_configs, run_relevo, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -96,10 +93,6 @@ class Scenario:
         send_request(self.cluster.run_dir(self.master), schema.Failover("VI_1"))
         wait_for_state(self.cluster, self.master, "BACKUP")
 
-    def run(self, director: Host, command: str) -> str:
-        argv = [sys.executable, "-m", "relevo", *shlex.split(command), "--run-dir", str(self.cluster.run_dir(director))]
-        return subprocess.run(argv, capture_output=True, text=True, check=False, timeout=30).stdout
-
 
 @pytest.mark.parametrize("plane", ["auto", pytest.param("proxy", marks=pytest.mark.full)])
 def test_commands_answer_frequent_questions(plane: str, start_example: StartExample, tmp_path: Path) -> None:
@@ -108,5 +101,6 @@ def test_commands_answer_frequent_questions(plane: str, start_example: StartExam
     for question in QUESTIONS:
         question.before(scenario)
         command = question.command.replace("CLIENT", scenario.connect()) if "CLIENT" in question.command else question.command
-        answer = scenario.run(scenario.backup if question.on_backup else scenario.master, command)
+        director = scenario.backup if question.on_backup else scenario.master
+        answer = run_relevo(scenario.cluster, director, *shlex.split(command)).stdout
         assert question.answer in answer, f"{question.text}\n{answer}"

@@ -15,10 +15,9 @@ import pytest
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client, still_alive
 from relevo.lab.cluster import Cluster
-from relevo.planes import ebpf
 from relevo.planes.ebpf.layout import TcpState
 from relevo.wire import ipvs_sync
-from tests.netns.conftest import FILES, build, run_all, state_of, wait_for_state, wait_until
+from tests.netns.conftest import build, edited_example, run_all, state_of, wait_for_state, wait_until
 from tests.netns.test_authenticated_sync import WEB, sync
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -33,13 +32,8 @@ SYNC_ID = 51
 
 
 def without_key(directory: Path) -> tuple[str, ...]:
-    written = []
-    for file in map(Path, FILES):
-        head = f"global_defs {{\n    data_plane ebpf\n    connection_table_size {TABLE}\n    lvs_sync_daemon eth0 VI_1"
-        text = file.read_text().replace("    lvs_sync_daemon eth0 VI_1\n", "")
-        (directory / file.name).write_text(text.replace("global_defs {", head, 1))
-        written.append(str(directory / file.name))
-    return tuple(written)
+    head = f"global_defs {{\n    data_plane ebpf\n    connection_table_size {TABLE}"
+    return edited_example(directory, lambda text: text.replace("global_defs {", head, 1))
 
 
 def forged_entry(client: bytes, port: int) -> bytes:
@@ -71,9 +65,7 @@ def forge(cluster: Cluster, count: int, done: int) -> None:
 
 
 @pytest.mark.alone
-def test_takeover_with_a_full_table_serves_new_clients_and_keeps_connections(tmp_path: Path) -> None:
-    if ebpf.unavailable_reason():
-        pytest.skip(f"ebpf: {ebpf.unavailable_reason()}")
+def test_takeover_with_a_full_table_serves_new_clients_and_keeps_connections(ebpf: None, tmp_path: Path) -> None:
     with build(NamespaceBackend(), without_key(tmp_path), speed_up=1.0) as cluster:
         run_all(cluster)
         first, second = cluster.topology.directors

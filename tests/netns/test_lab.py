@@ -19,8 +19,9 @@ from pathlib import Path
 
 import pytest
 
+from tests import processes
 from tests.conftest import program
-from tests.netns.conftest import FILES, StartExample, on_backends, wait_until
+from tests.netns.conftest import FILES, StartExample, addresses_of, on_backends, wait_until
 from tests.scale import cell
 
 pytestmark = pytest.mark.slow
@@ -108,13 +109,7 @@ def children_of(pid: int) -> set[int]:
 
 
 def alive(pids: set[int]) -> set[int]:
-    def is_running(pid: int) -> bool:
-        try:
-            return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
-        except OSError:
-            return False
-
-    return set(filter(is_running, pids))
+    return set(filter(processes.alive, pids))
 
 
 @pytest.mark.parametrize(
@@ -244,11 +239,6 @@ def test_crashed_host_has_no_vip(start_example: StartExample) -> None:
     """Otherwise its kernel would answer for the VIPs until the daemon restarts, and the peer would report a conflict."""
     cluster = start_example()
     master = cluster.topology.directors[0]
-
-    def shown() -> str:
-        with cluster.backend.inside(master):
-            return subprocess.run([program("ip"), "addr"], check=True, capture_output=True, text=True).stdout
-
-    assert " 192.168.6.240/" in shown()
+    assert "192.168.6.240" in addresses_of(cluster, master)
     cluster.crash_director(master)
-    assert " 192.168.6.240/" not in shown()
+    assert "192.168.6.240" not in addresses_of(cluster, master)

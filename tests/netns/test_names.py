@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 import socket
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -26,7 +25,7 @@ from relevo.cli.server import server
 from relevo.cli.status import status
 from relevo.cli.trace import trace
 from relevo.web.metrics import exposition
-from tests.netns.conftest import wait_until
+from tests.netns.conftest import daemon_command, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -98,8 +97,7 @@ def directory() -> Iterator[Path]:
             more = {"192.0.2.2 53": f"sorry_server {SORRY} 53", "fwmark 6": "ip_family inet6"}.get(name, "")
             text += SERVICE.format(name=name, protocol=protocol, server=real, more=more)
         Path(made, "conf").write_text(text)
-        argv = ["run", "-l", "-f", f"{made}/conf", "--run-dir", f"{made}/run", "--state-dir", f"{made}/state"]
-        with subprocess.Popen([sys.executable, "-m", "relevo", *argv], stderr=log) as daemon:
+        with subprocess.Popen(daemon_command(Path(made)), stderr=log) as daemon:
             try:
                 wait_until(lambda: "Entering MASTER" in Path(made, "log").read_text(), 20, "the daemon runs")
                 yield Path(made)

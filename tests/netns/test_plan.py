@@ -18,11 +18,10 @@ import pytest
 from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.lab.cluster import Cluster
-from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
 from relevo.model.reload_plan import Step, StepAction
-from tests.netns.conftest import build, run_all, wait_until
+from tests.netns.conftest import addresses_of, build, run_all, wait_until
 from tests.netns.load import Load
 from tests.scale import sized
 
@@ -149,11 +148,6 @@ def use_external_client_address(cluster: Cluster) -> None:
     with cluster.backend.inside(client):
         argv = ["ip", "route", "replace", f"{VIP}/32", "dev", client.interface, "src", cluster.backend.client_address(7)]
         subprocess.run(argv, check=True)
-
-
-def addresses_of(cluster: Cluster, director: Host) -> set[str]:
-    with cluster.backend.inside(director), netlink() as ip:
-        return {str(each.get_attr("IFA_ADDRESS")) for each in ip.get_addr(family=socket.AF_INET)}
 
 
 def table_of(run_dir: Path) -> dict[str, dict[str, int]]:

@@ -19,7 +19,7 @@ from relevo.model import Endpoint
 from relevo.planes.ebpf.pins import remove_pins
 from relevo.planes.registry import pin_directory
 from tests.ebpf.rig import Network, Servers
-from tests.netns.conftest import wait_until
+from tests.netns.conftest import daemon_command, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -62,21 +62,8 @@ class Node:
 
     def start(self, source: Path = SOURCE) -> None:
         self.stop()
-        command = [
-            sys.executable,
-            "-m",
-            "relevo",
-            "run",
-            "-l",
-            "-f",
-            self.file,
-            "--run-dir",
-            self.run_dir,
-            "--state-dir",
-            self._directory / "state",
-        ]
         with self._network.inside("director"), self.log.open("w") as log:
-            self._process = subprocess.Popen(command, cwd=source, stdout=log, stderr=log)
+            self._process = subprocess.Popen(daemon_command(self._directory), cwd=source, stdout=log, stderr=log)
         wait_until(lambda: "Entering MASTER" in self.log.read_text(), TIMEOUT_S, "the node is master")
 
     def stop(self) -> None:

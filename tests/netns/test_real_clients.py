@@ -16,18 +16,18 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 import pytest
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
-from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
-from relevo.planes.interface import Refused
+from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
+from tests.blocking_plane import BlockingPlane
 from tests.conftest import program
 from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, running
 from tests.netns.conftest import wait_until
-from tests.unit.planes.proxy.harness import ProxyProcess
+from tests.unit.planes.proxy.harness import proxy_process
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -64,14 +64,6 @@ http {{
 """
 
 
-class Table(Protocol):
-    """The part of the data plane interface that these tests use."""
-
-    def apply(self, *operations: Operation) -> list[Refused]:
-        """Change the table."""
-        ...
-
-
 def url(scheme: str, family: int, path: str) -> str:
     host = f"[{SERVICE[family]}]" if family == 6 else SERVICE[family]
     return f"{scheme}://{host}{path}"
@@ -104,25 +96,16 @@ def network(namespace_refusal: str) -> Iterator[Network]:
     made.close()
 
 
-@contextlib.contextmanager
-def on_proxy(network: Network, directory: Path) -> Iterator[Table]:
-    with network.inside("director"):
-        process = ProxyProcess(directory)
-    try:
-        yield process
-    finally:
-        process.stop()
-
-
 @pytest.fixture(scope="module", params=["ebpf", "proxy"])
-def plane(request: pytest.FixtureRequest, network: Network, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Table]:
+def plane(request: pytest.FixtureRequest, network: Network) -> Iterator[BlockingPlane]:
     """A data plane with two servers per service. iperf3 has only one, because its connections must reach the same server."""
-    if request.param == "ebpf":
-        request.getfixturevalue("ebpf")
-        opened: contextlib.AbstractContextManager[Table] = running(network, f"clients-{os.getpid()}")
-    else:
-        opened = on_proxy(network, tmp_path_factory.mktemp("proxy"))
-    with opened as made:
+    with contextlib.ExitStack() as stack:
+        if request.param == "ebpf":
+            request.getfixturevalue("ebpf")
+            made: BlockingPlane = stack.enter_context(running(network, f"clients-{os.getpid()}"))
+        else:
+            with network.inside("director"):
+                made = stack.enter_context(proxy_process(relay="Python"))
         for family, virtual in SERVICE.items():
             for transport, port in (
                 (Transport.TCP, WEB),
@@ -140,7 +123,7 @@ def plane(request: pytest.FixtureRequest, network: Network, tmp_path_factory: py
 
 
 @pytest.fixture
-def clients(network: Network, plane: Table) -> Clients:
+def clients(network: Network, plane: BlockingPlane) -> Clients:
     return Clients(network)
 
 
@@ -267,7 +250,7 @@ def test_dig_gets_an_answer_to_every_query(clients: Clients, family: int) -> Non
 
 
 @pytest.fixture
-def iperf(network: Network, plane: Table, family: int) -> Iterator[Callable[..., dict[str, dict[str, float]]]]:
+def iperf(network: Network, plane: BlockingPlane, family: int) -> Iterator[Callable[..., dict[str, dict[str, float]]]]:
     """A function that runs iperf3 and returns its summary. The server is bound, or it would reply to UDP from any address."""
     command = [program("iperf3"), "-s", "-B", SERVERS[family][0], "-p", str(PORTS[IPERF])]
 
@@ -280,14 +263,8 @@ def iperf(network: Network, plane: Table, family: int) -> Iterator[Callable[...,
         summary: dict[str, dict[str, float]] = output["end"]
         return summary
 
-    with network.inside("servers"):
-        process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    try:
-        wait_until(lambda: listens(network, PORTS[IPERF]), 15, "iperf3 listens")
+    with serving(network, command, PORTS[IPERF]):
         yield run
-    finally:
-        process.terminate()
-        process.wait(timeout=15)
 
 
 def listens(network: Network, port: int) -> bool:

@@ -16,7 +16,7 @@ import pytest
 
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
-from tests.netns.conftest import StartExample, wait_for_state, wait_until
+from tests.netns.conftest import StartExample, run_relevo, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -26,7 +26,7 @@ def relevo(*words: str) -> list[str]:
 
 
 def record(cluster: Cluster, director: Host, file: Path) -> Path:
-    subprocess.run(relevo("record", str(file), "--run-dir", str(cluster.run_dir(director))), check=True, timeout=60)
+    run_relevo(cluster, director, "record", str(file), check=True)
     return file
 
 
@@ -42,9 +42,8 @@ def replayed(file: Path) -> list[tuple[str, str, str]]:
 
 def events(cluster: Cluster, director: Host) -> set[tuple[str, str, str]]:
     """Return the instance and server events that the daemon itself reported."""
-    argv = relevo("events", "-j", "-n0", "--kind", "instance", "--kind", "server", "--run-dir", str(cluster.run_dir(director)))
-    lines = subprocess.run(argv, capture_output=True, check=True, timeout=60).stdout.splitlines()
-    found = (json.loads(line) for line in lines)
+    done = run_relevo(cluster, director, "events", "-j", "-n0", "--kind", "instance", "--kind", "server", check=True)
+    found = (json.loads(line) for line in done.stdout.splitlines())
     return {(event["server"] or event["name"], event["state"], event["reason"]) for event in found}
 
 

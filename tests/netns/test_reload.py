@@ -12,7 +12,7 @@ import pytest
 
 from relevo.lab.cluster import Cluster
 from relevo.observe.snapshot import ServiceSnapshot
-from tests.netns.conftest import on_backends, state_of, wait_for_log, wait_until
+from tests.netns.conftest import addresses_of, on_backends, state_of, wait_for_log, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -97,11 +97,7 @@ def test_reload_adds_a_vip_while_master(cluster: Cluster) -> None:
     assert cluster.snapshot(backup).vrrp.instances[0].became_master == 0
     if cluster.backend.name == "namespaces":
         wait_for_log(cluster, master, "reload: add address 192.168.6.241/32 dev eth0")
-        import pyroute2
-
-        with cluster.backend.inside(master), pyroute2.IPRoute() as ip:
-            present = {m.get_attr("IFA_LOCAL") for m in ip.get_addr()}
-        assert {"192.168.6.240", "192.168.6.241"} <= present
+        assert {"192.168.6.240", "192.168.6.241"} <= addresses_of(cluster, master)
 
 
 @on_backends("loopback")

@@ -7,14 +7,13 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from relevo.daemon.components import SUPERVISOR_CAPABILITIES
 from relevo.host.processes import landlock, seccomp
-from relevo.lab.namespaces import NetworkNamespaces, bring_up, mount_private_bpffs, netlink
+from relevo.lab.namespaces import mount_private_bpffs
 from tests.netns.conftest import wait_until
 from tests.sandbox_escape_attempts import files_in
 
@@ -68,21 +67,6 @@ def directory() -> Iterator[Path]:
         yield Path(made)
 
 
-@contextmanager
-def namespace() -> Iterator[None]:
-    """Enter a new network namespace whose loopback interface is up."""
-    mount_private_bpffs()
-    made = NetworkNamespaces()
-    made.create("intruder")
-    try:
-        with made.inside("intruder"):
-            with netlink() as net:
-                bring_up(net, "lo")
-            yield
-    finally:
-        made.close()
-
-
 def run_with_attempts(directory: Path, plane: str, expected: set[str], user: int | None = None) -> str:
     """Run the daemon until the ``expected`` processes have made their escape attempts; return its log."""
     (directory / "inside").mkdir(mode=0o777)
@@ -125,14 +109,12 @@ def successful_attempts(log: str) -> list[str]:
 
 
 @pytest.mark.namespaces
-@pytest.mark.usefixtures("namespaces")
+@pytest.mark.usefixtures("lone_host")
 @pytest.mark.parametrize("plane", ["proxy", "ebpf"])
 def test_escape_attempts_fail_when_started_as_root(directory: Path, plane: str) -> None:
-    if os.geteuid() != 0:
-        pytest.skip("not root")
     expected = {"director", "balancer", "mail", "compiler", *(["proxy"] if plane == "proxy" else [])}
-    with namespace():
-        log = run_with_attempts(directory, plane, expected)
+    mount_private_bpffs()
+    log = run_with_attempts(directory, plane, expected)
     assert successful_attempts(log) == []
     assert "Traceback" not in log
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.netns.conftest import wait_until
+from tests.netns.conftest import daemon_command, wait_until
 
 pytestmark = [pytest.mark.slow]
 
@@ -54,9 +54,7 @@ def daemon(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
     file = tmp_path / "conf"
     servers = (SERVER.format(number // 250, number % 250 + 1) for number in range(SERVERS))
     file.write_text(HEAD + "".join(servers) + "}\n")
-    argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(file)]
-    argv += ["--run-dir", str(tmp_path / "run"), "--state-dir", str(tmp_path / "state")]
-    with (tmp_path / "log").open("wb") as log, subprocess.Popen(argv, stdout=log, stderr=log) as process:
+    with (tmp_path / "log").open("wb") as log, subprocess.Popen(daemon_command(tmp_path), stdout=log, stderr=log) as process:
         yield process
         process.kill()
 

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -24,7 +22,7 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.dashboards import Dashboards
 from relevo.lab.topology import Host
 from tests.conftest import program
-from tests.netns.conftest import build, wait_until
+from tests.netns.conftest import build, run_relevo, wait_until
 from tests.netns.known_load import NODE, KnownLoad
 from tests.netns.test_prometheus import get
 from tests.unit.web.test_grafana_dashboard import PANELS
@@ -57,8 +55,7 @@ class Pair(NamedTuple):
     backup: Host
 
     def relevo(self, host: Host, *words: str) -> str:
-        command = [sys.executable, "-m", "relevo", *words, "--run-dir", str(self.cluster.run_dir(host))]
-        return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stdout
+        return run_relevo(self.cluster, host, *words).stdout
 
     def page(self, path: str) -> bytes:
         return get(self.cluster, self.master, f"http://127.0.0.1:9165{path}")

@@ -1,4 +1,4 @@
-"""Certificates for 127.0.0.1, generated with openssl if it is installed."""
+"""Self-signed certificates, generated with openssl if it is installed."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ commonName = supplied
 """
 
 
-def self_signed(directory: Path, name: str = "localhost", *, begins_s: float = 0.0, ends_s: float = 2 * DAY) -> tuple[str, str]:
+def self_signed(
+    directory: Path, name: str = "localhost", *, address: str = "127.0.0.1", begins_s: float = 0.0, ends_s: float = 2 * DAY
+) -> tuple[str, str]:
     """Make a certificate and its key in ``directory``; return their paths. Skips the test where openssl is missing.
 
     It is valid from ``begins_s`` to ``ends_s`` seconds from now.
@@ -34,7 +36,7 @@ def self_signed(directory: Path, name: str = "localhost", *, begins_s: float = 0
     (directory / "ca.cnf").write_text(CA_CONFIG.format(directory=directory))
     (directory / "index").write_text("")
     request = [openssl, "req", "-new", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", str(key)]
-    request += ["-out", str(directory / "request"), "-subj", f"/CN={name}", "-addext", f"subjectAltName=IP:127.0.0.1,DNS:{name}"]
+    request += ["-out", str(directory / "request"), "-subj", f"/CN={name}", "-addext", f"subjectAltName=IP:{address},DNS:{name}"]
     signing = [openssl, "ca", "-batch", "-selfsign", "-notext", "-config", str(directory / "ca.cnf"), "-keyfile", str(key)]
     signing += ["-in", str(directory / "request"), "-out", str(certificate)]
     signing += ["-startdate", _stamp(begins_s), "-enddate", _stamp(ends_s)]
