@@ -6,14 +6,13 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.conftest import program
 from tests.processes import alive
+from tests.unit.in_process_daemon import until
 
 VALID = """\
 virtual_server 127.0.9.1 80 {
@@ -84,13 +83,6 @@ def test_config_test_exit_status_matches_keepalived(
 # -- as a daemon --------------------------------------------------------------------------------------------------------
 
 
-def wait_until(condition: Callable[[], bool], limit_s: float = 30.0) -> None:
-    ends = time.monotonic() + limit_s
-    while not condition():
-        assert time.monotonic() < ends
-        time.sleep(0.02)
-
-
 CONF = """
 vrrp_instance V {
     interface lo
@@ -130,7 +122,7 @@ def files(place: Path) -> tuple[str, ...]:
 def test_daemonises_writes_pid_files_reloads_and_stops(place: Path) -> None:
     started = run(OURS, *files(place))
     assert started.returncode == 0
-    wait_until(lambda: all((place / name).exists() for name in ("main", "vrrp", "check")))
+    until(lambda: all((place / name).exists() for name in ("main", "vrrp", "check")))
     pids = [int((place / name).read_text()) for name in ("main", "vrrp", "check")]
     try:
         assert all(map(alive, pids))
@@ -139,7 +131,7 @@ def test_daemonises_writes_pid_files_reloads_and_stops(place: Path) -> None:
         os.kill(pids[0], signal.SIGHUP)
     finally:
         os.kill(pids[0], signal.SIGTERM)
-    wait_until(lambda: not any(map(alive, pids)))
+    until(lambda: not any(map(alive, pids)))
     assert not any((place / name).exists() for name in ("main", "vrrp", "check"))
 
 
@@ -160,22 +152,22 @@ def test_daemons_with_different_pid_files_run_side_by_side(place: Path) -> None:
     finally:
         for pid in pids:
             os.kill(pid, signal.SIGTERM)
-    wait_until(lambda: not any(map(alive, pids)))
+    until(lambda: not any(map(alive, pids)))
 
 
 @pytest.mark.parametrize(("option", "missing"), [("-P", "check"), ("--check", "vrrp")])
 def test_vrrp_and_check_options_start_only_one_worker(place: Path, option: str, missing: str) -> None:
     assert run(OURS, option, *files(place)).returncode == 0
     present = ({"vrrp", "check"} - {missing}).pop()
-    wait_until((place / present).exists)
+    until((place / present).exists)
     os.kill(int((place / "main").read_text()), signal.SIGTERM)
     assert not (place / missing).exists()
-    wait_until(lambda: not (place / "main").exists())
+    until(lambda: not (place / "main").exists())
 
 
 def test_dont_respawn_stops_daemon_when_worker_dies(place: Path) -> None:
     assert run(OURS, "-P", "-R", *files(place)).returncode == 0
-    wait_until((place / "vrrp").exists)
+    until((place / "vrrp").exists)
     main = int((place / "main").read_text())
     os.kill(int((place / "vrrp").read_text()), signal.SIGKILL)
-    wait_until(lambda: not alive(main))
+    until(lambda: not alive(main))

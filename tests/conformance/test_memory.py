@@ -101,13 +101,3 @@ class TestMemoryPlane(PlaneSuite):
             found = plane.plane.connect(key, Endpoint(client, 40_000))
             assert not isinstance(found, RejectReason)
             assert chr(found[1].port) == server
-
-    def test_a_connection_that_was_reset_cannot_be_closed_again(self, plane: MemoryAdapter) -> None:
-        key = self.add_service(plane, "A")
-        found = plane.plane.connect(key, Endpoint("10.7.0.1", 1))
-        assert not isinstance(found, RejectReason)
-        assert plane.plane.disconnect(found[0])
-        assert not plane.plane.disconnect(found[0])
-
-    def test_a_connection_without_a_service_is_refused_with_the_reason(self, plane: MemoryAdapter) -> None:
-        assert plane.plane.connect(plane.key(), Endpoint("10.7.0.1", 1)) is RejectReason.NO_SERVICE

@@ -16,6 +16,7 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from tests.netns.conftest import wait_until
 from tests.netns.test_recording import relevo, replayed
+from tests.processes import write_script
 
 pytestmark = [
     pytest.mark.slow,
@@ -91,9 +92,7 @@ def test_vip_lifetime_is_renewed_and_removed_when_a_reload_ends_the_yield_policy
 
 
 def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_success(tmp_path):
-    script = tmp_path / "fence"
-    script.write_text(f'#!/bin/sh\necho "$1" >> {tmp_path}/runs\ntest -e {tmp_path}/works\n')
-    script.chmod(0o700)
+    script = write_script(tmp_path / "fence", f'echo "$1" >> {tmp_path}/runs\ntest -e {tmp_path}/works')
     with Rig("relevo", extra_config=f"fence_script {script} root") as rig:
         rig.settle(0.5)
         wait_until(lambda: takeover_by(rig, "b") == "fencing", 30, "b receives the heartbeats of the master")
@@ -109,9 +108,7 @@ def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_succes
 
 @pytest.mark.full
 def test_hanging_fence_script_is_reported_and_terminated_when_the_master_returns(tmp_path):
-    script = tmp_path / "fence"
-    script.write_text(f"#!/bin/sh\necho $$ > {tmp_path}/pid\nexec sleep 100\n")
-    script.chmod(0o700)
+    script = write_script(tmp_path / "fence", f"echo $$ > {tmp_path}/pid\nexec sleep 100")
     with Rig("relevo", extra_config=f"fence_script {script} root") as rig:
         rig.settle(0.5)
         with rig.unplugged("a"):

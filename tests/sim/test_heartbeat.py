@@ -150,14 +150,6 @@ def test_killed_daemon_causes_fast_failover_although_its_kernel_answers():
     assert cluster.run(0.45) == "b"
 
 
-def test_stalled_daemon_with_live_kernel_gets_vrrp_timeout():
-    cluster = Cluster()
-    cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
-    assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
-    cluster.run(1.2)
-    assert cluster.takeovers() == 1
-
-
 def test_only_highest_priority_backup_takes_over():
     cluster = Cluster((150, 99, 100))
     cluster.crash("a")
@@ -320,8 +312,9 @@ def backup_without_lan_address(more=KEY):
     return cluster
 
 
-def test_backup_without_arp_probes_waits_vrrp_timeout_for_stalled_daemon():
-    cluster = backup_without_lan_address()
+@pytest.mark.parametrize("create", [Cluster, backup_without_lan_address], ids=["with ARP probes", "without ARP probes"])
+def test_stalled_daemon_with_live_kernel_gets_vrrp_timeout(create):
+    cluster = create()
     cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
     assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
     cluster.run(1.2)

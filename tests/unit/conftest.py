@@ -48,3 +48,11 @@ def running(tmp_path: Path, served_port: int) -> Iterator[RunningDaemon]:
     with RunningDaemon(tmp_path, service(served_port, FIRST, SECOND, check="")) as daemon:
         daemon.wait_for(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: True})
         yield daemon
+
+
+@pytest.fixture(scope="session")
+def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
+    """The paths of a self-signed certificate for localhost and of its key."""
+    from tests.unit.probes.certificates import self_signed
+
+    return self_signed(tmp_path_factory.mktemp("tls"))

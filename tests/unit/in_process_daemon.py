@@ -223,3 +223,9 @@ def connection(address: str, port: int) -> Iterator[tuple[socket.socket, str]]:
     """Yield a connection through a virtual server, and the address of the real server that accepted it."""
     with socket.create_connection((address, port), TIMEOUT_S) as client:
         yield client, client.recv(100).decode()
+
+
+def serves(port: int) -> set[str]:
+    """Return the real servers that two connections to the virtual server reach."""
+    with connection(VIRTUAL, port) as (_, one), connection(VIRTUAL, port) as (_, other):
+        return {one, other}

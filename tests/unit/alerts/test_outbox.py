@@ -33,7 +33,6 @@ from tests.unit.alerts.smtp import (
     settings,
     until,
 )
-from tests.unit.probes.certificates import self_signed
 
 pytestmark = [pytest.mark.time_limit(20), pytest.mark.usefixtures("short_delays")]
 
@@ -384,11 +383,6 @@ async def test_timeout_is_logged(tmp_path: Path) -> None:
 
 
 # -- TLS and passwords ----------------------------------------------------------------------------------------------------
-
-
-@pytest.fixture(scope="module")
-def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
-    return self_signed(Path(tmp_path_factory.mktemp("tls")))
 
 
 @pytest.fixture

@@ -22,6 +22,7 @@ from relevo.model import ServerMode
 from relevo.observe.snapshot import Snapshot
 from tests.conftest import free_ports
 from tests.forked import errno_of
+from tests.processes import write_script
 from tests.unit.alerts.smtp import Inbox
 from tests.unit.in_process_daemon import (
     FIRST,
@@ -33,6 +34,7 @@ from tests.unit.in_process_daemon import (
     real_server,
     relevo,
     servers,
+    serves,
     service,
     until,
 )
@@ -48,19 +50,15 @@ def workers(snapshot: Snapshot) -> dict[str, int]:
 
 
 def test_clients_reach_only_healthy_servers_that_are_not_drained(tmp_path: Path, port: int) -> None:
-    def served() -> set[str]:
-        with connection(VIRTUAL, port) as (_, one), connection(VIRTUAL, port) as (_, other):
-            return {one, other}
-
     with RunningDaemon(tmp_path, service(port, FIRST, SECOND)) as daemon:
         snapshot = daemon.wait_for(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False})
-        assert (served(), snapshot.balancer.plane, snapshot.pid) == ({FIRST}, "proxy", daemon.pid)
+        assert (serves(port), snapshot.balancer.plane, snapshot.pid) == ({FIRST}, "proxy", daemon.pid)
         with real_server(SECOND, port):
             daemon.wait_for(lambda snapshot: servers(snapshot)[SECOND])
-            assert served() == {FIRST, SECOND}
+            assert serves(port) == {FIRST, SECOND}
             daemon.request(schema.Server(f"{VIRTUAL}:{port}", f"{FIRST}:{port}", ServerMode.DRAIN))
             daemon.wait_for(lambda snapshot: snapshot.balancer.services[0].servers[0].weight == 0)
-            assert served() == {SECOND}
+            assert serves(port) == {SECOND}
         events = daemon.request(schema.Events()).events
         assert [event.state for event in events if SECOND in event.server][:2] == ["DOWN", "UP"]
     assert not any(Path(f"/proc/{pid}").exists() for pid in workers(snapshot).values())
@@ -281,9 +279,8 @@ def test_file_discovery_works_and_its_recording_replays(tmp_path: Path, port: in
 
 
 def test_status_reports_stopping_during_the_shutdown_script(tmp_path: Path, port: int) -> None:
-    script, begun, go = tmp_path / "shutdown", tmp_path / "begun", tmp_path / "go"
-    script.write_text(f"#!/bin/sh\ntouch {begun}\nwhile ! test -e {go}; do sleep 0.01; done\n")
-    script.chmod(0o755)
+    begun, go = tmp_path / "begun", tmp_path / "go"
+    script = write_script(tmp_path / "shutdown", f"touch {begun}\nwhile ! test -e {go}; do sleep 0.01; done")
     user = pwd.getpwuid(os.geteuid()).pw_name
     with RunningDaemon(tmp_path, f"global_defs {{\n shutdown_script {script} {user}\n}}\n{instance(port)}") as daemon:
         daemon.wait_for_state("MASTER")

@@ -40,33 +40,26 @@ def supervisor_in(directory: Path, configuration: Configuration | None = None, *
     return Supervisor(Options("-", directory, directory, **options), configuration or Configuration())
 
 
-def test_snapshot_does_not_wait_for_a_worker_that_closed_its_channel(tmp_path: Path) -> None:
-    async def work() -> tuple[float, bool]:
-        supervisor = supervisor_in(tmp_path)
-        component = supervisor.find(BalancerComponent)
-        component.process = Process(socket.socket.close, "hangs-up", component.from_worker)
-        await component.process.listen(component.handle_message, fail)
-        loop = asyncio.get_running_loop()
-        begun = loop.time()
-        snapshot = await supervisor.snapshot()
-        return loop.time() - begun, snapshot.workers[0].answered
-
-    took_s, answered = asyncio.run(work())
-    assert not answered
-    assert took_s < 0.5
+async def test_snapshot_does_not_wait_for_a_worker_that_closed_its_channel(tmp_path: Path) -> None:
+    supervisor = supervisor_in(tmp_path)
+    component = supervisor.find(BalancerComponent)
+    component.process = Process(socket.socket.close, "hangs-up", component.from_worker)
+    await component.process.listen(component.handle_message, fail)
+    loop = asyncio.get_running_loop()
+    begun = loop.time()
+    snapshot = await supervisor.snapshot()
+    assert loop.time() - begun < 0.5
+    assert not snapshot.workers[0].answered
 
 
-def test_worker_started_during_a_snapshot_is_not_included(tmp_path: Path) -> None:
-    async def work() -> list[str]:
-        supervisor = supervisor_in(tmp_path)
-        supervisor.find(BalancerComponent).process = (process := FakeProcess()).as_process()
-        taking = asyncio.create_task(supervisor._take_snapshot())
-        await until(lambda: process.sent != [])
-        supervisor.find(VrrpComponent).process = FakeProcess().as_process()
-        process.requests.resolve_all(None)
-        return [worker.role for worker in (await taking).workers]
-
-    assert asyncio.run(work()) == ["balancer"]
+async def test_worker_started_during_a_snapshot_is_not_included(tmp_path: Path) -> None:
+    supervisor = supervisor_in(tmp_path)
+    supervisor.find(BalancerComponent).process = (process := FakeProcess()).as_process()
+    taking = asyncio.create_task(supervisor._take_snapshot())
+    await until(lambda: process.sent != [])
+    supervisor.find(VrrpComponent).process = FakeProcess().as_process()
+    process.requests.resolve_all(None)
+    assert [worker.role for worker in (await taking).workers] == ["balancer"]
 
 
 async def test_burst_of_script_exits_loses_no_signal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -82,40 +75,34 @@ async def test_burst_of_script_exits_loses_no_signal(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.parametrize("ignore_sigint", [False, True])
-def test_sigint_stops_the_daemon_unless_it_is_ignored(tmp_path: Path, ignore_sigint: bool) -> None:
-    async def work() -> list[str]:
-        supervisor, calls = supervisor_in(tmp_path, ignore_sigint=ignore_sigint), []
-        supervisor.stop = lambda *_: calls.append("stop")
-        supervisor.log = lambda text, *_: calls.append(text)
-        supervisor._handle_signals(asyncio.get_running_loop())
-        os.kill(os.getpid(), signal.SIGINT)
-        await until(lambda: calls != [])
-        return calls
-
-    assert asyncio.run(work())[0] == ("Ignoring SIGINT (--ignore-sigint)" if ignore_sigint else "stop")
+async def test_sigint_stops_the_daemon_unless_it_is_ignored(tmp_path: Path, ignore_sigint: bool) -> None:
+    supervisor, calls = supervisor_in(tmp_path, ignore_sigint=ignore_sigint), []
+    supervisor.stop = lambda *_: calls.append("stop")
+    supervisor.log = lambda text, *_: calls.append(text)
+    supervisor._handle_signals(asyncio.get_running_loop())
+    os.kill(os.getpid(), signal.SIGINT)
+    await until(lambda: calls != [])
+    assert calls[0] == ("Ignoring SIGINT (--ignore-sigint)" if ignore_sigint else "stop")
 
 
 # -- races between reloads, restarts and stops ------------------------------------------------------------------------
 
 
-def test_reload_removes_a_server_before_its_maint_override(tmp_path: Path) -> None:
+async def test_reload_removes_a_server_before_its_maint_override(tmp_path: Path) -> None:
     service = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(SERVER,))
     previous = Configuration(virtual_servers=(service,))
     new = Configuration(virtual_servers=(msgspec.structs.replace(service, real_servers=()),))
 
-    async def work() -> list[type]:
-        supervisor = supervisor_in(tmp_path, previous)
-        supervisor.starting = False
-        component, process = supervisor.find(BalancerComponent), FakeProcess()
-        component.process = process.as_process()
-        component.overrides.active = (ServerOverride(service.name, str(SERVER.endpoint), ServerMode.MAINT, 0, False),)
-        reload = asyncio.create_task(supervisor._apply(new))
-        await asyncio.sleep(0)
-        process.requests.resolve_all(ReloadSteps(1))
-        await reload
-        return [type(message) for message in process.sent if isinstance(message, Reload | UseOverrides)]
-
-    assert asyncio.run(work()) == [Reload, UseOverrides]
+    supervisor = supervisor_in(tmp_path, previous)
+    supervisor.starting = False
+    component, process = supervisor.find(BalancerComponent), FakeProcess()
+    component.process = process.as_process()
+    component.overrides.active = (ServerOverride(service.name, str(SERVER.endpoint), ServerMode.MAINT, 0, False),)
+    reload = asyncio.create_task(supervisor._apply(new))
+    await asyncio.sleep(0)
+    process.requests.resolve_all(ReloadSteps(1))
+    await reload
+    assert [type(message) for message in process.sent if isinstance(message, Reload | UseOverrides)] == [Reload, UseOverrides]
 
 
 async def test_worker_is_replaced_only_after_the_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -140,21 +127,18 @@ async def test_worker_is_replaced_only_after_the_reload(tmp_path: Path, monkeypa
     ("stopped", "expected"),
     [(True, "the daemon is stopping"), (False, "the new configuration was only partially applied: OSError: no process")],
 )
-def test_reload_interrupted_by_a_stop_or_an_error_returns_the_cause(
+async def test_reload_interrupted_by_a_stop_or_an_error_returns_the_cause(
     stopped: bool, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def work() -> str:
-        supervisor = supervisor_in(tmp_path)
+    supervisor = supervisor_in(tmp_path)
 
-        async def read(*_: object) -> LoadResult:
-            supervisor.stopping = stopped
-            return LoadResult()
+    async def read(*_: object) -> LoadResult:
+        supervisor.stopping = stopped
+        return LoadResult()
 
-        monkeypatch.setattr(supervisors, "read_candidate", read)
-        monkeypatch.setattr(supervisor, "_apply", fail)
-        return str(await supervisor.reload())
-
-    assert asyncio.run(work()) == expected
+    monkeypatch.setattr(supervisors, "read_candidate", read)
+    monkeypatch.setattr(supervisor, "_apply", fail)
+    assert str(await supervisor.reload()) == expected
 
 
 def test_exception_in_one_component_does_not_block_a_broadcast(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -177,26 +161,25 @@ async def _stopped(supervisor: Supervisor) -> int:
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_stop_completes_despite_errors_and_removes_the_vips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: bool) -> None:
+async def test_stop_completes_despite_errors_and_removes_the_vips(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: bool
+) -> None:
     given_up: list[str] = []
 
     async def fail() -> None:
         raise OSError("the disk is gone")
 
-    async def work() -> int:
-        supervisor = supervisor_in(tmp_path)
-        vrrp = supervisor.find(VrrpComponent)
-        vrrp._placed = frozenset({(1, "192.0.2.1", 32)})  # left by a VRRP process that was killed
-        monkeypatch.setattr(vrrp, "on_give_up", lambda: given_up.append("director"))
-        if fails:
-            monkeypatch.setattr(supervisor.find(TrackersComponent), "shutdown", fail)
-        return await _stopped(supervisor)
-
-    assert asyncio.run(work()) == (EXIT_FAILED if fails else 0)
+    supervisor = supervisor_in(tmp_path)
+    vrrp = supervisor.find(VrrpComponent)
+    vrrp._placed = frozenset({(1, "192.0.2.1", 32)})  # left by a VRRP process that was killed
+    monkeypatch.setattr(vrrp, "on_give_up", lambda: given_up.append("director"))
+    if fails:
+        monkeypatch.setattr(supervisor.find(TrackersComponent), "shutdown", fail)
+    assert await _stopped(supervisor) == (EXIT_FAILED if fails else 0)
     assert given_up == ["director"]
 
 
-def test_components_stop_in_reverse_order_despite_failures(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_components_stop_in_reverse_order_despite_failures(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Workers, firewall rules and PID files must not outlive the daemon because one component fails to stop."""
     ended, lines = [], []
 
@@ -207,30 +190,24 @@ def test_components_stop_in_reverse_order_despite_failures(tmp_path: Path, monke
 
         return end
 
-    async def work() -> list[type]:
-        supervisor = supervisor_in(tmp_path)
-        monkeypatch.setattr(supervisor, "log", lambda text, *_: lines.append(text))
-        for component in supervisor.components.values():
-            monkeypatch.setattr(component, "shutdown", fails(component))
-        assert await _stopped(supervisor) == EXIT_FAILED
-        return [type(component) for component in supervisor.components.values()]
-
-    started = asyncio.run(work())
+    supervisor = supervisor_in(tmp_path)
+    monkeypatch.setattr(supervisor, "log", lambda text, *_: lines.append(text))
+    for component in supervisor.components.values():
+        monkeypatch.setattr(component, "shutdown", fails(component))
+    assert await _stopped(supervisor) == EXIT_FAILED
+    started = [type(component) for component in supervisor.components.values()]
     assert ended == started[::-1]
     assert sum("cannot stop component" in line for line in lines) == len(started)
 
 
-def test_pid_file_is_removed_even_if_draining_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pid_file_is_removed_even_if_draining_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def fail() -> None:
         raise OSError("no")
 
-    async def work() -> int:
-        supervisor = supervisor_in(tmp_path, pid_files={"main": tmp_path / "pid"})
-        (tmp_path / "pid").write_text(f"{os.getpid()}\n")
-        monkeypatch.setattr(supervisor.find(BalancerComponent), "prepare_stop", fail)
-        return await _stopped(supervisor)
-
-    assert asyncio.run(work()) == EXIT_FAILED
+    supervisor = supervisor_in(tmp_path, pid_files={"main": tmp_path / "pid"})
+    (tmp_path / "pid").write_text(f"{os.getpid()}\n")
+    monkeypatch.setattr(supervisor.find(BalancerComponent), "prepare_stop", fail)
+    assert await _stopped(supervisor) == EXIT_FAILED
     assert not (tmp_path / "pid").exists()
 
 

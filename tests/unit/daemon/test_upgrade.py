@@ -22,7 +22,7 @@ from relevo.api.client import send_request
 from relevo.errors import NoResponse
 from tests.conftest import free_ports
 from tests.unit.alerts.smtp import Inbox
-from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, connection, real_server, service
+from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, real_server, serves, service
 
 pytestmark = pytest.mark.slow
 
@@ -60,11 +60,6 @@ def daemon(directory: Path, port: int, more: str = "") -> Iterator[Inbox]:
         server.stop()
         sys.stderr.write(text := (directory / "log").read_text())
     assert (status, "Traceback" in text) == (0, False)
-
-
-def serves(port: int) -> set[str]:
-    with connection(VIRTUAL, port) as (_, one), connection(VIRTUAL, port) as (_, other):
-        return {one, other}
 
 
 def is_reported_down(inbox: Inbox) -> bool:

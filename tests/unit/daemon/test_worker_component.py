@@ -144,23 +144,20 @@ async def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, m
         await component.process.ended.wait()
 
 
-def test_failed_restart_is_not_recorded_as_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_restart_is_not_recorded_as_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: Any) -> Any:
         raise BlockingIOError(11, "Resource temporarily unavailable")
 
-    async def work() -> list[str]:
-        daemon = FakeDaemon(tmp_path)
-        daemon.configuration = ONE_INSTANCE
-        component = VrrpComponent(daemon)
-        component.process = FakeProcess().as_process()
-        component._ready = True
-        monkeypatch.setattr(component, "entry_point", lambda: lambda sock: None)
-        monkeypatch.setattr(child_process, "fork_connected", refuse)
-        component._replace(component.process, "was killed by signal 9")
-        assert daemon.lines[-1].endswith("VRRP process failed to start (Resource temporarily unavailable): retrying in 5 s")
-        return [event.state for event in daemon.history_store.history.latest(10)]
-
-    assert asyncio.run(work()) == []
+    daemon = FakeDaemon(tmp_path)
+    daemon.configuration = ONE_INSTANCE
+    component = VrrpComponent(daemon)
+    component.process = FakeProcess().as_process()
+    component._ready = True
+    monkeypatch.setattr(component, "entry_point", lambda: lambda sock: None)
+    monkeypatch.setattr(child_process, "fork_connected", refuse)
+    component._replace(component.process, "was killed by signal 9")
+    assert daemon.lines[-1].endswith("VRRP process failed to start (Resource temporarily unavailable): retrying in 5 s")
+    assert [event.state for event in daemon.history_store.history.latest(10)] == []
 
 
 async def test_unneeded_worker_is_not_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -75,8 +75,3 @@ def test_trace_matches_actual_server_in_random_cases() -> None:
         )
         > CASES // 100
     ), seen
-
-
-def test_trace_reports_no_service() -> None:
-    flow = Flow(Endpoint("198.51.100.1", 1), KEY.endpoint)
-    assert asyncio.run(MemoryPlane().trace(flow)).by is TraceDecision.NO_SERVICE

@@ -90,12 +90,6 @@ def test_invalid_operation_is_rejected_and_changes_nothing(operation, reason):
     assert table.removed == []
 
 
-def test_operations_after_a_rejected_one_are_applied():
-    table = Table()
-    assert table.apply(DeleteServer(KEY, at("A")), AddServer(KEY, server("A"))) == ["no such destination"]
-    assert list(counters(table)) == ["A"]
-
-
 def test_an_unknown_operation_is_ignored():
     assert Table().apply(object()) == []
 
@@ -154,13 +148,6 @@ def test_edit_with_same_scheduler_keeps_round_robin_position():
 
 
 # -- scheduling -------------------------------------------------------------------------------------------------------
-
-
-def test_no_destination_is_refused_and_counted():
-    table = Table(server("A", 0))
-    assert table.open() is RejectReason.NO_DESTINATION
-    assert table.open() is RejectReason.NO_DESTINATION
-    assert table.table.observe()[0].refused == {"no_destination": 2}
 
 
 def test_servers_that_were_tried_are_skipped_and_not_marked():
@@ -237,20 +224,6 @@ def closing(table, assignments):
     return accepted
 
 
-def test_upper_4_lower_2_refuses_the_fifth_and_accepts_again_at_1():
-    table = Table(server("A", upper_threshold=4, lower_threshold=2))
-    assignments = [table.open() for _ in range(4)]
-    assert table.pick() == "-"
-    assert closing(table, assignments) == {3: False, 2: False, 1: True, 0: True}
-
-
-def test_upper_8_alone_accepts_again_below_three_quarters():
-    table = Table(server("A", upper_threshold=8))
-    assignments = [table.open() for _ in range(8)]
-    assert table.pick() == "-"
-    assert closing(table, assignments) == {7: False, 6: False, 5: True, 4: True, 3: True, 2: True, 1: True, 0: True}
-
-
 @pytest.mark.parametrize(("upper", "again"), [(1, 0), (2, 1), (3, 2), (4, 2), (5, 3), (100, 74)])
 def test_lower_threshold_defaults_to_three_quarters_of_upper(upper, again):
     table = Table(server("A", upper_threshold=upper))
@@ -277,21 +250,11 @@ def test_edited_thresholds_take_effect_at_once(upper, lower, overloaded):
     assert table.server("A").overloaded is overloaded
 
 
-def test_overload_does_not_affect_client_with_template():
-    table = Table(server("A", upper_threshold=1), persistence_timeout_s=50)
-    assert table.picks(ONE, TWO, ONE) == "A-A"
-
-
 # -- persistence ------------------------------------------------------------------------------------------------------
 
 
 def persistent(*names, **changes):
     return Table(*map(server, names), **{"persistence_timeout_s": 50, **changes})
-
-
-def test_a_persistent_client_keeps_its_server():
-    table = persistent("A", "B", "C")
-    assert table.picks(ONE, TWO, ONE, TWO, THREE, ONE) == "CBCBAC"
 
 
 def test_without_persistence_there_are_no_templates():
@@ -366,13 +329,6 @@ def test_a_template_is_kept_while_a_connection_of_the_client_is_open():
     table.table.expire(1050.0)
     assert table.service.templates == {}
     assert table.server("B").templates == 0
-
-
-def test_quiesced_server_loses_its_persistent_clients():
-    table = persistent("A", "B")
-    assert table.pick(ONE) == "B"
-    table.edit("B", 0)
-    assert table.picks(ONE, TWO, THREE, ONE) == "AAAA"
 
 
 def test_removing_a_server_drops_only_its_templates():

@@ -21,7 +21,7 @@ from relevo.model import Endpoint, HttpCheck, Url
 from relevo.probes import Engine, run_probe
 from relevo.probes.http import MAX_BODY, ProbeResponse, check_response
 from relevo.probes.probe_protocol import READ_SIZE
-from tests.unit.probes.certificates import self_signed
+from tests.forked import in_child
 from tests.unit.probes.misbehaving_servers import ADDRESS, forever, http, read_request, responding, server
 from tests.unit.reasons import because
 
@@ -44,23 +44,13 @@ def probe_response(raw: bytes, *urls: Url, **more: object) -> Result:
 
 def probe_with_memory(check: HttpCheck) -> tuple[Result, int]:
     """Probe in a separate process; return the result and its memory growth in bytes."""
-    reader, writer = os.pipe()
-    pid = os.fork()
-    if pid == 0:
-        status = 1
-        try:
-            before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-            result = asyncio.run(run_probe(check))
-            grown = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before
-            os.write(writer, f"{result.failure.name if result.failure else ''}\n{result.detail}\n{grown}".encode())
-            status = 0
-        finally:
-            os._exit(status)
-    os.close(writer)
-    with open(reader) as file:
-        failure, detail, grown = file.read().split("\n")
-    os.waitpid(pid, 0)
-    return Result(Failure[failure] if failure else None, detail), int(grown) * 1024
+
+    def measure() -> tuple[Result, int]:
+        before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        result = asyncio.run(run_probe(check))
+        return result, (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) * 1024
+
+    return in_child(measure)
 
 
 # -- valid responses ------------------------------------------------------------------------------------------------------
@@ -151,7 +141,7 @@ def test_all_urls_must_pass_and_first_failure_is_reported() -> None:
     assert result == Result(Failure.STATUS, "500 for /bad, expected 200-299")
 
 
-def request_of(**more: object) -> tuple[str, Endpoint]:
+def request_of(*urls: Url, **more: object) -> tuple[str, Endpoint]:
     seen: list[bytes] = []
 
     def handle(sock: socket.socket) -> None:
@@ -159,7 +149,7 @@ def request_of(**more: object) -> tuple[str, Endpoint]:
         sock.sendall(OK)
 
     with server(handle) as target:
-        assert probe(http(target, **more)).passed  # type: ignore[arg-type]
+        assert probe(http(target, *urls, **more)).passed  # type: ignore[arg-type]
     return seen[0].decode(), target
 
 
@@ -174,16 +164,9 @@ def test_request_has_host_header_and_configured_http_version() -> None:
 
 def test_virtualhost_is_sent_and_url_setting_wins() -> None:
     assert "\r\nHost: www.example.com\r\n" in request_of(virtualhost="www.example.com")[0]
-    seen: list[bytes] = []
-
-    def handle(sock: socket.socket) -> None:
-        seen.append(read_request(sock))
-        sock.sendall(OK)
-
-    with server(handle) as target:
-        probe(http(target, Url(path="/q?a=b", virtualhost="page.example.com"), virtualhost="www.example.com"))
-    assert b"GET /q?a=b HTTP/1.0\r\n" in seen[0]
-    assert b"\r\nHost: page.example.com\r\n" in seen[0]
+    request, _ = request_of(Url(path="/q?a=b", virtualhost="page.example.com"), virtualhost="www.example.com")
+    assert "GET /q?a=b HTTP/1.0\r\n" in request
+    assert "\r\nHost: page.example.com\r\n" in request
 
 
 def test_bindto_sets_source_address() -> None:
@@ -417,10 +400,9 @@ def test_endless_interim_responses_use_little_memory(page: Url, failure: Failure
 
 
 @pytest.fixture(scope="module")
-def tls(tmp_path_factory: pytest.TempPathFactory) -> ssl.SSLContext:
-    certificate, key = self_signed(Path(tmp_path_factory.mktemp("tls")))
+def tls(certificate: tuple[str, str]) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(certificate, key)
+    context.load_cert_chain(*certificate)
     return context
 
 

@@ -16,6 +16,7 @@ from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint
 from relevo.probes import Engine, engine, probe_socket, run_probe
 from relevo.probes.probe_socket import connection_error_result
+from tests.unit.planes.proxy.harness import wait_until
 from tests.unit.probes.misbehaving_servers import ADDRESS, http, server, tcp
 from tests.unit.reasons import because
 
@@ -30,10 +31,7 @@ def test_a_server_that_accepts_passes_and_receives_a_fin() -> None:
     ends: list[bytes] = []
     with server(lambda sock: ends.append(sock.recv(1))) as target:
         assert probe(tcp(target)) == Result()
-        for _ in range(200):
-            if ends:
-                break
-            time.sleep(0.01)
+        wait_until(lambda: ends, "the server to read the end of the connection")
     assert ends == [b""]  # a FIN, not a reset
 
 
@@ -100,14 +98,11 @@ def test_checks_continue_after_callback_raises() -> None:
 
 
 def test_bindto_sets_source_address() -> None:
-    seen: list[str] = []
-    listener = socket.create_server((ADDRESS, 0))
-    with listener:
+    with socket.create_server((ADDRESS, 0)) as listener:
         assert probe(tcp(Endpoint(*listener.getsockname()), bind=Endpoint("127.0.44.4"))).passed
         connection, peer = listener.accept()
         connection.close()
-        seen.append(peer[0])
-    assert seen == ["127.0.44.4"]
+    assert peer[0] == "127.0.44.4"
 
 
 def test_bindto_port_can_be_reused_immediately() -> None:
@@ -188,10 +183,12 @@ def test_tls_error_is_reported_by_its_reason() -> None:
     assert connection_error_result(error) == Result(Failure.TLS, "WRONG_VERSION_NUMBER")
 
 
+class Unreachable(socket.SocketType):
+    def connect_ex(self, _address: object) -> int:
+        return errno.ENETUNREACH
+
+
 def test_an_unreachable_network_differs_from_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Unreachable(socket.SocketType):
-        def connect_ex(self, _address: object) -> int:
-            return errno.ENETUNREACH
 
     monkeypatch.setattr(probe_socket.socket, "SocketType", Unreachable)
     assert probe(tcp(Endpoint(ADDRESS, 1))) == Result(Failure.UNREACHABLE, "Network is unreachable", local=True)
@@ -223,9 +220,6 @@ async def test_engine_polls_by_timer_after_an_event_until_closed() -> None:
 
 
 async def test_ten_thousand_probes_that_fail_immediately_all_report_a_result(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Unreachable(socket.SocketType):
-        def connect_ex(self, _address: object) -> int:
-            return errno.ENETUNREACH
 
     monkeypatch.setattr(probe_socket.socket, "SocketType", Unreachable)
     done: list[int] = []
@@ -239,22 +233,19 @@ async def test_ten_thousand_probes_that_fail_immediately_all_report_a_result(mon
     assert len(set(done)) == 10_000
 
 
-def test_cancelled_probe_has_no_result_and_frees_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cancelled_probe_has_no_result_and_frees_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine, "MAX_PROBES", 1)
 
-    async def work() -> list[tuple[str, Result]]:
-        done: list[tuple[str, Result]] = []
-        running: Engine[str] = Engine(done.extend)
-        with server(lambda sock: sock.recv(1)) as target, socket.socket() as listener:
-            listener.bind((ADDRESS, 0))  # bound and not listening
-            for key in ("first", "second", "third", "fourth"):
-                running.start(key, tcp(target))
-            running.cancel("first")
-            running.cancel("third")
-            async with asyncio.timeout(5.0):
-                while len(done) < 2:
-                    await asyncio.sleep(0.001)
-        running.close()
-        return done
-
-    assert asyncio.run(work()) == [("second", Result()), ("fourth", Result())]
+    done: list[tuple[str, Result]] = []
+    running: Engine[str] = Engine(done.extend)
+    with server(lambda sock: sock.recv(1)) as target, socket.socket() as listener:
+        listener.bind((ADDRESS, 0))  # bound and not listening
+        for key in ("first", "second", "third", "fourth"):
+            running.start(key, tcp(target))
+        running.cancel("first")
+        running.cancel("third")
+        async with asyncio.timeout(5.0):
+            while len(done) < 2:
+                await asyncio.sleep(0.001)
+    running.close()
+    assert done == [("second", Result()), ("fourth", Result())]

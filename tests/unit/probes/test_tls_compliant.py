@@ -7,20 +7,13 @@ import socket
 import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
 from relevo.config import compile_text
 from relevo.probes import run_probe
-from tests.unit.probes.certificates import self_signed
 
 HEAD = b"HTTP/1.0 200 OK\r\n\r\n"
-
-
-@pytest.fixture(scope="module")
-def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
-    return self_signed(Path(tmp_path_factory.mktemp("tls")))
 
 
 def check_ends(

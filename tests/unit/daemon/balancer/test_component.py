@@ -126,14 +126,11 @@ def test_speaker_report_is_forwarded_to_the_balancer(tmp_path: Path) -> None:
     assert worker.sent == [SpeakerReport()]
 
 
-def test_reload_without_a_balancer_reports_no_prefix_list_problem(tmp_path: Path) -> None:
+async def test_reload_without_a_balancer_reports_no_prefix_list_problem(tmp_path: Path) -> None:
     """A VRRP-only daemon has no balancer, whichever data plane its host supports."""
 
-    async def work() -> list[str]:
-        daemon = FakeDaemon(tmp_path)
-        daemon.plane = Choice("ebpf", "")
-        BalancerComponent(daemon).configure(Configuration())
-        await asyncio.gather(*daemon._tasks)
-        return daemon.lines
-
-    assert asyncio.run(work()) == []
+    daemon = FakeDaemon(tmp_path)
+    daemon.plane = Choice("ebpf", "")
+    BalancerComponent(daemon).configure(Configuration())
+    await asyncio.gather(*daemon._tasks)
+    assert daemon.lines == []

@@ -159,47 +159,41 @@ def test_concurrent_commands_are_limited_to_two_per_check(tmp_path: Path) -> Non
     assert {each.reason for each in sent} == {"too many check commands are running"}
 
 
-def test_cancelled_command_is_killed(tmp_path: Path) -> None:
+async def test_cancelled_command_is_killed(tmp_path: Path) -> None:
     path = write_script(tmp_path / "check", f"echo $$ > {tmp_path}/pid; sleep 100")
     pid_file = tmp_path / "pid"
 
-    async def work() -> list[CheckEnded]:
-        use_pidfd_watcher()
-        sent: list[CheckEnded] = []
-        scripts = MiscCommands(sent.append, FakeReporter())
-        scripts.configure(file(misc(path)))
-        scripts.handle(run_request())
-        async with asyncio.timeout(10.0):
-            while not pid_file.exists() or not pid_file.read_text().strip():
-                await asyncio.sleep(0.01)
-            scripts.handle(CancelCheck(1))
-            scripts.handle(CancelCheck(1))
-            while Path(f"/proc/{pid_file.read_text().strip()}").exists():
-                await asyncio.sleep(0.01)
-        await scripts.stop()
-        return sent
-
-    assert asyncio.run(work()) == []
+    use_pidfd_watcher()
+    sent: list[CheckEnded] = []
+    scripts = MiscCommands(sent.append, FakeReporter())
+    scripts.configure(file(misc(path)))
+    scripts.handle(run_request())
+    async with asyncio.timeout(10.0):
+        while not pid_file.exists() or not pid_file.read_text().strip():
+            await asyncio.sleep(0.01)
+        scripts.handle(CancelCheck(1))
+        scripts.handle(CancelCheck(1))
+        while Path(f"/proc/{pid_file.read_text().strip()}").exists():
+            await asyncio.sleep(0.01)
+    await scripts.stop()
+    assert sent == []
 
 
-def test_check_cancelled_before_its_start_leaves_no_task(tmp_path: Path) -> None:
-    async def work() -> list[CheckEnded]:
-        use_pidfd_watcher()
-        sent: list[CheckEnded] = []
-        scripts = MiscCommands(sent.append, FakeReporter())
-        scripts.configure(file(misc(write_script(tmp_path / "check", "exit 0"))))
-        for number in range(5):
-            scripts.handle(run_request(number))
-            scripts.handle(CancelCheck(number))
-            await asyncio.sleep(0)
-            await asyncio.sleep(0)
-        scripts.handle(run_request(5))
-        async with asyncio.timeout(10.0):
-            while not sent:
-                await asyncio.sleep(0.01)
-        return sent
-
-    assert asyncio.run(work()) == [CheckEnded(5, 0)]
+async def test_check_cancelled_before_its_start_leaves_no_task(tmp_path: Path) -> None:
+    use_pidfd_watcher()
+    sent: list[CheckEnded] = []
+    scripts = MiscCommands(sent.append, FakeReporter())
+    scripts.configure(file(misc(write_script(tmp_path / "check", "exit 0"))))
+    for number in range(5):
+        scripts.handle(run_request(number))
+        scripts.handle(CancelCheck(number))
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+    scripts.handle(run_request(5))
+    async with asyncio.timeout(10.0):
+        while not sent:
+            await asyncio.sleep(0.01)
+    assert sent == [CheckEnded(5, 0)]
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can run it as another user")

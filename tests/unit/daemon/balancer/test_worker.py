@@ -179,28 +179,25 @@ def test_capabilities_are_dropped_even_if_the_plane_cannot_be_opened(monkeypatch
 
 
 @pytest.mark.parametrize("reloads", [True, False])
-def test_routes_are_not_evaluated_while_a_reload_is_pending(reloads: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_routes_are_not_evaluated_while_a_reload_is_pending(reloads: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Discovery updates do not postpone the evaluation: they arrive constantly, and a failed service must lose its route."""
     added = msgspec.structs.replace(SERVICE, endpoint=Endpoint("192.0.2.1", 443))
     new = Configuration(virtual_servers=(SERVICE, added), bgp=Bgp())
     evaluations: list[Any] = []
 
-    async def work() -> None:
-        worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), plane := MemoryPlane(), bytearray(SIZE))
-        worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,), bgp=Bgp())), 0.0)
-        apply = plane.apply
+    worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), plane := MemoryPlane(), bytearray(SIZE))
+    worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,), bgp=Bgp())), 0.0)
+    apply = plane.apply
 
-        async def change_meanwhile(operations: Any, retained: Any = None) -> Any:
-            before = BalancerBefore(worker.balancer)
-            effects = worker.balancer.receive(UseConfiguration(new), 0.0)
-            worker._reload = PendingReload(7, before, effects) if reloads else None
-            return await apply(operations, retained)
+    async def change_meanwhile(operations: Any, retained: Any = None) -> Any:
+        before = BalancerBefore(worker.balancer)
+        effects = worker.balancer.receive(UseConfiguration(new), 0.0)
+        worker._reload = PendingReload(7, before, effects) if reloads else None
+        return await apply(operations, retained)
 
-        monkeypatch.setattr(plane, "apply", change_meanwhile)
-        monkeypatch.setattr(BgpRoutes, "evaluate", lambda *look: evaluations.append(look) or [])
-        await worker._reconcile()
-
-    asyncio.run(work())
+    monkeypatch.setattr(plane, "apply", change_meanwhile)
+    monkeypatch.setattr(BgpRoutes, "evaluate", lambda *look: evaluations.append(look) or [])
+    await worker._reconcile()
     assert bool(evaluations) is not reloads
 
 

@@ -95,9 +95,7 @@ def test_missing_host_resource_is_reported_at_its_position(tmp_path, text, word,
 
 
 def test_trailing_whitespace_in_a_secret_is_reported(tmp_path):
-    secret = tmp_path / "secret"
-    secret.write_text("sixteen letters! \n")
-    secret.chmod(0o600)
+    secret = written(tmp_path / "secret", b"sixteen letters! \n")
     lines = f"smtp_password file:{secret}\nlvs_sync_daemon lo A\nlvs_sync_key file:{secret}"
     text = HEAD % lines + INSTANCE % ("A", "lo", 1, "10.0.0.1", "")
     message = f"{secret} ends with whitespace, which is part of the secret"

@@ -13,7 +13,7 @@ import pytest
 from relevo.daemon.config.scheduled_reload import ScheduledReload, reload_time
 from relevo.model import Configuration, GlobalDefs
 from relevo.model.process import ReloadSettings
-from tests.unit.daemon.fake_daemon import FakeDaemon
+from tests.unit.daemon.fake_daemon import FakeDaemon, until
 
 NOW = datetime(2026, 3, 10, 12, 0, 0, tzinfo=UTC).timestamp()
 
@@ -90,11 +90,6 @@ class Harness:
     def configure(self, **settings):
         self.scheduled.configure(Configuration(global_defs=GlobalDefs(reload=ReloadSettings(**settings))))
 
-    async def until(self, condition):
-        async with asyncio.timeout(10):
-            while not condition():
-                await asyncio.sleep(0.005)
-
 
 def at(seconds):
     return datetime.fromtimestamp(NOW + seconds, UTC).strftime("%Y-%m-%d %H:%M:%SZ\n")
@@ -105,11 +100,11 @@ async def test_creating_changing_and_removing_the_file_updates_the_schedule(tmp_
     harness = Harness(path)
     assert harness.scheduled.at is None
     path.write_text(at(500))
-    await harness.until(lambda: harness.scheduled.at == NOW + 500)
+    await until(lambda: harness.scheduled.at == NOW + 500)
     path.write_text(at(600))
-    await harness.until(lambda: harness.scheduled.at == NOW + 600)
+    await until(lambda: harness.scheduled.at == NOW + 600)
     path.unlink()
-    await harness.until(lambda: harness.scheduled.at is None)
+    await until(lambda: harness.scheduled.at is None)
     assert [line.split(" ")[0] for line in harness.daemon.lines] == ["Scheduling", "Reload", "Cancelling"]
     await harness.scheduled.shutdown()
 
@@ -127,7 +122,7 @@ async def test_reload_runs_on_time_and_removes_the_file_unless_it_repeats(tmp_pa
     harness = Harness(path, repeat=repeat)
     assert harness.scheduled.at == NOW + 1
     harness.now = NOW + 1
-    await harness.until(harness.daemon.reloaded.is_set)
+    await until(harness.daemon.reloaded.is_set)
     assert harness.daemon.reloads == 1
     assert path.exists() is stays
     assert harness.scheduled.at == (NOW + 86_401 if stays else None)
@@ -170,7 +165,7 @@ async def test_reload_runs_even_if_the_file_cannot_be_removed(tmp_path, monkeypa
     harness = Harness(path)
     monkeypatch.setattr(os, "unlink", refuse)
     harness.now = NOW + 1
-    await harness.until(harness.daemon.reloaded.is_set)
+    await until(harness.daemon.reloaded.is_set)
     assert any(f"cannot remove reload_time_file {path}: Read-only file system" in line for line in harness.daemon.lines)
     await harness.scheduled.shutdown()
 

@@ -11,7 +11,7 @@ from relevo.model.trackers import Trackers
 from tests.unit.daemon.fake_daemon import FakeDaemon, until
 
 
-def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
+async def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
     present, seen = [], []
 
     async def run_command(argv, *, starting=None, **_):
@@ -25,13 +25,10 @@ def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
     monkeypatch.setattr(component, "run_command", run_command)
     scripts = tuple(VrrpScript(name=str(n), script=Script(("/bin/true", str(n)))) for n in range(3 * STARTS_AT_ONCE))
 
-    async def scenario():
-        daemon = FakeDaemon(tmp_path)
-        daemon.configuration = Configuration(trackers=Trackers(scripts=scripts))
-        trackers = TrackersComponent(daemon)
-        trackers.start()
-        await until(lambda: len(seen) >= len(scripts))
-        await trackers.shutdown()
-
-    asyncio.run(scenario())
+    daemon = FakeDaemon(tmp_path)
+    daemon.configuration = Configuration(trackers=Trackers(scripts=scripts))
+    trackers = TrackersComponent(daemon)
+    trackers.start()
+    await until(lambda: len(seen) >= len(scripts))
+    await trackers.shutdown()
     assert max(seen) == STARTS_AT_ONCE

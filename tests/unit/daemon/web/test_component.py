@@ -54,19 +54,16 @@ async def test_concurrent_requests_are_limited(tmp_path: Path, monkeypatch: pyte
     assert [each.number for each in process.sent] == [MAX_CALLS, MAX_CALLS + 1, MAX_CALLS + 2]
 
 
-def test_request_is_attributed_to_the_web_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_request_is_attributed_to_the_web_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     requests: list[schema.Request] = []
 
     async def handle(_: Any, request: schema.Request) -> schema.Done:
         requests.append(request)
         return schema.Done()
 
-    async def send_requests() -> None:
-        component, process = component_with(tmp_path, monkeypatch, handle)
-        component.handle_message(ApiCall(1, schema.Reload(by="from 10.1.1.1")))
-        await until(lambda: process.sent != [])
-
-    asyncio.run(send_requests())
+    component, process = component_with(tmp_path, monkeypatch, handle)
+    component.handle_message(ApiCall(1, schema.Reload(by="from 10.1.1.1")))
+    await until(lambda: process.sent != [])
     assert [each.by for each in requests] == ["web, from 10.1.1.1"]
 
 

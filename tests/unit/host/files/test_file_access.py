@@ -115,21 +115,14 @@ def test_failed_atomic_write_leaves_no_temporary_file(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("mode", [0o644, 0o640, 0o604, 0o660])
 def test_password_accessible_to_others_is_rejected(tmp_path: Path, mode: int) -> None:
-    file = tmp_path / "password"
-    file.write_text("secret\r\n")
-    file.chmod(0o600)
-    assert read_password(str(file)) == "secret"
-    file.chmod(mode)
+    assert read_password(key_file(tmp_path, b"secret\r\n")) == "secret"
     with pytest.raises(HostError, match="the password is accessible to other users"):
-        read_password(str(file))
+        read_password(key_file(tmp_path, b"secret\r\n", mode))
 
 
 def test_password_with_invalid_utf_8_is_rejected(tmp_path: Path) -> None:
-    file = tmp_path / "password"
-    file.write_bytes(b"\xff")
-    file.chmod(0o600)
     with pytest.raises(HostError, match="invalid UTF-8 in line 1"):
-        read_password(str(file))
+        read_password(key_file(tmp_path, b"\xff"))
 
 
 ENCODINGS = {
@@ -165,14 +158,10 @@ def test_track_file_value_is_independent_of_file_encoding(tmp_path: Path) -> Non
 
 
 def test_token_must_be_one_word_and_may_be_world_readable(tmp_path: Path) -> None:
-    file = tmp_path / "token"
-    file.write_text("abc.def\n")
-    file.chmod(0o644)
-    assert read_token(str(file)) == "abc.def"
+    assert read_token(key_file(tmp_path, b"abc.def\n", 0o644)) == "abc.def"
     for invalid in ("", "two words", "two\nlines", "Größe"):
-        file.write_text(invalid)
         with pytest.raises(HostError, match="the token must be a single word"):
-            read_token(str(file))
+            read_token(key_file(tmp_path, invalid.encode(), 0o644))
 
 
 def test_routing_table_with_invalid_id_is_ignored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
-import subprocess
-import sys
 
 import pytest
 
 from relevo.host.network import firewall
 from relevo.host.network.firewall import ruleset
 from relevo.model.configuration import Firewall
+from tests.conftest import program, shell
 
 
 def test_empty_address_set_removes_the_table() -> None:
@@ -44,33 +42,20 @@ def test_neighbour_discovery_passes_before_ipv6_addresses_are_dropped() -> None:
 
 
 def test_table_name_with_injection_is_rejected() -> None:
-    if shutil.which("nft", path=firewall.DEFAULT_PATH) is None:
-        pytest.skip("nft is not installed")
+    program("nft", firewall.DEFAULT_PATH)
     problem = asyncio.run(firewall.apply(Firewall('x { } ; add table inet evil"'), ("192.0.2.9",)))
     assert "is not a valid nftables table name" in problem
 
 
-@pytest.mark.usefixtures("namespaces")
+@pytest.mark.usefixtures("lone_host")
 def test_ruleset_can_be_replaced_repeatedly() -> None:
-    if shutil.which("nft", path=firewall.DEFAULT_PATH) is None:
-        pytest.skip("nft is not installed")
-    code = (
-        "import asyncio, os, sys\n"
-        "from relevo.host.network import firewall; from relevo.host import libc\n"
-        "from relevo.model.configuration import Firewall\n"
-        "libc.unshare(libc.CLONE_NEWNET)\n"
-        "async def main():\n"
-        "    for addresses in (('192.0.2.9', '2001:db8::9'), ('192.0.2.8',), ('192.0.2.8',)):\n"
-        "        problem = await firewall.apply(Firewall(), addresses)\n"
-        "        assert not problem, problem\n"
-        "    sys.stdout.write(os.popen('nft -j list table inet relevo').read())\n"
-        "    assert not await firewall.apply(Firewall(), ())\n"
-        "    assert os.system('nft list table inet relevo 2>/dev/null') != 0\n"
-        "asyncio.run(main())\n"
-    )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    objects = [next(iter(entry)) for entry in json.loads(done.stdout)["nftables"]]
+    program("nft", firewall.DEFAULT_PATH)
+    for addresses in (("192.0.2.9", "2001:db8::9"), ("192.0.2.8",), ("192.0.2.8",)):
+        assert not asyncio.run(firewall.apply(Firewall(), addresses))
+    listed = shell("nft -j list table inet relevo")
+    objects = [next(iter(entry)) for entry in json.loads(listed)["nftables"]]
     assert objects.count("rule") == 2
-    assert "192.0.2.8" in done.stdout
-    assert "192.0.2.9" not in done.stdout
+    assert "192.0.2.8" in listed
+    assert "192.0.2.9" not in listed
+    assert not asyncio.run(firewall.apply(Firewall(), ()))
+    assert "relevo" not in shell("nft list tables")

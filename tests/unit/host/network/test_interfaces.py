@@ -54,20 +54,17 @@ def test_monitor_reports_links_addresses_and_optionally_rules_and_own_routes(rou
             assert bool(select.select([monitor], [], [], 5 if reported else 0)[0]) is reported, change
 
 
-def test_monitor_calls_back_on_subscribe_and_once_per_burst() -> None:
+async def test_monitor_calls_back_on_subscribe_and_once_per_burst() -> None:
     calls: list[None] = []
     changes = NetlinkMonitor(ROUTE, IPV4_ADDRESSES, lambda: calls.append(None))
 
-    async def follow() -> None:
-        for burst in (1, 2):
-            changes.subscribe()
-            assert len(calls) == burst
-            for host in (1, 2):
-                shell(f"ip address add 10.0.{burst}.{host}/32 dev eth0")
-            await until(lambda burst=burst: len(calls) > burst)
-        changes.close()
-        shell("ip address add 10.0.3.1/32 dev eth0")
-        await asyncio.sleep(2 * DEBOUNCE_S)
-
-    asyncio.run(follow())
+    for burst in (1, 2):
+        changes.subscribe()
+        assert len(calls) == burst
+        for host in (1, 2):
+            shell(f"ip address add 10.0.{burst}.{host}/32 dev eth0")
+        await until(lambda burst=burst: len(calls) > burst)
+    changes.close()
+    shell("ip address add 10.0.3.1/32 dev eth0")
+    await asyncio.sleep(2 * DEBOUNCE_S)
     assert len(calls) == 3

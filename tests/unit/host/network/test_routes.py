@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import socket
-import subprocess
+from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -18,6 +19,7 @@ from relevo.node.vrrp.effects import AddRoute, RemoveRoute
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState
 from relevo.node.vrrp.reconcile_addresses import static_network
 from relevo.node.vrrp.reconcile_routes import RouteReconciler, is_same
+from tests.conftest import shell
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -56,12 +58,12 @@ RULES = """
 
 
 @pytest.fixture
-def inside(lone_host: None) -> None:
-    """This process is in a namespace with an interface that has addresses."""
-    table = AddressTable()
-    for address, length in (("10.9.0.1", 24), ("fd09::1", 64)):
-        table.add(InterfaceAddress(socket.if_nametoindex("eth0"), address, length))
-    table.close()
+def table(lone_host: None) -> Iterator[RouteTable]:
+    """The routes of a new namespace with an interface that has addresses."""
+    with closing(AddressTable()) as addresses, closing(RouteTable()) as routes:
+        for address, length in (("10.9.0.1", 24), ("fd09::1", 64)):
+            addresses.add(InterfaceAddress(socket.if_nametoindex("eth0"), address, length))
+        yield routes
 
 
 def compiled(routes: str = "", rules: str = "", warnings: tuple[str, ...] = ()) -> Configuration:
@@ -72,11 +74,9 @@ def compiled(routes: str = "", rules: str = "", warnings: tuple[str, ...] = ()) 
     return result.configuration
 
 
-@pytest.mark.usefixtures("inside")
-def test_routes_are_listed_as_requested_and_removed_individually() -> None:
+def test_routes_are_listed_as_requested_and_removed_individually(table: RouteTable) -> None:
     wanted = compiled(ROUTES).static.routes
     assert len(wanted) == len(ROUTES.split("\n")) - 2
-    table = RouteTable()
     for route in wanted:
         table.execute(AddRoute(route))
         table.execute(AddRoute(route))  # already exists: no error
@@ -87,15 +87,12 @@ def test_routes_are_listed_as_requested_and_removed_individually() -> None:
         table.execute(RemoveRoute(route))
         table.execute(RemoveRoute(route))
         assert len(table.listed()[0]) == len(wanted) - number
-    table.close()
 
 
-@pytest.mark.usefixtures("inside")
-def test_rules_are_listed_as_requested() -> None:
+def test_rules_are_listed_as_requested(table: RouteTable) -> None:
     warning = "the rule has more than one action or table; keepalived ignores such a rule"  # about priority 1012
     wanted = compiled(rules=RULES, warnings=(warning,)).static.rules
     assert len(wanted) == len(RULES.split("\n")) - 2
-    table = RouteTable()
     for rule in wanted:
         table.execute(AddRoute(rule))
         table.execute(AddRoute(rule))
@@ -103,26 +100,20 @@ def test_rules_are_listed_as_requested() -> None:
     for rule in wanted:
         table.execute(RemoveRoute(rule))
     assert table.listed() == ((), ())
-    table.close()
 
 
-@pytest.mark.usefixtures("inside")
-def test_ipv6_route_with_same_metric_is_rejected_not_merged() -> None:
-    subprocess.run(["ip", "-6", "route", "add", "fd01::/64", "via", "fd09::2"], check=True)
+def test_ipv6_route_with_same_metric_is_rejected_not_merged(table: RouteTable) -> None:
+    shell("ip -6 route add fd01::/64 via fd09::2")
     (route,) = compiled("fd01::/64 via fd09::3").static.routes
-    table = RouteTable()
     with pytest.raises(HostError, match="the same metric: use a different metric"):
         table.execute(AddRoute(route))
-    shown = subprocess.run(["ip", "-6", "route", "show", "fd01::/64"], capture_output=True, text=True, check=True).stdout
-    assert "fd09::3" not in shown
-    table.close()
+    assert "fd09::3" not in shell("ip -6 route show fd01::/64")
 
 
-@pytest.mark.usefixtures("inside")
-def test_ipv6_route_that_lost_its_source_address_is_replaced() -> None:
+def test_ipv6_route_that_lost_its_source_address_is_replaced(table: RouteTable) -> None:
     own = InterfaceAddress(socket.if_nametoindex("eth0"), "fd09::9", 64)
     (route,) = compiled("fd01::/64 via fd09::2 src fd09::9").static.routes
-    addresses, table = AddressTable(), RouteTable()
+    addresses = AddressTable()
     addresses.add(own)
     table.execute(AddRoute(route))
     addresses.remove(own)
@@ -136,17 +127,10 @@ def test_ipv6_route_that_lost_its_source_address_is_replaced() -> None:
         table.execute(operation)
     assert [each.source for each in table.listed()[0]] == ["fd09::9"]
     addresses.close()
-    table.close()
 
 
-@pytest.mark.usefixtures("inside")
-def test_foreign_routes_are_not_listed() -> None:
-    for command in (
-        "route add 10.1.0.0/16 via 10.9.0.2",
-        "-6 route add fd01::/64 via fd09::2",
-        "rule add from 10.1.0.0/16 lookup 7",
-    ):
-        subprocess.run(["ip", *command.split()], check=True)
-    table = RouteTable()
+def test_foreign_routes_are_not_listed(table: RouteTable) -> None:
+    shell("ip route add 10.1.0.0/16 via 10.9.0.2")
+    shell("ip -6 route add fd01::/64 via fd09::2")
+    shell("ip rule add from 10.1.0.0/16 lookup 7")
     assert table.listed() == ((), ())
-    table.close()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from relevo.model import LinkKind, VirtualLink
 from relevo.node.vrrp.effects import AddLink, RemoveLink, SetLinkDown, SetLinkUp
 from relevo.node.vrrp.reconcile_virtual_links import is_same
 from relevo.wire import rtnetlink
+from tests.unit.host.sockets.conftest import link_here
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -31,15 +33,19 @@ def interfaces(lone_host: None) -> Iterator[Interfaces]:
     found.close()
 
 
+@pytest.fixture
+def links(lone_host: None) -> Iterator[VirtualLinks]:
+    with closing(VirtualLinks()) as links:
+        yield links
+
+
 def setting(link: str, name: str) -> str:
     return Path(f"/proc/sys/net/ipv4/conf/{link}/{name}").read_text().strip()
 
 
 @pytest.mark.parametrize("wanted", [MACVLAN, OTHER, IPVLAN], ids=lambda link: link.name)
-def test_link_is_listed_as_requested(interfaces: Interfaces, wanted: VirtualLink) -> None:
-    base = interfaces.find("eth0")
-    assert base is not None
-    links = VirtualLinks()
+def test_link_is_listed_as_requested(interfaces: Interfaces, links: VirtualLinks, wanted: VirtualLink) -> None:
+    base = link_here()
     try:
         links.execute(AddLink(wanted, base.index))
     except HostError as error:
@@ -60,43 +66,29 @@ def test_link_is_listed_as_requested(interfaces: Interfaces, wanted: VirtualLink
     links.execute(RemoveLink(made.name, made.index))
     assert interfaces.find(wanted.name) is None
     links.execute(RemoveLink(made.name, made.index))  # already removed: no error
-    links.close()
 
 
-def test_macvlan_is_created_without_ipv6_support(interfaces: Interfaces, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_macvlan_is_created_without_ipv6_support(
+    interfaces: Interfaces, links: VirtualLinks, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refuse(*_: object) -> bytes:
         raise NetlinkError(errno.EAFNOSUPPORT)
 
     monkeypatch.setattr(rtnetlink, "disable_address_generation", refuse)
-    base = interfaces.find("eth0")
-    assert base is not None
-    links = VirtualLinks()
-    links.execute(AddLink(MACVLAN, base.index))
+    links.execute(AddLink(MACVLAN, link_here().index))
     assert interfaces.find(MACVLAN.name) is not None
-    links.close()
 
 
-def test_strict_rp_filter_is_loosened_on_macvlan(interfaces: Interfaces) -> None:
+def test_strict_rp_filter_is_loosened_on_macvlan(links: VirtualLinks) -> None:
     """The kernel uses the larger of the values of ``all`` and of the interface."""
-    base = interfaces.find("eth0")
-    assert base is not None
-    links = VirtualLinks()
-    path = Path("/proc/sys/net/ipv4/conf/all/rp_filter")
-    before = path.read_text()
-    path.write_text("1")
-    try:
-        links.execute(AddLink(MACVLAN, base.index))
-        assert setting(MACVLAN.name, "rp_filter") == "2"
-    finally:
-        path.write_text(before)
-        links.close()
+    Path("/proc/sys/net/ipv4/conf/all/rp_filter").write_text("1")
+    links.execute(AddLink(MACVLAN, link_here().index))
+    assert setting(MACVLAN.name, "rp_filter") == "2"
 
 
-def test_base_settings_are_restored_with_the_last_macvlan(interfaces: Interfaces) -> None:
-    base = interfaces.find("eth0")
-    assert base is not None
+def test_base_settings_are_restored_with_the_last_macvlan(interfaces: Interfaces, links: VirtualLinks) -> None:
+    base = link_here()
     before = setting("eth0", "arp_ignore"), setting("eth0", "arp_filter")
-    links = VirtualLinks()
     for wanted in (MACVLAN, OTHER):
         links.execute(AddLink(wanted, base.index))
     assert (setting("eth0", "arp_ignore"), setting("vrrp.51", "rp_filter")) == ("1", "0")
@@ -106,4 +98,3 @@ def test_base_settings_are_restored_with_the_last_macvlan(interfaces: Interfaces
         links.execute(RemoveLink(made.name, made.index))
         after = setting("eth0", "arp_ignore"), setting("eth0", "arp_filter")
         assert after == (("1", before[1]) if number == 0 else before)
-    links.close()

@@ -187,19 +187,16 @@ def test_background_child_survives_normal_exit(tmp_path: Path) -> None:
     os.kill(number, signal.SIGKILL)
 
 
-def test_cancellation_kills_the_command(tmp_path: Path) -> None:
+async def test_cancellation_kills_the_command(tmp_path: Path) -> None:
     pid = tmp_path / "pid"
     hanging = write_script(tmp_path / "hanging", f"echo $$ > {pid}; exec sleep 60")
 
-    async def work() -> None:
-        task = asyncio.create_task(run_command((hanging,), timeout_s=60.0))
-        while not (pid.exists() and pid.read_text()):
-            await asyncio.sleep(0.01)
-        task.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await task
-
-    asyncio.run(work())
+    task = asyncio.create_task(run_command((hanging,), timeout_s=60.0))
+    while not (pid.exists() and pid.read_text()):
+        await asyncio.sleep(0.01)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
     assert_exit(int(pid.read_text()))
 
 

@@ -44,12 +44,8 @@ def received(vrrp_socket: RawVrrpSocket | UdpVrrpSocket) -> list[str]:
 
 def test_removing_a_missing_filter_succeeds(cable: Cable) -> None:
     made, link = cable
-    with made.inside("here"):
-        vrrp_socket = RawVrrpSocket(SocketSpec(OURS, link, GROUP), link)
-    try:
+    with made.inside("here"), closing(RawVrrpSocket(SocketSpec(OURS, link, GROUP), link)) as vrrp_socket:
         assert vrrp_socket.limit(None) == ""
-    finally:
-        vrrp_socket.close()
 
 
 @pytest.mark.parametrize("kind", ["raw", "udp"])
@@ -58,7 +54,7 @@ def test_flood_filter_passes_known_sender_and_samples_others(cable: Cable, kind:
     with made.inside("here"):
         vrrp_socket = RawVrrpSocket(SocketSpec(OURS, link, GROUP), link) if kind == "raw" else UdpVrrpSocket(OURS, 3117)
     protocol = 112 if kind == "raw" else 17
-    try:
+    with closing(vrrp_socket):
         send(made, UNKNOWN_HOST, 10, protocol=protocol)
         assert received(vrrp_socket) == [UNKNOWN_HOST] * 10
         assert vrrp_socket.limit([MASTER]) == ""
@@ -75,8 +71,6 @@ def test_flood_filter_passes_known_sender_and_samples_others(cable: Cable, kind:
         assert vrrp_socket.limit(None) == ""
         send(made, UNKNOWN_HOST, 10, protocol=protocol)
         assert received(vrrp_socket) == [UNKNOWN_HOST] * 10
-    finally:
-        vrrp_socket.close()
 
 
 def test_flood_filter_works_over_ipv6(cable: Cable) -> None:
@@ -94,7 +88,7 @@ def test_flood_filter_works_over_ipv6(cable: Cable) -> None:
             for _ in range(count):
                 sock.sendto(b"advert", ("ff02::12", 0, 0, index))
 
-    try:
+    with closing(vrrp_socket):
         send_adverts(senders[0], 1)
         arrived = vrrp_socket.receive()
         assert arrived is not None
@@ -108,20 +102,14 @@ def test_flood_filter_works_over_ipv6(cable: Cable) -> None:
         assert vrrp_socket.limit(None) == ""
         send_adverts(senders[0], 10)
         assert received(vrrp_socket) == [senders[0]] * 10
-    finally:
-        vrrp_socket.close()
 
 
 def test_flood_filter_supports_many_senders(cable: Cable) -> None:
     made, link = cable
-    with made.inside("here"):
-        vrrp_socket = RawVrrpSocket(SocketSpec(OURS, link, GROUP), link)
-    try:
+    with made.inside("here"), closing(RawVrrpSocket(SocketSpec(OURS, link, GROUP), link)) as vrrp_socket:
         assert vrrp_socket.limit([f"10.4.0.{n}" for n in range(31)] + [MASTER]) == ""
         send(made, MASTER, 5)
         assert received(vrrp_socket) == [MASTER] * 5
-    finally:
-        vrrp_socket.close()
 
 
 @pytest.mark.parametrize(

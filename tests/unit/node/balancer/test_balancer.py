@@ -792,17 +792,14 @@ def test_new_service_does_not_copy_the_result_of_an_edited_check():
 
 
 def test_edited_check_leaves_and_rejoins_its_group():
-    balancer = Balancer(lambda: 0.0)
-    both = configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))
-    balancer.receive(UseConfiguration(both), 0.0)
-    (first,) = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
-    balancer.receive(ProbeFinished(first.key, Result()), 1.0)
+    both = service_on_port(1, server(1)), service_on_port(2, server(1))
+    balancer = balancer_with_result(Result(), *both)
     configure(balancer, service_on_port(1, server(1)), service_on_port(2, server(1, tcp(1, delay_loop_s=7.0))), now=2.0)
     assert probes(balancer, 3.0) == ["[192.0.2.1]:tcp:2"]  # an edited check is probed soon
     balancer.receive(ProbeFinished(("[192.0.2.1]:tcp:2", at(1), ("TCP_CHECK", 0)), Result()), 3.0)
     assert probes(balancer, 6.0) == ["[192.0.2.1]:tcp:1"]
     balancer.receive(ProbeFinished(("[192.0.2.1]:tcp:1", at(1), ("TCP_CHECK", 0)), Result()), 6.0)
-    balancer.receive(UseConfiguration(both), 7.0)
+    configure(balancer, *both, now=7.0)
     assert len(probes(balancer, 100.0)) == 1
 
 

@@ -115,6 +115,12 @@ def wait(host, seconds):
     host.simulation.run(host.simulation.now + seconds)
 
 
+def set_link(host, name, *, up):
+    """Change the state of a link, and let the engine observe it."""
+    host.kernel.set_up(name, up)
+    host.observe()
+
+
 def machine(host, name="V"):
     return host.engine.routers[name].machine
 
@@ -131,6 +137,12 @@ def texts(host):
 def receive_advert(host, priority, *, source=PEER, vrid=51):
     advert = Advert(2, vrid, priority, 1.0, ("10.0.0.9",))
     host.deliver("eth0", source, "224.0.0.18", wire.encode(advert, source, "224.0.0.18"))
+
+
+def receive_adverts(host, priority, *, seconds):
+    for _ in range(seconds):
+        receive_advert(host, priority)
+        wait(host, 1.0)
 
 
 OWN = {("eth0", "10.0.0.1"), ("eth1", "10.0.1.1")}
@@ -199,8 +211,7 @@ def test_an_owner_s_own_address_is_never_removed(length, broadcast):
     own = VirtualAddress(address="10.0.0.1", prefix_length=length, broadcast=broadcast)
     host.start(configuration_of(instance(priority=255, starts_as_master=True, addresses=(own,))))
     assert machine(host).state is State.MASTER
-    host.kernel.set_up("eth0", False)
-    host.observe()
+    set_link(host, "eth0", up=False)
     assert machine(host).state is State.FAULT
     assert addresses(host) == OWN
 
@@ -317,11 +328,9 @@ def test_route_removed_externally_is_restored():
     route = Route(destination="10.7.0.0/16", next_hops=(NextHop(gateway="10.0.1.254", device="eth1"),))
     host = started(instance(routes=(route,)))
     assert host.kernel.entries == [route]
-    host.kernel.set_up("eth1", False)
-    host.observe()
+    set_link(host, "eth1", up=False)
     assert host.kernel.entries == []
-    host.kernel.set_up("eth1", True)
-    host.observe()
+    set_link(host, "eth1", up=True)
     assert host.kernel.entries == [route]
     host.kernel.remove_route(route)
     host.observe()
@@ -376,12 +385,10 @@ def test_link_flap_within_the_delay_is_ignored():
     host.start(msgspec.structs.replace(configuration_of(instance(priority=255, starts_as_master=True)), link_delays=delays))
     wait(host, 5.0)
     for seconds, state in ((0.8, State.MASTER), (1.2, State.FAULT)):
-        host.kernel.set_up("eth0", False)
-        host.observe()
+        set_link(host, "eth0", up=False)
         wait(host, seconds)
         assert machine(host).state is state
-        host.kernel.set_up("eth0", True)
-        host.observe()
+        set_link(host, "eth0", up=True)
         assert machine(host).state is state
         wait(host, 5.0)
         assert machine(host).state is State.MASTER
@@ -546,8 +553,7 @@ def test_interface_of_a_vip_is_tracked(what, cause):
 def test_the_interface_of_an_untracked_address_may_be_down_or_come_later():
     """OpenStack sets the gateway's interface up once the node is master."""
     host = started(instance(addresses=(VirtualAddress(address="10.0.1.9", device="eth1", tracked=False),)))
-    host.kernel.set_up("eth1", False)
-    host.observe()
+    set_link(host, "eth1", up=False)
     assert machine(host).state is State.MASTER
     host.kernel.remove_link("eth1")
     host.observe()
@@ -559,15 +565,13 @@ def test_the_interface_of_an_untracked_address_may_be_down_or_come_later():
 
 def test_interface_of_an_excluded_address_is_tracked():
     host = started(instance(excluded_addresses=(VirtualAddress(address="10.0.1.9", device="eth1"),)))
-    host.kernel.set_up("eth1", False)
-    host.observe()
+    set_link(host, "eth1", up=False)
     assert machine(host).state is State.FAULT
 
 
 def test_dont_track_primary_tolerates_a_down_but_not_a_missing_interface():
     host = started(instance(track_primary=False))
-    host.kernel.set_up("eth0", False)
-    host.observe()
+    set_link(host, "eth0", up=False)
     assert machine(host).state is State.MASTER
     host.kernel.remove_link("eth0")
     host.observe()
@@ -596,8 +600,7 @@ def test_mac_address_change_is_announced():
 
 def test_a_tracked_interface_changes_the_priority():
     host = started(instance(priority=150, tracked=(Tracked(TrackerKind.INTERFACE, "eth1", -40),)))
-    host.kernel.set_up("eth1", False)
-    host.observe()
+    set_link(host, "eth1", up=False)
     assert (machine(host).state, machine(host).priority) == (State.MASTER, 110)
 
 
@@ -719,8 +722,7 @@ def test_identity_change_restarts_as_backup(change):
 
 def test_a_broken_link_is_still_broken_after_a_reload():
     host = started()
-    host.kernel.set_up("eth0", False)
-    host.observe()
+    set_link(host, "eth0", up=False)
     host.reload(configuration_of(instance(priority=120)))
     assert machine(host).state is State.FAULT
     assert [event.state for event in host.events] == ["BACKUP", "MASTER", "FAULT"]
@@ -768,8 +770,7 @@ def test_a_group_that_starts_with_a_fault_is_not_backup_first():
 
 def test_member_fault_affects_the_group_until_the_member_is_removed():
     host = started(*pair(), groups=GROUP)
-    host.kernel.set_up("eth1", False)
-    host.observe()
+    set_link(host, "eth1", up=False)
     assert str(machine(host).reason) == "another member of the sync group is in FAULT state"
     assert addresses(host) == OWN
     host.reload(configuration_of(*pair(), groups=(SyncGroup(name="G", members=("V",)),)))
@@ -812,14 +813,10 @@ def test_group_members_fail_over_together():
 def test_restarted_engine_does_not_preempt_after_a_planned_failover():
     host = make_host()
     host.start(configuration_of(instance(priority=150)), ResumeState(handed_over=frozenset({"V"})))
-    for _ in range(6):
-        receive_advert(host, 100)
-        wait(host, 1.0)
+    receive_adverts(host, 100, seconds=6)
     assert machine(host).state is State.BACKUP
     host._send_input(FailoverRequested("V", back=True))
-    for _ in range(6):
-        receive_advert(host, 100)
-        wait(host, 1.0)
+    receive_adverts(host, 100, seconds=6)
     assert machine(host).state is State.MASTER
 
 
@@ -830,15 +827,11 @@ def test_failover_back_during_a_link_failure_takes_effect_on_recovery():
     wait(host, 0.5)
     receive_advert(host, 100)
     assert machine(host).state is State.BACKUP
-    host.kernel.set_up("eth0", False)
-    host.observe()
+    set_link(host, "eth0", up=False)
     assert machine(host).state is State.FAULT
     host._send_input(FailoverRequested("V", back=True))
-    host.kernel.set_up("eth0", True)
-    host.observe()
-    for _ in range(6):
-        receive_advert(host, 100)
-        wait(host, 1.0)
+    set_link(host, "eth0", up=True)
+    receive_adverts(host, 100, seconds=6)
     assert machine(host).state is State.MASTER
 
 
@@ -847,9 +840,7 @@ def test_failover_back_during_a_link_failure_takes_effect_on_recovery():
 
 def test_higher_priority_backup_waits_for_its_data_plane_and_logs_it():
     host = started(instance(priority=150), settle=0.5, plane_ready=False)
-    for _ in range(20):
-        receive_advert(host, 100)
-        wait(host, 1.0)
+    receive_adverts(host, 100, seconds=20)
     assert (machine(host).state, machine(host).waiting) == (State.BACKUP, "data_plane")
     assert f"(V) Waiting for the data plane before preempting {PEER}" in texts(host)
     host.observe_source(PlaneReady(True))

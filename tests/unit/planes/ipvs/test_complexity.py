@@ -2,27 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, cast
 
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry
 from relevo.planes.ipvs.plane import IpvsPlane
 from tests.unit.complexity import grows_linearly
+from tests.unit.planes.ipvs.test_errors import FailingKernel
 
 SERVER = ServerEntry(endpoint=Endpoint("10.0.0.1", 80))
 
 
-class AcceptingKernel:
-    """A kernel that accepts every change."""
-
-    def change(self, wanted: Sequence[tuple[int, bytes]]) -> list[int]:
-        return [0] * len(wanted)
-
-
 def test_removing_services_scales_linearly() -> None:
     def removal(count: int) -> Callable[[], object]:
-        plane, kernel = IpvsPlane(), cast(Any, AcceptingKernel())
+        plane, kernel = IpvsPlane(), cast(Any, FailingKernel(error=0))
         keys = [ServiceKey(Protocol.TCP, Endpoint(f"192.0.2.{number}", 80)) for number in range(count)]
         for key in keys:
             plane._apply(kernel, [AddService(ServiceEntry(key=key)), AddServer(key, SERVER)])

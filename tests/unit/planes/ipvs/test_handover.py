@@ -59,26 +59,23 @@ def test_largest_program_is_accepted_and_more_addresses_are_an_error() -> None:
         reset_filter.install(LOOPBACK, Endpoints(services | {WEB}))
 
 
-def test_resets_are_dropped_on_a_backup_and_until_shortly_after_its_takeover(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_resets_are_dropped_on_a_backup_and_until_shortly_after_its_takeover(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sync_transitions, "TAKEOVER_S", 0.1)
     backup = SyncTask(
         roles=frozenset({SyncRole.BACKUP}), interface="eth0", sync_id=1, vrrp_interfaces=frozenset({"lo", "missing"})
     )
     events: list[PlaneEvent] = []
 
-    async def scenario() -> None:
-        handover = Handover(events.append)
-        await handover.configure(backup)
-        await handover.protect(Endpoints(frozenset({WEB})))
-        assert not arrives(WEB.address, 80, 1, RST)
-        await handover.configure(replace(backup, roles=frozenset({SyncRole.MASTER}), masters=frozenset({"V"})))
-        assert not arrives(WEB.address, 80, 1, RST)
-        async with asyncio.timeout(10):
-            while not arrives(WEB.address, 80, 1, RST):
-                await asyncio.sleep(0.02)
-        await handover.configure(None)
-
-    asyncio.run(scenario())
+    handover = Handover(events.append)
+    await handover.configure(backup)
+    await handover.protect(Endpoints(frozenset({WEB})))
+    assert not arrives(WEB.address, 80, 1, RST)
+    await handover.configure(replace(backup, roles=frozenset({SyncRole.MASTER}), masters=frozenset({"V"})))
+    assert not arrives(WEB.address, 80, 1, RST)
+    async with asyncio.timeout(10):
+        while not arrives(WEB.address, 80, 1, RST):
+            await asyncio.sleep(0.02)
+    await handover.configure(None)
     assert events == []
 
 

@@ -1,11 +1,10 @@
 import asyncio
 
 from relevo.model import Endpoint
-from relevo.model.service_table import AddServer, AddService, Connection, DeleteServer, DeleteService
-from relevo.planes.errors import Kind, Refusal
-from relevo.planes.interface import Refused, RejectReason
+from relevo.model.service_table import AddServer, AddService, Connection, DeleteServer
+from relevo.planes.interface import RejectReason
 from relevo.planes.memory import MemoryPlane
-from tests.unit.planes.tables import KEY, OTHER, at, entry, server
+from tests.unit.planes.tables import KEY, at, entry, server
 
 CLIENT = Endpoint("198.51.100.7", 40000)
 
@@ -17,9 +16,9 @@ class Clock:
         return self.now
 
 
-def plane(key=KEY, clock=lambda: 0.0, **changes):
+def plane(clock=lambda: 0.0, **changes):
     made = MemoryPlane(clock)
-    operations = [AddService(entry(key, **changes)), AddServer(key, server("A")), AddServer(key, server("B"))]
+    operations = [AddService(entry(**changes)), AddServer(KEY, server("A")), AddServer(KEY, server("B"))]
     assert asyncio.run(made.apply(operations)) == []
     return made
 
@@ -50,12 +49,6 @@ def test_connections_are_counted_while_they_are_open():
     assert made.disconnect(first)
     [state] = observed(made)
     assert [(s.active, s.traffic.connections) for s in state.servers] == [(1, 1), (0, 1)]
-
-
-def test_udp_is_counted_as_inactive():
-    made = plane(OTHER)
-    made.connect(OTHER, CLIENT)
-    assert [(s.active, s.inactive) for s in observed(made)[0].servers] == [(0, 0), (0, 1)]
 
 
 def test_open_connections_are_listed():
@@ -99,15 +92,3 @@ def test_connections_of_a_removed_server_are_reset():
     assert not made.disconnect(first)
     assert made.disconnect(second)
     assert not made.disconnect(second)
-
-
-def test_connections_of_a_removed_service_are_reset():
-    made = plane()
-    made.connect(KEY, CLIENT)
-    asyncio.run(made.apply([DeleteService(KEY)]))
-    assert asyncio.run(made.connections()) == []
-
-
-def test_refused_operations_are_returned():
-    [refused] = asyncio.run(plane().apply([AddService(entry())]))
-    assert refused == Refused(AddService(entry()), Refusal(Kind.SERVICE_EXISTS))

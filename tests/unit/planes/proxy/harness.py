@@ -313,3 +313,9 @@ def dial(key: ServiceKey, client: str = CLIENT, *, timeout_s: float = 15.0) -> s
     sock = socket.create_connection(target, timeout=timeout_s, source_address=(client, 0))
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return sock
+
+
+def greeting(key: ServiceKey, client: str = CLIENT) -> bytes:
+    """Connect to a service, and return the first line of the server."""
+    with dial(key, client) as sock:
+        return read_line(sock)

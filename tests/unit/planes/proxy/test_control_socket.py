@@ -8,7 +8,7 @@ import random
 import socket
 import struct
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -25,6 +25,7 @@ from tests.unit.planes.proxy.harness import (
     ProxyProcess,
     dial,
     echo,
+    greeting,
     proxy_process,
     read_all,
     read_exactly,
@@ -38,13 +39,6 @@ DEEP = b"\x82\xa4type\xa7Observe\xa1x" + b"\x91" * 100_000 + b"\x01"
 LENGTH = struct.Struct("!I")
 
 
-@pytest.fixture
-def proxy() -> Iterator[ProxyProcess]:
-    """A proxy process without the final check that it is still running."""
-    with proxy_process() as process:
-        yield process
-
-
 def connect_control(plane: ProxyProcess) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX)
     sock.settimeout(5.0)
@@ -55,8 +49,7 @@ def connect_control(plane: ProxyProcess) -> socket.socket:
 def assert_still_serving(plane: ProxyProcess, key: ServiceKey) -> None:
     assert plane.running(), "the proxy process has died"
     assert plane.service(key).listen_error == ""
-    with dial(key) as client:
-        assert read_line(client) == b"A\n"
+    assert greeting(key) == b"A\n"
 
 
 def read_reply(sock: socket.socket) -> Reply:
@@ -114,23 +107,23 @@ def test_random_bytes_do_not_stop_the_proxy(plane: ProxyProcess, backend: Make) 
     assert_still_serving(plane, key)
 
 
-def test_deeply_nested_frame_does_not_stop_the_proxy(proxy: ProxyProcess, backend: Make) -> None:
-    key = proxy.serve(backend(echo("A")).entry)
-    with connect_control(proxy) as sock:
+def test_deeply_nested_frame_does_not_stop_the_proxy(plane: ProxyProcess, backend: Make) -> None:
+    key = plane.serve(backend(echo("A")).entry)
+    with connect_control(plane) as sock:
         sock.sendall(LENGTH.pack(len(DEEP)) + DEEP)
         assert read_all(sock) == b""
-    assert_still_serving(proxy, key)
+    assert_still_serving(plane, key)
 
 
-def test_port_above_65535_does_not_stop_the_proxy(proxy: ProxyProcess, backend: Make) -> None:
-    key = proxy.serve(backend(echo("A")).entry)
+def test_port_above_65535_does_not_stop_the_proxy(plane: ProxyProcess, backend: Make) -> None:
+    key = plane.serve(backend(echo("A")).entry)
     impossible = ServiceKey(Protocol.TCP, Endpoint("127.0.40.1", 70_000))
     server = ServerEntry(endpoint=Endpoint("127.0.41.1", 1))
-    with connect_control(proxy) as sock:
+    with connect_control(plane) as sock:
         sock.sendall(pack(Apply((AddService(ServiceEntry(key=impossible)), AddServer(impossible, server)))))
         sock.recv(1)
-    assert_still_serving(proxy, key)
-    assert_still_serving(proxy, proxy.serve(backend(echo("A")).entry))
+    assert_still_serving(plane, key)
+    assert_still_serving(plane, plane.serve(backend(echo("A")).entry))
 
 
 def test_requests_may_be_fragmented_or_pipelined(plane: ProxyProcess, backend: Make) -> None:

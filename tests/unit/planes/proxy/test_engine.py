@@ -373,8 +373,7 @@ def test_icmp_network_unreachable_is_a_failure_of_the_server(bench: Bench) -> No
 def test_client_reset_during_connect_is_cleaned_up_at_timeout(bench: Bench, silent: Callable[[], ServerEntry]) -> None:
     key = bench.serve(silent())
     client = bench.dial(key)
-    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
-    client.close()
+    reset(client)
     bench.clock.now += CONNECT_TIMEOUT_S + 0.1
     bench.run()
     assert bench.engine.connections() == []

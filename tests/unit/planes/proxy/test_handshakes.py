@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from relevo.model import Endpoint
 from relevo.model.service_table import Handshakes, ServerEntry, ServerKey
-from tests.unit.planes.proxy.harness import SERVERS, Backend, ProxyProcess, closed_port_server, dial, echo, read_line
+from tests.unit.planes.proxy.harness import SERVERS, Backend, ProxyProcess, closed_port_server, dial, echo, greeting
 
 
 def failing_servers(plane: ProxyProcess) -> list[ServerKey]:
@@ -19,8 +19,7 @@ def test_refusing_server_is_counted_and_reported(plane: ProxyProcess, backend: C
     closed = closed_port_server()
     key = plane.serve(backend(echo("A")).entry, closed)
     for _ in range(4):
-        with dial(key) as client:
-            assert read_line(client) == b"A\n"
+        assert greeting(key) == b"A\n"
     working, refusing = plane.wait_idle(key).servers
     attempts = refusing.traffic.connections
     assert (working.handshakes, refusing.handshakes) == (Handshakes(succeeded=4), Handshakes(0, 0, attempts, attempts))

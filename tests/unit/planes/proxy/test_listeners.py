@@ -10,7 +10,7 @@ import pytest
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, ServerEntry, ServiceEntry
 from relevo.planes.proxy.listener import bound_socket
-from tests.unit.planes.proxy.harness import VIRTUAL, Backend, ProxyProcess, dial, echo, free_port, read_line, wait_until
+from tests.unit.planes.proxy.harness import VIRTUAL, Backend, ProxyProcess, dial, echo, free_port, greeting, read_line, wait_until
 
 Make = Callable[..., Backend]
 
@@ -21,12 +21,10 @@ def test_port_in_use_is_reported_and_bound_once_free(plane: ProxyProcess, backen
     server = backend(echo("A")).entry
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, server)) == []
     assert plane.service(key).listen_error == f"cannot listen on {occupant.endpoint}: Address already in use"
-    with dial(key) as client:
-        assert read_line(client) == b"occupant\n"
+    assert greeting(key) == b"occupant\n"
     occupant.close()
     wait_until(lambda: plane.service(key).listen_error == "", "the proxy to bind the port")
-    with dial(key) as client:
-        assert read_line(client) == b"A\n"
+    assert greeting(key) == b"A\n"
 
 
 def test_port_in_use_does_not_affect_other_services(plane: ProxyProcess, backend: Make) -> None:
@@ -37,8 +35,7 @@ def test_port_in_use_does_not_affect_other_services(plane: ProxyProcess, backend
     operations = [op for key in (taken, free) for op in (AddService(ServiceEntry(key=key)), AddServer(key, server))]
     assert plane.apply(*operations) == []
     assert plane.service(free).listen_error == ""
-    with dial(free) as client:
-        assert read_line(client) == b"A\n"
+    assert greeting(free) == b"A\n"
     assert plane.apply(DeleteService(taken)) == []
     assert [state.service.key for state in plane.observe()] == [free]
 
@@ -52,12 +49,6 @@ def test_udp_port_in_use_is_reported(plane: ProxyProcess, backend: Make) -> None
     wait_until(lambda: plane.service(key).listen_error == "", "the proxy to bind the port")
 
 
-def test_non_local_address_can_be_bound(plane: ProxyProcess, backend: Make) -> None:
-    key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.240", 8080))
-    assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
-    assert plane.service(key).listen_error == ""
-
-
 def test_loopback_service_listens_only_while_its_vip_is_local(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
     held = dial(key)
@@ -65,8 +56,7 @@ def test_loopback_service_listens_only_while_its_vip_is_local(plane: ProxyProces
     for addresses, open_ in (((), False), (("127.0.99.99",), False), ((VIRTUAL,), True), ((), False), ((VIRTUAL,), True)):
         plane.set_local(*addresses)
         if open_:
-            with dial(key) as client:
-                assert read_line(client) == b"A\n"
+            assert greeting(key) == b"A\n"
         else:
             with pytest.raises(ConnectionRefusedError):
                 dial(key)
@@ -81,22 +71,21 @@ def test_a_loopback_service_added_while_its_address_is_not_local_does_not_listen
     with pytest.raises(ConnectionRefusedError):
         dial(key)
     plane.set_local(VIRTUAL)
-    with dial(key) as client:
-        assert read_line(client) == b"A\n"
+    assert greeting(key) == b"A\n"
 
 
 def test_loopback_address_outside_vrrp_is_always_bound(plane: ProxyProcess, backend: Make) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint("127.0.40.2", free_port("127.0.40.2", socket.SOCK_STREAM)))
     plane.set_local("192.0.2.1")
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
-    with dial(key) as client:
-        assert read_line(client) == b"A\n"
+    assert greeting(key) == b"A\n"
 
 
 def test_non_loopback_vip_is_bound_even_when_not_local(plane: ProxyProcess, backend: Make) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.241", 8080))
     plane.set_local()
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
+    assert plane.service(key).listening == ""
     with socket.socket() as other_socket, pytest.raises(OSError, match="in use"):
         other_socket.setsockopt(socket.IPPROTO_IP, 15, 1)  # IP_FREEBIND
         other_socket.bind((key.endpoint.address, key.endpoint.port))
@@ -118,8 +107,7 @@ def test_service_deleted_and_added_in_one_batch_accepts_clients(plane: ProxyProc
     key = plane.serve(server)
     again = (DeleteService(key), AddService(ServiceEntry(key=key, scheduler="lc")), AddServer(key, server))
     assert plane.apply(*again) == []
-    with dial(key) as client:
-        assert read_line(client) == b"A\n"
+    assert greeting(key) == b"A\n"
     assert plane.service(key).traffic.connections == 1
 
 

@@ -10,7 +10,6 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from relevo.model import ServiceKey
 from relevo.model.service_table import AddService, EditServer, EditService, ServiceEntry
 from relevo.schedulers import SCHEDULERS
 from tests.unit.planes.proxy.harness import (
@@ -20,8 +19,8 @@ from tests.unit.planes.proxy.harness import (
     closed_port_server,
     dial,
     echo,
+    greeting,
     read_all,
-    read_line,
     wait_until,
 )
 
@@ -47,9 +46,6 @@ def test_refused_connection_is_redispatched_without_data_loss(plane: ProxyProces
 def test_no_client_fails_with_any_scheduler_when_a_server_starts_to_refuse(
     plane: ProxyProcess, backend: Make, persistence_s: int
 ) -> None:
-    def server_of(key: ServiceKey, client: str) -> bytes:
-        with dial(key, client) as sock:
-            return read_line(sock)
 
     clients = [f"127.7.1.{number}" for number in range(1, 7)]
     healthy = backend(echo("A"))
@@ -57,9 +53,9 @@ def test_no_client_fails_with_any_scheduler_when_a_server_starts_to_refuse(
         failing = backend(echo("B"), SERVERS + "2")
         key = plane.serve(*(replace(server.entry, weight=10) for server in (healthy, failing)))
         assert plane.apply(EditService(ServiceEntry(key=key, scheduler=scheduler, persistence_timeout_s=persistence_s))) == []
-        assert b"B\n" in [server_of(key, client) for client in clients], scheduler
+        assert b"B\n" in [greeting(key, client) for client in clients], scheduler
         failing.close()
-        assert {server_of(key, client) for client in clients} == {b"A\n"}, scheduler
+        assert {greeting(key, client) for client in clients} == {b"A\n"}, scheduler
         assert plane.wait_idle(key).refused == {}
 
 
@@ -68,8 +64,7 @@ def test_template_points_to_the_server_that_accepted(plane: ProxyProcess, backen
     key = plane.serve(backend(echo("A")).entry, dead)
     assert plane.apply(EditService(ServiceEntry(key=key, scheduler="rr", persistence_timeout_s=60))) == []
     for _ in range(3):
-        with dial(key) as client:
-            assert read_line(client) == b"A\n"
+        assert greeting(key) == b"A\n"
     state = plane.service(key)
     assert [s.persistent for s in state.servers] == [1, 0]
     assert state.servers[1].traffic.connections == 1
@@ -81,21 +76,13 @@ def test_when_every_server_refuses_the_client_is_reset_and_counted(plane: ProxyP
         with pytest.raises(ConnectionResetError), dial(key) as client:
             client.recv(1)
     state = plane.wait_idle(key)
-    assert state.refused["connect_failed"] == 3
+    assert state.refused == {"connect_failed": 3}
     assert plane.connections() == []
-
-
-def test_a_client_that_every_server_refused_is_counted_once(plane: ProxyProcess) -> None:
-    key = plane.serve(closed_port_server(), closed_port_server(SERVERS + "8"))
-    with pytest.raises(ConnectionResetError), dial(key) as client:
-        client.recv(1)
-    assert plane.wait_idle(key).refused == {"connect_failed": 1}
 
 
 def test_redispatched_client_counts_as_one_connection(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry, closed_port_server())
-    with dial(key) as client:
-        assert read_line(client) == b"A\n"
+    assert greeting(key) == b"A\n"
     assert plane.wait_idle(key).traffic.connections == 1
 
 
@@ -103,8 +90,7 @@ def test_client_is_reset_after_max_tries(plane: ProxyProcess, backend: Make) -> 
     key = plane.serve(backend(echo("A")).entry, *(closed_port_server(f"{SERVERS}{n}") for n in (5, 6, 7)))
     with pytest.raises(ConnectionResetError), dial(key) as client:
         client.recv(1)  # the three newest are tried first
-    with dial(key) as client:
-        assert read_line(client) == b"A\n"
+    assert greeting(key) == b"A\n"
 
 
 def test_burst_on_refusing_servers_leaks_no_descriptors_or_counts(plane: ProxyProcess, backend: Make) -> None:
@@ -132,7 +118,6 @@ def test_quiesced_refusing_server_is_not_picked(plane: ProxyProcess, backend: Ma
     quiesced = type(dead)(endpoint=dead.endpoint, weight=0)
     assert plane.apply(EditServer(key, quiesced)) == []
     for _ in range(3):
-        with dial(key) as client:
-            assert read_line(client) == b"A\n"
+        assert greeting(key) == b"A\n"
     assert plane.service(key).servers[1].traffic.connections == 0
     assert str(plane.apply(AddService(ServiceEntry(key=key)))[0].reason) == "service already exists"
