@@ -11,11 +11,10 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.lab.client import Client, still_alive
 from relevo.lab.cluster import Cluster
-from relevo.lab.namespaces import netlink
+from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, ServerMode
 from tests.netns.conftest import on_backends, wait_until
 from tests.netns.load import Load
-from tests.netns.test_plan import use_external_client_address
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]
 
@@ -67,7 +66,9 @@ def test_drain_under_load_fails_no_request(cluster: Cluster) -> None:
         pytest.skip("wrk has one address, which the loopback backend does not route")
     client = Client(cluster.backend, cluster.topology.client)
     wait_until(lambda: bool(client.identify_server(WEB)), 15, "the service responds")
-    use_external_client_address(cluster)
+    with cluster.backend.inside(cluster.topology.client), netlink() as ip:  # replies to this address return via the director
+        source = cluster.backend.client_address(0)
+        ip.route("add", dst=f"{WEB.address}/32", oif=index_of(ip, "eth0"), prefsrc=source)
     load = Load(cluster, WEB)
     for _ in range(2):
         set_mode(cluster, str(WEB), DRAINED, ServerMode.DRAIN)
