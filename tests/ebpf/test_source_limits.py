@@ -8,9 +8,9 @@ import random
 import pytest
 from scapy.packet import Packet
 
-from relevo.model import Protocol, Shield
+from relevo.model import FloodProtectionSettings, Protocol
 from relevo.model.access_lists import AccessChange
-from relevo.model.service_table import EditService, Offender, ServiceEntry
+from relevo.model.service_table import EditService, LimitedSource, ServiceEntry
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import SettingFlag, packed
 from tests.ebpf.packets import CLIENT, REDIRECT, SERVER, SHOT, XDP_DROP, XDP_PASS, Director, datagram, families, syn
@@ -37,10 +37,10 @@ def test_source_is_limited_to_its_burst_without_affecting_others(director: Direc
     assert director.tc(first(2000)).reasons == {Reason.DROP_SOURCE_RATE: 1}
     assert director.run(first(1000))[0] == REDIRECT  # an open connection is not affected
     assert director.run(first(1000, ANOTHER[family]))[0] == REDIRECT
-    state = director.shield(key)
+    state = director.flood_protection(key)
     client = "10.7.0.2" if family == 4 else "fd00:7::/64"
     assert (state.refused, state.limited_sources) == (3, (LimitedSource(source=client, refused=3),))
-    assert state.refused_at == director.shield(key).refused_at
+    assert state.refused_at == director.flood_protection(key).refused_at
 
 
 def test_xdp_and_tc_take_one_token_for_a_connection(director: Director) -> None:

@@ -12,8 +12,8 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
-from relevo.model import Forwarding, Protocol, Shield
-from relevo.model.service_table import EditService, ServiceEntry, ShieldState
+from relevo.model import FloodProtectionSettings, Forwarding, Protocol
+from relevo.model.service_table import EditService, FloodProtectionState, ServiceEntry
 from relevo.planes.ebpf import flood_protection
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.flood_protection import KEY_LIFETIME_S
@@ -83,7 +83,7 @@ def test_unverified_client_uses_no_entry_and_passes_after_the_challenge(
     assert director.entries() == []
     assert director.run(syn(family))[0] == REDIRECT
     assert len(director.connections()) == 1
-    state = director.shield(key)
+    state = director.flood_protection(key)
     assert (state.up, state.asked, state.proven) == (True, 1, 1)
 
 
@@ -112,12 +112,12 @@ def test_xdp_challenges_like_tc_and_passes_other_segments_to_tc(director: Direct
     assert director.xdp(request, xdp_interface).verdict == XDP_PASS  # the SYN challenge is not active yet
     for port in range(7):
         director.run(segment(family, port=1000 + port, flags="S"))
-    assert director.shield(key).up
+    assert director.flood_protection(key).up
     by_tc, by_xdp = director.tc(request), director.xdp(request, xdp_interface)
     assert (by_xdp.verdict, by_xdp.reasons) == (XDP_TX, {Reason.REFUSED_STRANGER: 1})
     assert by_xdp.frame == by_tc.frame + by_xdp.frame[len(by_tc.frame) :]
     assert len(by_xdp.frame) == max(60, len(by_tc.frame))
-    assert director.shield(key).asked == 4
+    assert director.flood_protection(key).asked == 4
     for packet in (
         segment(family, flags="R", seq=assert_challenge(by_tc, family).ack),
         segment(family, flags="SA"),
@@ -184,7 +184,7 @@ def test_two_correct_responses_are_required_during_a_guessing_attack(director: D
     else:
         assert reset(second) == {Reason.DROP_PROOF: 1}
     director.run(syn())
-    assert len(director.connections()) == director.shield(key).proven == (not wrong)
+    assert len(director.connections()) == director.flood_protection(key).proven == (not wrong)
 
 
 def test_syn_ack_is_not_challenged(director: Director) -> None:
@@ -206,14 +206,14 @@ def test_challenge_activates_above_the_rate_and_deactivates_a_minute_later(direc
     for port in range(5):
         director.run(syn(port=1000 + port))
     assert len(director.connections()) == 5
-    assert not director.shield(key).up
+    assert not director.flood_protection(key).up
     assert_challenge(director.tc(syn()))
-    state = director.shield(key)
+    state = director.flood_protection(key)
     assert state.up
-    assert state.since_at == director.shield(key).since_at
+    assert state.since_at == director.flood_protection(key).since_at
     challenge = director.table._flood_protection._challenges[director.table.services[key].number]
     challenge.until = (director.instance.jiffies() - 1) & 0xFFFFFFFF
-    assert not director.shield(key).up
+    assert not director.flood_protection(key).up
     challenge.began = (challenge.began - 2 * director.settings.hz) & 0xFFFFFFFF
     director.run(syn(port=2000))
     assert len(director.connections()) == 6
@@ -230,7 +230,7 @@ def test_packet_that_passes_the_firewall_is_counted_once(director: Director) -> 
         assert director.tc(syn(port=1000 + port)).reasons == {Reason.PASS_FILTERS: 1}
         director.run(ADMITTED_COPY + bytes(syn(port=1000 + port))[12:], LOOPBACK)
     assert len(director.connections()) == 5
-    assert not director.shield(key).up
+    assert not director.flood_protection(key).up
     assert_challenge(director.tc(syn()))
 
 

@@ -85,7 +85,7 @@ def test_non_loopback_vip_is_bound_even_when_not_local(plane: ProxyProcess, back
     key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.241", 8080))
     plane.set_local()
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
-    assert plane.service(key).listening == ""
+    assert plane.service(key).listen_error == ""
     with socket.socket() as other_socket, pytest.raises(OSError, match="in use"):
         other_socket.setsockopt(socket.IPPROTO_IP, 15, 1)  # IP_FREEBIND
         other_socket.bind((key.endpoint.address, key.endpoint.port))
