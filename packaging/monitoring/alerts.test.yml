@@ -1,19 +1,20 @@
 # promtool test rules alerts.test.yml
+# Each rule is tested before its cause, during it, and after it has ended.
 rule_files: [alerts.yml]
 evaluation_interval: 10s
 tests:
   # Three clusters have an instance of the same name, and two of them the same address. In one a takeover lasts two minutes, and
-  # then both directors are master.
+  # then both nodes are master for two minutes.
   - interval: 10s
     input_series:
-      - {series: 'relevo_vrrp_master{vrrp_instance="VI_1", address="192.0.2.1/24", instance="a", cluster="x"}', values: 1x6 0x12 1x12}
-      - {series: 'relevo_vrrp_master{vrrp_instance="VI_1", address="192.0.2.1/24", instance="b", cluster="x"}', values: 0x18 1x12}
-      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", instance="a", cluster="x"}', values: 1x6 0x12 1x12}
-      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", instance="b", cluster="x"}', values: 1x6 0x11 1x12}
-      - {series: 'relevo_vrrp_master{vrrp_instance="VI_1", address="192.0.2.1/24", instance="c", cluster="y"}', values: 1x30}
-      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", instance="c", cluster="y"}', values: 1x30}
-      - {series: 'relevo_vrrp_master{vrrp_instance="VI_1", address="198.51.100.1/24", instance="d"}', values: 1x30}
-      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="198.51.100.1/24", instance="d"}', values: 1x30}
+      - {series: 'relevo_vrrp_master{vrrp_instance="VI_1", address="192.0.2.1/24", instance="a", cluster="x"}', values: 1x6 0x12 1x24}
+      - {series: 'relevo_vrrp_master{vrrp_instance="VI_1", address="192.0.2.1/24", instance="b", cluster="x"}', values: 0x18 1x12 0x12}
+      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", instance="a", cluster="x"}', values: 1x6 0x12 1x24}
+      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", instance="b", cluster="x"}', values: 1x6 0x11 1x25}
+      - {series: 'relevo_vrrp_master{vrrp_instance="VI_1", address="192.0.2.1/24", instance="c", cluster="y"}', values: 1x44}
+      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", instance="c", cluster="y"}', values: 1x44}
+      - {series: 'relevo_vrrp_master{vrrp_instance="VI_1", address="198.51.100.1/24", instance="d"}', values: 1x44}
+      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="198.51.100.1/24", instance="d"}', values: 1x44}
     alert_rule_test:
       - {eval_time: 50s, alertname: RelevoNoMaster}
       - {eval_time: 50s, alertname: RelevoTwoMasters}
@@ -27,16 +28,19 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, vrrp_instance: VI_1, address: 192.0.2.1/24, cluster: x}
             exp_annotations: {summary: "VI_1 has a split brain: two masters hold 192.0.2.1/24"}
-  # Both nodes fail. In other clusters a reload removes an instance, and a backup has a master that is not Relevo.
+      - {eval_time: 4m, alertname: RelevoNoMaster}
+      - {eval_time: 6m, alertname: RelevoTwoMasters}
+  # Both nodes fail, and return after two and a half hours. In other clusters a reload removes an instance, and a backup has a
+  # master that is not Relevo.
   - interval: 10s
     input_series:
-      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", job="relevo", instance="a"}', values: 1x6 stale}
-      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", job="relevo", instance="b"}', values: 1x9 stale}
-      - {series: 'up{job="relevo", instance="a"}', values: 1x6 0x900}
-      - {series: 'up{job="relevo", instance="b"}', values: 1x9 0x900}
+      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", job="relevo", instance="a"}', values: 1x6 stale _x900 1x30}
+      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", job="relevo", instance="b"}', values: 1x9 stale _x900 1x30}
+      - {series: 'up{job="relevo", instance="a"}', values: 1x6 0x900 1x30}
+      - {series: 'up{job="relevo", instance="b"}', values: 1x9 0x900 1x30}
       - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_2", address="192.0.2.2/24", job="relevo", instance="c"}', values: 1x6 stale}
-      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_3", address="192.0.2.3/24", job="relevo", instance="c"}', values: 1x900}
-      - {series: 'up{job="relevo", instance="c"}', values: 1x900}
+      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_3", address="192.0.2.3/24", job="relevo", instance="c"}', values: 1x940}
+      - {series: 'up{job="relevo", instance="c"}', values: 1x940}
     alert_rule_test:
       - {eval_time: 1m, alertname: RelevoDown}
       - eval_time: 2h
@@ -51,13 +55,15 @@ tests:
             exp_annotations: {summary: "a is unreachable, so it may not take over if its peer fails"}
           - exp_labels: {severity: warning, job: relevo, instance: b}
             exp_annotations: {summary: "b is unreachable, so it may not take over if its peer fails"}
-  # The interface of a backup fails, then the master's.
+      - {eval_time: 2h33m, alertname: RelevoNoMaster}
+      - {eval_time: 2h33m, alertname: RelevoDown}
+  # The interface of a backup fails, then the master's. Both recover after 15 minutes.
   - interval: 10s
     input_series:
-      - {series: 'relevo_vrrp_state{vrrp_instance="VI_1", state="FAULT", instance="a"}', values: 0x30 1x60}
-      - {series: 'relevo_vrrp_state{vrrp_instance="VI_1", state="FAULT", instance="b"}', values: 0x60 1x30}
-      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", instance="a"}', values: 1x30 0x60}
-      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", instance="b"}', values: 1x60 0x30}
+      - {series: 'relevo_vrrp_state{vrrp_instance="VI_1", state="FAULT", instance="a"}', values: 0x30 1x60 0x30}
+      - {series: 'relevo_vrrp_state{vrrp_instance="VI_1", state="FAULT", instance="b"}', values: 0x60 1x30 0x30}
+      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", instance="a"}', values: 1x30 0x60 1x30}
+      - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", instance="b"}', values: 1x60 0x30 1x30}
     alert_rule_test:
       - {eval_time: 5m, alertname: RelevoInstanceFault}
       - eval_time: 8m
@@ -72,22 +78,23 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, vrrp_instance: VI_1, address: 192.0.2.1/24}
             exp_annotations: {summary: "VI_1 has no master: no node is known to hold 192.0.2.1/24"}
-  # Problems that a node reports, starting in the tenth minute.
+      - {eval_time: 18m, alertname: RelevoInstanceFault}
+      - {eval_time: 18m, alertname: RelevoNoMaster}
+  # Problems that a node reports, from the tenth to the fortieth minute. The counters increase once, and then keep their values.
   - interval: 1m
     input_series:
-      - {series: 'relevo_problem{instance="a", level="critical", kind="service_down", subject="TCP 192.0.2.1:80"}', values: _x10 1x60}
-      - {series: 'relevo_problem{instance="a", level="warning", kind="servers_down", subject="TCP 192.0.2.1:81"}', values: _x10 1x60}
-      - {series: 'relevo_problem{instance="a", level="warning", kind="certificate_ends", subject="certificate shop"}', values: _x10 1x60}
-      - {series: 'relevo_problem{instance="a", level="warning", kind="director_silent", subject="director b"}', values: _x10 1x60}
-      - {series: 'relevo_problem{instance="a", level="warning", kind="alerts_stuck", subject="mails"}', values: _x10 1x60}
-      - {series: 'relevo_problem{instance="a", level="critical", kind="routes_fail", subject="BIRD"}', values: _x10 1x60}
-      - {series: 'relevo_plane_up{instance="a"}', values: 1x10 0x60}
-      - {series: 'relevo_config_last_reload_successful{instance="a"}', values: 1x10 0x60}
+      - {series: 'relevo_problem{instance="a", level="critical", kind="service_down", subject="TCP 192.0.2.1:80"}', values: _x10 1x30 stale}
+      - {series: 'relevo_problem{instance="a", level="warning", kind="servers_down", subject="TCP 192.0.2.1:81"}', values: _x10 1x30 stale}
+      - {series: 'relevo_problem{instance="a", level="warning", kind="certificate_ends", subject="certificate shop"}', values: _x10 1x30 stale}
+      - {series: 'relevo_problem{instance="a", level="warning", kind="director_silent", subject="director b"}', values: _x10 1x30 stale}
+      - {series: 'relevo_problem{instance="a", level="warning", kind="alerts_stuck", subject="mails"}', values: _x10 1x30 stale}
+      - {series: 'relevo_problem{instance="a", level="critical", kind="routes_fail", subject="BIRD"}', values: _x10 1x30 stale}
+      - {series: 'relevo_plane_up{instance="a"}', values: 1x10 0x29 1x30}
+      - {series: 'relevo_config_last_reload_successful{instance="a"}', values: 1x10 0x29 1x30}
       - {series: 'relevo_alerts_dropped_total{instance="a", way="mail"}', values: 0x10 1x60}
       - {series: 'relevo_scripts_failed_total{instance="a"}', values: 0x10 1x60}
       - {series: 'relevo_worker_restarts_total{instance="a", role="balancer"}', values: 0x10 1x60}
-      - {series: 'relevo_vrrp_advert_lateness_seconds{instance="a", vrrp_instance="VI_1"}', values: 0x10 2x60}
-      - {series: 'relevo_vrrp_advert_interval_seconds{instance="a", vrrp_instance="VI_1"}', values: 1x70}
+      - {series: 'relevo_vrrp_adverts_late_total{instance="a", vrrp_instance="VI_1"}', values: 0x10 1x60}
     alert_rule_test:
       - {eval_time: 10m, alertname: RelevoServiceDown}
       - {eval_time: 14m, alertname: RelevoServersDown}
@@ -161,6 +168,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, vrrp_instance: VI_1}
             exp_annotations: {summary: "a sent an advert more than one interval late; the host may be overloaded"}
+      - {eval_time: 42m, alertname: RelevoServiceDown}
+      - {eval_time: 42m, alertname: RelevoServersDown}
+      - {eval_time: 42m, alertname: RelevoCertificateEnds}
+      - {eval_time: 42m, alertname: RelevoNotRedundant}
+      - {eval_time: 42m, alertname: RelevoAlertsWait}
+      - {eval_time: 42m, alertname: RelevoProblem}
+      - {eval_time: 42m, alertname: RelevoPlaneFails}
+      - {eval_time: 42m, alertname: RelevoReloadRefused}
+      - {eval_time: 22m, alertname: RelevoAlertsLost}
+      - {eval_time: 22m, alertname: RelevoScriptFailed}
+      - {eval_time: 22m, alertname: RelevoWorkerDies}
+      - {eval_time: 22m, alertname: RelevoLate}
   # Node a is elected, and crashes after five minutes. Another cluster has the same address and keeps its master.
   - interval: 10s
     input_series:

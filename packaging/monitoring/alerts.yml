@@ -122,7 +122,7 @@ groups:
         annotations:
           summary: "the {{ $labels.role }} worker of {{ $labels.instance }} exited unexpectedly; see the log"
       - alert: RelevoLate
-        expr: relevo_vrrp_advert_lateness_seconds > relevo_vrrp_advert_interval_seconds
+        expr: increase(relevo_vrrp_adverts_late_total[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} sent an advert more than one interval late; the host may be overloaded"

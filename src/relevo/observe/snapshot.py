@@ -140,6 +140,8 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Lower-priority adverts that this master did not reply to, because it had replied very recently."""
     latest_advert_s: float = 0.0
     """Longest delay, in seconds, between the scheduled and actual transmission of an advert."""
+    adverts_late: int = 0
+    """Adverts that were more than one advert interval late."""
     refused: dict[str, int] = {}
     """Number of rejected adverts, by reason."""
     dropped: DroppedSnapshot | None = None

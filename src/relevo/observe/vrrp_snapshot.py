@@ -100,6 +100,7 @@ def _instance(engine: VrrpEngine, router: Router, offset: float, now: float) -> 
         address_list_mismatches=counters.address_list_mismatches,
         unanswered=counters.unanswered,
         latest_advert_s=counters.latest_advert_s,
+        adverts_late=counters.adverts_late,
         refused={str(reason): count for reason, count in counters.refused.items()},
         dropped=None
         if dropped is None

@@ -508,6 +508,14 @@ def test_a_stalled_master_advertises_once_and_not_in_a_burst():
     assert machine.deadline() == 10.5
 
 
+def test_advert_is_counted_as_late_after_more_than_one_interval():
+    machine, counts = master(garp=GarpPolicy(delay_s=0.0)), []
+    for late_s in (1.0, 1.25, 0.0, 1.125):
+        machine.expire(machine.deadline() + late_s)
+        counts.append(machine.counters.adverts_late)
+    assert counts == [0, 1, 1, 2]
+
+
 def test_backup_after_stall_steps_down_after_long_stall():
     machine = master(garp=GarpPolicy(delay_s=0.0), backup_after_stall=True)
     assert machine.expire(3.609375) == [SendAdvert(100)], "the backups have waited exactly for the master-down time"

@@ -146,6 +146,7 @@ def vrrp_metrics():
         "relevo_vrrp", name, ROUTER, last_transition_timestamp_seconds="since_at", priority="priority",
         advert_interval_seconds="advert_interval_s", advert_lateness_seconds="latest_advert_s", adverts_sent_total="adverts_sent",
         adverts_received_total="adverts_received", became_master_total="became_master", released_master_total="released_master",
+        adverts_late_total="adverts_late",
     )  # fmt: skip
     yield series("relevo_vrrp", f'{name},address="192.0.2.80/24"', master=1, master_known=1)
     yield series_by("relevo_vrrp_state", f"{name},", "state", {"INIT": 0, "BACKUP": 0, "MASTER": 1, "FAULT": 0})

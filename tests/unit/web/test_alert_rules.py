@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import subprocess
+from itertools import groupby
 from pathlib import Path
 
 import pytest
@@ -78,8 +79,15 @@ def test_healthy_node_raises_no_alert(what: str, tmp_path: Path) -> None:
     assert_firing(HEALTHY_NODES[what], tmp_path, {})
 
 
-def test_every_rule_has_a_firing_and_a_quiet_promtool_test() -> None:
-    rules = set(re.findall(r"- alert: (\w+)", RULES.read_text()))
-    rule_tests = RULES.with_name("alerts.test.yml").read_text()
-    assert set(re.findall(r"alertname: (\w+)\n +exp_alerts:\n", rule_tests)) == rules
-    assert set(re.findall(r"alertname: (\w+)}", rule_tests)) == rules
+def test_every_rule_has_a_promtool_test_for_its_start_and_its_end() -> None:
+    """In one scenario, the alert is absent, then fires, and then is absent again."""
+    tested = set()
+    for scenario in RULES.with_name("alerts.test.yml").read_text().split("- interval:"):
+        timelines: dict[str, list[tuple[int, bool]]] = {}
+        for at, name, firing in re.findall(r"eval_time: (\w+),?\s+alertname: (\w+)(\s+exp_alerts:\n)?", scenario):
+            seconds = sum(int(count) * {"h": 3600, "m": 60, "s": 1}[unit] for count, unit in re.findall(r"(\d+)([hms])", at))
+            timelines.setdefault(name, []).append((seconds, bool(firing)))
+        for name, timeline in timelines.items():
+            if [firing for firing, _ in groupby(firing for _, firing in sorted(timeline))][:3] == [False, True, False]:
+                tested.add(name)
+    assert tested == set(re.findall(r"- alert: (\w+)", RULES.read_text()))

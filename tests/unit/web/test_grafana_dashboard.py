@@ -77,6 +77,15 @@ def test_copies_on_the_backup_and_unmeasured_replies_are_not_shown(tmp_path: Pat
     assert_results(tmp_path, series, active | replies)
 
 
+def test_only_targets_of_relevo_are_shown_as_unreachable(tmp_path: Path) -> None:
+    """A target belongs to Relevo if its job has the name that the alert rules require, or if it has exported Relevo's metrics."""
+    series = [{"series": f'up{{job="{job}",instance="a"}}', "values": "0x10"} for job in ("relevo-paris", "balancer", "database")]
+    series.append({"series": 'relevo_build_info{job="balancer",instance="a"}', "values": "1 stale"})
+    shown = [{"labels": f'{{job="{job}"}}', "value": 1} for job in ("relevo-paris", "balancer")]
+    (query,) = (query for query in QUERIES if re.search(r"\bup{", query))
+    assert_results(tmp_path, series, {f"count by (job) ({query})": shown})
+
+
 @pytest.mark.parametrize(("bidirectional", "total"), [(1, 10), (0, 20)])
 def test_connections_of_active_nodes_are_added_unless_synchronised(bidirectional: int, total: int, tmp_path: Path) -> None:
     series = [

@@ -417,6 +417,7 @@ class Actions:
         """Send the periodic advert; or step down, if it is so late that a backup must have taken over."""
         late_s = now - self._advert_due
         self.counters.latest_advert_s = max(self.counters.latest_advert_s, late_s)
+        self.counters.adverts_late += late_s > self.instance.advert_interval_s
         longest_wait_s = max(self._configured_down_s(), timers.MAX_WAIT_S + self.skew_s())  # a backup may have extended its wait
         if self.instance.backup_after_stall and late_s + self.instance.advert_interval_s > longest_wait_s:
             return self._become_backup(now, Reason(ReasonKind.STALLED, (f"{late_s:.3g} s",)))

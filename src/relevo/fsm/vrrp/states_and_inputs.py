@@ -248,4 +248,6 @@ class Counters(msgspec.Struct):
     """Adverts of lower priority or priority 0 that a master did not reply to, because of the rate limit."""
     latest_advert_s: float = 0.0
     """The longest delay in sending an advert."""
+    adverts_late: int = 0
+    """Adverts that were more than one interval late."""
     refused: dict[str, int] = {}
