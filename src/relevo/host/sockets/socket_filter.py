@@ -73,6 +73,8 @@ _SOURCE_PORT, _DESTINATION_PORT, _SEQUENCE, _ACKNOWLEDGED, _TCP_FLAGS = 0, 2, 4,
 # Offsets in a netlink message about a route, and the types of such messages (rtnetlink(7)).
 _TYPE_IN_NETLINK: Final = 4
 _PROTOCOL_IN_ROUTE: Final = 16 + 5
+_FLAGS_IN_NETLINK, _NLM_F_REPLACE = 6, 0x100
+_RTPROT_STATIC: Final = 4  # higher numbers belong to daemons
 _RTM_NEWROUTE, _RTM_DELROUTE = 24, 25
 
 MAX_ADDRESSES: Final = 250
@@ -151,14 +153,22 @@ def accept_owners(addresses: Sequence[str], shared: Sequence[str]) -> list[Instr
 
 
 def accept_routes_of(protocol: int) -> list[Instruction]:
-    """Return a filter for a netlink socket that drops the messages about routes of other protocols, and passes all others."""
+    """Return a filter for a netlink socket that drops the messages about routes of other protocols, and passes all others.
+
+    ``ip route replace`` removes a route without a message about it, so replacements pass too, except those of routing daemons.
+    """
     return [
         # BPF loads in network byte order, but netlink headers are in host order: hence htons.
         Instruction(_LOAD_HALF, 0, 0, _TYPE_IN_NETLINK),
         Instruction(_JUMP_EQUAL, 2, 0, socket.htons(_RTM_NEWROUTE)),
         Instruction(_JUMP_EQUAL, 1, 0, socket.htons(_RTM_DELROUTE)),
         _ACCEPT,  # not about a route
-        *_require(_LOAD_BYTE, _PROTOCOL_IN_ROUTE, protocol),
+        Instruction(_LOAD_BYTE, 0, 0, _PROTOCOL_IN_ROUTE),
+        Instruction(_JUMP_EQUAL, 0, 1, protocol),
+        _ACCEPT,
+        Instruction(_JUMP_GREATER_EQUAL, 0, 1, _RTPROT_STATIC + 1),
+        _REJECT,
+        *_require(_LOAD_HALF, _FLAGS_IN_NETLINK, socket.htons(_NLM_F_REPLACE)),
         _ACCEPT,
     ]
 

@@ -46,6 +46,9 @@ def test_monitor_reports_links_addresses_and_optionally_rules_and_own_routes(rou
             (f"route add blackhole 10.2.0.0/16 proto {PROTOCOL}", routes_too),
             (f"route add blackhole fd02::/64 proto {PROTOCOL}", routes_too),
             ("route add blackhole 10.3.0.0/16", False),
+            ("route replace unreachable 10.2.0.0/16", routes_too),
+            ("route replace unreachable fd02::/64", routes_too),
+            ("route replace unreachable 10.3.0.0/16 proto bird", False),
             ("address add 10.0.0.1/32 dev lo", True),
             ("address add fd00::1/128 dev lo", True),
         ):
