@@ -256,6 +256,19 @@ def test_sample_names_the_setting_that_stops_the_clients(network, name):
         assert discarded.count(ipv6=True) != before or "route" in name
 
 
+@pytest.mark.parametrize(
+    "fault", ["ip route add blackhole fd00:1::2", "ip neighbour replace fd00:1::2 dev outside lladdr 02:00:00:00:00:99"]
+)
+def test_syns_that_a_listener_cannot_answer_count_as_discarded(network, fault):
+    run(network, "client", f"ip neighbour replace {VIRTUAL_6} dev eth0 lladdr 02:00:00:00:00:01")
+    run(network, "director", "ip link set outside address 02:00:00:00:00:01", fault)
+    with network.socket("director", family=socket.AF_INET6) as listener, network.inside("director"):
+        listener.bind((VIRTUAL_6, PORT))
+        listener.listen()
+        with contextlib.closing(DiscardedPackets()) as discarded, clients(network, VIRTUAL_6):
+            wait_until(lambda: discarded.count(ipv6=False) > 0, 30, "a discarded packet")
+
+
 def test_served_clients_and_repeated_forged_syns_are_not_failing_clients(network):
     run(network, "director", f"{FIREWALL} tcp dport 23 reject")
     with network.socket("director") as listener:

@@ -1,6 +1,7 @@
-"""Counts the IP packets that this host has discarded, from the kernel's SNMP counters (RFC 4293).
+"""Counts the packets that this host has discarded, from the kernel's SNMP counters (RFC 4293).
 
-The firewall has no counter of its own. Its drops are the packets that were received, but neither delivered nor forwarded.
+The firewall has no counter of its own. Its drops are the packets that were received, but neither delivered nor forwarded. A
+SYN that reaches a listener is included if it gets no reply, or if the reply has to be repeated.
 """
 
 from __future__ import annotations
@@ -10,9 +11,10 @@ import os
 import re
 from typing import Final
 
-_SIGNS: Final = {b"InReceives": 1, b"InDelivers": -1, b"ForwDatagrams": -1, b"OutForwDatagrams": -1, b"OutNoRoutes": 1}
-_IPV6_COUNTER: Final = re.compile(rb"Ip6(\w+)\s+(\d+)")
-_READ_BYTES: Final = 1024  # the counters of IP come first in both files
+_UNDELIVERED: Final = {b"InReceives": 1, b"InDelivers": -1, b"ForwDatagrams": -1, b"OutForwDatagrams": -1}
+_SIGNS: Final = {**_UNDELIVERED, b"OutNoRoutes": 1, b"ListenDrops": 1, b"TCPSynRetrans": 1}
+_IPV6_COUNTER: Final = re.compile(rb"Ip6(InReceives|InDelivers|OutForwDatagrams|OutNoRoutes)\s+(\d+)")
+_READ_BYTES: Final = 8192
 
 
 class DiscardedPackets:
@@ -20,15 +22,15 @@ class DiscardedPackets:
 
     def __init__(self) -> None:
         self._files: dict[str, int] = {}
-        for name in ("snmp", "snmp6"):
+        for name in ("snmp", "netstat", "snmp6"):
             with contextlib.suppress(OSError):  # the kernel has no IPv6, or /proc/net is hidden
                 self._files[name] = os.open(f"/proc/thread-self/net/{name}", os.O_RDONLY | os.O_CLOEXEC)
 
     def count(self, *, ipv6: bool) -> int:
         """Return a number that changes when a packet is discarded. IPv6 packets are included only with ``ipv6``."""
         counters: list[tuple[bytes, bytes]] = []
-        if "snmp" in self._files:
-            names, values, *_ = os.pread(self._files["snmp"], _READ_BYTES, 0).split(b"\n", 2)
+        for name in self._files.keys() - {"snmp6"}:  # these begin with a line of names and a line of values
+            names, values, *_ = os.pread(self._files[name], _READ_BYTES, 0).split(b"\n", 2)
             counters += zip(names.split(), values.split(), strict=True)
         if ipv6 and "snmp6" in self._files:
             counters += _IPV6_COUNTER.findall(os.pread(self._files["snmp6"], _READ_BYTES, 0))

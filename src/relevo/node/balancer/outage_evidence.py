@@ -35,8 +35,8 @@ LIFETIME_S: Final = 30.0
 """Evidence expires unless it is renewed within this time, for example because the clients have given up."""
 RETRANSMISSIONS_S: Final = 10.0
 """For this long, a retransmitted SYN may belong to a connection that the data plane has already counted."""
-MIN_ADDRESSES: Final = 3
-"""If a setting may be a ban, fewer dropped clients than this are no problem."""
+FEW_ADDRESSES, MANY_ADDRESSES = 3, 10
+"""If a setting may be a ban, fewer than a few dropped clients are no problem, and many at once are critical."""
 MAX_SYNS: Final = 8
 SYN_BYTES: Final = {False: (57, 64), True: (77, 84)}
 """The packets per connection, and their mean size by whether they are IPv6, if clients send nothing but SYNs."""
@@ -264,9 +264,9 @@ class ServiceEvidence(msgspec.Struct, gc=False):
             return None
         if sample.fault is None:
             return Verdict(ReasonKind.REPLIES_LOST if sample.are_answered else ReasonKind.CLIENTS_UNANSWERED, self._level(now))
-        if not (sample.may_be_ban or is_restricted):
+        if sample.addresses >= MANY_ADDRESSES or not (sample.may_be_ban or is_restricted):
             return Verdict(sample.fault, Level.CRITICAL)
-        is_ban = sample.addresses < MIN_ADDRESSES and sample.fault is not ReasonKind.NO_ROUTE_TO_CLIENTS
+        is_ban = sample.addresses < FEW_ADDRESSES and sample.fault is not ReasonKind.NO_ROUTE_TO_CLIENTS
         return None if is_ban else Verdict(sample.fault, self._level(now, may_be_ban=True))
 
     def _level(self, now: float, *, may_be_ban: bool = False) -> Level:

@@ -197,8 +197,14 @@ class TrafficMonitor:
             # A single burst is not a lasting problem: a server's failure causes one until its check has removed it.
             if is_repeated or (is_full and counts_refusals):
                 record.refusal = _refusal_cause(state, reason)
-        elif not is_repeated and not is_full:
+        elif (not is_repeated and not is_full) or self._connects_again(record, state.service.key):
             record.refusal = None
+
+    def _connects_again(self, record: _ServiceRecord, key: ServiceKey) -> bool:
+        """Whether the proxy's connection attempts were failing, and some have succeeded since the last evaluation."""
+        if record.refusal is None or record.refusal.kind != ReasonKind.CONNECTS_FAIL:
+            return False
+        return any(new.since(record.handshakes.get(server, _NONE)).succeeded for server, new in self._latest[key].items())
 
     def _receives_clients(self, key: ServiceKey) -> bool:
         """Whether a service is on this node. The synced connections of a backup also count as its load."""

@@ -182,10 +182,11 @@ def test_firewall_that_drops_every_client_is_critical_until_its_evidence_expires
     assert node.run(7).problem is None
 
 
-def test_ban_of_some_clients_is_no_problem():
+def test_ban_is_a_problem_only_if_it_stops_several_clients_and_none_succeeds():
     assert not Node(sample=BANNED).run(2, served=20).run(10, dropped=20).ever
     assert not Node(sample=replace(BANNED, addresses=30)).run(10, served=2, dropped=20).ever
-    assert Node(sample=replace(BANNED, addresses=30)).run(10, dropped=20).ever == {(Level.WARNING, ReasonKind.FIREWALL_DROPS)}
+    for addresses, level in ((9, Level.WARNING), (10, Level.CRITICAL)):
+        assert Node(sample=replace(BANNED, addresses=addresses)).run(10, dropped=20).ever == {(level, ReasonKind.FIREWALL_DROPS)}
     for sample in (FAILING, DROPPED):
         node = Node(sample=sample).run(2, served=20)
         node.denies = True

@@ -141,6 +141,12 @@ def test_repeated_refusals_are_a_problem_but_one_burst_is_not(scheduler, reason,
     assert not traffic.run(3).problems
 
 
+def test_failed_connection_attempts_end_with_the_first_interval_in_which_all_succeed():
+    traffic = Traffic().run(3, refused={"connect_failed": 10})
+    assert traffic.run(1, WORKS, WORKS, refused={"connect_failed": 1}).problems
+    assert not traffic.run(1, WORKS, WORKS).problems
+
+
 def test_refusals_of_a_service_without_quorum_are_not_reported_twice():
     traffic = Traffic()
     traffic.dead = {at(1), at(2)}
