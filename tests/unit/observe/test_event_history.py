@@ -1,7 +1,8 @@
 from msgspec import UNSET
 
 from relevo.model.reason import text_reason
-from relevo.observe.event_history import EventKind, History
+from relevo.node.balancer.flood_protection import FloodProtectionEvent
+from relevo.observe.event_history import EventKind, EventState, History
 
 
 def numbers(events):
@@ -38,3 +39,7 @@ def test_only_the_last_matching_event_of_an_instance_is_amended():
         ("other", UNSET),
         ("old", old),
     ]
+
+
+def test_every_flood_protection_event_has_an_event_state() -> None:
+    assert set(FloodProtectionEvent) <= set(EventState)

@@ -56,7 +56,7 @@ from relevo.node.balancer.select_bgp_routes import Drained
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, SessionChanged
 from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
-from relevo.observe.event_history import EventKind
+from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.planes import registry
 from relevo.severity import Severity
@@ -233,12 +233,13 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             case Drained():
                 self._drained.set()
             case ipc_messages.SyncChanged(in_sync=in_sync):
-                self.daemon.history_store.add(EventKind.SYNC, "connections", "in sync" if in_sync else "not in sync")
+                sync_state = EventState.IN_SYNC if in_sync else EventState.NOT_IN_SYNC
+                self.daemon.history_store.add(EventKind.SYNC, "connections", sync_state)
             case PlaneReady():
                 self._read_access_files()
                 self.daemon.broadcast(message)
             case FloodProtectionChanged(service=service, state=state, reason=reason):
-                self.daemon.history_store.add(EventKind.FLOOD_PROTECTION, service, state, reason)
+                self.daemon.history_store.add(EventKind.FLOOD_PROTECTION, service, EventState(state), reason)
             case _:
                 self.daemon.broadcast(message)
 

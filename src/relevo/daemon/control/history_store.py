@@ -47,7 +47,7 @@ class HistoryStore:
         self._offset = self._clock.offset
 
     def add(
-        self, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "", owners: Owners = ()
+        self, kind: EventKind, name: str, state: EventState, reason: str | Reason = "", server: str = "", owners: Owners = ()
     ) -> None:
         """Record an event that happened now, and wake the waiting clients."""
         self._record_clock_step()

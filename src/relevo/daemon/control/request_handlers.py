@@ -34,7 +34,7 @@ from relevo.model.server_activity import ServerActivity
 from relevo.node.vrrp.command_exchange import CommandExecuted, CommandReceived
 from relevo.non_utf8 import escape_line
 from relevo.observe.chart_history import ChartSamples
-from relevo.observe.event_history import EventKind
+from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.server_activity import ActivityReader
 from relevo.observe.service_names import is_same
 from relevo.observe.snapshot import Snapshot
@@ -55,13 +55,13 @@ async def handle(daemon: Daemon, request: Request) -> Any:
     try:
         result = await dispatch(request, daemon)
     except RelevoError as error:
-        _log_request(daemon, action, "refused", f"{request.by}: {error}")
+        _log_request(daemon, action, EventState.REFUSED, f"{request.by}: {error}")
         raise
     reason = escape_line(request.reason) if isinstance(request, schema.Server) else ""
-    _log_request(daemon, action, "done", f"{request.by}: {reason}" if reason else request.by)
+    _log_request(daemon, action, EventState.DONE, f"{request.by}: {reason}" if reason else request.by)
     for node in result.nodes if isinstance(request, schema.ClusterServer) else ():
         if node.error:
-            _log_request(daemon, action, "failed", escape_line(f"{request.by}: {node.describe_node()}: {node.error}"))
+            _log_request(daemon, action, EventState.FAILED, escape_line(f"{request.by}: {node.describe_node()}: {node.error}"))
     return result
 
 
@@ -83,7 +83,7 @@ def handle_signal(daemon: Daemon, number: signal.Signals) -> None:
         daemon.start_task(reload_for(daemon, str(requester)), "reload")
     else:
         _stop_for(daemon, requester)
-        _log_request(daemon, "stop", "done", str(requester))
+        _log_request(daemon, "stop", EventState.DONE, str(requester))
 
 
 def _stop_for(daemon: Daemon, requester: Reason | str, at_stop: PlaneAtStop | None = None) -> None:
@@ -388,7 +388,7 @@ def _describe_prefixes(verb: str, prefixes: list[str]) -> str:
     return f"{verb} {named} and {more} others" if more > 0 else f"{verb} {named}"
 
 
-def _log_request(daemon: Daemon, action: str, state: str, reason: str) -> None:
+def _log_request(daemon: Daemon, action: str, state: EventState, reason: str) -> None:
     daemon.log(f"request: {action}: {state}, by {reason}", Severity.NOTICE)
     daemon.history_store.add(EventKind.REQUEST, action, state, reason)
 
