@@ -387,7 +387,7 @@ class SettingFlag(enum.IntFlag):
     SERVES_ITSELF = 128
     FILTERS = 256
     LATE_MARKS = 512
-    SHIELD = 1024
+    SYN_CHALLENGE = 1024
     LISTINGS = 2048
     LIMITS = 4096
     SYNC_EAGER = 8192

@@ -164,7 +164,7 @@ class Table:
         """Set the flags of the features that some service uses. The programs skip the others for every packet."""
         values = [service.value for service in self.services.values()]
         self._instance.set_flag(SettingFlag.MARKS, on=self.has_marks)
-        self._instance.set_flag(SettingFlag.SHIELD, on=any(value.flags & ServiceFlag.SYN_PROOF for value in values))
+        self._instance.set_flag(SettingFlag.SYN_CHALLENGE, on=any(value.flags & ServiceFlag.SYN_PROOF for value in values))
         self._instance.set_flag(SettingFlag.LIMITS, on=any(value.flags & ServiceFlag.LIMITED for value in values))
         self._instance.set_flag(SettingFlag.SERVES_ITSELF, on=any(server.value.is_local for server in self._servers()))
 

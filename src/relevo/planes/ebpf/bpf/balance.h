@@ -505,7 +505,7 @@ NOINLINE int check_flood_protection(frame_t *frame, struct packet *p, __u32 serv
 		if (access != ACCESS_UNLISTED)
 			return access == ACCESS_DENIED ? DROP_DENIED : GO_ON;
 	}
-	if (!(p->flags & SETTING_SHIELD) || p->protocol != IPPROTO_TCP || p->fragment == LATER_FRAGMENT)
+	if (!(p->flags & SETTING_SYN_CHALLENGE) || p->protocol != IPPROTO_TCP || p->fragment == LATER_FRAGMENT)
 		return GO_ON;
 	if (p->tcp_flags & TCP_RST && bpf_skb_load_bytes(frame, p->l4 + __builtin_offsetof(struct tcphdr, seq), &sequence, 4))
 		return GO_ON;
@@ -551,7 +551,7 @@ INLINE enum reason check_admission(frame_t *frame, struct job *job, __u32 *servi
 		*service = find_service();
 		needs_firewall = 0;
 	}
-	if (unlikely(p->flags & (SETTING_SHIELD | SETTING_LISTINGS | SETTING_LIMITS)))
+	if (unlikely(p->flags & (SETTING_SYN_CHALLENGE | SETTING_LISTINGS | SETTING_LIMITS)))
 		reason = check_flood_protection(frame, p, *service);
 	if (reason == GO_ON && needs_firewall)
 		reason = check_firewall(frame, job, *service);

@@ -409,7 +409,7 @@ enum setting_flag {
 	SETTING_SERVES_ITSELF = 1 << 7,   /* this node is a real server */
 	SETTING_FILTERS = 1 << 8,         /* the firewall and the netfilter program check each connection's first packet */
 	SETTING_LATE_MARKS = 1 << 9,      /* that program also reads firewall marks, which nftables and iptables set after TC */
-	SETTING_SHIELD = 1 << 10,         /* some service has a SYN challenge */
+	SETTING_SYN_CHALLENGE = 1 << 10,  /* some service has a SYN challenge */
 	SETTING_LISTINGS = 1 << 11,       /* the deny or allow list has entries */
 	SETTING_LIMITS = 1 << 12,         /* some service has per-source limits */
 	SETTING_SYNC_EAGER = 1 << 13,     /* the master is changing: connections are synced at their first packet and each change */
