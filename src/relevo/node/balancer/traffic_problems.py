@@ -26,6 +26,7 @@ from relevo.model.checks import TrackerCheck
 from relevo.model.path_check import TIMEOUT_CAUSES, is_active
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.scheduling import ANY_HASH, has_trait
 from relevo.model.service_table import Handshakes, ServerKey, ServerState, ServiceState
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.effects import Effect
@@ -290,6 +291,6 @@ def _refusal_cause(state: ServiceState, reason: str | None) -> Reason:
     scheduler = state.service.scheduler
     return (
         Reason(ReasonKind.HASHED_TO_UNAVAILABLE, (scheduler,))
-        if scheduler in ("sh", "mh", "dh")
+        if has_trait(scheduler, ANY_HASH)
         else Reason(ReasonKind.NO_CAPACITY)
     )
