@@ -240,14 +240,14 @@ def dashboard(pair: Pair) -> Iterator[Figure]:
 
 
 GRAFANA = {
-    "Clusters": ("nodes", "", "up", "up", "connections", "refused", "active", "bits_in", "limit_use"),
+    "Clusters": ("nodes", "", "available", "up", "connections", "refused", "active", "bits_in", "limit_use"),
     "New connections": ("connections",),
     "Active connections": ("active",),
     "Refused connections": ("refused",),
     "Traffic": ("bits_in", "bits_out"),
     "Packets": ("packets_in", "packets_out"),
     "Use of limits": ("limit_use",),
-    "Healthy real servers": ("up",),
+    "Servers up": ("up",),
     "Busiest servers": ("active",),
     "Real servers": (
         "up",
@@ -302,6 +302,8 @@ def counted(load: KnownLoad, subject: str, quantity: str, at: float) -> float | 
             return total["connections"]
         case "nodes" | "up" | "failures":
             return {"nodes": len(NODES), "up": 1, "failures": 0}[quantity]
+        case "available":  # the service "full" refuses clients on the master
+            return 1 - 1 / (len(SERVICES) * len(NODES))
         case "active":
             return total["active"]
         case "entries":

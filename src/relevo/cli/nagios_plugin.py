@@ -61,16 +61,15 @@ def _performance_data(health: NodeHealth, snapshot: Snapshot) -> str:
     problems = f"problems={len(health.problems)};;;0"
     if not all(worker.answered for worker in snapshot.workers):
         return problems  # that worker's part of the snapshot is empty, so graphs would show zeros
-    instances, services = snapshot.vrrp.instances, snapshot.balancer.services
-    servers = [server for service in services for server in service.real_servers]
+    instances, balancer = snapshot.vrrp.instances, snapshot.balancer
     return " ".join(
         (
             problems,
             f"masters={sum(instance.state == 'MASTER' for instance in instances)};;;0;{len(instances)}",
-            f"services_up={sum(service.up for service in services)};;;0;{len(services)}",
-            f"servers_up={sum(server.up for server in servers)};;;0;{len(servers)}",
-            f"active={sum(server.active for service in services for server in service.servers)};;;0",
-            f"connections={sum(service.connections for service in services)}c",
+            f"services_up={balancer.services_up};;;0;{len(balancer.services)}",
+            f"servers_up={balancer.total('servers_up')};;;0;{balancer.total('server_count')}",
+            f"active={balancer.total('active')};;;0",
+            f"connections={balancer.total('connections')}c",
         )
     )
 

@@ -52,7 +52,7 @@ def age(problem: Problem, now: float) -> str:
 
 def summary_lines(snapshot: Snapshot) -> list[str]:
     now = snapshot.taken_at
-    instances, services = snapshot.vrrp.instances, snapshot.balancer.services
+    instances, balancer = snapshot.vrrp.instances, snapshot.balancer
     out = [
         f"{instance.name}: {state_text(instance.state)} for {format_duration(now - instance.since_at)} (last "
         f"transition: {instance.reason})"
@@ -61,9 +61,8 @@ def summary_lines(snapshot: Snapshot) -> list[str]:
     if len(instances) > MAX_INSTANCES:
         states = Counter(instance.state for instance in instances)
         out.append(f"{len(instances)} instances: {', '.join(f'{count} {state}' for state, count in states.items())}")
-    if services:
-        servers = [server for service in services for server in service.real_servers]
-        out.append(f"{sum(service.up for service in services)} of {len(services)} services are up")
-        out.append(f"{sum(server.up for server in servers)} of {len(servers)} servers are up")
-        out += node_lines(snapshot.balancer)
+    if balancer.services:
+        out.append(f"{balancer.services_up} of {len(balancer.services)} services are up")
+        out.append(f"{balancer.total('servers_up')} of {balancer.total('server_count')} servers are up")
+        out += node_lines(balancer)
     return [*out, "for details, run relevo status --all or relevo status NAME"]

@@ -144,18 +144,22 @@ RetainedServers = frozenset[ServerKey]
 
 
 class Traffic(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """Traffic counters since the entry was created; *in* is towards the server. The proxy data plane does not count packets."""
+    """The traffic counters of a service or a server. Snapshots, rates and the data planes take their counters from this list."""
 
     connections: int = 0
-    """Total number of connections."""
+    """Total connections since the service or server was added to the data plane."""
     packets_in: int = 0
-    """Packets to the server."""
+    """Packets from clients. The proxy data plane does not count packets."""
     packets_out: int = 0
-    """Packets from the server."""
+    """Packets to clients."""
     bytes_in: int = 0
-    """Bytes to the server."""
+    """Bytes from clients."""
     bytes_out: int = 0
-    """Bytes from the server."""
+    """Bytes to clients. With DR and TUN, replies bypass this node and are not counted."""
+
+    def includes_replies(self, forwarding: str) -> bool:
+        """Whether a server's outgoing counters are meaningful. With DR and TUN, replies normally bypass this node."""
+        return forwarding not in (Forwarding.DR, Forwarding.TUN) or self.bytes_out > 0
 
 
 class Handshakes(msgspec.Struct, frozen=True, gc=False):

@@ -159,7 +159,7 @@ def summarise(metric: Metric, values: Iterable[float]) -> float:
 
 def _traffic_values(snapshot: Snapshot) -> Iterator[tuple[SeriesKey, float | None]]:
     services = snapshot.balancer.services
-    open_counts = [sum(server.established for server in service.servers) for service in services]
+    open_counts = [service.established for service in services]
     yield from _rates("", snapshot.balancer.rates, sum(open_counts))
     named = [(title(service), service) for service in services[:MAX_SERVICES]]
     for (name, service), open_count in zip(named, open_counts, strict=False):

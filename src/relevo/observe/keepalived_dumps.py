@@ -266,7 +266,7 @@ def _services(configuration: Configuration, snapshot: Snapshot) -> Iterator[str]
     for declared, state in services:
         yield from _service(declared, state)
         for server in state.real_servers:
-            yield from _server(server)
+            yield from _server(server, effective_weight(server, state.uses_sorry_server))
     checked = [(state, server) for _, state in services for server in state.real_servers if server.checks]
     if checked:
         yield "------< Health checkers >------"
@@ -296,9 +296,12 @@ def _service(declared: VirtualServer, state: ServiceSnapshot) -> Iterator[str]:
     yield f"   quorum_state_up = {state.up:d}"
 
 
-def _server(server: ServerSnapshot) -> Iterator[str]:
-    # keepalived reports the weight that a server would have, also while it is down.
-    weight = server.weight if server.up and server.in_plane else server.declared_weight
+def effective_weight(server: ServerSnapshot, is_replaced: bool) -> int:
+    """Return the weight that keepalived reports: the usual one, even if the server is down or the sorry server replaces it."""
+    return server.weight if server.up and server.in_plane and not is_replaced else server.declared_weight
+
+
+def _server(server: ServerSnapshot, weight: int) -> Iterator[str]:
     yield "   ------< Real server >------"
     yield f"   RIP = {server.address}, RPORT = {server.port}, WEIGHT = {weight} EFF WEIGHT = {weight}"
     yield f"   forwarding method = {server.forwarding}"

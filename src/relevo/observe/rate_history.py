@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from array import array
+from operator import attrgetter
 from typing import Final
 
 import msgspec
 
 from relevo.observe.service_names import title
-from relevo.observe.snapshot import ServiceSnapshot, Snapshot
+from relevo.observe.snapshot import Snapshot
 
 INTERVAL_S: Final = 10.0
 """Seconds between samples, unless sampling is too expensive."""
@@ -36,6 +37,7 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
 
 
 _FIELDS: Final = len(Sample.__struct_fields__)
+_counters: Final = attrgetter(*Sample.__struct_fields__[1:])
 
 
 class Rates:
@@ -51,7 +53,7 @@ class Rates:
         if unresponsive or snapshot.balancer.plane_error:
             return
         services = snapshot.balancer.services
-        counted = [_counters(service) for service in services]
+        counted = list(map(_counters, services))
         counters = {ALL: tuple(map(sum, zip(*counted, strict=True))) if counted else (0, 0, 0, 0)}
         counters |= {title(service): counts for service, counts in zip(services[:MAX_SERVICES], counted, strict=False)}
         self._samples = {name: self._samples.get(name) or array("d") for name in counters}
@@ -64,8 +66,3 @@ class Rates:
             name: [Sample(flat[at], *map(int, flat[at + 1 : at + _FIELDS])) for at in range(0, len(flat), _FIELDS)]
             for name, flat in self._samples.items()
         }
-
-
-def _counters(service: ServiceSnapshot) -> tuple[int, int, int, int]:
-    """Return the counters of a virtual server, in the order of ``Sample``."""
-    return service.connections, service.bytes_in, service.bytes_out, sum(server.active for server in service.servers)

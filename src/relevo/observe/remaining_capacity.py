@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from relevo.model import Endpoint, ServerOverride
-from relevo.observe.health import DISABLED_MODES, MAX_LISTED
+from relevo.observe.health import MAX_LISTED
 from relevo.observe.service_names import labelled
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
@@ -62,5 +62,5 @@ def local_overrides(snapshot: Snapshot) -> str:
         and all(node.table == nodes[0].table != "" for node in nodes)
     ):
         return ""
-    names = sorted({f"{real.endpoint} {real.override}" for real in snapshot.balancer.servers if real.override in DISABLED_MODES})
+    names = sorted({f"{real.endpoint} {real.override}" for real in snapshot.balancer.servers if real.is_disabled})
     return ", ".join(names[:MAX_LISTED]) + (", …" if len(names) > MAX_LISTED else "")

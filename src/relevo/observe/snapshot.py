@@ -20,7 +20,8 @@ from relevo.model.active_problem import Problem
 from relevo.model.certificate import Certificate
 from relevo.model.endpoint import Endpoint
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import FloodProtectionState, Handshakes, SyncState
+from relevo.model.service_table import FloodProtectionState, Handshakes, SyncState, Traffic
+from relevo.observe.states import ServerStatus, ServiceStatus
 
 # -- VRRP and BFD (``observe.vrrp_snapshot``) ------------------------------------------------------------------------------
 
@@ -287,7 +288,7 @@ class CheckSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return isinstance(self.structured_reason, Reason) and self.structured_reason.kind == ReasonKind.CHECK_NOT_RUN
 
 
-class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class ServerSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     """A real server: its configuration, its health checks, and its state in the data plane."""
 
     address: str
@@ -316,16 +317,6 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Results of the TCP handshakes with the server; ``None`` if the data plane cannot count them."""
     persistent: int = 0
     """Number of clients bound to the server by persistence."""
-    connections: int = 0
-    """Total connections since the server was added to the data plane."""
-    bytes_in: int = 0
-    """Bytes sent to the server."""
-    bytes_out: int = 0
-    """Bytes received from the server. With DR and TUN, replies bypass this node and are not counted."""
-    packets_in: int = 0
-    """Packets sent to the server. The proxy data plane does not count packets."""
-    packets_out: int = 0
-    """Packets received from the server."""
     rates: TrafficRates | None = None
     """Current traffic of the server; ``None`` if it is not in the data plane, and until its counters have been read twice."""
     share: float | None = None
@@ -382,8 +373,24 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def replies_measured(self) -> bool:
-        """Whether ``bytes_out`` and ``packets_out`` are meaningful. With DR and TUN, replies normally bypass this node."""
-        return self.forwarding not in ("DR", "TUN") or self.bytes_out > 0
+        return self.includes_replies(self.forwarding)
+
+    @property
+    def failed_handshakes(self) -> int | None:
+        return None if self.handshakes is None else self.handshakes.failed + self.handshakes.refused
+
+    @property
+    def is_disabled(self) -> bool:
+        """Whether the server is drained or in maintenance, so that a failed check is not a problem."""
+        return self.override in ("drain", "maint")
+
+    @property
+    def state(self) -> ServerStatus:
+        if self.is_disabled:
+            return ServerStatus(self.override.upper())
+        if self.sorry or self.fail_open:
+            return ServerStatus.SORRY if self.sorry else ServerStatus.KEPT
+        return ServerStatus.UP if self.up else ServerStatus.DOWN
 
     @property
     def gets_connections(self) -> bool:
@@ -391,7 +398,7 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return self.in_plane and self.weight > 0
 
 
-class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class ServiceSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     """A virtual server and its pool; the members of a group share one pool."""
 
     name: str = ""
@@ -426,6 +433,10 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether the virtual server has quorum."""
     since_at: float
     """When the virtual server last changed between up and down."""
+    critical_problem: str = ""
+    """Kind of a critical problem that affects the clients of the virtual server, with or without quorum; empty if it has none."""
+    critical_since_at: float | None = None
+    """When ``critical_problem`` started; ``None`` if there is none, or if the time is unknown."""
     quorum: int
     """Minimum total server weight for the virtual server to be up."""
     live_weight: int
@@ -442,16 +453,6 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Number of connections that were not sent to any server, by reason."""
     flood_protection: FloodProtectionState | None = msgspec.field(default=None, name="shield")
     """State of SYN flood protection and per-source limits; ``None`` if they are not configured."""
-    connections: int = 0
-    """Total connections since the service was added to the data plane."""
-    bytes_in: int = 0
-    """Bytes from clients."""
-    bytes_out: int = 0
-    """Bytes to clients, without the replies of DR and TUN servers."""
-    packets_in: int = 0
-    """Packets from clients. The proxy data plane does not count packets."""
-    packets_out: int = 0
-    """Packets to clients."""
     rates: TrafficRates | None = None
     """Current traffic of the service; ``None`` until its counters have been read twice."""
     usage: Usage | None = None
@@ -475,6 +476,40 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     def real_servers(self) -> list[ServerSnapshot]:
         """Its servers without the sorry server."""
         return [server for server in self.servers if not server.sorry]
+
+    @property
+    def failing_servers(self) -> list[ServerSnapshot]:
+        return [server for server in self.real_servers if not server.up and not server.is_disabled]
+
+    @property
+    def server_count(self) -> int:
+        return len(self.real_servers)
+
+    @property
+    def servers_up(self) -> int:
+        """The number of real servers that are in service for new connections."""
+        return sum(server.gets_connections for server in self.real_servers)
+
+    @property
+    def active(self) -> int:
+        return sum(server.active for server in self.servers)
+
+    @property
+    def established(self) -> int:
+        return sum(server.established for server in self.servers)
+
+    @property
+    def state(self) -> ServiceStatus:
+        if self.awaiting_checks or self.listen_error:
+            return ServiceStatus.DOWN
+        if not self.up:
+            return ServiceStatus.SORRY if self.uses_sorry_server else ServiceStatus.DOWN
+        return ServiceStatus.CRITICAL if self.critical_problem else ServiceStatus.UP
+
+    @property
+    def state_since_at(self) -> float | None:
+        """When the quorum or the critical problem that determines ``state`` began; ``None`` if that is unknown."""
+        return self.critical_since_at if self.up and (self.listen_error or self.critical_problem) else self.since_at
 
 
 class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
@@ -573,6 +608,14 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     def servers(self) -> list[ServerSnapshot]:
         """The servers of all virtual servers."""
         return [server for service in self.services for server in service.servers]
+
+    @property
+    def services_up(self) -> int:
+        return sum(service.state is ServiceStatus.UP for service in self.services)
+
+    def total(self, figure: str) -> int:
+        """Return the sum of a counter or a count over all virtual servers."""
+        return sum(getattr(service, figure) for service in self.services)
 
     @property
     def replies_measured(self) -> bool:

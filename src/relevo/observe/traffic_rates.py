@@ -12,8 +12,8 @@ from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from relevo.model import Endpoint, Forwarding, ServiceKey
-from relevo.model.service_table import ServerState, Traffic
+from relevo.model import Endpoint, ServiceKey
+from relevo.model.service_table import Traffic
 from relevo.observe.snapshot import TrafficRates
 
 if TYPE_CHECKING:  # ``relevo status`` imports this module, and must start quickly
@@ -50,16 +50,16 @@ class RateMeter:
             return
         if self._is_stale(now):
             self._readings.clear()
-        reading = _Reading(now, {}, {})
+        reading, packets = _Reading(now, {}, {}), not read.terminates
         for state in read.observed:
-            replies = [read.terminates or _sees_replies(server) for server in state.servers]
+            replies = [read.terminates or server.traffic.includes_replies(server.server.forwarding) for server in state.servers]
             reading.servers[state.service.key] = {
-                server.server.endpoint: _counters(server.traffic, None, read, replies=measured)
+                server.server.endpoint: _counters(server.traffic, None, packets=packets, replies=measured)
                 for server, measured in zip(state.servers, replies, strict=True)
             }
             refused = sum(state.refused.values()) if read.counts_refusals else None
             measured = all(replies) if replies else read.terminates or state.traffic.bytes_out > 0
-            reading.services[state.service.key] = _counters(state.traffic, refused, read, replies=measured)
+            reading.services[state.service.key] = _counters(state.traffic, refused, packets=packets, replies=measured)
         self._readings.appendleft(reading)
         self._servers = {}
         self._services = {
@@ -103,12 +103,12 @@ def total(parts: Iterable[TrafficRates]) -> TrafficRates | None:
     return TrafficRates(**sums) if parts else None
 
 
-def _sees_replies(state: ServerState) -> bool:
-    return state.server.forwarding not in (Forwarding.DR, Forwarding.TUN) or state.traffic.bytes_out > 0
+def rates_between(earlier: Traffic, later: Traffic, seconds: float) -> TrafficRates | None:
+    """Return the rates between two readings; ``None`` if a counter was reset."""
+    return _rates([(seconds, _counters(later)), (0.0, _counters(earlier))])
 
 
-def _counters(traffic: Traffic, refused: int | None, read: CountersRead, *, replies: bool) -> _Counters:
-    packets = not read.terminates
+def _counters(traffic: Traffic, refused: int | None = None, *, packets: bool = True, replies: bool = True) -> _Counters:
     return (
         traffic.connections,
         refused,

@@ -22,8 +22,6 @@ MIN_AGE_FACTOR: Final = 4
 """A snapshot is used for at least this multiple of the time that it took to obtain, so that a long walk makes progress."""
 MIN_AGE_S: Final = 0.1
 """The same limit for snapshots that are obtained quickly."""
-MIN_RATE_PERIOD_S: Final = 2.0
-"""Shortest period over which a rate is calculated. It equals the period of the IPVS estimator."""
 
 S = TypeVar("S")
 
@@ -40,8 +38,6 @@ class CachedSnapshot(Generic[S]):
 
     def __init__(self, fetch: Callable[[], Awaitable[S]], empty: S) -> None:
         self.latest = Sample(empty, -math.inf)
-        self.baseline = self._next_baseline = self.latest
-        """An earlier sample to calculate rates from."""
         self._fetch = fetch
         self._fetching: asyncio.Task[None] | None = None
         self._min_age_s = 0.0
@@ -65,8 +61,6 @@ class CachedSnapshot(Generic[S]):
         started, self._changed = time.monotonic(), False
         self.latest = Sample(await self._fetch(), time.monotonic())
         self._min_age_s = max(MIN_AGE_S, MIN_AGE_FACTOR * (self.latest.at - started))
-        if self.latest.at - self._next_baseline.at >= MIN_RATE_PERIOD_S:
-            self.baseline, self._next_baseline = self._next_baseline, self.latest
 
 
 class NodeState:

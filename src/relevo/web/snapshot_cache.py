@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import enum
 import re
 from functools import cached_property
 from typing import Final, NamedTuple
 
 import msgspec
 
-from relevo.observe.explain import state_of_server, state_of_service
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
@@ -22,43 +20,11 @@ def natural_key(name: str) -> list[str | int]:
     return [int(part) if index % 2 else part for index, part in enumerate(_NUMBER.split(name))]
 
 
-class ServiceStatus(enum.StrEnum):
-    """State of a virtual server."""
-
-    UP = "UP"
-    """The virtual server has quorum."""
-    SORRY = "SORRY"
-    """The virtual server has no quorum, and its sorry server receives the traffic."""
-    DOWN = "DOWN"
-    """The virtual server has no quorum, and no sorry server is in use."""
-
-
-class ServerStatus(enum.StrEnum):
-    """State of a real server."""
-
-    UP = "UP"
-    """The server passes its health checks."""
-    DOWN = "DOWN"
-    """A health check is failing."""
-    KEPT = "KEPT"
-    """A health check is failing, but the server stays in service because of ``max_unavailable``."""
-    DRAIN = "DRAIN"
-    """An administrator has drained the server, so it receives no new connections."""
-    MAINT = "MAINT"
-    """An administrator has taken the server out of service."""
-    SORRY = "SORRY"
-    """The server is the sorry server."""
-
-
 class Service(NamedTuple):
     """A virtual server in a list."""
 
     name: str
     snapshot: ServiceSnapshot
-
-    @property
-    def state(self) -> ServiceStatus:
-        return ServiceStatus(state_of_service(self.snapshot))
 
 
 class Server(NamedTuple):
@@ -67,10 +33,6 @@ class Server(NamedTuple):
     name: str
     service: Service
     snapshot: ServerSnapshot
-
-    @property
-    def state(self) -> ServerStatus:
-        return ServerStatus(state_of_server(self.snapshot))
 
 
 class CachedSnapshot:

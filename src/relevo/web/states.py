@@ -38,7 +38,7 @@ EVENT_LABELS: Final[dict[str, str]] = {
 
 _STATES: Final = {
     Tone.BAD: (
-        *("DOWN", "FAULT", "UNREACHABLE", "CRITICAL", "REFUSING", "DUPLICATE VIP"),
+        *("DOWN", "FAULT", "UNREACHABLE", "CRITICAL", "DUPLICATE VIP"),
         *(EventState.REFUSED, EventState.FAILED, EventState.ENDED, "had crashed"),
     ),
     Tone.WARN: (

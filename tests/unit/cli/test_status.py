@@ -86,7 +86,7 @@ def test_columns_are_aligned_and_unmeasured_values_are_not_zero() -> None:
         shown(busy, server(2, override="maint", weight=0, checks=(AWAITED,)), rates=busy.rates), "192.0.2.80:80"
     ) == (
         "all is well as far as is known; servers not checked yet: 1\n\n"
-        "TCP 192.0.2.80:80 wrr: UP for 30 s, 2/2 servers up (weight 1, quorum 1)\n"
+        "TCP 192.0.2.80:80 wrr: UP for 30 s, 1/2 servers up (weight 1, quorum 1)\n"
         "  connections/s: 20.0 new, refusals not measured\n"
         "  in: 4.2k bytes/s, 100 packets/s; out: not measured\n"
         "  server                   state  weight  active half-open     total   new/s share/exp  last check\n"
@@ -173,8 +173,8 @@ DETAILS = [  # a snapshot, and the lines that differ from those of ``shown()``
     (shown(balancer={"other_services": OTHERS}),
      "mark 0, mark 1, mark 2, mark 3, mark 4 and 2 more: in the data plane but not configured; see relevo ipvsadm -L -n"),
     (shown(group="web", awaiting_checks=True, listen_error="in use", usage=Usage(used=1, peak=1)),
-     "TCP 192.0.2.80:80 [web] wrr: UP for 30 s, 1/1 servers up (weight 1, quorum 1) | not accepting connections yet: waiting "
-     "for the first health check results | not listening: in use"),
+     "TCP 192.0.2.80:80 [web] wrr: DOWN for an unknown time, 1/1 servers up (weight 1, quorum 1) | not accepting connections "
+     "yet: waiting for the first health check results | not listening: in use"),
     (shown(flood_protection=FloodProtectionState(up=True, above=6, since_at=NOW - 5, unverified_syns_per_s=9,
            asked=40, proven=3)),
      "SYN challenge ACTIVE for 5.0 s: 9 SYNs/s from unverified clients; 40 challenged, 3 verified"),

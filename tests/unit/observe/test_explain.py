@@ -116,12 +116,14 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (virtual(server(2, weight=4), quorum=2), [], "UP for 30 s: total server weight 5, quorum 2."),
     (virtual(server(2, unused=Reason(ReasonKind.OVERLOADED, ("8",))), live_weight=1), virtual(),
      "1 of 2 servers receive no new connections: 10.0.0.2:80 its connections (active + inactive) have reached uthreshold 8."),
-    (virtual(awaiting_checks=True), virtual(), "It accepts no connections until the first health check results are available."),
+    (virtual(awaiting_checks=True), virtual(),
+     "DOWN, although it has quorum: total server weight 1, quorum 1. "
+     "It accepts no connections until the first health check results are available."),
     (virtual(server(2, weight=0), up=False), virtual(),
      "DOWN for 30 s: total server weight 1, quorum 1. The remaining servers receive the traffic because there is no sorry "
      "server. 1 of 2 servers receive no new connections: 10.0.0.2:80 weight 0."),
     (virtual(server(9, sorry=True, weight=0), up=False, uses_sorry_server=True), virtual(up=False),
-     "The sorry server receives the traffic."),
+     "SORRY for 30 s: total server weight 1, quorum 1. The sorry server receives the traffic."),
     (text("192.0.2.80:80", service(server(1, **DOWN))), [],
      "DOWN for 30 s: total server weight 0, quorum 1. No server is available to clients, and there is no sorry server. 1 of 1 "
      "servers receive no new connections: 10.0.0.1:80 TCP_CHECK: connection refused."),
@@ -129,6 +131,7 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
      "6 of 7 servers receive no new connections: 10.0.0.2:80 maint; 10.0.0.2:80 maint; 10.0.0.2:80 maint; 10.0.0.2:80 maint; "
      "10.0.0.2:80 maint; …."),
     (virtual(listen_error="in use", balancer={"plane_error": "gone"}), virtual(),
+     "DOWN, although it has quorum: total server weight 1, quorum 1. "
      "It is not listening: in use. The data plane has failed: gone."),
     (virtual(balancer=FILTERED), virtual(),
      "The host firewall has dropped new connections at an unknown time (packets dropped: 3)."),

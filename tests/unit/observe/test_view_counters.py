@@ -121,8 +121,9 @@ def series_by(metric, labels, label, values):
 def service_metrics(virtual):
     labels = f'local_address="192.0.2.80",local_port="{virtual.port}",proto="TCP",local_mark=""'
     yield series(
-        "relevo_service", labels, virtual, up=1, sorry=0, standby=0, weight="live_weight", quorum="quorum",
+        "relevo_service", labels, virtual, up=1, available=1, sorry=0, standby=0, weight="live_weight", quorum="quorum",
         connections_total="connections", incoming_packets_total="packets_in", outgoing_packets_total="packets_out",
+        servers=len(virtual.servers), servers_up=len(virtual.servers),
     )  # fmt: skip
     yield series_by("relevo_service_connections_refused_total", f"{labels},", "reason", virtual.refused)
     yield series_by("relevo_service_info", f"{labels},", "service_name", {virtual.display_name: 1})
@@ -352,7 +353,8 @@ def test_every_sample_of_the_histories_has_the_value_of_its_source():
 def test_every_snmp_traffic_column_has_the_value_of_its_source():
     def later(subject):
         """Add so much that both halves of each 64-bit rate differ from the other values."""
-        return replace(subject, **{field: getattr(subject, field) * (2**32 + 3) for field in counters.values()})
+        rates = TrafficRates(**{field: getattr(subject, field) * (2**32 + 2) for field in counters.values()})
+        return replace(subject, rates=rates, **{field: getattr(subject, field) * (2**32 + 3) for field in counters.values()})
 
     counters = {"Conns": "connections", "InPkts": "packets_in", "OutPkts": "packets_out"}
     counters |= {"InBytes": "bytes_in", "OutBytes": "bytes_out"}
@@ -365,7 +367,7 @@ def test_every_snmp_traffic_column_has_the_value_of_its_source():
             expected |= {f"{prefix}Rate{rate}": low, f"{prefix}Rate{rate}Low": low, f"{prefix}Rate{rate}High": high}
             expected |= {f"{prefix}Stats{name}{width}": totals for width in ("", "64")[: 1 if "Bytes" in name else 2]}
         expected[f"{prefix}StatsConns"] = [3 * each.connections for each in subjects]  # a gauge of 32 bits that wraps around
-    columns = SampleNode().columns(node(shop), earlier=BUSY)
+    columns = SampleNode().columns(node(shop))
     assert {name: values for name, values in columns.items() if re.search("Server(Stats|Rate)", name)} == expected
 
 

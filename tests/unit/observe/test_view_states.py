@@ -14,13 +14,18 @@ from msgspec.structs import astuple, replace
 
 from relevo.cli.status_summary import summary_lines
 from relevo.cli.top.columns import rows_of
+from relevo.fsm.reporting import RaiseProblem
 from relevo.model import ServerMode, ServerOverride
+from relevo.model.problem_kinds import Kind, Level
 from relevo.model.service_table import Handshakes
+from relevo.model.subject import Subject, SubjectKind
 from relevo.node.balancer.inputs import CountersRead, UseOverrides
 from relevo.node.problem_registry import ProblemRegistry
 from relevo.observe.balancer_snapshot import ServiceView
+from relevo.observe.explain import explain
 from relevo.observe.health import health_of
 from relevo.observe.keepalived_dumps import state_dumps
+from relevo.observe.service_problems import with_critical_problems
 from relevo.web.metrics import exposition
 from tests.sim.service_host import ServiceHost
 from tests.unit.cli.test_status import status_of
@@ -52,12 +57,18 @@ STATES = {
     "one threshold reached": {"full": [1]},
     "thresholds reached": {"full": [1, 2]},
     "port taken": {"listen_error": "Address already in use"},
+    "clients not served": {"raised": Kind.CLIENTS_NOT_SERVED},
+    "all clients denied": {"balancer": {"everybody_denied": ("IPv4",)}},
+    "data plane failed": {"balancer": {"plane_error": "the maps are gone"}},
+    "sorry, inhibited, in use": {"dead": [2], "lines": f"quorum 4\n{SORRY}\ninhibit_on_failure"},
     "before the first check": {"readings": 1},
     "waits for checks": {"readings": 1, "lines": "alpha\nwait_for_checks"},
 }
 
 
-def simulate(lines="", weights=(2, 3), dead=(), overrides=(), refuses=(), full=(), listen_error="", readings=5):
+def simulate(
+    lines="", weights=(2, 3), dead=(), overrides=(), refuses=(), full=(), listen_error="", readings=5, raised=None, balancer=None
+):
     """Return the SNMP agent's node and the snapshot. ``dead``, ``refuses`` and ``full`` list servers by their number."""
     servers = "".join(f"real_server 10.0.0.{n} 80 {{\nweight {w}\nTCP_CHECK {{\n}}\n}}\n" for n, w in enumerate(weights, 1))
     service = f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\ndelay_loop 2\n{lines}\n{servers}}}"
@@ -82,8 +93,12 @@ def simulate(lines="", weights=(2, 3), dead=(), overrides=(), refuses=(), full=(
         }
         for report in host.balancer.receive(CountersRead(tuple(table.values())), host.now):
             registry.receive("balancer", report, host.now)
+    if raised:
+        owner = Subject(SubjectKind.SERVICE, "TCP 192.0.2.1:80")
+        registry.receive("balancer", RaiseProblem(raised, owner.name, "no reply", Level.CRITICAL, owners=(owner,)), host.now)
     services = ServiceView(host.balancer, table, 0.0, host.now).services()
-    return agent, node(*services, raised_problems=tuple(registry.active()), taken_at=host.now)
+    snapshot = node(*services, balancer=balancer, raised_problems=tuple(registry.active()), taken_at=host.now)
+    return agent, with_critical_problems(snapshot)
 
 
 def row_of(state):
@@ -110,10 +125,12 @@ def row_of(state):
         "status": found(r"wlc: ([A-Z ]+) for [^\n]*, (\d)/(\d) servers up", text),
         "summary": found(r"(\d) of 1 services are up (\d) of (\d) servers", " ".join(summary_lines(snapshot))),
         "plugin": found(r"RELEVO (\w+) .* services_up=(\d);;;0;1 servers_up=(\d);;;0;(\d)", status_of(snapshot, "--plugin")),
-        "-j up": [str(decoded["up"])],
+        "-j up/problem": [f"{decoded['up']}/{decoded['critical_problem']}"],
+        "explain": found(r"^([A-Z]+)", str(explain(snapshot, "192.0.2.1:80")[0][1][0])),
         "API": [f"{api['state']}/{api['servers_up']}/{api['servers']}"],
         "dashboard": found(r'data-key="TCP 192.*?"badge \w+">(\w+)<.*?(\d)/(\d) up', overview),
         "tile": found(r"Servers up (\d)/(\d) Virtual servers up: (\d)/1", text_of(overview)),
+        "available/servers": metrics("service_available", "service_servers_up", "service_servers"),
         "up/sorry/weight": metrics("service_up", "service_sorry", "service_weight"),
         "SNMP": snmp(*(f"virtualServer{name}" for name in ("Status", "QuorumStatus", "RealServersUp", "RealServersTotal"))),
         "dump": found(r"quorum_state_up = (\d)", dump),
@@ -132,7 +149,24 @@ def row_of(state):
 def test_every_view_shows_the_state(state):
     rows = [map(str.strip, line.split("|")) for line in Path(__file__).with_name("view_states.txt").read_text().splitlines()]
     titles = list(rows[0])
-    assert [row_of(state)] == [dict(zip(titles, (name, *cells), strict=True)) for name, *cells in rows[1:] if name == state]
+    row = row_of(state)
+    assert [row] == [dict(zip(titles, (name, *cells), strict=True)) for name, *cells in rows[1:] if name == state]
+    assert_views_agree(row)
+
+
+def assert_views_agree(row):
+    """The expected table cannot record a disagreement. SNMP and the dumps are left out, because they follow keepalived."""
+    state, up, total = row["API"].split("/")
+    is_up = str(int(state == "UP"))
+    assert (state == "UP") == ("critical" not in row["health"] and "starting" not in row["health"])
+    assert row["-j up/problem"].partition("/")[2] == "".join(re.findall(r"critical:(\w+)", row["health"]))
+    assert row["explain"] == state
+    assert row["status"].replace("SORRY SERVER", "SORRY") == row["API"]
+    assert row["dashboard"].replace("DEGRADED", "UP").replace("STARTING", "DOWN") == row["API"]
+    assert row["summary"] == row["plugin"].partition("/")[2] == row["available/servers"] == f"{is_up}/{up}/{total}"
+    assert row["tile"] == f"{up}/{total}/{is_up}"
+    assert row["servers: status"] == row["API rows"]
+    assert row["top"] == re.sub(r"/\d+", "", row["API rows"])
 
 
 if __name__ == "__main__":

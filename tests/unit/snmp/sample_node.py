@@ -79,10 +79,9 @@ class SampleNode(NodeState):
                 services.append(replace(service, name=virtual.name, group=virtual.group, port=port, servers=servers))
         self.next_vrrp, self.next_balancer = VrrpSnapshot(instances=tuple(instances)), BalancerSnapshot(services=tuple(services))
 
-    def columns(self, snapshot: Snapshot, earlier: Snapshot | None = None) -> dict[str, list[Any]]:
-        """Return the values of each column by its name. The ``earlier`` snapshot is one second older."""
+    def columns(self, snapshot: Snapshot) -> dict[str, list[Any]]:
+        """Return the values of each column by its name."""
         self.vrrp.latest, self.balancer.latest = Sample(snapshot.vrrp, 1.0), Sample(snapshot.balancer, 1.0)
-        self.balancer.baseline = Sample((earlier or snapshot).balancer, 0.0)
         tables = [(table.columns, table.rows(self).values()) for subtree in SUBTREES for table in subtree.tables]
         return {column.name: [column.read(row) for row in rows] for columns, rows in tables for column in columns}
 

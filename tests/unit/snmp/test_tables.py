@@ -10,10 +10,11 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from relevo.config import compile_text
 from relevo.config.text.macro_definitions import HostEnvironment
-from relevo.observe.snapshot import BalancerSnapshot
+from relevo.observe.snapshot import BalancerSnapshot, TrafficRates
 from relevo.snmp import node_state
 from relevo.snmp.mibs import SUBTREES, enabled_subtrees
 from relevo.snmp.mibs.keepalived_checker import SERVERS, SERVICES
@@ -157,13 +158,12 @@ def test_update_intervals_limit_the_age_of_each_table(clock: SimpleNamespace) ->
         assert len(agent.node.fetched) == fetches
 
 
-def test_rate_is_the_average_since_an_earlier_snapshot(clock: SimpleNamespace) -> None:
-    agent, rates = Agent(), []
-    for connections in (100, 400, 50):  # the last value is that of a server that was removed and added again
-        agent.node.next_balancer = balancer_snapshot(connections=connections)
-        rates.append(agent.get((*SERVERS.oid, 22, 1, 1)).value)
-        clock.now += 10
-    assert rates == [0, 30, 5]
+def test_rate_of_a_group_is_the_sum_of_the_measured_rates_of_its_members() -> None:
+    agent = Agent()
+    (member,) = balancer_snapshot().services
+    rates = TrafficRates(connections=2.4), None, TrafficRates(connections=3.3, bytes_out=7.0)
+    agent.node.next_balancer = BalancerSnapshot(services=tuple(replace(member, rates=each) for each in rates))
+    assert [agent.get((*SERVICES.oid, column, 1)).value for column in range(32, 37)] == [6, 0, 0, 0, 7]
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,9 @@ from urllib.parse import quote
 import msgspec
 import pytest
 
+from relevo.observe.states import ServerStatus, ServiceStatus
 from relevo.web.api_routes import BASE
-from relevo.web.snapshot_cache import CachedSnapshot, ServerStatus, ServiceStatus
+from relevo.web.snapshot_cache import CachedSnapshot
 from tests.unit.observe.test_health import DOWN, node, server, service
 from tests.unit.web.fake_client import FakeClient, FakeDaemon, snapshot
 
@@ -111,6 +112,7 @@ def test_every_state_maps_to_an_enum_member() -> None:
         for n, (up, sorry, fail_open, override) in enumerate(flags)
     )
     virtual = [service(*real, up=up, uses_sorry_server=sorry) for up, sorry in product((True, False), repeat=2)]
+    virtual.append(service(*real, critical_problem="clients_refused"))
     cached = CachedSnapshot(msgspec.json.encode(node(*virtual)))
-    assert {server.state for server in cached.servers} == {*ServerStatus}
-    assert {service.state for service in cached.services} == {*ServiceStatus}
+    assert {server.snapshot.state for server in cached.servers} == {*ServerStatus}
+    assert {service.snapshot.state for service in cached.services} == {*ServiceStatus}

@@ -39,7 +39,7 @@ class Row(NamedTuple):
 
     @property
     def state(self) -> str:
-        return explain.state_of_server(self.server)
+        return self.server.state
 
     @property
     def reason(self) -> str:
@@ -83,10 +83,6 @@ def _server_name(row: Row) -> str:
     return row.server.display_name or row.server.endpoint
 
 
-def _failed_handshakes(server: ServerSnapshot) -> int | None:
-    return None if server.handshakes is None else server.handshakes.failed + server.handshakes.refused
-
-
 VIRTUAL: Final = Column("v", "virtual server", 27, lambda row: row.service.display_name or title(row.service))
 REAL: Final = Column("n", "real server", 24, _server_name, sort_key=_server_name)
 # UP is sorted last.
@@ -94,7 +90,7 @@ STATE: Final = Column("s", "state", 6, lambda row: row.state, sort_key=lambda ro
 WEIGHT: Final = _numeric_column("w", "weight", 7, lambda server: server.weight)
 ACTIVE: Final = _numeric_column("a", "active", 7, lambda server: server.established)
 HALF_OPEN: Final = _numeric_column("f", "half-open", 10, lambda server: server.half_open)
-HANDSHAKES: Final = _numeric_column("x", "conn-err", 9, _failed_handshakes)
+HANDSHAKES: Final = _numeric_column("x", "conn-err", 9, lambda server: server.failed_handshakes)
 LIMIT: Final = _numeric_column("l", "limit", 6, lambda server: server.usage.fraction if server.usage else None, "{:.0%}".format)
 NEW: Final = _numeric_column("c", "new/s", 7, lambda server: server.rates.connections if server.rates else None, "{:.1f}".format)
 SHARE: Final = Column(

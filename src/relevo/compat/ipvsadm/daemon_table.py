@@ -36,6 +36,7 @@ from relevo.model.service_table import (
     SyncRole,
     Traffic,
 )
+from relevo.observe.traffic_rates import rates_between
 from relevo.planes.errors import Kind
 from relevo.planes.ipvs import convert
 from relevo.wire.ipvs_netlink import Command, Counters, Daemon, DaemonState, Destination, Info, Service, ServiceId, Timeouts
@@ -165,13 +166,9 @@ class DaemonTable:
 
     def _counters(self, current: Traffic, previous: Traffic | None) -> Counters:
         """Convert ``Traffic`` to the kernel's counters of the same names. After ``measure``, the rates are included."""
-        values = {name: getattr(current, name) for name in Traffic.__struct_fields__}
-        if previous is not None and self._previous is not None:
-            elapsed = self._read().at - self._previous.at
-            # Clamp to 0: the counters of a server restart if it was removed and added again between the samples.
-            values |= {
-                f"{name}_rate": max(0, round((value - getattr(previous, name)) / elapsed)) for name, value in values.items()
-            }
+        values = msgspec.structs.asdict(current)
+        if previous and self._previous and (rates := rates_between(previous, current, self._read().at - self._previous.at)):
+            values |= {f"{name}_rate": round(getattr(rates, name)) for name in values}
         return Counters(**values)
 
     def connections(self) -> Iterable[ConnectionLine]:

@@ -11,15 +11,8 @@ sentence may be reworded, together with its translation in ``web/locale``: progr
 
 from relevo.observe.explain.routers import WAITING, instance, recently_dropped, route
 from relevo.observe.explain.sentence import Sentence, format_duration, format_milliseconds
-from relevo.observe.explain.servers import remarks, server, state_of_server
-from relevo.observe.explain.services import (
-    firewall,
-    inactive_instance,
-    is_filtering,
-    not_master_here,
-    service,
-    state_of_service,
-)
+from relevo.observe.explain.servers import remarks, server
+from relevo.observe.explain.services import firewall, inactive_instance, is_filtering, not_master_here, service
 from relevo.observe.explain.subjects import explain
 from relevo.observe.health import MAX_LISTED, worst_check
 
@@ -40,7 +33,5 @@ __all__ = [
     "route",
     "server",
     "service",
-    "state_of_server",
-    "state_of_service",
     "worst_check",
 ]  # fmt: skip

@@ -32,7 +32,7 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
         yield Sentence("Its checks fail, but it stays in service because too many other servers are down (max_unavailable).")
     if real.grows:
         yield Sentence("It recovered recently, and its weight is ramping up (slow_start).")
-    if real.unused and not is_disabled(real):
+    if real.unused and not _is_stopped(real):
         yield Sentence("It receives no new connections: {reason}.", reason=real.unused)
     if real.in_plane:
         yield Sentence(
@@ -100,24 +100,15 @@ def _check(check: CheckSnapshot, now: float) -> Sentence:
 # -- short forms for table rows ------------------------------------------------------------------------------------------
 
 
-def state_of_server(real: ServerSnapshot) -> str:
-    """Return the state of a real server as one word. An override takes precedence over health checks."""
-    if real.override in ("drain", "maint"):  # a weight override is not a state
-        return real.override.upper()
-    if real.sorry or real.fail_open:
-        return "SORRY" if real.sorry else "KEPT"
-    return "UP" if real.up else "DOWN"
-
-
 def remarks(real: ServerSnapshot, now: float) -> list[Reason | str]:
     """Return the remarks for a server's table row: its override, and why it is unused."""
-    candidates = (describe_override(real, now), "" if is_disabled(real) else real.unused)
+    candidates = (describe_override(real, now), "" if _is_stopped(real) else real.unused)
     return [remark for remark in candidates if remark]
 
 
 def idle_reason(real: ServerSnapshot, now: float) -> Reason | str:
     """Return a phrase that explains why a server receives no new connections."""
-    if is_disabled(real):
+    if _is_stopped(real):
         return describe_override(real, now)
     if real.unused:
         return real.unused
@@ -142,6 +133,6 @@ def describe_override(real: ServerSnapshot, now: float) -> Reason | str:
     return Reason(ReasonKind.OF, (phrase, real.override_reason)) if real.override_reason else phrase
 
 
-def is_disabled(real: ServerSnapshot) -> bool:
+def _is_stopped(real: ServerSnapshot) -> bool:
     """Whether an override stops new connections to a server."""
-    return real.override in ("drain", "maint", "weight 0")
+    return real.is_disabled or real.override == "weight 0"

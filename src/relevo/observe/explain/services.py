@@ -17,22 +17,16 @@ from relevo.observe.explain.servers import idle_reason
 from relevo.observe.health import MAX_LISTED
 from relevo.observe.service_names import server_label
 from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
-
-
-def state_of_service(virtual: ServiceSnapshot) -> str:
-    if virtual.up:
-        return "UP"
-    return "SORRY" if virtual.uses_sorry_server else "DOWN"
+from relevo.observe.states import ServiceStatus
 
 
 def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) -> Iterator[Sentence]:
-    yield Sentence(
-        "{state} for {time}: total server weight {weight}, quorum {quorum}.",
-        state="UP" if virtual.up else "DOWN",
-        time=format_duration(now - virtual.since_at),
-        weight=virtual.live_weight,
-        quorum=virtual.quorum,
-    )
+    values = {"state": virtual.state, "weight": virtual.live_weight, "quorum": virtual.quorum}
+    if virtual.up and virtual.state is not ServiceStatus.UP:
+        yield Sentence("{state}, although it has quorum: total server weight {weight}, quorum {quorum}.", **values)
+    else:
+        time = format_duration(now - virtual.since_at)
+        yield Sentence("{state} for {time}: total server weight {weight}, quorum {quorum}.", time=time, **values)
     yield from _traffic_destination(virtual)
     if virtual.flood_protection is not None:
         yield from _flood_protection(virtual.flood_protection, now)

@@ -44,7 +44,7 @@ TUNNEL_OF: Final = {number: kind for kind, number in TUNNELS.items()}
 HASH_SCHEDULERS: Final = frozenset((SchedulerNumber.SH, SchedulerNumber.DH, SchedulerNumber.MH))
 
 _COUNTERS: Final = struct.Struct("<5Q")
-COUNTER_NAMES: Final = ("connections", "packets_in", "packets_out", "bytes_in", "bytes_out")
+COUNTER_NAMES: Final = Traffic.__struct_fields__
 _counter_values: Final = attrgetter(*COUNTER_NAMES)
 
 
@@ -131,10 +131,7 @@ def total_traffic(parts: Iterable[Traffic | Counters]) -> Traffic:
 
 
 def _sum_counters(rows: Iterable[tuple[int, ...]]) -> Traffic:
-    connections, packets_in, packets_out, bytes_in, bytes_out = map(sum, zip(*rows, strict=True))
-    return Traffic(
-        connections=connections, packets_in=packets_in, packets_out=packets_out, bytes_in=bytes_in, bytes_out=bytes_out
-    )
+    return Traffic(**dict(zip(COUNTER_NAMES, map(sum, zip(*rows, strict=True)), strict=True)))
 
 
 def family_of(key: ServiceKey) -> int:

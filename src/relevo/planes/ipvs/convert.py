@@ -9,6 +9,8 @@ from __future__ import annotations
 from ipaddress import IPv4Network, ip_address
 from typing import Final
 
+import msgspec
+
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Tunnel, TunnelChecksum, TunnelKind
 from relevo.model.service_table import Connection, ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic, flag_names
 from relevo.wire import ipvs_netlink as wire
@@ -131,13 +133,7 @@ def server_of(destination: Destination) -> ServerEntry:
 
 
 def traffic_of(counters: Counters) -> Traffic:
-    return Traffic(
-        connections=counters.connections,
-        packets_in=counters.packets_in,
-        packets_out=counters.packets_out,
-        bytes_in=counters.bytes_in,
-        bytes_out=counters.bytes_out,
-    )
+    return msgspec.convert(counters, Traffic, from_attributes=True)
 
 
 def server_state(destination: Destination, entry: ServerEntry) -> ServerState:

@@ -1,7 +1,7 @@
 """The ``check`` subtree of KEEPALIVED-MIB: virtual server groups, virtual servers, real servers and connection sync.
 
 A virtual server with a group has one snapshot for each member of the group. Its row, and those of its real servers, report the
-sums. The data planes have no rate estimator, so a rate is the average since an earlier snapshot.
+sums. As in keepalived, a server counts as up if it passes its checks, whatever its weight.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, SyncDaemon, Tunnel, TunnelChecksum, TunnelKind, VirtualServer
 from relevo.model.discovery import ANY
 from relevo.model.snmp import GroupLine, ServerSettings
+from relevo.observe.keepalived_dumps import effective_weight
 from relevo.observe.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot
 from relevo.snmp.mibs.keepalived_global import scalars
 from relevo.snmp.mibs.values import (
@@ -52,25 +53,20 @@ _FORWARDING: Final = {Forwarding.NAT: 1, Forwarding.DR: 2, Forwarding.TUN: 3}
 _TUNNELS: Final = {TunnelKind.IPIP: 1, TunnelKind.GUE: 2, TunnelKind.GRE: 3}
 _CHECKSUMS: Final = {TunnelChecksum.NONE: 1, TunnelChecksum.PLAIN: 2, TunnelChecksum.REMOTE: 3}
 _RATES: Final = {"Cps": "connections", "InPPS": "packets_in", "OutPPS": "packets_out", "InBPS": "bytes_in", "OutBPS": "bytes_out"}
-"""The counter from which each rate is calculated, in column order."""
+"""The field of ``TrafficRates`` for each rate, in column order."""
 
 
 class TrafficRow(msgspec.Struct, kw_only=True, gc=False):
-    """The snapshots of a virtual or real server, and those of ``period_s`` seconds earlier."""
+    """The snapshots of a virtual or real server."""
 
     snapshots: Sequence[Any] = ()
-    earlier: Sequence[Any] = ()
-    period_s: float = 0.0
 
     def total(self, counter: str) -> int:
         return sum(map(attrgetter(counter), self.snapshots))
 
     def rate(self, counter: str) -> int:
-        """Return the increase per second; 0 without an earlier snapshot. A counter restarts when its server is added again."""
-        if not self.earlier:
-            return 0
-        total, earlier = self.total(counter), sum(map(attrgetter(counter), self.earlier))
-        return round((total - earlier if total >= earlier else total) / self.period_s)
+        """Return 0 for a rate that is not measured, because the MIB has no value for that."""
+        return round(sum(getattr(each.rates, counter) or 0 for each in self.snapshots if each.rates))
 
 
 class ServiceRow(TrafficRow, kw_only=True):
@@ -113,17 +109,15 @@ def _by_name(snapshot: BalancerSnapshot) -> dict[str, list[ServiceSnapshot]]:
 
 def _service_rows(node: NodeState) -> dict[Oid, ServiceRow]:
     """Return the virtual servers that the balancer has reported, numbered in configuration order."""
-    latest, baseline = node.balancer.latest, node.balancer.baseline
-    snapshots, earlier = _by_name(latest.snapshot), _by_name(baseline.snapshot)
+    balancer = node.balancer.latest.snapshot
+    snapshots = _by_name(balancer)
     settings = {written.name: written for written in node.snmp.servers}
     return {
         index: ServiceRow(
             service=service,
             settings=settings[service.name],
             snapshots=snapshots[service.name],
-            earlier=earlier[service.name],
-            period_s=latest.at - baseline.at,
-            plane_works=not latest.snapshot.plane_error,
+            plane_works=not balancer.plane_error,
         )
         for index, service in numbered(node.configuration.virtual_servers).items()
         if service.name in snapshots
@@ -142,19 +136,11 @@ def _server_rows(node: NodeState) -> dict[Oid, ServerRow]:
 def _servers_of(parent: ServiceRow, settings: dict[str, ServerSettings]) -> Iterable[ServerRow]:
     """Yield the sorry server first, as keepalived does. It has a row even while it is not in the data plane."""
     service, is_replaced = parent.service, parent.snapshots[0].uses_sorry_server
-    snapshots, earlier = _by_endpoint(parent.snapshots), _by_endpoint(parent.earlier)
+    snapshots = _by_endpoint(parent.snapshots)
 
     def row(server: RealServer, written: ServerSettings, *, is_sorry: bool = False) -> ServerRow:
-        key = server.endpoint.address, server.endpoint.port
-        return ServerRow(
-            server=server,
-            settings=written,
-            snapshots=snapshots.get(key, ()),
-            earlier=earlier.get(key, ()),
-            period_s=parent.period_s,
-            is_sorry=is_sorry,
-            is_replaced=is_replaced,
-        )
+        states = snapshots.get((server.endpoint.address, server.endpoint.port), ())
+        return ServerRow(server=server, settings=written, snapshots=states, is_sorry=is_sorry, is_replaced=is_replaced)
 
     if service.sorry_server is not None:
         forwarding, tunnel = (service.sorry_forwarding, service.sorry_tunnel) if service.sorry_forwarding else parent.forwarding
@@ -239,12 +225,6 @@ def _prefix_length(row: ServiceRow) -> int | None:
     return length if ipv6 else None
 
 
-def _weight(row: ServerRow) -> int:
-    """Return the weight that the server has while it is in service."""
-    state = row.snapshots[0]
-    return state.weight if state.up and state.in_plane and not row.is_replaced else state.declared_weight
-
-
 def _unless_sorry(read: Callable[[ServerRow], int | str | None]) -> Callable[[ServerRow], int | str | None]:
     return lambda row: None if row.is_sorry else read(row)
 
@@ -315,7 +295,7 @@ SERVICES: Final = Table[ServiceRow]((*CHECK, 3, 1), Source.VIRTUAL_SERVERS, _ser
     Column(17, "virtualServerHaSuspend", INTEGER, lambda row: truth(row.service.ha_suspend)),
     Column(18, "virtualServerAlpha", INTEGER, lambda row: truth(row.service.alpha)),
     Column(19, "virtualServerOmega", INTEGER, lambda row: truth(row.service.omega)),
-    Column(20, "virtualServerRealServersTotal", GAUGE, lambda row: len(row.snapshots[0].real_servers)),
+    Column(20, "virtualServerRealServersTotal", GAUGE, lambda row: row.snapshots[0].server_count),
     Column(21, "virtualServerRealServersUp", GAUGE, lambda row: sum(server.up for server in row.snapshots[0].real_servers)),
     Column(22, "virtualServerQuorum", GAUGE, lambda row: row.service.quorum),
     Column(23, "virtualServerQuorumStatus", INTEGER, lambda row: truth(row.snapshots[0].up)),
@@ -351,7 +331,7 @@ SERVERS: Final = Table[ServerRow]((*CHECK, 4, 1), Source.REAL_SERVERS, _server_r
     Column(4, "realServerAddress", STRING, lambda row: packed(row.server.endpoint.address)),
     Column(5, "realServerPort", GAUGE, lambda row: row.server.endpoint.port or row.settings.port),
     Column(6, "realServerStatus", INTEGER, _unless_sorry(lambda row: truth(row.snapshots[0].up))),
-    Column(7, "realServerWeight", INTEGER, _unless_sorry(_weight)),
+    Column(7, "realServerWeight", INTEGER, _unless_sorry(lambda row: effective_weight(row.snapshots[0], row.is_replaced))),
     Column(8, "realServerUpperConnectionLimit", GAUGE, lambda row: row.server.upper_threshold or None),
     Column(9, "realServerLowerConnectionLimit", GAUGE, lambda row: row.server.lower_threshold or None),
     Column(10, "realServerActionWhenDown", INTEGER, _unless_sorry(lambda row: truth(not row.server.inhibit_on_failure))),

@@ -31,9 +31,9 @@ CHARTS: Final = {
 SORT_KEYS: Final[SortKeys[ServiceRow]] = {
     "state": lambda row: row.tone.rank,
     "name": lambda row: natural_key(row.name),
-    "servers": lambda row: row.up,
+    "servers": lambda row: row.of.servers_up,
     "rate": lambda row: row.of.rates and row.of.rates.connections,
-    "open": lambda row: row.open,
+    "open": lambda row: row.of.established,
     "traffic": lambda row: row.of.rates and row.of.rates.bytes_in,
     "refused": lambda row: row.of.rates and row.of.rates.refused,
 }
@@ -57,9 +57,6 @@ async def overview(context: Context) -> Page:
     values = {
         "problems": with_links(truncate_fairly(context.health.problems, MAX_PROBLEMS), context.snapshot),
         "cluster_rate": sum(filter(None, rates)) if len(rates) > 1 and None not in rates else None,
-        "open": sum(row.open for row in services),
-        "servers_up": sum(row.up for row in services),
-        "servers": sum(len(row.of.real_servers) for row in services),
         "capacity": _nearest_limit(services, context),
         "charts": CHARTS,
         "metric": metric,

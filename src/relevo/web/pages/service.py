@@ -40,7 +40,7 @@ SORT_KEYS: Final[SortKeys[ServerRow]] = {
     "rate": lambda row: row.of.rates and row.of.rates.connections,
     "open": lambda row: row.of.established,
     "limit": lambda row: row.of.usage and row.of.usage.fraction,
-    "handshakes": lambda row: row.failed_handshakes,
+    "handshakes": lambda row: row.of.failed_handshakes,
 }
 
 
