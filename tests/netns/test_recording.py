@@ -84,8 +84,7 @@ def test_hung_or_killed_worker_is_still_recorded(start_example: StartExample, tm
     pid = cluster.worker_pid(director, "director")
     os.kill(pid, signal.SIGSTOP)
     hanging = replayed(record(cluster, director, tmp_path / "hanging"))
-    os.kill(pid, signal.SIGKILL)
-    wait_until(lambda: cluster.worker_pid(director, "director") != pid, 10, "the VRRP process is restarted")
+    wait_until(lambda: cluster.worker_pid(director, "director") != pid, 30, "the VRRP process is restarted")
     wait_for_state(cluster, director, "MASTER")
     instances = [state for name, state, _ in replayed(record(cluster, director, tmp_path / "dead")) if name == "VI_1"]
     assert [state for name, state, _ in hanging if name == "VI_1"] == ["BACKUP", "MASTER"]

@@ -20,7 +20,7 @@ import msgspec
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import internal_error
 from relevo.host.background_tasks import report_unhandled_exceptions
-from relevo.wire.ipc_framing import Deframer, InvalidMessage, decoder, frame
+from relevo.wire.ipc_framing import PROBE, Deframer, InvalidMessage, decoder, frame
 
 MAX_UNSENT: Final = 16 << 20
 """Bytes that the VRRP process buffers while the supervisor is not reading. Further messages are dropped; adverts continue."""
@@ -40,12 +40,15 @@ class Unpacker(Generic[M]):
     """Splits a stream into messages of the msgspec type ``kind``.
 
     An invalid message raises ``InvalidMessage``. A worker passes ``on_invalid`` instead, which reports the error so that it can
-    continue.
+    continue. ``on_probe`` is called for each ``PROBE``.
     """
 
-    def __init__(self, kind: Any, on_invalid: Callable[[Log], None] | None = None) -> None:
+    def __init__(
+        self, kind: Any, on_invalid: Callable[[Log], None] | None = None, on_probe: Callable[[], None] | None = None
+    ) -> None:
         self._decode = decoder(kind)
         self._on_invalid = on_invalid
+        self._on_probe = on_probe
         self._frames = Deframer()
 
     def feed(self, data: bytes) -> list[M]:
@@ -53,6 +56,9 @@ class Unpacker(Generic[M]):
         return [message for body in self._frames.feed(data) if (message := self._read(body)) is not None]
 
     def _read(self, body: bytes) -> M | None:
+        if not body and self._on_probe is not None:
+            self._on_probe()
+            return None
         try:
             message: M = self._decode(body)
         except InvalidMessage as error:
@@ -72,7 +78,9 @@ class AsyncChannel(Generic[M]):
     def __init__(self, sock: socket.socket, kind: Any, *, worker: bool = False) -> None:
         self._socket = sock
         self._is_worker = worker
-        self._unpacker: Unpacker[M] = Unpacker(kind, self.send if worker else None)
+        self._probe_returned = asyncio.Event()
+        on_probe = partial(self._write, PROBE) if worker else self._probe_returned.set
+        self._unpacker: Unpacker[M] = Unpacker(kind, self.send if worker else None, on_probe)
         self._reader: asyncio.StreamReader | None = None
         self._writer: asyncio.StreamWriter | None = None
         self._queued_before_open = bytearray()  # messages sent before ``open``
@@ -92,10 +100,19 @@ class AsyncChannel(Generic[M]):
 
     def send(self, message: Any) -> None:
         """Queue a message. After the other side has ended it is dropped; ``messages`` reports the end."""
+        self._write(pack(message))
+
+    def probe(self) -> asyncio.Event:
+        """Send a probe to the worker, and return an event that is set when it responds."""
+        self._probe_returned.clear()
+        self._write(PROBE)
+        return self._probe_returned
+
+    def _write(self, data: bytes) -> None:
         if self._writer is None:
-            self._queued_before_open += pack(message)
+            self._queued_before_open += data
         elif not self.closed:
-            self._writer.write(pack(message))
+            self._writer.write(data)
 
     async def drain(self) -> None:
         """Wait until all queued messages are sent, or the other side ends."""
@@ -140,13 +157,16 @@ class VrrpChannel(Generic[M]):
     def __init__(self, sock: socket.socket, kind: Any) -> None:
         self.socket = sock
         sock.setblocking(False)
-        self._unpacker: Unpacker[M] = Unpacker(kind, self.send)
+        self._unpacker: Unpacker[M] = Unpacker(kind, self.send, partial(self._write, PROBE))
         self._unsent = bytearray()
 
     def send(self, message: Any) -> None:
         """Send a message, or buffer it for ``flush``."""
+        self._write(pack(message))
+
+    def _write(self, data: bytes) -> None:
         if len(self._unsent) < MAX_UNSENT:  # whole or not at all: a partial frame would make the rest of the stream unreadable
-            self._unsent += pack(message)
+            self._unsent += data
         self.flush()
 
     @property

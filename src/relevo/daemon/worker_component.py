@@ -2,6 +2,7 @@
 
     when the worker                         its component
     dies                                    forks a replacement immediately, which gets its state from ``entry_point``
+    does not respond                        kills it (``watchdog``), and continues as after a death
     fails to start three times in a row     gives up until the next reload, or for ``SLOW_RESTART_S``
     has changed ``fixed_settings``          sends ``Stop`` at the reload, and forks a replacement after it has exited
     is no longer needed                     sends ``Stop``, and clears its problems after it has exited
@@ -28,6 +29,7 @@ from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, ComponentSpec, Daemon
 from relevo.daemon.control.signal_dumps import DumpSignalPipe
 from relevo.daemon.ipc_messages import Ready, Stop, TakeSnapshot
+from relevo.daemon.watchdog import Watchdog
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_error
 from relevo.host.processes import systemd
@@ -90,9 +92,12 @@ class WorkerComponent(Component, Generic[To]):
         for kind in (self.from_worker, self.to_worker):
             decoder(kind)  # cached before the fork, so that all processes share its memory
         self.process: Process | None = None
+        self.watchdog = Watchdog()
 
         # State of the current worker, reset by ``_spawn``.
         self._listening: asyncio.Task[None] | None = None
+        self._watching: asyncio.Task[None] | None = None
+        self._kill_reason = ""  # see ``restart``
         self._fixed_settings: object = None
         self._ready = False
         self._replacing = False  # it was stopped so that a replacement with new settings can start
@@ -181,6 +186,12 @@ class WorkerComponent(Component, Generic[To]):
         if self.process is not None:
             self.process.kill()
 
+    def restart(self, reason: str) -> None:
+        """Kill the worker so that it is replaced, unless that would stop the daemon. ``reason`` follows the worker's name."""
+        if self.process is not None and not self.has_ended and self.daemon.options.respawn:
+            self._kill_reason = reason
+            self.process.kill()
+
     async def shutdown(self) -> None:
         await self.stop(Stop(self.daemon.at_stop))
 
@@ -189,6 +200,7 @@ class WorkerComponent(Component, Generic[To]):
         process, listening = self.process, self._listening
         if process is None:
             return
+        self._stop_watching()  # a stopping worker reads no probes
         process.channel.send(message)
         if not await is_set_within(process.ended, self.daemon.configuration.global_defs.processes.child_wait_time_s):
             self.report(Incident(f"{process_label(self.name)} did not exit in time and was killed", kind=IncidentKind.CONTINUED))
@@ -228,9 +240,15 @@ class WorkerComponent(Component, Generic[To]):
         if self._ready:
             self._on_ready()
         self._replacing = self._given_up = False
+        self._kill_reason = ""
+        self._watching = self.daemon.start_task(self.watchdog.watch(process), f"{self.name} watchdog")
         self.daemon.broadcast(ProcessStarted(self.name, process.pid))
         self._listening = self.daemon.start_task(process.listen(self._handle, self._report_error), f"{self.name} messages")
         self.daemon.start_task(self._supervise(process, self._listening), f"{self.name} process")
+
+    def _stop_watching(self) -> None:
+        if self._watching is not None:
+            self._watching.cancel()
 
     async def _supervise(self, process: Process, listening: asyncio.Task[None]) -> None:
         """Run ``_await_exit``. If that fails, a dead worker would not be replaced, and its VIPs would stay on two nodes."""
@@ -248,6 +266,7 @@ class WorkerComponent(Component, Generic[To]):
         """Wait for a worker to exit, process its last messages, and then handle the exit."""
         status = await wait_for_exit(process.pid)
         process.ended.set()
+        self._stop_watching()
         await asyncio.wait({listening}, timeout=LAST_MESSAGES_S)  # they update the state that the replacement starts from
         if self.daemon.stopping:
             return
@@ -258,7 +277,7 @@ class WorkerComponent(Component, Generic[To]):
         self.daemon.history_store.add(EventKind.WORKER, self.name, EventState.ENDED)
         self.on_death()
         if self.needed:
-            self._replace(process, describe_exit(status))
+            self._replace(process, self.watchdog.kill_reason or self._kill_reason or describe_exit(status))
         else:
             self._forget_worker()
 
@@ -284,7 +303,8 @@ class WorkerComponent(Component, Generic[To]):
             return
         text = f"{process_label(self.name)} {exit_reason}: restarting it"
         self.report(Incident(text, severity=Severity.ERROR, kind=IncidentKind.WORKER_DIED))
-        self._record_death()
+        if not self._kill_reason:
+            self._record_death()
         self._spawn()
         if not self._given_up:  # otherwise the fork failed
             self.daemon.history_store.add(EventKind.WORKER, self.name, EventState.RESTARTED)
@@ -353,7 +373,7 @@ class WorkerComponent(Component, Generic[To]):
             pid=process.pid,
             restarts=self._restarts,
             since_at=process.started + self.daemon.clock.offset,
-            answered=not self.section or report is not None,
+            answered=report is not None if self.section else not self.watchdog.is_unresponsive,
         )
         return {"workers": (worker,), **({} if report is None else self.snapshot_fields(report))}
 

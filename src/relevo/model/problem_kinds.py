@@ -57,7 +57,7 @@ class Kind(enum.StrEnum):
     PROCESS_UNRESPONSIVE = (
         "process_silent",
         "is not responding",
-        "check the log for the cause; if the process is hung, kill it so that the daemon restarts it",
+        "check the log for the cause; the daemon restarts a process that stays unresponsive",
     )
     """A worker process is hung or overloaded, or it cannot be restarted."""
     PROCESS_LIMITED = (

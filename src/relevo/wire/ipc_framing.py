@@ -13,6 +13,8 @@ _LENGTH: Final = struct.Struct("!I")
 LENGTH_SIZE: Final = _LENGTH.size
 MAX_BODY: Final = 512 << 20
 """Maximum body size in bytes: enough for a configuration with a million servers, or a list of a million connections."""
+PROBE: Final = _LENGTH.pack(0)
+"""A frame without a body. The supervisor sends it to test whether a worker responds, and the worker sends it back."""
 
 
 class InvalidMessage(ValueError):

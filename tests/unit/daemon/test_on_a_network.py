@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import socket
@@ -125,7 +126,8 @@ def test_peer_reports_a_node_whose_balancer_hangs_as_down(tmp_path: Path) -> Non
         try:
             first.wait_for(lambda snapshot: snapshot.balancer.unreachable_directors)
         finally:
-            os.kill(balancer.pid, signal.SIGCONT)
+            with contextlib.suppress(ProcessLookupError):  # the watchdog may have replaced it
+                os.kill(balancer.pid, signal.SIGCONT)
         first.wait_for(lambda snapshot: not snapshot.balancer.unreachable_directors)
 
 

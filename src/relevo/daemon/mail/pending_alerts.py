@@ -40,6 +40,7 @@ from relevo.daemon.mail.ipc_messages import (
     Stored,
     ToWorker,
 )
+from relevo.daemon.watchdog import Watchdog
 from relevo.errors import HostError
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, Reporter, internal_error
@@ -85,6 +86,7 @@ class PendingAlerts:
         self._process: Process | None = None
         self._running: asyncio.Task[None] | None = None
         self._restart: asyncio.TimerHandle | None = None
+        self._watchdog = Watchdog()
         self._stopping = False
 
     def configure(self, mail: Mail, router_id: str) -> None:
@@ -210,12 +212,14 @@ class PendingAlerts:
 
     async def _run(self, process: Process) -> None:
         """Handle the process's messages until it exits, add up its counters, and start a replacement if needed."""
+        watching = start_background_task(self._watchdog.watch(process), "mail watchdog")
         await process.listen(
             partial(self._handle_message, process), lambda text: self._report(internal_error("mail process", text))
         )
         if self._stopping:  # its channel is closed, but a thread of it may still wait for a name server
             process.kill()
         status = await wait_for_exit(process.pid)
+        watching.cancel()
         self._process = None
         mail, webhook = self._counters.mail, self._counters.webhook
         self._exited_counters = QueueCounters(
@@ -223,7 +227,7 @@ class PendingAlerts:
         )
         self._counters = QueueCounters(replace(mail, delivered=0, dropped=0), replace(webhook, delivered=0, dropped=0))
         if status and not self._stopping:
-            self._start_later(describe_exit(status))
+            self._start_later(self._watchdog.kill_reason or describe_exit(status))
         elif self._unstored and not self._stopping:  # it exited as idle just when new alerts arrived
             self._start()
 

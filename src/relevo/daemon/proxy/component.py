@@ -33,7 +33,7 @@ PORT_REUSE: Final = Path("/proc/sys/net/ipv4/tcp_tw_reuse")
 
 
 class ProxyComponent(WorkerComponent[object]):
-    """Owns the proxy's control socket. The proxy receives no messages on its channel, and exits with the supervisor."""
+    """Owns the proxy's control socket. The proxy receives only probes and ``Stop``, and exits with the supervisor."""
 
     entry = ENTRY
     from_worker = Reportable | Unserved

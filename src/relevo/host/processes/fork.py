@@ -19,8 +19,11 @@ from relevo.host import libc
 from relevo.host.files import release_archive
 from relevo.host.processes.early_signals import CONTROL_SIGNALS
 
-IGNORED: Final = (signal.SIGTERM, signal.SIGINT, *CONTROL_SIGNALS)
-"""Signals that workers ignore: terminals and service managers send them to the whole group, and the supervisor handles them."""
+IGNORED: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGABRT, *CONTROL_SIGNALS)
+"""Signals that workers ignore: terminals and service managers send them to the whole group, and the supervisor handles them.
+
+systemd's watchdog sends SIGABRT, after which the VRRP process must still release its VIPs. abort(3) is not affected.
+"""
 
 _inherited: Final[list[Any]] = []
 """Inherited event loops. They stay referenced because their finalisers would act on the parent's epoll object."""

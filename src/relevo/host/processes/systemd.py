@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 
@@ -17,3 +18,11 @@ def notify(state: str) -> None:
             sock.sendto(state.encode(), address)
     except OSError:
         pass  # supervision is optional: its absence must not stop the daemon
+
+
+def feed_watchdog() -> None:
+    """If the unit has ``WatchdogSec``, notify systemd from the running event loop, now and three times per timeout."""
+    timeout_us = os.environ.get("WATCHDOG_USEC", "")
+    if timeout_us.isdecimal() and int(timeout_us) and os.environ.get("WATCHDOG_PID") in (None, str(os.getpid())):
+        notify("WATCHDOG=1")
+        asyncio.get_running_loop().call_later(int(timeout_us) / 3e6, feed_watchdog)

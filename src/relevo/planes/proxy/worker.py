@@ -35,7 +35,7 @@ from relevo.planes.proxy.ipc_messages import (
     pack,
 )
 from relevo.planes.proxy.udp_sessions import Address
-from relevo.wire.ipc_framing import Deframer
+from relevo.wire.ipc_framing import PROBE, Deframer
 
 READ_SIZE: Final = 1 << 16
 ICMP_ERRORS_PER_S: Final = 200
@@ -138,7 +138,7 @@ class IcmpErrorRequester:
 def serve(
     commands: socket.socket, alive: socket.socket, ready: Callable[[], None] = lambda: None, library: CDLL | None = None
 ) -> None:
-    """Run the proxy until the supervisor's end of ``alive`` closes. ``commands`` listens for balancers.
+    """Run the proxy until the supervisor sends a message on ``alive`` or closes it. ``commands`` listens for balancers.
 
     ``library`` is the native relay; without it, Python copies the data.
     """
@@ -153,8 +153,15 @@ def serve(
             return  # the balancer has closed it, or no descriptor is left: it connects again
         ControlConnection(engine, connection)  # the engine keeps it alive through its handler
 
+    def read_supervisor(mask: int) -> None:
+        with contextlib.suppress(OSError):  # the supervisor has exited
+            if alive.recv(len(PROBE)) == PROBE:
+                alive.sendall(PROBE)
+                return
+        engine.stop()
+
     engine.watch(commands.fileno(), select.EPOLLIN, lambda mask: engine.defer(accept_balancer))
-    engine.watch(alive.fileno(), select.EPOLLIN | select.EPOLLRDHUP, lambda mask: engine.stop())
+    engine.watch(alive.fileno(), select.EPOLLIN | select.EPOLLRDHUP, read_supervisor)
     libc.freeze_and_trim_memory()
     # Collect garbage rarely: closed relays leave no cycles, and a full collection over 10 000 connections would delay every
     # packet by tens of milliseconds.
