@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import socket
+from itertools import product
+from pathlib import Path
 
 import pytest
 from scapy.layers.inet import IP, UDP
@@ -15,7 +17,7 @@ from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes import registry
-from relevo.planes.ebpf import attach
+from relevo.planes.ebpf import attach, syscall
 from relevo.planes.ebpf import attach as clsact
 from relevo.planes.ebpf.select_interfaces import Device, devices
 from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
@@ -23,6 +25,7 @@ from tests.unit.in_process_daemon import until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
+BPF_LINK_DETACH = 34
 FRAMES = 200
 ADDRESS = "02:00:00:00:00:99"
 FRAME = bytes(Ether(dst=ADDRESS) / IP(dst="10.99.0.1") / UDP(dport=9))
@@ -216,3 +219,43 @@ def test_stop_without_a_daemon_removes_only_its_own_filters(network: Network, mo
         assert is_filtered(network, index)
         stop_without_daemon(current)
         assert not is_filtered(network, index)
+
+
+def detach(pin: Path) -> None:
+    """Detach a link as ``bpftool link detach`` does. Its pin stays."""
+    with syscall.opened(pin) as link:
+        syscall.bpf(BPF_LINK_DETACH, syscall._LinkUpdateAttr(link_fd=link), "link detach")
+
+
+def test_every_unpinned_or_detached_link_is_restored_and_reported(network: Network) -> None:
+    def restored() -> list[str]:
+        plane.observe()
+        return [event.text for event in plane.plane.events() if event.restored]
+
+    with running(network, "lost") as plane:
+        pins = sorted((plane.path / "links").iterdir())
+        if not pins:
+            pytest.skip("this kernel has neither TCX nor netfilter links")
+        for pin, lose in product(pins, (Path.unlink, detach)):
+            assert restored() == []
+            lose(pin)
+            until(restored, f"{pin.name} is restored")  # the kernel releases an unpinned link a moment later
+            assert sorted((plane.path / "links").iterdir()) == pins
+        assert restored() == []
+
+
+def test_interface_that_rejects_the_program_is_reported_until_it_is_attached(network: Network, monkeypatch) -> None:
+    def reject(*_: object) -> None:
+        raise OSError(errno.EPERM, "Operation not permitted")
+
+    def detached() -> list[str]:
+        plane.observe()
+        return [event.subject for event in plane.plane.events() if event.detached]
+
+    with running(network, "rejects") as plane:
+        with monkeypatch.context() as patch:
+            patch.setattr(syscall, "link_create", reject)
+            add_interface(network, "rejects")
+            assert sorted(detached()) == sorted(detached()) == ["rejects", "rejects-far"]
+        assert (detached(), is_attached(plane, "rejects")) == ([], True)
+        remove(network, "rejects")

@@ -129,6 +129,10 @@ class PlaneEvent(msgspec.Struct, frozen=True):
     text: str
     subject: str = ""
     affects_traffic: bool = False
+    restored: bool = False
+    """The message reports that something which another program had removed is in place again."""
+    detached: bool = False
+    """The problem is that no packet from the interface ``subject`` is forwarded."""
 
 
 class ConnectionSync(Protocol):

@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import errno
+import socket
 from pathlib import Path
 from typing import Final
 
@@ -23,7 +24,7 @@ from msgspec.structs import replace
 from relevo.host.network.netlink import ROUTE, NetlinkError, request_once
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.loaded_instance import LINKS, Instance
-from relevo.planes.ebpf.select_interfaces import Device, devices, is_nic, no_xdp_reason, supports_xdp_redirect
+from relevo.planes.ebpf.select_interfaces import Device, addressed_first, devices, is_nic, no_xdp_reason, supports_xdp_redirect
 from relevo.planes.interface import PlaneEvent
 from relevo.wire import traffic_control
 
@@ -76,13 +77,14 @@ class Attacher:
         self._device_flags: dict[int, int] = {}  # the values in the map ``devices``, by interface index
         self._ebpf_hooks = hooks
         self._attachments: dict[int, Attachment] = {}  # by interface index
-        self._stale_filters: set[int] = set()  # the interfaces whose tc filter runs a replaced program
 
     def audit(self, *, after_tc_filters: bool = False) -> list[PlaneEvent]:
         """Attach to new interfaces, restore lost attachments, and clean up after removed interfaces; return the changes."""
         self._links.mkdir(exist_ok=True)
         try:
             present = devices()
+            if any(device.index not in self._attachments for device in present):
+                present = addressed_first(present)
         except NetlinkError as error:
             if error.errno == errno.EAGAIN and self._attachments:
                 return []  # interfaces changed during the dump; the next audit retries
@@ -90,9 +92,15 @@ class Attacher:
         events = []
         for device in present:
             previous = self._attachments.get(device.index)
-            attachment = self._attachments[device.index] = self._ensure_attached(previous, device, after_tc_filters)
+            was_lost = previous is not None and previous.interface == device.name and not self._is_intact(previous, device)
+            attachment = self._ensure_attached(None if was_lost else previous, device, after_tc_filters)
+            self._attachments[device.index] = attachment
             self._write_device(device, attachment)
-            if attachment.warning:
+            if was_lost and attachment.hooks:
+                events.append(PlaneEvent(f"ebpf: a program was missing on {device.name}; attached it again", restored=True))
+            if not attachment.hooks and _exists(device):
+                events.append(PlaneEvent(str(attachment), subject=attachment.interface, detached=True))
+            elif attachment.warning:
                 events.append(PlaneEvent(str(attachment), subject=attachment.interface))
             elif previous is None or str(previous) != str(attachment):
                 events.append(PlaneEvent(f"ebpf: {attachment}"))
@@ -104,16 +112,20 @@ class Attacher:
     def follow_programs(self) -> None:
         """Expect the instance's new programs, which its links already run. The next ``audit`` replaces the tc filters."""
         self._program_ids = {name: syscall.program_id(program) for name, program in self._programs.items()}
-        self._stale_filters = {index for index, attachment in self._attachments.items() if Hook.TC in attachment.hooks}
+        self._attachments = {index: each for index, each in self._attachments.items() if Hook.TC not in each.hooks}
 
     def summary(self) -> tuple[str, ...]:
         """Return one line per interface, with its hooks and the reason for any missing hook."""
         return tuple(str(attachment) for _, attachment in sorted(self._attachments.items()))
 
     def _ensure_attached(self, attachment: Attachment | None, device: Device, after_tc_filters: bool) -> Attachment:
-        """Attach to an interface unless its attachment is intact; return the attachment with its current notes."""
-        if attachment is None or device.index in self._stale_filters or not self._is_intact(attachment, device, after_tc_filters):
-            self._stale_filters.discard(device.index)
+        """Attach to an interface unless ``attachment`` is still suitable; return the attachment with its current notes."""
+        if (
+            attachment is None
+            or not attachment.hooks
+            or attachment.interface != device.name
+            or (after_tc_filters and Hook.TCX in attachment.hooks)
+        ):
             attachment = self._attach(device, after_tc_filters)
         if not after_tc_filters:  # otherwise other filters are meant to run first
             attachment = replace(attachment, warning=self._foreign_programs(device, attachment))
@@ -121,12 +133,10 @@ class Attacher:
             attachment = replace(attachment, reason="XDP passes frames to TC because they have partial checksums")
         return attachment
 
-    def _is_intact(self, attachment: Attachment, device: Device, after_tc_filters: bool) -> bool:
-        """Whether an attachment still exists: its filter may have been deleted, or its index reused by another interface."""
-        if attachment.interface != device.name or (after_tc_filters and Hook.TCX in attachment.hooks):
-            return False
-        is_attached = {Hook.TCX: self._has_tcx, Hook.XDP: self._has_xdp, Hook.TC: _has_filter}
-        return bool(attachment.hooks) and all(is_attached[hook](device) for hook in attachment.hooks)
+    def _is_intact(self, attachment: Attachment, device: Device) -> bool:
+        """Whether the kernel runs this instance's programs at all hooks of an attachment."""
+        is_attached = {Hook.TCX: self._has_tcx, Hook.XDP: self._has_xdp, Hook.TC: self._has_filter}
+        return all(is_attached[hook](device) for hook in attachment.hooks)
 
     def _remove_interface(self, index: int) -> None:
         """Clean up after a removed interface, whose index may be reused."""
@@ -144,6 +154,9 @@ class Attacher:
             return self._id_of(device.program) in syscall.attached_programs(device.index, TCX_INGRESS)
         except OSError:  # before Linux 6.6
             return False
+
+    def _has_filter(self, device: Device) -> bool:
+        return self._id_of(device.program) in filter_program_ids(device.index)
 
     def _has_xdp(self, device: Device) -> bool:
         return device.xdp_program == self._id_of("xdp")
@@ -271,8 +284,12 @@ def remove_filters(pins: Path) -> None:
                 remove_filter(device.index)
 
 
-def _has_filter(device: Device) -> bool:
-    return PRIORITY in filter_priorities(device.index)
+def _exists(device: Device) -> bool:
+    """Whether an interface has not been removed since it was listed."""
+    try:
+        return socket.if_indextoname(device.index) == device.name
+    except OSError:
+        return False
 
 
 def _u32(value: int) -> bytes:

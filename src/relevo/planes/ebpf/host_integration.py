@@ -28,7 +28,7 @@ from relevo.planes.ebpf.fullnat_port_range import SourcePorts
 from relevo.planes.ebpf.layout import mapped
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.netfilter import NetfilterProgram
-from relevo.planes.ebpf.syscall import Map
+from relevo.planes.ebpf.syscall import Map, as_plane_error
 from relevo.planes.ebpf.table import Table
 from relevo.planes.ephemeral_ports import EphemeralPorts
 from relevo.planes.interface import PlaneEvent
@@ -46,6 +46,7 @@ class HostIntegration:
     def __init__(
         self, instance: Instance, table: Table, hooks: str, lock: asyncio.Lock, report: Callable[[list[PlaneEvent]], None]
     ) -> None:
+        self._instance = instance
         self._table = table
         self._lock = lock
         self._report = report
@@ -63,8 +64,13 @@ class HostIntegration:
         self._attach_task: asyncio.Task[None] | None = None
 
     async def refresh(self) -> None:
-        """Update the host's settings, the attachments, and the node addresses that the table uses."""
-        await self.configure()  # first: the choice of hooks depends on ``NetfilterProgram.attach_error``
+        """Update the pins, the host's settings, the attachments, and the node addresses that the table uses."""
+        try:
+            if self._instance.restore_pins():
+                self._report([PlaneEvent(f"ebpf: pins in {self._instance.path} were removed; pinned them again", restored=True)])
+        except OSError as error:
+            raise as_plane_error(f"cannot restore the pins in {self._instance.path}", error) from error
+        await self.configure()  # before attaching: the choice of hooks depends on ``NetfilterProgram.attach_error``
         self._links.subscribe()
         await self._attach()
         if self._addresses_changed:
@@ -81,7 +87,7 @@ class HostIntegration:
         events += await self._netfilter.update(marks=self._table.has_marks, ipv6=6 in families)
         events += self._separate_ports()
         # A problem (``subject``) is reported for as long as it lasts; a plain log line is reported once.
-        self._report([event for event in events if event.subject or event not in self._last_events])
+        self._report([event for event in events if event.subject or event.restored or event not in self._last_events])
         self._last_events = events
 
     def _separate_ports(self) -> list[PlaneEvent]:

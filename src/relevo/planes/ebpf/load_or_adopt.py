@@ -60,7 +60,7 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
             pinned.close()
         maps, programs = _opened_maps(path / "maps"), _pinned_programs(path / build)
         netfilter.replace_program(path / LINKS, programs.get(netfilter.PROGRAM))  # before TC, which sends packets to it
-    instance = Instance(path, maps, programs, adopted)
+    instance = Instance(path, build, maps, programs, adopted)
     if not adopted:
         _initialise(instance)
     instance.settings.version = LAYOUT_VERSION  # set last, because it marks the instance as adoptable

@@ -67,6 +67,7 @@ INVERTED_SYSCTL: Final = "expire_nodest_conn"
 @dataclass(slots=True)
 class Instance:
     path: Path
+    build: str  # the subdirectory of the programs' pins
     maps: dict[str, Map]
     programs: dict[str, int]
     adopted: bool
@@ -210,6 +211,22 @@ class Instance:
             for reason in range(counters.max_entries)
         ]
 
+    def restore_pins(self) -> bool:
+        """Pin the maps and programs again whose pins are gone; return whether there were any. No connection is lost."""
+        maps = {name: opened.descriptor for name, opened in self.maps.items()}
+        restored = False
+        for directory, descriptors in ((self.path / "maps", maps), (self.path / self.build, self.programs)):
+            try:
+                pinned = os.listdir(directory)
+            except FileNotFoundError:
+                self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+                directory.mkdir()
+                pinned = []
+            for name in descriptors.keys() - pinned:
+                syscall.pin(descriptors[name], str(directory / name))
+                restored = True
+        return restored
+
     def close(self) -> None:
         """Close the descriptors; pinned objects stay."""
         for opened in self.maps.values():
@@ -224,7 +241,7 @@ class Instance:
         The remaining links keep the pass-through programs attached to NICs (``Attacher.detach``).
         """
         self.close()
-        for directory in self.path.iterdir():
+        for directory in self.path.glob("*"):
             if directory.name != LINKS:
                 remove_pins(directory)
         with contextlib.suppress(OSError):  # some links remain

@@ -5,7 +5,7 @@ firewall, the flag ``FILTERS`` therefore makes it pass the first packet of each 
 runs at the netfilter hooks, after all rules, and admits the packets that reach it. ``bpf/netfilter_admit.h`` describes how the
 two programs cooperate.
 
-This module attaches the second program, and updates the flag when the firewall changes.
+This module keeps the second program attached, and updates the flag when the firewall changes.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class NetfilterProgram:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._links = instance.path / LINKS
-        self._attached = False  # by this process
+        self._pins: list[Path] = []  # of the links that this process has attached
         self._defragments = False
         self._firewall = HostFilters()
         self._changes = (
@@ -64,16 +64,18 @@ class NetfilterProgram:
 
         ``marks`` is true if a service has a firewall mark, and ``ipv6`` if the table has IPv6 clients or servers.
         """
-        self._attach()
+        events = self._restore() if self._pins else []
+        if not self._pins:
+            self._attach()
         if self.attach_error:
             self._set_flags(check_firewall=False, marks=False)
-            return []
+            return events
         self._reinjector = self._reinjector or Reinjector(self._instance)
         for changes in self._changes:
             changes.subscribe()
         check_firewall = marks or await self._has_firewall()
         self._set_flags(check_firewall=check_firewall, marks=marks)
-        return self._defragment() if check_firewall and ipv6 else []
+        return events + (self._defragment() if check_firewall and ipv6 else [])
 
     async def _has_firewall(self) -> bool:
         """Read the rules again, because iptables announces no changes. The 6,000 chains of a Kubernetes node take 0.2 s."""
@@ -90,19 +92,33 @@ class NetfilterProgram:
         self._instance.set_flag(SettingFlag.FILTERS, on=True)
 
     def _attach(self) -> None:
+        """Attach the program even if links are pinned: those of a previous daemon may belong to another network namespace."""
         program = self._instance.programs.get(PROGRAM)
         if program is None:
             self.attach_error = (
                 netfilter_unavailable_reason()
                 or "the kernel rejected the netfilter program (CONFIG_NETFILTER_BPF_LINK is required)"
             )
-        elif not self._attached:  # a previous daemon's link may belong to another network namespace
+        else:
             self.attach_error = attach(self._links, program)
-            self._attached = not self.attach_error
+            self._pins = [] if self.attach_error else [pin for pin in _pins_in(self._links) if _is_attached(pin, program)]
+
+    def _restore(self) -> list[PlaneEvent]:
+        """Attach the program again if one of its links is gone. Without them, ``FILTERS`` would block every new connection."""
+        program, self.attach_error = self._instance.programs[PROGRAM], ""
+        if all(_is_attached(pin, program) for pin in self._pins):
+            return []
+        self._defragments = False
+        error = attach(self._links, program)
+        if all(_is_attached(pin, program) for pin in self._pins):
+            return [PlaneEvent("ebpf: the netfilter program was detached by another program; attached it again", restored=True)]
+        self.attach_error = error or "the kernel rejected one of its links"
+        text = f"cannot attach the netfilter program again, so new connections bypass the firewall: {self.attach_error}"
+        return [PlaneEvent(text, subject="firewall")]
 
     def follow_program(self) -> None:
         """Attach the instance's new program in place of the previous one. After a failure, the next ``update`` retries."""
-        defragmented, self._attached, self._defragments = self._defragments, False, False
+        defragmented, self._defragments = self._defragments, False
         self._attach()
         if defragmented:
             self._defragment()
@@ -136,9 +152,27 @@ class NetfilterProgram:
         """
         self._set_flags(check_firewall=False, marks=False)
         self.close()
-        for name in HOOKS:
-            for family in (NFPROTO_IPV4, NFPROTO_IPV6):
-                (self._links / f"{name}{family}").unlink(missing_ok=True)
+        for pin in _pins_in(self._links):
+            pin.unlink(missing_ok=True)
+
+
+def _pins_in(links: Path) -> list[Path]:
+    return [links / f"{name}{family}" for name in HOOKS for family in (NFPROTO_IPV4, NFPROTO_IPV6)]
+
+
+def _is_attached(pin: Path, program: int) -> bool:
+    """Whether a link is pinned, and its program is still at the hook.
+
+    A detached link keeps its pin and its description, and many kernels cannot list their hooks. Every kernel rejects a second
+    program with the same priority, however.
+    """
+    try:
+        with syscall.opened(pin) as link:
+            position = syscall.netfilter_position(link)
+        os.close(syscall.netfilter_link(program, *position))
+    except OSError as error:
+        return error.errno == errno.EBUSY
+    return False
 
 
 def replace_program(links: Path, program: int | None) -> None:

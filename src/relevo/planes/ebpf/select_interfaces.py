@@ -63,7 +63,11 @@ def devices() -> list[Device]:
         peer = link.kind == "veth" and link.peer_in_other_netns and link.qdisc == "noqueue"
         kind = "lo" if link.hardware_type == ARPHRD_LOOPBACK else link.kind
         found.append(Device(link.name, link.index, kind, link.xdp_program, peer, is_l3, link.hardware_address))
-    # Sort interfaces with an address first: client traffic arrives on them, and attaching to a thousand others takes 10 s.
+    return found
+
+
+def addressed_first(found: list[Device]) -> list[Device]:
+    """Sort interfaces with an address first: client traffic arrives on them, and attaching to a thousand others takes 10 s."""
     addressed = _interfaces_with_address()
     return sorted(found, key=lambda device: device.index not in addressed)
 
@@ -77,7 +81,7 @@ def _interfaces_with_address() -> set[int]:
 def describe_interfaces() -> list[tuple[str, bool, str]]:
     """Return name, usability and hooks of each Ethernet interface in this namespace."""
     rows = []
-    for device in devices():
+    for device in addressed_first(devices()):
         reason = no_xdp_reason(device)
         rows.append((device.name, True, f"TC; {reason}" if reason else "TC, and XDP if the driver supports it"))
     return rows

@@ -402,6 +402,17 @@ def netfilter_link(program: int, family: int, hook: int, priority: int, flags: i
     return bpf(Command.LINK_CREATE, attr, "netfilter link")
 
 
+class _NetfilterLinkInfo(Structure):
+    _fields_ = [("type", c_uint32), ("id", c_uint32), ("prog_id", c_uint32), ("padding", c_uint32), ("netfilter", _NetfilterHook)]
+
+
+def netfilter_position(link: int) -> tuple[int, int, int]:
+    """Return the family, hook and priority with which a netfilter link was created."""
+    info = _NetfilterLinkInfo()
+    read_info(link, info, "link info")
+    return info.netfilter.pf, info.netfilter.hooknum, info.netfilter.priority
+
+
 class _LinkUpdateAttr(Structure):
     _fields_ = [("link_fd", c_uint32), ("new_prog_fd", c_uint32)]
 

@@ -100,6 +100,6 @@ def instance(*, server_lists: int = 1 << 16, snat_addresses: int = 256) -> Insta
     }
     maps: dict[str, Map] = {name: Array(ctypes.sizeof(kind), entries) for name, (kind, entries) in arrays.items()}
     maps |= {name: Hash() for name in ("service_index", "service_ranges", "translations", "listings")}
-    fake = MemoryInstance(Path("/nowhere"), maps, {}, adopted=False)
+    fake = MemoryInstance(Path("/nowhere"), "programs", maps, {}, adopted=False)
     fake.settings.hz = 250
     return fake
