@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-import signal
 import socket
 import socketserver
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.model.problem_kinds import Kind
+from relevo.planes import registry
+from relevo.planes.ebpf.pins import remove_pins
 from relevo.wire.arp import ETHERTYPE, gratuitous_arp
 from tests.conftest import PATH, program
-from tests.netns.conftest import run_relevo, wait_for_state
+from tests.netns.conftest import run_relevo, wait_for_state, wait_until
 from tests.unit.probes.certificates import DAY, self_signed
 
 KEY = "a key of thirty-two bytes or so."
@@ -100,17 +101,21 @@ def backup_dead(testbed: ScenarioRig) -> Iterator[None]:
 
 
 @contextmanager
-def plane_hangs(testbed: ScenarioRig) -> Iterator[None]:
-    """Stop the proxy process with SIGSTOP."""
-    with testbed.with_config_change(0, lambda text: text.replace("data_plane ebpf", "data_plane proxy")):
-        testbed.cluster.stop_director(testbed.directors[0])
-        testbed.cluster.start_director(testbed.directors[0])
-        pid = testbed.cluster.worker_pid(testbed.directors[0], "proxy")
-        subprocess.run(["kill", f"-{signal.SIGSTOP.value}", str(pid)], check=True)
+def plane_cannot_be_rebuilt(cluster: Cluster, director: Host) -> Iterator[None]:
+    """Replace the pin directory of the eBPF data plane with a dangling symbolic link."""
+    pins = registry.pin_directory(cluster.run_dir(director))
+
+    def is_replaced() -> bool:
+        remove_pins(pins)
+        with suppress(FileExistsError):  # the daemon has restored it already
+            pins.symlink_to("missing/directory")
+        return pins.is_symlink()
+
+    wait_until(is_replaced, 10, "the pin directory is replaced")
+    try:
         yield
-        subprocess.run(["kill", f"-{signal.SIGKILL.value}", str(pid)], check=True)
-    testbed.cluster.stop_director(testbed.directors[0])
-    testbed.cluster.start_director(testbed.directors[0])
+    finally:
+        pins.unlink()
 
 
 @contextmanager
@@ -267,7 +272,9 @@ SCENARIOS: dict[str, Scenario] = {
         Kind.TWO_MASTERS,
         "RelevoTwoMasters",
     ),
-    "data plane hangs": Scenario(plane_hangs, Kind.PLANE_FAILED, "RelevoPlaneFails"),
+    "data plane fails": Scenario(
+        lambda testbed: plane_cannot_be_rebuilt(testbed.cluster, testbed.directors[0]), Kind.PLANE_FAILED, "RelevoPlaneFails"
+    ),
     "sorry server": Scenario(
         lambda testbed: testbed.with_servers_stopped("web-4", "web-5"),
         Kind.SERVICE_ON_SORRY_SERVER,

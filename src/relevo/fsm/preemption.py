@@ -4,8 +4,8 @@ A backup preempts by ignoring the master's adverts until its master-down timer f
 wait, a lower-priority advert restarts that timer like any other advert. So nothing here delays the takeover from a master that
 has stopped sending adverts.
 
-The first reason that applies wins: ``nopreempt``, a planned failover, a data plane that is not ready, incomplete connection sync
-(``preempt_when_synced``), and a ``preempt_delay`` that has not elapsed.
+The first reason that applies wins: ``nopreempt``, a planned failover, a data plane that is not ready or is failing, incomplete
+connection sync (``preempt_when_synced``), and a ``preempt_delay`` that has not elapsed.
 
 With ``preempt_failing_master``, a node whose tracker fails advertises the last-resort priority, and is preempted even with
 ``nopreempt``. The backup makes this decision, because only it has its own tracker state: if both nodes fail, their priorities are
@@ -40,16 +40,21 @@ class PreemptionDecision(msgspec.Struct, frozen=True):
 
 
 class Preemption:
-    """The preemption state of one instance. The caller sets ``synced`` and ``plane_ready``; a failover sets ``suppressed``."""
+    """The preemption state of one instance. The caller sets ``synced`` and ``plane_…``; a failover sets ``suppressed``."""
 
     def __init__(self, instance: VrrpInstance) -> None:
         self.instance = instance
         self.suppressed = False
         self.synced = False
         self.plane_ready = True
+        self.plane_failing = False
         self.waiting: PreemptionWait | None = None
         self.lower_since: float | None = None  # when ``preempt_delay`` began
         self._sync_since: float | None = None  # when the wait for connection sync began
+
+    @property
+    def can_forward(self) -> bool:
+        return self.plane_ready and not self.plane_failing
 
     def reset(self) -> None:
         """Restart the delays, because there is no lower-priority master any more."""
@@ -69,7 +74,7 @@ class Preemption:
             return PreemptionWait.NOPREEMPT
         if self.suppressed:
             return PreemptionWait.HANDED_OVER
-        if not self.plane_ready:
+        if not self.can_forward:
             return PreemptionWait.PLANE
         if self._waits_for_sync(now):
             return PreemptionWait.SYNC

@@ -222,6 +222,16 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
         """Return the addresses that VRRP moves between nodes."""
         return frozenset(virtual.address for instance in self.vrrp_instances for virtual in instance.all_addresses)
 
+    def instances_with_services(self) -> tuple[VrrpInstance, ...]:
+        """Return the instances with a VIP that is the address of a virtual server.
+
+        A firewall mark service has no address. If no instance has any other service, it is assumed to use all of them.
+        """
+        keys = [key for service in self.virtual_servers for key in service.keys]
+        served = {key.endpoint.address for key in keys}
+        instances = tuple(each for each in self.vrrp_instances if any(vip.address in served for vip in each.all_addresses))
+        return self.vrrp_instances if not instances and any(key.mark for key in keys) else instances
+
     def members_with(self, instance: str) -> tuple[str, ...]:
         """Return the members of an instance's sync group, or only the instance if it has no group."""
         return next((group.members for group in self.sync_groups if instance in group.members), (instance,))

@@ -144,7 +144,9 @@ class Host(HostNetwork):
         if self.engine is not None:
             self._send_input(inputs.NetworkObserved(self.network_state(self.engine.configuration)))
 
-    def observe_source(self, observed: Observation | inputs.PlaneReady | inputs.Synced | inputs.FailoverRequested) -> None:
+    def observe_source(
+        self, observed: Observation | inputs.PlaneReady | inputs.PlaneFailing | inputs.Synced | inputs.FailoverRequested
+    ) -> None:
         """Pass a supervisor message to the engine: a tracker value, the data plane state, or a failover request."""
         if isinstance(observed, Observation):
             self.sources[observed.kind, observed.name] = observed.value

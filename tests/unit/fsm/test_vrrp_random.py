@@ -5,6 +5,7 @@ from hypothesis import strategies as st
 
 from relevo.fsm.vrrp import (
     GroupCommand,
+    OfferTakeover,
     Reconfigure,
     Restart,
     SendAdvert,
@@ -36,6 +37,7 @@ INPUTS = st.one_of(
     st.builds(Stop),
     st.builds(Start, st.booleans()),
     st.builds(SetPlaneReady, st.booleans()),
+    st.just(OfferTakeover(1.2)),
     st.builds(Reconfigure, st.builds(lambda i: instance(advert_interval_s=i), st.sampled_from((0.1, 1.0, 5.0))), st.booleans()),
     st.builds(Restart, st.just("interface changed")),
     st.none(),

@@ -1,9 +1,10 @@
-"""The supervisor's side of the balancer process. It has three tasks:
+"""The supervisor's side of the balancer process. It has four tasks:
 
 - It keeps the state that must survive a worker restart, and starts each new worker from it (``entry_point``).
 - It does the work that the sandbox forbids: it runs MISC_CHECK commands (``misc_check_runner``), reads keys, certificates and
   prefix lists, and loads the programs for a resize of the data plane.
 - It sends requests for other components: data plane calls, and moving traffic away before a planned failover or a stop.
+- It rebuilds a failed data plane, and reports the failure to the VRRP process (``plane_repair``).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from relevo.daemon.balancer import ENTRY, ROLES, ipc_messages, worker
 from relevo.daemon.balancer.diagnosis import Diagnostics
 from relevo.daemon.balancer.ipc_messages import PlaneResponse, ReadAccess
 from relevo.daemon.balancer.misc_check_runner import MiscCommands
+from relevo.daemon.balancer.plane_repair import PlaneRepair
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Daemon, StepsFuture
@@ -32,7 +34,7 @@ from relevo.daemon.ipc_messages import DryRun, Reload
 from relevo.daemon.select_plane import load_in_child
 from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp.component import VrrpComponent
-from relevo.daemon.worker_component import ProcessStarted, WorkerComponent
+from relevo.daemon.worker_component import ProcessStarted, WorkerComponent, WorkerGivenUp
 from relevo.errors import ControlError, HostError, NoResponse
 from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged
@@ -55,7 +57,7 @@ from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, SessionChanged
-from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
+from relevo.node.vrrp.inputs import Observation, PlaneFailing, PlaneReady, Synced
 from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.planes import registry
@@ -100,6 +102,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._echo_range = PingGroupRange()
         self._access_files = asyncio.Lock()
         self._resize: asyncio.Task[None] | None = None
+        self._repair = PlaneRepair(self._rebuild_plane, self._broadcast_failure)
         self._unsupported: _UnsupportedFeatures | None = None
 
         # Initial state of the next worker.
@@ -155,6 +158,9 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             self.overrides.recover(configuration)
             return None
         self._first = False
+        if not self.needed:
+            self._repair.record_success()
+        self._broadcast_failure()  # other instances may have virtual servers now
         keys = read_keys(configuration.key_files())
         self.send(read_tls_files(configuration))  # before the checks that use them start
         response = self.request(lambda number: Reload(number, adapted, keys))
@@ -205,6 +211,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 self.send(event)
             case ProcessStarted(name="proxy"):
                 self.send(ipc_messages.PlaneRestarted())
+            case WorkerGivenUp(name="balancer" | "proxy") if self.needed:
+                self._repair.confirm_failure()
             case SessionChanged(name=name, up=up):
                 self.send(Observation(TrackerKind.BFD, int(up), name))
             case SpeakerReport(error=error):
@@ -228,6 +236,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 self._results.update(changed)
                 for key in removed:
                     self._results.pop(key, None)
+            case ipc_messages.ReconcileResult(error=error):
+                self._record_reconciliation(error)
             case QuorumChanged():
                 self._record_quorum(message)
             case Drained():
@@ -251,6 +261,21 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         response = (await self.call(schema.Table(show=True), schema.LONG_TIMEOUT_S)).table
         table = response.table.services if response and response.table else []
         return await self._diagnostics.check_on_request(table, request.services, self._local)
+
+    def _record_reconciliation(self, error: str) -> None:
+        if error and self.needed:
+            self._repair.record_failure(error)
+        else:
+            self._repair.record_success()
+
+    def _rebuild_plane(self, error: str) -> None:
+        """Replace the worker, which sets up a kernel data plane before it drops its privileges. The proxy has a watchdog."""
+        if not (self.daemon.stopping or registry.needs_process(self.daemon.plane.name)):
+            self.restart(f"was killed to rebuild the data plane ({error})")
+
+    def _broadcast_failure(self) -> None:
+        affected = self.daemon.configuration.instances_with_services() if self._repair.is_failing else ()
+        self.daemon.broadcast(PlaneFailing(frozenset(instance.name for instance in affected), self._repair.has_failed))
 
     async def _prepare_resize(self, sizes: Mapping[str, int]) -> None:
         name = self.daemon.plane.name

@@ -64,6 +64,12 @@ class SyncChanged(msgspec.Struct, frozen=True, tag=True):
     in_sync: bool
 
 
+class ReconcileResult(msgspec.Struct, frozen=True, tag=True):
+    """The error of a reconciliation, or an empty string. Of consecutive successes, only the first is sent."""
+
+    error: str
+
+
 class SnapshotResponse(Response, frozen=True, tag=True):
     snapshot: BalancerSnapshot
 
@@ -120,6 +126,7 @@ FromWorker = (
     | Drained
     | Synced
     | SyncChanged
+    | ReconcileResult
     | ShutdownNotice
     | ResultsChanged
     | SnapshotResponse

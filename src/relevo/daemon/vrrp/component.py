@@ -43,7 +43,7 @@ from relevo.node.vrrp.command_exchange import SendCommand
 from relevo.node.vrrp.effects import Fence, InstanceChanged, LocalAddresses, SessionChanged
 from relevo.node.vrrp.engine import startup_hold_s
 from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
-from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneReady, Synced
+from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneFailing, PlaneReady, Synced
 from relevo.node.vrrp.resume_state import ResumeState
 from relevo.observe.describe_decision import describe_decision
 from relevo.observe.failover_cause import Amended
@@ -77,6 +77,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         self._state_changed = asyncio.Event()
         self._placed: frozenset[tuple[int, str, int]] = frozenset()  # the addresses that the worker last reported as set
         self._plane_ready = not daemon.configuration.virtual_servers  # with services, VIPs wait for the data plane
+        self._plane_failing = PlaneFailing()
         self._synced = False
         self._node_status: dict[type, NodeStatus] = {}  # the last of each type, which the very first hello must contain
 
@@ -93,6 +94,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
             masters=frozenset(self.masters),
             placed=self._placed,
             plane_ready=self._plane_ready,
+            plane_failing=self._plane_failing,
             synced=self._synced,
             observed=self.daemon.find(TrackersComponent).observed(),
             hold_s=startup_hold_s(configuration, time.monotonic()) if self.daemon.starting else 0.0,
@@ -123,6 +125,9 @@ class VrrpComponent(WorkerComponent[ToWorker]):
                 self.send(event)
             case PlaneReady():
                 self._plane_ready = True  # the data plane forwards packets from now on, even if the balancer dies
+                self.send(event)
+            case PlaneFailing() if event != self._plane_failing:
+                self._plane_failing = event
                 self.send(event)
             case Synced(synced=synced):
                 self._synced = synced
@@ -181,6 +186,11 @@ class VrrpComponent(WorkerComponent[ToWorker]):
 
     def _notify_systemd(self) -> None:
         systemd.notify(f"STATUS=master of: {', '.join(sorted(self.masters)) or 'none'}")
+
+    def on_death(self) -> None:
+        """After a hang, the instances with ``backup_after_stall`` restart as backups, as they would if the worker continued."""
+        if self.watchdog.kill_reason:
+            self.masters -= {each.name for each in self.daemon.configuration.vrrp_instances if each.backup_after_stall}
 
     def on_give_up(self) -> None:
         """Remove the VIPs of a dead VRRP process: a peer takes over, and two nodes must not hold them."""

@@ -22,7 +22,15 @@ from relevo.node.vrrp.effects import (
     SessionChanged,
 )
 from relevo.node.vrrp.hello_exchange import NodeStatus
-from relevo.node.vrrp.inputs import AnnouncementRequested, FailoverRequested, Fenced, Observation, PlaneReady, Synced
+from relevo.node.vrrp.inputs import (
+    AnnouncementRequested,
+    FailoverRequested,
+    Fenced,
+    Observation,
+    PlaneFailing,
+    PlaneReady,
+    Synced,
+)
 from relevo.observe.failover_cause import Amended
 from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot, VrrpSnapshot
 
@@ -74,6 +82,7 @@ ToWorker = (
     | Fenced
     | Synced
     | PlaneReady
+    | PlaneFailing
     | Observation
     | TakeSnapshot
     | Reload

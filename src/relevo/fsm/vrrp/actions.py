@@ -38,6 +38,7 @@ from relevo.fsm.vrrp.states_and_inputs import (
     Handover,
     HeartbeatStatusChanged,
     LowerPriority,
+    OfferTakeover,
     Restart,
     SendAdvert,
     StallDetected,
@@ -81,6 +82,7 @@ class Actions:
         self.grouped = grouped
         self.priority = instance.priority
         self.faults: tuple[Fault, ...] = ()
+        self.plane_failed = False  # it cannot forward, and so has the last-resort priority
         self.hold_until = 0.0  # no takeover before this time (keepalived.conf(5), "vrrp_startup_delay")
 
         # In every state.
@@ -116,6 +118,7 @@ class Actions:
         self.stall_detected_after_s = math.inf  # the shortest stall that peers detect from missing heartbeats
 
         # As master.
+        self.is_offering = False  # its last advert had priority 0: see ``offer_takeover``
         self._advert_due = 0.0
         self._garp_count = 0  # how many times each VIP is announced when the GARP timer fires
         self._defence = AddressDefence()
@@ -250,6 +253,10 @@ class Actions:
         # A final advert now would be mistaken for the new master's, and the stopping master would release the VIPs too early.
         self._timers.cancel(Symbol.FINAL_ADVERT_TIMER)
         self._early_reason, self.is_overdue = None, False
+        if self.master_priority == PRIORITY_LAST_RESORT and not self.preemption.can_forward:
+            # This may be an offer from a master that cannot forward either. Wait long enough for it to resume its adverts.
+            self._timers.set(Symbol.MASTER_DOWN_TIMER, now + 2 * self._longest_takeover_s(self.master_interval_s))
+            return []
         self._timers.set(Symbol.MASTER_DOWN_TIMER, now + self.skew_s())
         packet = "heartbeat" if received.from_heartbeat else "advertisement"
         return self._log_throttled("priority 0", f"Backup received priority 0 {packet}", now)
@@ -295,7 +302,7 @@ class Actions:
             self.counters.address_list_mismatches += 1
 
     def _warn_of_tie(self, received: AdvertReceived) -> list[Effect]:
-        both_fail = self.instance.preempt_failing_master and self.priority == PRIORITY_LAST_RESORT
+        both_fail = (self.instance.preempt_failing_master or self.plane_failed) and self.priority == PRIORITY_LAST_RESORT
         if received.advert.priority != self.priority or both_fail or not self._throttle.is_new_source(received.source):
             return []
         detail = f"equal priority {self.priority} advert received from {received.source}: the higher address wins"
@@ -408,6 +415,7 @@ class Actions:
 
     def _schedule_advert(self, now: float) -> None:
         """Schedule the next advert relative to now, so that a stalled process does not send a burst afterwards."""
+        self.is_offering = False
         self._advert_due = now + self.instance.advert_interval_s
         self._timers.set(Symbol.ADVERT_TIMER, self._advert_due)
 
@@ -496,7 +504,9 @@ class Actions:
         priority, source = received.advert.priority, received.source
         comparison = f"higher priority {priority}, ours {self.priority}"
         if priority == self.priority:
-            comparison = f"same priority {priority} but higher IP address than ours"
+            comparison = (
+                f"same priority {priority} {'after our priority 0' if self.is_offering else 'but higher IP address than ours'}"
+            )
         text = f"({self.instance.name}) Master received {received.kind} from {source} with {comparison}"
         effects: list[Effect] = [Log(text)]
         if self.instance.higher_prio_send_advert:  # so that the winner detects the split brain
@@ -588,7 +598,19 @@ class Actions:
 
     def failover_wait_s(self) -> float:
         """Return how long a planned failover waits for a new master: long enough for the backup of the lowest priority."""
-        return timers.skew_s(self.instance.version, PRIORITY_STOP, self.instance.advert_interval_s) + ROUND_TRIP_S
+        return self._longest_takeover_s(self.instance.advert_interval_s)
+
+    def _longest_takeover_s(self, interval_s: float) -> float:
+        return timers.skew_s(self.instance.version, PRIORITY_STOP, interval_s) + ROUND_TRIP_S
+
+    def offer_takeover(self, event: OfferTakeover, now: float) -> list[Effect]:
+        """Send priority 0 and delay the next advert. This router stays master unless it receives an advert meanwhile."""
+        if self.is_offering:  # another priority 0 would restart the skew time of the backups
+            return []
+        self.is_offering, self._advert_due = True, now + event.wait_s
+        self._timers.set(Symbol.ADVERT_TIMER, self._advert_due)
+        # The last-resort priority in the first advert lets backups distinguish the offer from the stop of a working master.
+        return [*self._send_advert(self.priority), *self._send_advert(PRIORITY_STOP)]
 
     def begin_failover(self, event: BeginFailover, now: float) -> list[Effect]:
         self._wait_for_new_master(State.HANDING_OVER, max(self.failover_wait_s(), event.group_wait_s), now)
@@ -655,7 +677,7 @@ class Actions:
     def _enter(self, state: State, now: float, reason: Reason, *, before: State | None = None, remark: str = "") -> list[Effect]:
         """Change the state and cancel all timers. ``before`` overrides the reported previous state: LEAVING shows as MASTER."""
         before = self.state if before is None else before
-        self.state, self.since, self.reason = state, now, reason
+        self.state, self.since, self.reason, self.is_offering = state, now, reason, False
         self._forget_master(now)
         self._timers.clear()
         effects: list[Effect] = []

@@ -42,6 +42,7 @@ from relevo.fsm.vrrp.states_and_inputs import (
     Effect,
     GroupCommand,
     Input,
+    OfferTakeover,
     Reconfigure,
     Restart,
     SetFaults,
@@ -64,6 +65,7 @@ _SYMBOL_BY_TYPE: Final = {
     StallDetected: Symbol.STALL,
     EarlyTakeover: Symbol.EARLY_TAKEOVER,
     BeginFailover: Symbol.PLANNED_FAILOVER,
+    OfferTakeover: Symbol.OFFER_TAKEOVER,
     AllowPreemption: Symbol.ALLOW_PREEMPTION,
     Restart: Symbol.RESTART,
 }
@@ -101,6 +103,7 @@ class VrrpMachine(Actions):
             Symbol.RESTART,
             Symbol.STALL,
             Symbol.EARLY_TAKEOVER,
+            Symbol.OFFER_TAKEOVER,
         ),
         # BACKUP: receives adverts; takes over when the master-down timer fires (RFC 9568 §6.4.2).
         (BACKUP, Symbol.STOP): Rule(Actions.stop, (INIT,)),
@@ -120,6 +123,7 @@ class VrrpMachine(Actions):
         (BACKUP, Symbol.EARLY_TAKEOVER): Rule(Actions.take_over_early, (BACKUP,)),
         (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(Actions.take_over, (MASTER, BACKUP)),  # BACKUP: held by its group or by fencing
         (BACKUP, Symbol.FINAL_ADVERT_TIMER): Rule(Actions.send_final_advert, (BACKUP,)),
+        **ignored(BACKUP, Symbol.OFFER_TAKEOVER),
         # MASTER: sends adverts; steps down only for a higher priority (RFC 9568 §6.4.3).
         (MASTER, Symbol.STOP): Rule(Actions.leave, (LEAVING,)),
         (MASTER, Symbol.FAIL): Rule(Actions.fail, (FAULT,)),
@@ -129,6 +133,7 @@ class VrrpMachine(Actions):
         (MASTER, Symbol.CLAIM): Rule(Actions.on_address_claim, (MASTER,)),
         (MASTER, Symbol.GROUP_BACKUP): Rule(Actions.step_down_with_group, (BACKUP,)),
         (MASTER, Symbol.PLANNED_FAILOVER): Rule(Actions.begin_failover, (HANDING_OVER,)),
+        (MASTER, Symbol.OFFER_TAKEOVER): Rule(Actions.offer_takeover, (MASTER,)),
         (MASTER, Symbol.RECONFIGURE): Rule(Actions.retime_master, (MASTER,)),
         (MASTER, Symbol.RESTART): Rule(Actions.restart_as_backup, (BACKUP,)),
         (MASTER, Symbol.ADVERT_TIMER): Rule(Actions.advertise, (MASTER, BACKUP)),  # BACKUP: after a long stall
@@ -159,7 +164,7 @@ class VrrpMachine(Actions):
             *_ADVERTS,
             *_GROUP,
         ),
-        **ignored(FAULT, Symbol.EARLY_TAKEOVER),
+        **ignored(FAULT, Symbol.EARLY_TAKEOVER, Symbol.OFFER_TAKEOVER),
         # LEAVING: keeps the VIPs until the new master's first advert of any priority, the leave timer, or a second stop.
         (LEAVING, Symbol.STOP): Rule(Actions.release, (INIT,)),
         (LEAVING, Symbol.FAIL): Rule(Actions.release, (INIT,)),
@@ -167,6 +172,7 @@ class VrrpMachine(Actions):
         (LEAVING, Symbol.ADVERT_LOWER): Rule(Actions.release_to_new_master, (LEAVING, INIT)),
         (LEAVING, Symbol.LEAVE_TIMER): Rule(Actions.release, (INIT,)),
         **ignored(LEAVING, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.PLANE_READY, Symbol.EARLY_TAKEOVER, *_GROUP),
+        **ignored(LEAVING, Symbol.OFFER_TAKEOVER),
         **ignored(LEAVING, Symbol.PLANNED_FAILOVER, Symbol.ALLOW_PREEMPTION, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.STALL),
         # HANDING_OVER: the same for a planned failover. If no router takes over before the timer fires, this one stays master.
         (HANDING_OVER, Symbol.STOP): Rule(Actions.leave_during_failover, (LEAVING,)),
@@ -179,6 +185,7 @@ class VrrpMachine(Actions):
         (HANDING_OVER, Symbol.LEAVE_TIMER): Rule(Actions.abort_failover, (MASTER,)),
         **ignored(HANDING_OVER, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.GROUP_MASTER, Symbol.EARLY_TAKEOVER),
         **ignored(HANDING_OVER, Symbol.PLANNED_FAILOVER, Symbol.RECONFIGURE, Symbol.PLANE_READY, Symbol.STALL),
+        **ignored(HANDING_OVER, Symbol.OFFER_TAKEOVER),
     }
     """(state, symbol) → action and possible next states. Leaving a state cancels its timers."""
 
@@ -248,4 +255,6 @@ class VrrpMachine(Actions):
         if not received.from_heartbeat:
             self.counters.adverts_received += 1
             self.counters.priority_zero_received += received.advert.priority == PRIORITY_STOP
+        if self.is_offering and received.advert.priority == self.priority:  # the sender has accepted the offer
+            return Symbol.ADVERT_HIGHER
         return classify_advert(received, self.state, self.priority, self.own_address)

@@ -40,6 +40,7 @@ class Symbol(enum.StrEnum):
     GROUP_MASTER = "group_master"
     GROUP_BACKUP = "group_backup"
     PLANNED_FAILOVER = "planned_failover"
+    OFFER_TAKEOVER = "offer_takeover"
     ALLOW_PREEMPTION = "allow_preemption"
     RECONFIGURE = "reconfigure"
     RESTART = "restart"
@@ -128,6 +129,12 @@ class BeginFailover(msgspec.Struct, frozen=True):
     group_wait_s: float = 0.0
 
 
+class OfferTakeover(msgspec.Struct, frozen=True):
+    """Let any backup that can forward take over within ``wait_s``. Unlike a planned failover, an offer runs no scripts."""
+
+    wait_s: float
+
+
 class AllowPreemption(msgspec.Struct, frozen=True):
     """Allow preemption by priority again."""
 
@@ -168,6 +175,7 @@ Input = (
     | EarlyTakeover
     | GroupCommand
     | BeginFailover
+    | OfferTakeover
     | AllowPreemption
     | SetSynced
     | SetPlaneReady

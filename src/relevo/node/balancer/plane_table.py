@@ -132,6 +132,10 @@ class PlaneTable:
             return state.listen_error
         return self.rejected.get(key, "")
 
+    def needs_interface(self, name: str) -> bool:
+        """Whether an interface carries the VIPs of an instance with virtual servers."""
+        return any(name in _interfaces_of(each, adverts=False) for each in self._services.configuration.instances_with_services())
+
     def operations(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
         """Return the operations that turn the observed table into the desired one. ``shared``: other programs use it too."""
         desired = self.desired()
@@ -269,7 +273,9 @@ def describe_listen_errors(observed: Iterable[ServiceState]) -> list[str]:
     return describe_rejections({state.service.key: state.listen_error for state in observed if state.cannot_listen})
 
 
-def _interfaces_of(instance: VrrpInstance) -> set[str]:
-    """Return the interfaces that carry the traffic of an instance's VIPs. That of a virtual link also passes its base."""
-    devices = {instance.interface, *(virtual.device for virtual in instance.all_addresses if virtual.device)}
+def _interfaces_of(instance: VrrpInstance, *, adverts: bool = True) -> set[str]:
+    """Return the interfaces of an instance's VIPs and ``adverts``. The traffic of a virtual link also passes its base."""
+    devices = {virtual.device or instance.interface for virtual in instance.all_addresses}
+    if adverts:
+        devices.add(instance.interface)
     return devices - {link.name for link in instance.virtual_links} | {link.base for link in instance.virtual_links}

@@ -125,6 +125,7 @@ def snapshot(engine: VrrpEngine, network: NetworkState, now: float) -> VrrpStart
         handed_over=frozenset(router.instance.name for router in routers if router.machine.preemption.suppressed),
         placed=frozenset(context.addresses.placed),
         plane_ready=all(router.machine.preemption.plane_ready for router in routers),
+        plane_failing=engine.plane_failover.failing,
         synced=any(router.machine.preemption.synced for router in routers),
         observed=tuple(Observation(kind, value(Tracked(kind, name)), name) for kind, name in sources),
         hold_s=max(0.0, engine.virtual_routers.hold_until - now),

@@ -29,6 +29,7 @@ from relevo.node.vrrp.garp import GarpScheduler
 from relevo.node.vrrp.heartbeat.failover import HeartbeatFailover
 from relevo.node.vrrp.inputs import Input, InterfaceAddress, NetworkState, ObservedAddress
 from relevo.node.vrrp.peer_probes import PeerProbes
+from relevo.node.vrrp.plane_failover import PlaneFailover
 from relevo.node.vrrp.reconcile_addresses import desired_addresses, removal
 from relevo.node.vrrp.reconcile_host_network import NetworkReconciler
 from relevo.node.vrrp.reevaluate_instances import InstanceEvaluator
@@ -74,11 +75,13 @@ class VrrpEngine:
         self.peer_probes = PeerProbes(self.context, self._prober)
         self.receiver = PacketReceiver(self.context, self.virtual_routers, self._prober)
         self.heartbeat_failover = HeartbeatFailover(self.context, self.virtual_routers, self._announcements, self._prober)
+        self.plane_failover = PlaneFailover(self.context, self.virtual_routers, state.plane_failing)
         # Announcements first: those that other components queue must be sent in a later step than the one that adds the address.
         self._components: tuple[Component[Effect], ...] = (
             self._announcements,
             self.heartbeat_failover,  # before the routers: a master-down timer that is due must see its decision
             self.virtual_routers,
+            self.plane_failover,
             self._interfaces,
             self.sessions,
             self.receiver,
@@ -174,6 +177,7 @@ class VrrpEngine:
         self.context.peers.configure(configuration)
         self._effects.add(self.sessions.configure(configuration.bfd_sessions, now))
         self._effects.add(self.virtual_routers.configure(previous, configuration, now))
+        self._effects.add(self.plane_failover.configure(now))
         self._effects.add(self.heartbeat_failover.configure(now))
         self.context.needs_reconcile = True
 

@@ -146,6 +146,13 @@ class PlaneReady(msgspec.Struct, frozen=True, tag="PlaneReady"):
     ready: bool = True
 
 
+class PlaneFailing(msgspec.Struct, frozen=True, tag="PlaneFailing"):
+    """The ``instances`` whose virtual servers the data plane fails to serve. ``has_failed`` is set if a rebuild did not help."""
+
+    instances: frozenset[str] = frozenset()
+    has_failed: bool = False
+
+
 class Synced(msgspec.Struct, frozen=True, tag="Synced"):
     """Whether connection sync has delivered every connection of the masters on other nodes."""
 
@@ -311,6 +318,7 @@ Input = (
     | NetworkObserved
     | Observation
     | PlaneReady
+    | PlaneFailing
     | Synced
     | Stalled
     | PacketReceived

@@ -87,7 +87,8 @@ class InstanceEvaluator:
     def _priority(self, instance: VrrpInstance, states: Mapping[str, TrackingResult]) -> int:
         """Return the priority to advertise. The priority is the only field in which an advert can signal a failure."""
         may_yield = instance.preempt_failing_master and instance.priority != PRIORITY_OWNER
-        if may_yield and self._routers.groups.is_failing(instance.name, states):
+        tracker_fails = may_yield and self._routers.groups.is_failing(instance.name, states)
+        if tracker_fails or self._context.routers[instance.name].machine.plane_failed:
             return PRIORITY_LAST_RESORT
         return states[instance.name].priority
 

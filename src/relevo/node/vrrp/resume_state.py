@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.node.vrrp.inputs import AddressKey, Observation
+from relevo.node.vrrp.inputs import AddressKey, Observation, PlaneFailing
 
 
 class ResumeState(msgspec.Struct, frozen=True, kw_only=True):
@@ -18,6 +18,8 @@ class ResumeState(msgspec.Struct, frozen=True, kw_only=True):
     """The addresses that the previous engine has set."""
     plane_ready: bool = True
     """Whether the data plane has its services. No instance preempts before that."""
+    plane_failing: PlaneFailing = PlaneFailing()
+    """The instances that a failure of the data plane affects."""
     synced: bool = False
     """Whether connection sync is complete, for ``preempt_when_synced``."""
     observed: tuple[Observation, ...] = ()

@@ -1,0 +1,67 @@
+"""Moves the VIPs of virtual servers from a master whose data plane has failed to a peer that can forward.
+
+Backups send no adverts, so a master cannot know whether there is such a peer. It therefore stays master, with the last-resort
+priority, and repeatedly offers the VIPs: it sends priority 0, and no advert for the longest skew time. Every VRRP implementation
+takes over after priority 0, even with ``nopreempt``. A backup whose own data plane is failing lets the offer pass.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar, Final
+
+from relevo.fsm import vrrp
+from relevo.fsm.reporting import ProblemLog
+from relevo.model.problem_kinds import Kind
+from relevo.model.vrrp import PRIORITY_OWNER
+from relevo.node.vrrp.effects import Effect
+from relevo.node.vrrp.inputs import PlaneFailing
+from relevo.node.vrrp.shared_context import VrrpContext
+from relevo.node.vrrp.virtual_routers import VirtualRouters
+
+OFFER_INTERVAL_S: Final = 5.0
+"""Interval between offers. A peer may start or recover at any time, and with ``nopreempt`` it needs an offer to take over."""
+
+
+class PlaneFailover:
+    INPUTS: ClassVar[tuple[type, ...]] = (PlaneFailing,)
+
+    def __init__(self, context: VrrpContext, routers: VirtualRouters, failing: PlaneFailing) -> None:
+        self.failing = failing
+        self._context = context
+        self._routers = routers
+        self._offer_at: float | None = None
+
+    def receive(self, observed: PlaneFailing, now: float) -> list[Effect]:
+        self.failing = observed
+        return self.configure(now)
+
+    def configure(self, now: float) -> list[Effect]:
+        """Mark the affected routers, before their priorities are evaluated."""
+        routers, effects = self._context.routers, list[Effect]()
+        for name, router in routers.items():
+            machine, members = router.machine, self._routers.groups.members_with(name)
+            # An address owner cannot release its own address, and a sync group moves only as a whole.
+            is_affected = not self.failing.instances.isdisjoint(members) and all(
+                routers[member].instance.priority != PRIORITY_OWNER for member in members
+            )
+            has_failed = is_affected and self.failing.has_failed
+            if has_failed and not machine.plane_failed:
+                text = f"({name}) The data plane has failed: leaving the VIPs to any peer that can forward"
+                effects.append(ProblemLog(text, kind=Kind.PLANE_FAILED))
+            machine.preemption.plane_failing, machine.plane_failed = is_affected, has_failed
+        self._offer_at = now if any(router.machine.plane_failed for router in routers.values()) else None
+        return effects
+
+    def deadline(self) -> float | None:
+        return self._offer_at
+
+    def expire(self, now: float) -> list[Effect]:
+        if self._offer_at is None or now < self._offer_at:
+            return []
+        self._offer_at = now + OFFER_INTERVAL_S
+        routers, effects = self._context.routers, list[Effect]()
+        for name, router in routers.items():
+            if router.machine.plane_failed:  # a backup takes over all members of a group at once, so all wait equally long
+                wait_s = max(routers[member].machine.failover_wait_s() for member in self._routers.groups.members_with(name))
+                effects += self._routers.feed(router, vrrp.OfferTakeover(wait_s), now)
+        return effects

@@ -1,0 +1,107 @@
+"""After a fault of the master's data plane or of one of its workers, real clients are served again without an operator."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from relevo.lab.client import Client, still_alive
+from relevo.lab.namespaces import netlink
+from relevo.model import Endpoint
+from relevo.model.problem_kinds import Kind
+from relevo.observe.health import health_of
+from relevo.planes import registry
+from relevo.planes.ebpf.pins import remove_pins
+from tests.netns.conftest import FILES, START_LIMIT_S, state_of, wait_for_log, wait_until
+from tests.netns.failure_scenarios import plane_cannot_be_rebuilt
+from tests.scale import sized
+
+pytestmark = [pytest.mark.slow, pytest.mark.namespaces]
+
+WEB = Endpoint("192.168.6.240", 80)
+LIMIT_S = 15.0
+ROUNDS = sized(1, 10)
+
+
+def files(directory, plane, instance="", top_level=""):
+    """Write the example's files with a data plane and further lines."""
+    for file in map(Path, FILES):
+        text = file.read_text().replace("global_defs {", f"global_defs {{\ndata_plane {plane}", 1)
+        if instance:
+            text = text.replace("state MASTER", "state BACKUP").replace("state BACKUP", f"state BACKUP\n{instance}")
+        (directory / file.name).write_text(text + top_level)
+    return tuple(str(directory / Path(file).name) for file in FILES)
+
+
+def holders(cluster):
+    found = []
+    for director in cluster.topology.directors:
+        with cluster.backend.inside(director), netlink() as ip:
+            found += [director for address in ip.get_addr() if address.get_attr("IFA_LOCAL") == WEB.address]
+    return found
+
+
+def client_of(cluster):
+    return Client(cluster.backend, cluster.topology.client)
+
+
+def is_served(cluster):
+    """Whether exactly one node has the VIP, and a real server responds through it."""
+    return len(holders(cluster)) == 1 and client_of(cluster).identify_server(WEB) in ("web-4", "web-5")
+
+
+def wait_until_settled(cluster):
+    master = cluster.topology.directors[0]
+    wait_until(lambda: holders(cluster) == [master] and is_served(cluster), START_LIMIT_S, "the first node serves clients")
+
+
+@pytest.mark.usefixtures("ebpf")
+def test_removed_pins_are_restored_and_the_peer_takes_over_only_if_that_fails(start_example, tmp_path):
+    cluster = start_example(files(tmp_path, "ebpf", instance="nopreempt"))
+    master, backup = cluster.topology.directors
+    pins = registry.pin_directory(cluster.run_dir(master))
+    wait_until_settled(cluster)
+    pinned, balancer = set(pins.rglob("*")), cluster.worker_pid(master, "balancer")
+    (connection,) = client_of(cluster).open_connections(WEB, 1)
+    with connection:
+        for _ in range(ROUNDS):
+            remove_pins(pins)
+            wait_until(lambda: set(pins.rglob("*")) == pinned and is_served(cluster), LIMIT_S, "clients are served again")
+            assert still_alive(connection, WEB)
+    assert (holders(cluster), cluster.worker_pid(master, "balancer")) == ([master], balancer)
+    wait_for_log(cluster, master, "were removed; pinned them again")
+
+    with plane_cannot_be_rebuilt(cluster, master):
+        wait_until(lambda: holders(cluster) == [backup] and is_served(cluster), 2 * LIMIT_S, "the peer serves clients")
+        wait_for_log(cluster, master, "was killed to rebuild the data plane")
+
+        def kinds():
+            return {problem.kind for problem in health_of(cluster.snapshot(master)).problems}
+
+        wait_until(lambda: Kind.PLANE_FAILED in kinds(), LIMIT_S, "the failure is reported")
+    wait_for_log(cluster, master, "Changing effective priority from 1 to", START_LIMIT_S)
+    assert (state_of(cluster, master), holders(cluster), is_served(cluster)) == ("BACKUP", [backup], True)
+
+
+@pytest.mark.parametrize(
+    ("plane", "role"),
+    [
+        ("proxy", "director"),
+        *(pytest.param("proxy", role, marks=pytest.mark.full) for role in ("balancer", "proxy", "web")),
+        *(pytest.param("ebpf", role, marks=pytest.mark.full) for role in ("director", "balancer")),
+    ],
+)
+def test_stopped_worker_is_replaced(plane, role, start_example, tmp_path, request):
+    if plane == "ebpf":
+        request.getfixturevalue("ebpf")
+    cluster = start_example(files(tmp_path, plane, top_level="web {\nlisten 127.0.0.1\n}\n" if role == "web" else ""))
+    master = cluster.topology.directors[0]
+    for _ in range(ROUNDS):
+        wait_until_settled(cluster)
+        os.kill(pid := cluster.worker_pid(master, role), signal.SIGSTOP)
+        process = Path(f"/proc/{pid}")
+        wait_until(lambda process=process: not process.exists() and is_served(cluster), LIMIT_S, "clients are served again")
+    wait_until_settled(cluster)
+    assert cluster.log_text(master).count("did not respond for 7 s and was killed: restarting it") == ROUNDS
+    assert "was killed" not in cluster.log_text(cluster.topology.directors[1])

@@ -1,0 +1,51 @@
+"""When the supervisor rebuilds a failed data plane, and when it gives up the VIPs."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from relevo.daemon.balancer import plane_repair
+from relevo.daemon.balancer.plane_repair import PlaneRepair
+from tests.unit.daemon.fake_daemon import until
+
+
+@pytest.fixture
+def rig(monkeypatch):
+    rig = SimpleNamespace(now=100.0, rebuilds=[], states=[])
+    monkeypatch.setattr(plane_repair, "time", SimpleNamespace(monotonic=lambda: rig.now))
+    monkeypatch.setattr(plane_repair, "STEP_ASIDE_S", 0.0)
+    rig.repair = PlaneRepair(
+        lambda _: rig.rebuilds.append(rig.now - 100), lambda: rig.states.append((rig.repair.is_failing, rig.repair.has_failed))
+    )
+    return rig
+
+
+async def test_lasting_failure_is_rebuilt_with_growing_pauses_and_gives_up_the_vips(rig):
+    for _ in range(200):
+        rig.repair.record_failure("no pins")
+        rig.now += 0.5
+    assert rig.rebuilds == [1, 6, 16, 36, 66, 96]
+    await until(lambda: rig.repair.has_failed)
+    rig.repair.record_success()
+    assert rig.states == [(True, False), (True, True), (False, False)]
+    rig.repair.record_success()
+    assert rig.rebuilds[6:] == [100], "one more rebuild replaces the worker that has no sandbox"
+
+
+async def test_single_failures_are_not_confirmed(rig):
+    for _ in range(2):
+        rig.repair.record_failure("timed out")
+        rig.now += 60
+        await asyncio.sleep(0.001)  # a timer that is due would run now
+        rig.repair.record_success()
+    assert (rig.rebuilds, rig.states) == ([], [(True, False), (False, False)] * 2)
+
+
+async def test_successful_rebuild_keeps_the_vips(rig):
+    for _ in range(2):
+        rig.repair.record_failure("no pins")
+        rig.now += 1
+    rig.repair.record_success()
+    await asyncio.sleep(0.001)
+    assert (rig.rebuilds, rig.states) == ([1], [(True, False), (False, False)])
