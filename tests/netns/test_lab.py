@@ -1,4 +1,4 @@
-"""``relevo lab up`` and ``relevo lab drill`` as a user runs them, including cleanup."""
+"""``relevo lab up``, ``relevo lab exec`` and ``relevo lab drill`` as a user runs them, including cleanup."""
 
 from __future__ import annotations
 
@@ -142,6 +142,35 @@ def test_lab_leaves_no_processes_or_files_after_a_signal(stage_name: str, number
     if number is not signal.SIGKILL:
         assert list(tmp_path.iterdir()) == [], "files were left"
     shutil.rmtree(tmp_path)
+
+
+@pytest.mark.usefixtures("lone_host")  # a shared cluster on the loopback backend may have the same addresses
+@pytest.mark.parametrize("stage_name", ["namespaces", pytest.param("loopback", marks=pytest.mark.full)], indirect=True)
+def test_exec_reaches_the_vip_from_the_client(stage_name: str) -> None:
+    """The example uses NAT, and the client's interface is on the network of the servers."""
+
+    def execute(*arguments: str) -> tuple[int, str]:
+        command = lab("exec", *arguments, env=environment)
+        output = "".join(command.communicate(timeout=120))
+        return command.returncode, output
+
+    until_elected = ("-m2", "--retry", "30", "--retry-delay", "1", "--retry-all-errors")  # the VIP has no master at first
+    curl = (program("curl"), "-sS", "--noproxy", "*", *until_elected)
+    with tempfile.TemporaryDirectory(prefix="r-") as directory:  # short: paths of Unix sockets are limited
+        environment = {**os.environ, "TMPDIR": directory}
+        with lab("up", "--backend", stage_name, "--speed-up", "20", *FILES, env=environment) as process:
+            try:
+                url = next(line.split()[-1] for line in process.stderr if "relevo lab exec client curl" in line)
+                status, page = execute("client", *curl, url)
+                assert (status, "web-" in page) == (0, True), page
+                status, output = execute("director-2", "--", "sh", "-c", 'test -S "$RELEVO_RUN_DIR/control.sock" && exit 7')
+                assert (status, output) == (7, "")
+                status, output = execute("web", "true")
+                assert (status, "its hosts are director-1, director-2, " in output) == (1, True), output
+            finally:
+                process.kill()  # it leaves its directory behind
+        status, output = execute("client", "true")
+        assert (status, "no lab is running" in output) == (1, True), output
 
 
 @pytest.mark.full

@@ -1,7 +1,7 @@
 """``relevo lab``: builds a test cluster on this host from configuration files.
 
-``up`` keeps the cluster running for manual tests; ``drill`` runs the acceptance tests on it and exits. Both create the same
-``Cluster``, which ``relevo.lab`` describes. Results go to standard output, progress to standard error.
+``up`` keeps the cluster running for manual tests with ``exec``; ``drill`` runs the acceptance tests on it and exits. Both create
+the same ``Cluster``, which ``relevo.lab`` describes. Results go to standard output, progress to standard error.
 
 A lab creates processes, namespaces and addresses that are removed only when the cluster's ``with`` block exits. Every exit path,
 including signals, must therefore unwind that block.
@@ -35,6 +35,7 @@ from relevo.lab.client import Client, Prober
 from relevo.lab.cluster import Cluster
 from relevo.lab.dashboards import Dashboards
 from relevo.lab.drill import Drill, StepResult
+from relevo.lab.run_in_host import enter_host, find_lab, hosts_published
 from relevo.lab.sanitise_config import sanitise
 from relevo.lab.servers import nginx
 from relevo.lab.steps.expectations import Expectations
@@ -113,19 +114,56 @@ def up(files: tuple[str, ...], backend: str, speed_up: float, web: bool, config_
         cluster.start_servers()
         for director in cluster.topology.directors:
             cluster.start_director(director)
-        for host in cluster.topology.hosts():
-            services = " ".join(f"{service.kind}:{service.port}" for service in host.services)
-            click.echo(f"{host.name:<14} {host.address:<16} {services}")
-        for director in cluster.topology.directors:
-            click.echo(f"relevo status --run-dir {cluster.run_dir(director)}")
-        if web:
-            for name, address in Dashboards(cluster.backend, cluster.topology.directors).addresses.items():
-                click.echo(f"dashboard of {name}: {address}")
-        with _demo_traffic(cluster, console) if web else contextlib.nullcontext():
+        with hosts_published(cluster), _demo_traffic(cluster, console) if web else contextlib.nullcontext():
+            _print_hosts(cluster, console)
             console.print("Press Ctrl-C to stop and remove the lab.")
             while not interrupted.is_set():
                 time.sleep(1.0)
     console.print("The lab has been removed.")
+
+
+def _print_hosts(cluster: Cluster, console: Console) -> None:
+    """Print the hosts, and the commands and addresses with which to reach them."""
+    for host in cluster.topology.hosts():
+        services = " ".join(f"{service.kind}:{service.port}" for service in host.services)
+        click.echo(f"{host.name:<14} {host.address:<16} {services}")
+    for director in cluster.topology.directors:
+        click.echo(f"relevo status --run-dir {cluster.run_dir(director)}")
+    if cluster.web:
+        for name, address in Dashboards(cluster.backend, cluster.topology.directors).addresses.items():
+            click.echo(f"dashboard of {name}: {address}")
+    expectations = Expectations(cluster)
+    for service in expectations.tested_services()[:1]:
+        command = f"relevo lab exec client curl http://{expectations.lab_endpoint(service.endpoint)}/"
+        console.print(f"To send a request, run in another terminal: {command}", highlight=False, markup=False)
+
+
+@lab.command("exec", context_settings={"allow_interspersed_args": False})
+@click.option(
+    "--lab",
+    "directory",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Directory of the lab, if several labs are running.",
+)
+@click.argument("host")
+@click.argument("command", nargs=-1, required=True)
+def exec_(directory: Path | None, host: str, command: tuple[str, ...]) -> None:
+    """Run a command in a host of a running lab.
+
+    HOST is a name that relevo lab up has printed, such as client or director-1. COMMAND uses the network of that host, but the
+    files and processes of this one. On a director, relevo commands address the daemon of that director.
+
+    Exit with the status of COMMAND, 126 if it cannot be executed, and 127 if it is not found.
+    """
+    program, *arguments = command[1:] if command[0] == "--" and command[1:] else command
+    enter_host(find_lab(directory), host)
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and the command would inherit that
+        signal.signal(number, signal.SIG_DFL)
+    try:
+        os.execvp(program, [program, *arguments])
+    except (OSError, ValueError) as error:  # the latter is for an empty name
+        click.echo(f"relevo: cannot run '{program}': {getattr(error, 'strerror', None) or error}", err=True)
+        sys.exit(127 if isinstance(error, FileNotFoundError) else 126)
 
 
 @contextlib.contextmanager

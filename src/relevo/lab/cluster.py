@@ -42,6 +42,7 @@ from relevo.observe.snapshot import Snapshot
 from relevo.planes import registry
 from relevo.planes.ebpf.pins import remove_pins
 
+DIRECTORY_PREFIX: Final = "relevo-lab-"
 START_TIMEOUT_S = 120.0
 """Start timeout of a server or daemon. On a loaded, emulated host a start has taken 30 s."""
 REPLY_TIMEOUT_S = 10.0
@@ -59,7 +60,7 @@ class Cluster(Processes):
         self.web = web
         self.speed_up = speed_up
         self.topology = backend.build(topology)  # first: a failure must not leave the directories behind
-        self.directory = Path(tempfile.mkdtemp(prefix="relevo-lab-"))
+        self.directory = Path(tempfile.mkdtemp(prefix=DIRECTORY_PREFIX))
         self.shared = Path(tempfile.mkdtemp(prefix="relevo-lab-shared-"))
         self.shared.chmod(0o755)  # scripts and BIRD run as other users
         self._owner = os.getpid()
