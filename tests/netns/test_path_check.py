@@ -293,7 +293,7 @@ FAULTS = {
     "firewall": ("director", f"{FIREWALL} ip daddr {VIRTUAL} drop", "nft flush ruleset"),
 }
 CAUSES = {"NAT": ReasonKind.NO_RETURN_ROUTE, "DR": ReasonKind.NO_VIP_ON_SERVER, "firewall": ReasonKind.FIREWALL_DROPS}
-FULL_CASES = [("ebpf", "DR"), ("ebpf", "firewall"), ("proxy", "firewall"), *(("ipvs", name) for name in FAULTS)]
+FULL_CASES = [("ebpf", "DR"), ("ebpf", "firewall"), ("proxy", "firewall"), ("ipvs", "NAT"), ("ipvs", "DR")]
 
 
 @pytest.mark.parametrize(

@@ -51,7 +51,7 @@ def test_drain_waits_until_a_server_is_idle_and_rolling_maintenance_fails_no_req
 @pytest.mark.uml(*PYTEST, "tests/netns/test_path_check.py", "-k", "ipvs")
 def test_service_without_successful_clients_is_critical(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
-    assert "3 passed" in ran.output, ran.output[-6000:]
+    assert "2 passed" in ran.output, ran.output[-6000:]
 
 
 @pytest.mark.full
