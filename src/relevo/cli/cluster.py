@@ -45,7 +45,7 @@ def status(as_json: bool, run_dir: str | None) -> None:
 
     Exit 1 if the nodes differ.
     """
-    snapshot = request_daemon(run_dir, schema.Status())
+    snapshot = request_daemon(run_dir, schema.Status()).require("director")
     nodes = snapshot.balancer.directors
     if not nodes:
         raise ControlError(

@@ -72,7 +72,7 @@ def mark_of(virtual: EndpointArg | str, run_dir: str | None) -> int:
         return 0
     if mark := re.fullmatch(r"mark (\d{1,10})", normalise(virtual)[1]):  # no service needs to have this mark
         return int(mark[1])
-    members = resolve_services(request_daemon(run_dir, schema.Status()).balancer.services, virtual)
+    members = resolve_services(request_daemon(run_dir, schema.Status()).require("balancer").balancer.services, virtual)
     return members[0].mark if len(members) == 1 else 0
 
 
@@ -80,7 +80,7 @@ def virtual_endpoints(virtual: EndpointArg | str, run_dir: str | None) -> list[E
     """Return the endpoint itself, or the endpoints of the named group's members."""
     if isinstance(virtual, EndpointArg):
         return [virtual]
-    services = request_daemon(run_dir, schema.Status()).balancer.services
+    services = request_daemon(run_dir, schema.Status()).require("balancer").balancer.services
     members = resolve_services(services, virtual)
     if not members:
         raise UnknownName(f"'{virtual}' is neither ADDRESS:PORT nor the name of a virtual server")
@@ -99,7 +99,7 @@ def server_endpoints(server: EndpointArg | str, run_dir: str | None) -> list[End
     """Return the endpoint itself, or the endpoints of the real servers with this name. No two of them overlap."""
     if isinstance(server, EndpointArg):
         return [server]
-    named = ServerIndex(request_daemon(run_dir, schema.Status()).balancer.services).resolve(server)
+    named = ServerIndex(request_daemon(run_dir, schema.Status()).require("balancer").balancer.services).resolve(server)
     if not named:
         raise UnknownName(f"'{server}' is neither ADDRESS:PORT nor the name of a real server")
     endpoints = dict.fromkeys(EndpointArg(real.address, real.port) for _, real in named)

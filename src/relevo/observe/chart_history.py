@@ -107,8 +107,7 @@ class ChartHistory:
     def add(self, snapshot: Snapshot, now: float) -> None:
         """Add a sample, and discard the series of removed services and servers. ``now`` is monotonic."""
         values = dict(self._node_values(snapshot))
-        # A balancer that is unresponsive or cannot read the data plane reports nothing, or zeros.
-        is_known = not snapshot.balancer.plane_error and all(w.answered for w in snapshot.workers if w.role == "balancer")
+        is_known = not snapshot.counters_error
         if is_known:
             values.update(_traffic_values(snapshot))
         kept = (key for key in self._recent.series if (key.peer in self._peers if key.peer else not is_known))

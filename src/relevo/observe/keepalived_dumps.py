@@ -14,6 +14,7 @@ from relevo.model import Configuration, Script, TrackerKind, VirtualAddress, Vrr
 from relevo.model.bfd import BfdSession
 from relevo.model.services import VirtualServer
 from relevo.model.vrrp import PeerLimits
+from relevo.observe.network_entries import Entry, entry_name
 from relevo.observe.snapshot import BfdSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 
 STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "LEAVING": 2, "HANDING_OVER": 2}
@@ -218,6 +219,15 @@ def short_address(address: str) -> str:
     return address.removesuffix("/128" if ":" in address else "/32")
 
 
+def is_set(entry: Entry, state: InstanceSnapshot) -> bool:
+    """Whether an instance holds one of its addresses, routes or rules, and the kernel has it."""
+    return STATES[state.state] == STATES["MASTER"] and entry_name(entry, state.interface) not in state.not_set
+
+
+def has_all_addresses(declared: VrrpInstance, state: InstanceSnapshot) -> bool:
+    return STATES[state.state] == STATES["MASTER"] and all(is_set(address, state) for address in declared.all_addresses)
+
+
 def address_line(address: VirtualAddress, declared: VrrpInstance, state: InstanceSnapshot) -> str:
     """Format a VIP: ``192.0.2.80/24 dev eth0 scope global set``."""
     words = [short_address(str(address))]
@@ -233,7 +243,7 @@ def address_line(address: VirtualAddress, declared: VrrpInstance, state: Instanc
         words.append("no_track")
     if ":" in address.address:
         words.append("deprecated" if address.deprecated else "preferred_lft forever")
-    if STATES[state.state] == STATES["MASTER"]:  # the address is on its interface
+    if is_set(address, state):
         words.append("set" if declared.accept else "set nftable_set")
     return " ".join(words)
 

@@ -9,7 +9,7 @@ import msgspec
 
 from relevo.model import AuthenticationType, Configuration, TrackerKind, VrrpInstance
 from relevo.model.trackers import MAX_QUORUM, ParameterMatch, TrackProcess
-from relevo.observe.keepalived_dumps import STATES, Counters, address_line, command_line, paired_instances
+from relevo.observe.keepalived_dumps import STATES, Counters, address_line, command_line, has_all_addresses, paired_instances
 from relevo.observe.snapshot import InstanceSnapshot, Snapshot
 
 AUTHENTICATION_TYPES: Final = {AuthenticationType.PASS: 1, AuthenticationType.AH: 2}
@@ -66,7 +66,7 @@ def _instance(configuration: Configuration, declared: VrrpInstance, state: Insta
             "vrid": declared.virtual_router_id,
             "base_priority": declared.priority,
             "effective_priority": state.priority,
-            "vipset": number == STATES["MASTER"],
+            "vipset": has_all_addresses(declared, state),
             "promote_secondaries": declared.promote_secondaries,
             "adver_int": _number(declared.advert_interval_s),
             "master_adver_int": _number(state.master_interval_s),

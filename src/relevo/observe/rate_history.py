@@ -48,9 +48,7 @@ class Rates:
 
     def add(self, snapshot: Snapshot) -> None:
         """Add a sample from a snapshot, and discard the series of removed virtual servers."""
-        # A balancer that is unresponsive or cannot read the data plane reports nothing or zeros, which would erase the history.
-        unresponsive = any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers)
-        if unresponsive or snapshot.balancer.plane_error:
+        if snapshot.counters_error:  # an empty sample would erase the history
             return
         services = snapshot.balancer.services
         counted = list(map(_counters, services))

@@ -64,7 +64,7 @@ class ActivityReader:
         return server.forwarding in (Forwarding.DR, Forwarding.TUN) and self._snapshot.balancer.plane != "proxy"
 
     def activity(self, counts: Mapping[ConnectionFilter, int]) -> ServerActivity:
-        if unknown := _unknown_reason(self._snapshot):
+        if unknown := self._snapshot.counters_error:
             return ServerActivity(unknown)
         servers = [*self._active, *self._standby]
         awaiting_fin = sum(count for matching, count in counts.items() if matching.state == AWAITS_SERVER_FIN)
@@ -89,13 +89,6 @@ class ActivityReader:
 
 def _label(service: ServiceSnapshot, server: ServerSnapshot) -> str:
     return f"{server_label(server)} of {service_label(service)}"
-
-
-def _unknown_reason(snapshot: Snapshot) -> str:
-    """Return why a snapshot has no servers, or only zeros for them."""
-    if any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers):
-        return "the balancer process does not respond"
-    return snapshot.balancer.plane_error
 
 
 def _is_standby(service: ServiceSnapshot, snapshot: Snapshot) -> bool:

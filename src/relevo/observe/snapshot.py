@@ -16,9 +16,11 @@ from __future__ import annotations
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from relevo.errors import NoResponse
 from relevo.model.active_problem import Problem
 from relevo.model.certificate import Certificate
 from relevo.model.endpoint import Endpoint
+from relevo.model.process import process_label
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import FloodProtectionState, Handshakes, SyncState, Traffic
 from relevo.observe.states import ServerStatus, ServiceStatus
@@ -107,6 +109,8 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Virtual IP addresses (VIPs) of the instance."""
     devices: tuple[str, ...] = ()
     """Interface of each of the ``addresses``, such as ``eth0`` or ``vrrp.51@eth0``."""
+    not_set: tuple[str, ...] = ()
+    """Addresses, routes and rules that this master should have but the kernel does not have."""
     advertised: int
     """Number of leading ``addresses`` that are listed in adverts; the rest are ``virtual_ipaddress_excluded``."""
     own_address: str
@@ -206,6 +210,8 @@ class VrrpSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """BFD sessions."""
     missing_peers: tuple[MissingPeerSnapshot, ...] = ()
     """Unicast peers that adverts do not reach."""
+    static_not_set: tuple[str, ...] = ()
+    """Static addresses, routes and rules that the kernel does not have."""
     refused_bfd: dict[str, int] = {}
     """Number of dropped BFD packets, by reason."""
     unknown_adverts: dict[str, int] = {}
@@ -754,3 +760,19 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Problems that cannot be derived from other fields of the snapshot. The health endpoint lists all problems."""
     noticed_at: dict[str, float] = {}
     """When the daemon first detected each problem that is derived from the snapshot, by kind and subject."""
+
+    def missing_reason(self, *roles: str) -> str:
+        """Return why the section of one of these workers is empty although it may have content; empty if all are present."""
+        unresponsive = (worker.role for worker in self.workers if worker.role in roles and not worker.answered)
+        return next((f"the {process_label(role)} does not respond" for role in unresponsive), "")
+
+    def require(self, *roles: str) -> Snapshot:
+        """Return the snapshot, or raise ``NoResponse`` if the section of one of these workers is missing."""
+        if reason := self.missing_reason(*roles):
+            raise NoResponse(reason)
+        return self
+
+    @property
+    def counters_error(self) -> str:
+        """Why the snapshot has no servers, or only zeros for their counters; empty if the counters are valid."""
+        return self.missing_reason("balancer") or self.balancer.plane_error

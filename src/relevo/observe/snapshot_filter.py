@@ -40,7 +40,7 @@ def _emptied(snapshot: Snapshot) -> Snapshot:
         reload_error="",
         state_error="",
         workers=(),
-        vrrp=replace(snapshot.vrrp, instances=(), groups=(), sessions=(), missing_peers=()),
+        vrrp=replace(snapshot.vrrp, instances=(), groups=(), sessions=(), missing_peers=(), static_not_set=()),
         balancer=replace(
             snapshot.balancer,
             plane="",

@@ -6,13 +6,22 @@ is added to every timestamp, but not to durations.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from typing import Final
+
 from msgspec import UNSET
 
 from relevo.fsm.bfd import BfdMachine
 from relevo.fsm.tracker import tracker_effect
+from relevo.fsm.vrrp import State
+from relevo.model import VrrpInstance
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.heartbeat.outlook import outlook
+from relevo.node.vrrp.inputs import NetworkState
+from relevo.node.vrrp.reconcile_addresses import resolve, static_network, virtual_addresses
+from relevo.node.vrrp.reconcile_routes import entries_of, missing_entries
 from relevo.node.vrrp.router import Router
+from relevo.observe.network_entries import Entry, entry_name
 from relevo.observe.snapshot import (
     BfdSnapshot,
     DroppedSnapshot,
@@ -23,11 +32,17 @@ from relevo.observe.snapshot import (
     VrrpSnapshot,
 )
 
+_WITHOUT_VIPS: Final = (State.INIT, State.BACKUP, State.FAULT)
+
 
 def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str, now: float) -> VrrpSnapshot:
     """Return the snapshot of the VRRP process. ``offset`` converts its monotonic times to Unix seconds."""
+    masters = {name: router.instance for name, router in engine.routers.items() if router.machine.state not in _WITHOUT_VIPS}
+    static, *of_masters = _not_set([static_network(engine.configuration), *masters.values()], engine.network)
+    not_set = dict(zip(masters, of_masters, strict=True))
     return VrrpSnapshot(
-        instances=tuple(_instance(engine, router, offset, now) for router in engine.routers.values()),
+        instances=tuple(_instance(engine, router, not_set.get(name, ()), offset, now) for name, router in engine.routers.items()),
+        static_not_set=static,
         groups=tuple(
             GroupSnapshot(name=group.name, state=group.state.value, members=group.members)
             for group in engine.virtual_routers.groups.machines.values()
@@ -46,6 +61,16 @@ def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str, now: float) 
     )
 
 
+def _not_set(holders: list[VrrpInstance], network: NetworkState) -> Iterator[tuple[str, ...]]:
+    """Yield for each instance the names of its addresses, routes and rules that the kernel does not have."""
+    present, missing = {observed.set.key for observed in network.addresses}, missing_entries(holders, network)
+    for instance in holders:
+        resolved = ((address, resolve(address, instance, network)) for address in virtual_addresses(instance))
+        addresses = (address for address, expected in resolved if expected is None or expected.key not in present)
+        entries: list[Entry] = [*addresses, *filter(missing.__contains__, entries_of([instance]))]
+        yield tuple(entry_name(entry, instance.interface) for entry in entries)
+
+
 def _session(machine: BfdMachine, offset: float) -> BfdSnapshot:
     return BfdSnapshot(
         name=machine.session.name,
@@ -57,7 +82,7 @@ def _session(machine: BfdMachine, offset: float) -> BfdSnapshot:
     )
 
 
-def _instance(engine: VrrpEngine, router: Router, offset: float, now: float) -> InstanceSnapshot:
+def _instance(engine: VrrpEngine, router: Router, not_set: tuple[str, ...], offset: float, now: float) -> InstanceSnapshot:
     instance, machine = router.instance, router.machine
     counters, dropped = machine.counters, router.dropped
     takeover = outlook(router, engine.heartbeat_failover, engine.configuration.directors, engine.peer_probes, now)
@@ -84,6 +109,7 @@ def _instance(engine: VrrpEngine, router: Router, offset: float, now: float) -> 
         # Advertised addresses come first; ``advertised`` is the index of the first excluded one.
         addresses=tuple(map(str, instance.all_addresses)),
         devices=tuple(map(instance.device_description, instance.all_addresses)),
+        not_set=not_set,
         advertised=len(instance.addresses),
         own_address=machine.own_address,
         master_address=machine.master_address,

@@ -13,6 +13,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final, Generic, NamedTuple, TypeVar
 
+from relevo.errors import NoResponse
 from relevo.model import Configuration
 from relevo.model.link import Link
 from relevo.model.snmp import Snmp
@@ -22,6 +23,8 @@ MIN_AGE_FACTOR: Final = 4
 """A snapshot is used for at least this multiple of the time that it took to obtain, so that a long walk makes progress."""
 MIN_AGE_S: Final = 0.1
 """The same limit for snapshots that are obtained quickly."""
+MAX_FORCED_AGE_S: Final = 2.0
+"""The upper bound of that limit: a snapshot may be slow because its process was paused, and the state then changes."""
 
 S = TypeVar("S")
 
@@ -34,12 +37,12 @@ class Sample(NamedTuple, Generic[S]):
 
 
 class CachedSnapshot(Generic[S]):
-    """The latest snapshot of one process. ``fetch`` returns an empty snapshot if the process does not respond."""
+    """The latest snapshot of one process. ``fetch`` raises ``NoResponse`` if the process does not respond."""
 
     def __init__(self, fetch: Callable[[], Awaitable[S]], empty: S) -> None:
         self.latest = Sample(empty, -math.inf)
         self._fetch = fetch
-        self._fetching: asyncio.Task[None] | None = None
+        self._fetching: asyncio.Task[str] | None = None
         self._min_age_s = 0.0
         self._changed = False
 
@@ -51,16 +54,21 @@ class CachedSnapshot(Generic[S]):
         age_s = time.monotonic() - self.latest.at
         return age_s < self._min_age_s or (age_s < max_age_s and not self._changed)
 
-    async def refresh(self) -> None:
-        """Obtain a new snapshot. Concurrent callers share one request."""
+    async def refresh(self) -> str:
+        """Obtain a new snapshot, and return the error or an empty string. Concurrent callers share one request."""
         if self._fetching is None or self._fetching.done():
             self._fetching = asyncio.create_task(self._update(), name="snapshot")
-        await asyncio.shield(self._fetching)
+        return await asyncio.shield(self._fetching)
 
-    async def _update(self) -> None:
+    async def _update(self) -> str:
         started, self._changed = time.monotonic(), False
-        self.latest = Sample(await self._fetch(), time.monotonic())
-        self._min_age_s = max(MIN_AGE_S, MIN_AGE_FACTOR * (self.latest.at - started))
+        try:
+            self.latest = Sample(await self._fetch(), time.monotonic())
+        except NoResponse as error:
+            self._changed = True  # a failure is not cached: the next query tries again
+            return str(error)
+        self._min_age_s = min(max(MIN_AGE_S, MIN_AGE_FACTOR * (self.latest.at - started)), MAX_FORCED_AGE_S)
+        return ""
 
 
 class NodeState:

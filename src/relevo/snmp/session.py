@@ -136,7 +136,10 @@ class Session:
 
     async def _respond_later(self, request: Pdu, outdated: SnapshotOutdated | None) -> None:
         while outdated is not None and not self.ended.done():  # a request may need both snapshots
-            await outdated.cache.refresh()
+            if error := await outdated.cache.refresh():
+                incident = Incident(f"SNMP: cannot respond to a request: {error}", kind=IncidentKind.CONTINUED)
+                self._fail(request, Error.GENERAL_ERROR, incident)
+                return
             outdated = self._try_to_respond(request)
 
     def _fail(self, request: Pdu, error: Error, incident: Incident) -> None:

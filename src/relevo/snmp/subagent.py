@@ -167,12 +167,10 @@ class Subagent:
         node, builder, events = self._node, self._builder, self._events
         while await self._has_events.wait():
             self._has_events.clear()
-            if node.snmp.traps and builder.needs_server_states:
-                await node.balancer.refresh()
+            if node.snmp.traps and builder.needs_server_states and not await node.balancer.refresh():
                 builder.load_server_states(events)
             batch = len(events)  # a snapshot that is requested now includes these events
-            if any(map(builder.needs_vrrp_snapshot, events)):
-                await node.vrrp.refresh()
+            if any(map(builder.needs_vrrp_snapshot, events)) and not await node.vrrp.refresh():
                 builder.load_vrrp_snapshot()
             for _ in range(batch):
                 self._queue_traps(events.popleft())

@@ -74,7 +74,7 @@ _FAILURES: Final = {
     "413": "The request body is too large.",
     "421": "The host name in the request is not configured with `host_name`.",
     "500": "Internal error in the daemon. Please report it as a bug.",
-    "503": "The daemon is not responding or is overloaded.",
+    "503": "The daemon, or its process that has the requested data, is not responding or is overloaded.",
 }
 _EXAMPLE_EVENT: Final = Event(
     number=7, at=1_800_000_009.5, kind=EventKind.INSTANCE, name="VI_1", state="MASTER", reason="no adverts"

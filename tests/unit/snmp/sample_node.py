@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from relevo.config import compile_text
+from relevo.errors import NoResponse
 from relevo.model import Configuration
 from relevo.model.link import Link
 from relevo.observe.snapshot import BalancerSnapshot, Snapshot, TrackerSnapshot, VrrpSnapshot
@@ -62,6 +63,7 @@ class SampleNode(NodeState):
     def __init__(self, text: str = FILE) -> None:
         self.next_vrrp, self.next_balancer = vrrp_snapshot(), balancer_snapshot()
         self.fetched: list[str] = []
+        self.unresponsive = ""
         vrrp, balancer = CachedSnapshot(self._vrrp, VrrpSnapshot()), CachedSnapshot(self._balancer, BalancerSnapshot())
         super().__init__(compiled(text), vrrp, balancer, lambda name: Link(name, 2, True))
 
@@ -86,9 +88,13 @@ class SampleNode(NodeState):
         return {column.name: [column.read(row) for row in rows] for columns, rows in tables for column in columns}
 
     async def _vrrp(self) -> VrrpSnapshot:
-        self.fetched.append("vrrp")
-        return self.next_vrrp
+        return self._fetch("vrrp", self.next_vrrp)
 
     async def _balancer(self) -> BalancerSnapshot:
-        self.fetched.append("balancer")
-        return self.next_balancer
+        return self._fetch("balancer", self.next_balancer)
+
+    def _fetch(self, process: str, snapshot: Any) -> Any:
+        self.fetched.append(process)
+        if process == self.unresponsive:
+            raise NoResponse(f"the {process} process does not respond")
+        return snapshot

@@ -169,6 +169,18 @@ async def test_malformed_requests_get_a_parse_error_and_one_log_line(master: Mas
 
 
 @with_subagent
+async def test_missing_snapshot_is_an_error_and_is_not_cached(master: Master) -> None:
+    master.node.unresponsive, name = "balancer", (*SERVERS.oid, 6, 1, 1)
+    await master.connected()
+    assert await master.request(PduType.GET_NEXT, search(SERVERS.oid)) == (Error.GENERAL_ERROR, b"")
+    assert master.texts(Incident) == ["SNMP: cannot respond to a request: the balancer process does not respond"]
+    await master.assert_serves()
+    master.node.unresponsive = ""
+    expected = agentx.encode_variables([VarBind(name, Syntax.INTEGER, 1)])
+    assert await master.request(PduType.GET, search(name)) == (Error.NONE, expected)
+
+
+@with_subagent
 async def test_master_that_stops_reading_is_disconnected(master: Master) -> None:
     await master.connected()
     asyncio.get_running_loop().remove_reader(master.sockets[0])

@@ -133,7 +133,7 @@ def test_vrrp_query_does_not_request_the_balancer_snapshot() -> None:
     assert agent.node.fetched == ["vrrp"]
 
 
-def test_process_that_does_not_respond_has_no_rows() -> None:
+def test_service_that_the_balancer_has_not_reported_has_no_rows() -> None:
     agent = Agent()
     agent.node.next_balancer = BalancerSnapshot()
     assert not [variable for variable in agent.walk() if variable.name[: len(SERVERS.oid)] in (SERVERS.oid, SERVICES.oid)]
@@ -147,6 +147,20 @@ def test_event_makes_the_next_query_fetch_a_snapshot(clock: SimpleNamespace) -> 
     assert agent.get(STATE).value == 2
     agent.node.vrrp.invalidate()
     assert agent.get(STATE).value == 3
+
+
+def test_slow_snapshot_is_used_for_a_limited_time_after_an_event(clock: SimpleNamespace) -> None:
+    async def fetch() -> str:
+        clock.now += 3.5
+        return "snapshot"
+
+    cache, usable = node_state.CachedSnapshot(fetch, ""), []
+    asyncio.run(cache.refresh())
+    cache.invalidate()
+    for passed_s in (1.5, 0.5):
+        clock.now += passed_s
+        usable.append(cache.is_usable(5.0))
+    assert usable == [True, False]
 
 
 def test_update_intervals_limit_the_age_of_each_table(clock: SimpleNamespace) -> None:

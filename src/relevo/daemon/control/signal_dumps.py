@@ -38,6 +38,8 @@ RELEVO_FILES: Final = {
     JSON: "relevo.json",
 }
 """The dump signals of keepalived(8), "SIGNALS", and Relevo's own file for each."""
+DESCRIBED_WORKERS: Final = {"": "director", "_bfd": "director", "_check": "balancer"}
+"""The worker whose state is in each of keepalived's state dumps, by the suffix of the file name."""
 PRIVATE_MODE: Final = 0o600
 """The mode of Relevo's own files, and of keepalived's if no umask is configured."""
 
@@ -81,16 +83,18 @@ class DumpsComponent(Component):
         umask = self.daemon.configuration.global_defs.processes.umask
         mode = PRIVATE_MODE if umask is None else 0o666 & ~umask
         # keepalived's files come first: an exporter reads them a fixed time after its signal.
-        errors = [self._replace(path, text, mode) for path, text in self._keepalived_files(number, snapshot)]
-        content = msgspec.json.encode(snapshot.vrrp if number in (STATS, STATS_CLEAR) else snapshot)
-        text = msgspec.json.format(content, indent=2).decode() + "\n"
-        errors.append(self._replace(self.daemon.options.runtime / RELEVO_FILES[number], text, PRIVATE_MODE))
+        dumps = self._keepalived_files(number, snapshot)
+        errors = [self._replace(path, text, mode, snapshot.missing_reason(role)) for path, text, role in dumps]
+        is_statistics = number in (STATS, STATS_CLEAR)  # unlike the whole snapshot, they cannot show that a section is missing
+        text = msgspec.json.format(msgspec.json.encode(snapshot.vrrp if is_statistics else snapshot), indent=2).decode() + "\n"
+        missing = snapshot.missing_reason("director") if is_statistics else ""
+        errors.append(self._replace(self.daemon.options.runtime / RELEVO_FILES[number], text, PRIVATE_MODE, missing))
         if number == STATS_CLEAR:
             self._statistics.clear(snapshot)
         return next(filter(None, errors), "")
 
-    def _keepalived_files(self, number: int, snapshot: Snapshot) -> Iterator[tuple[Path, str]]:
-        """Yield the path and content of each file that keepalived writes on a signal."""
+    def _keepalived_files(self, number: int, snapshot: Snapshot) -> Iterator[tuple[Path, str, str]]:
+        """Yield the path and content of each file that keepalived writes on a signal, and the worker that it describes."""
         # Imported lazily: most daemons never receive these signals.
         from relevo.observe import keepalived_dumps
         from relevo.observe.keepalived_json import json_dump
@@ -99,15 +103,15 @@ class DumpsComponent(Component):
         declared, processes = configuration.global_defs.dumps, configuration.global_defs.processes
         if number == JSON:
             if path := self._path(declared.json, "keepalived.json"):
-                yield path, json_dump(configuration, snapshot, self._statistics.counters(snapshot))
+                yield path, json_dump(configuration, snapshot, self._statistics.counters(snapshot)), "director"
         elif number != DATA:
             if path := self._path(declared.stats, "keepalived.stats"):
-                yield path, keepalived_dumps.statistics(self._statistics.counters(snapshot))
+                yield path, keepalived_dumps.statistics(self._statistics.counters(snapshot)), "director"
         elif path := self._path(declared.state, "keepalived.data"):
             names = (os.path.basename(processes.net_namespace), processes.instance) if declared.use_instance else ()
             instance = f".{'_'.join(filter(None, names))}" if any(names) else ""
             for process, text in keepalived_dumps.state_dumps(configuration, snapshot):
-                yield path.parent / f"{path.stem}{process}{instance}{path.suffix}", text
+                yield path.parent / f"{path.stem}{process}{instance}{path.suffix}", text, DESCRIBED_WORKERS.get(process, "")
 
     def _path(self, location: str, name: str) -> Path | None:
         """Return the path for a ``…_dump_file`` value. As in keepalived, a relative one is in the temporary directory."""
@@ -116,16 +120,24 @@ class DumpsComponent(Component):
         path = Path(os.environ.get("TMPDIR") or "/tmp", location)  # noqa: S108 - an existing file is replaced, never opened
         return path / name if not location or location.endswith("/") else path
 
-    def _replace(self, path: Path, text: str, mode: int) -> str:
-        """Write a file atomically, and return any error. A symbolic link is replaced, not followed."""
+    def _replace(self, path: Path, text: str, mode: int, missing: str) -> str:
+        """Write a file atomically, and return any error. A symbolic link is replaced, not followed.
+
+        If the state is ``missing``, the file is removed, because a reader would accept an empty or outdated one.
+        """
+        cause = missing
         try:
-            write_atomically(path, text.encode(), mode)
-            self.daemon.log(f"wrote {path}", Severity.NOTICE)
+            if missing:
+                path.unlink(missing_ok=True)
+            else:
+                write_atomically(path, text.encode(), mode)
+                self.daemon.log(f"wrote {path}", Severity.NOTICE)
+                return ""
         except OSError as error:
-            message = f"cannot write {path}: {error.strerror}"
-            self.report(Incident(message, severity=Severity.ERROR, kind=IncidentKind.NOT_WRITTEN))
-            return message
-        return ""
+            cause = missing or str(error.strerror)
+        message = f"cannot write {path}: {cause}"
+        self.report(Incident(message, severity=Severity.ERROR, kind=IncidentKind.NOT_WRITTEN))
+        return message
 
 
 class DumpSignalPipe:

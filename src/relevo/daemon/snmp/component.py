@@ -24,12 +24,11 @@ from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.host.sockets import agentx_socket
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Level
-from relevo.model.process import PlaneAtStop
+from relevo.model.process import PlaneAtStop, process_label
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
 from relevo.node.vrrp.inputs import Observation
-from relevo.observe.snapshot import BalancerSnapshot, VrrpSnapshot
 from relevo.snmp.traps import ServicesStopped
 
 
@@ -44,8 +43,8 @@ class SnmpComponent(WorkerComponent[ToWorker]):
         self._pair: tuple[socket.socket, ...] = ()  # passes connections to the current worker, which has the second socket
         self._pending: set[tuple[int, Resource]] = set()  # by the worker's PID
         # The caches limit the time that the other processes spend on snapshots, however often the worker requests them.
-        self._vrrp = SnapshotCache(lambda: daemon.find(VrrpComponent).snapshot())
-        self._balancer = SnapshotCache(lambda: daemon.find(BalancerComponent).snapshot())
+        self._vrrp = SnapshotCache(lambda: _section(daemon.find(VrrpComponent), "vrrp"))
+        self._balancer = SnapshotCache(lambda: _section(daemon.find(BalancerComponent), "balancer"))
 
     def entry_point(self) -> Callable[[socket.socket], None]:
         self._close_pair()  # it may still contain a connection for the previous worker
@@ -75,14 +74,14 @@ class SnmpComponent(WorkerComponent[ToWorker]):
             self.daemon.start_task(self._reply(process, message), "SNMP request")
 
     async def _reply(self, process: Process, request: Request) -> None:
-        """Reply to the worker that sent the request. A process that does not respond has an empty snapshot."""
+        """Reply to the worker that sent the request."""
         fields: dict[str, Any] = {}
         try:
             match request.resource:
                 case Resource.VRRP_SNAPSHOT:
-                    fields["vrrp"] = (await self._vrrp.get()).get("director", VrrpSnapshot())
+                    fields = await self._vrrp.get()
                 case Resource.BALANCER_SNAPSHOT:
-                    fields["balancer"] = (await self._balancer.get()).get("balancer", BalancerSnapshot())
+                    fields = await self._balancer.get()
                 case Resource.CONNECTION:
                     fields["error"] = await self._pass_connection(self._pair[0])
         finally:  # the worker waits for every reply
@@ -114,3 +113,11 @@ class SnmpComponent(WorkerComponent[ToWorker]):
         if self.daemon.at_stop is not PlaneAtStop.KEEP:
             self.send(ServicesStopped())
         await super().shutdown()
+
+
+async def _section(component: WorkerComponent[Any], field: str) -> dict[str, Any]:
+    """Return the fields of a ``Reply``: a worker's snapshot, none if the configuration needs no such worker, or an error."""
+    report = await component.snapshot()
+    if any(worker.answered for worker in report.get("workers", ())):
+        return {field: report[field]}
+    return {"error": f"the {process_label(component.name)} does not respond"} if component.needed else {}

@@ -30,7 +30,7 @@ class Request(msgspec.Struct, frozen=True, tag=True):
 
 
 class Reply(msgspec.Struct, frozen=True, tag=True):
-    """The requested snapshot. A connection is passed as a descriptor before its reply, unless the reply has an ``error``."""
+    """The requested snapshot, or an ``error``. A connection is passed as a descriptor before its reply."""
 
     number: int
     vrrp: VrrpSnapshot = VrrpSnapshot()

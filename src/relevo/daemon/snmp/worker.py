@@ -16,7 +16,7 @@ from relevo.daemon.ipc_channel import AsyncChannel, PendingRequests
 from relevo.daemon.ipc_messages import Ready, Stop
 from relevo.daemon.snmp import ROLE
 from relevo.daemon.snmp.ipc_messages import Reply, Request, Resource, ToWorker, TrackerChanged
-from relevo.errors import HostError
+from relevo.errors import HostError, NoResponse
 from relevo.fsm.reporting import process_limits_report
 from relevo.host.network.interfaces import Interfaces
 from relevo.model import Configuration
@@ -82,7 +82,9 @@ class _Worker:
     async def _request(self, resource: Resource) -> Reply:
         number, reply = self._requests.create()
         self._channel.send(Request(number, resource))
-        return await reply
+        if (received := await reply).error:
+            raise (HostError if resource is Resource.CONNECTION else NoResponse)(received.error)
+        return received
 
     async def _vrrp_snapshot(self) -> VrrpSnapshot:
         return (await self._request(Resource.VRRP_SNAPSHOT)).vrrp
@@ -91,8 +93,7 @@ class _Worker:
         return (await self._request(Resource.BALANCER_SNAPSHOT)).balancer
 
     async def _connect(self) -> socket.socket:
-        if error := (await self._request(Resource.CONNECTION)).error:
-            raise HostError(error)
+        await self._request(Resource.CONNECTION)
         _, (descriptor,), _, _ = socket.recv_fds(self._connections, 1, 1)
         connection = socket.socket(fileno=descriptor)
         connection.setblocking(False)

@@ -90,6 +90,12 @@ def declares(instance: VrrpInstance, entry: Entry) -> bool:
     return entry in entries or entry in _Index(entries)
 
 
+def missing_entries(instances: Iterable[VrrpInstance], network: NetworkState) -> set[Entry]:
+    """Return the routes and rules of the instances that the kernel does not have."""
+    in_kernel = _Index([*network.routes, *network.rules])
+    return {entry for entry in entries_of(instances) if entry not in in_kernel}
+
+
 def has_routes(configuration: Configuration) -> bool:
     instances = (static_network(configuration), *configuration.vrrp_instances)
     return any(instance.routes or instance.rules for instance in instances)

@@ -39,6 +39,8 @@ def instance(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[Sentence]
         yield Sentence(
             "It last took over {time} ago: {reason}.", time=format_duration(now - router.took_over_at), reason=router.took_over
         )
+    if router.not_set:
+        yield Sentence("Not set in the kernel: {entries}.", entries=", ".join(router.not_set))
     yield _priority(router)
     yield from _next_transition(router, snapshot)
     yield from _dropped(router, now)

@@ -8,7 +8,8 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 from relevo.model import VrrpInstance
 from relevo.model.configuration import StaticNetwork
 from relevo.model.routes import NextHop, Route, Rule
-from relevo.snmp.mibs.keepalived_vrrp import MASTER, STATIC, VRRP, instance_rows
+from relevo.observe.keepalived_dumps import is_set
+from relevo.snmp.mibs.keepalived_vrrp import STATIC, VRRP, instance_rows, is_static_set
 from relevo.snmp.mibs.values import GAUGE, INTEGER, STRING, address_type, numbered, packed, prefix_length, scope_type, truth
 from relevo.snmp.node_state import NodeState
 from relevo.snmp.tables import Column, Source, Table
@@ -22,6 +23,7 @@ _RULE_ACTIONS: Final = {"table": 1, "goto": 2, "nop": 3, "blackhole": 6, "unreac
 _FULL_MASK: Final = 0xFFFFFFFF
 
 E = TypeVar("E")
+R = TypeVar("R", Route, Rule)
 
 
 class Row(NamedTuple, Generic[E]):
@@ -32,10 +34,10 @@ class Row(NamedTuple, Generic[E]):
     node: NodeState
 
 
-def _rows(node: NodeState, entries_of: Callable[[VrrpInstance | StaticNetwork], Iterable[E]]) -> dict[Oid, Row[E]]:
-    rows = numbered((Row(entry, True, node) for entry in entries_of(node.configuration.static)), STATIC)
+def _rows(node: NodeState, entries_of: Callable[[VrrpInstance | StaticNetwork], Iterable[R]]) -> dict[Oid, Row[R]]:
+    rows = numbered((Row(entry, is_static_set(entry, node), node) for entry in entries_of(node.configuration.static)), STATIC)
     for index, owner in instance_rows(node).items():
-        rows |= numbered((Row(entry, owner.state == MASTER, node) for entry in entries_of(owner.instance)), index)
+        rows |= numbered((Row(entry, is_set(entry, owner.snapshot), node) for entry in entries_of(owner.instance)), index)
     return rows
 
 
@@ -49,9 +51,9 @@ def _route_rows(node: NodeState) -> dict[Oid, Row[Route]]:
 def _next_hop_rows(node: NodeState) -> dict[Oid, Row[NextHop]]:
     """Only multipath routes have rows. A single next hop is part of the route's row."""
     rows: dict[Oid, Row[NextHop]] = {}
-    for index, (route, is_set, _) in _route_rows(node).items():
-        if len(route.next_hops) > 1:
-            rows |= numbered((Row(hop, is_set, node) for hop in route.next_hops), index)
+    for index, route in _route_rows(node).items():
+        if len(route.entry.next_hops) > 1:
+            rows |= numbered((Row(hop, route.is_set, node) for hop in route.entry.next_hops), index)
     return rows
 
 

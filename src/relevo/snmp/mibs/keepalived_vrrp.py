@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from relevo.model import AuthenticationType, SyncDaemon, SyncGroup, VirtualAddress, VrrpInstance
-from relevo.observe.keepalived_dumps import STATES
+from relevo.observe.keepalived_dumps import STATES, has_all_addresses, is_set
+from relevo.observe.network_entries import Entry, entry_name
 from relevo.observe.snapshot import InstanceSnapshot
 from relevo.snmp.mibs.values import GAUGE, INTEGER, KEEPALIVED, STRING, address_type, command, numbered, packed, scope_type, truth
 from relevo.snmp.node_state import NodeState
@@ -83,9 +84,15 @@ def _member_rows(node: NodeState) -> dict[Oid, str]:
     return {index: name for parent, group in groups.items() for index, name in numbered(group.members, parent).items()}
 
 
+def is_static_set(entry: Entry, node: NodeState) -> bool:
+    return entry_name(entry) not in node.vrrp.latest.snapshot.static_not_set
+
+
 def _address_rows(node: NodeState) -> dict[Oid, AddressRow]:
     static = node.configuration.static.addresses
-    rows = numbered((AddressRow(address, address.device, True, False, node) for address in static), STATIC)
+    rows = numbered(
+        (AddressRow(address, address.device, is_static_set(address, node), False, node) for address in static), STATIC
+    )
     for index, row in instance_rows(node).items():
         rows |= numbered(_addresses_of(row), index)
     return rows
@@ -95,7 +102,7 @@ def _addresses_of(row: InstanceRow) -> Iterator[AddressRow]:
     instance = row.instance
     for position, address in enumerate(instance.all_addresses):
         is_advertised = position < len(instance.addresses)
-        yield AddressRow(address, address.device or instance.interface, row.state == MASTER, is_advertised, row.node)
+        yield AddressRow(address, address.device or instance.interface, is_set(address, row.snapshot), is_advertised, row.node)
 
 
 def initial_state(instance: VrrpInstance) -> int:
@@ -153,7 +160,7 @@ INSTANCES: Final = Table[InstanceRow]((*VRRP, 3, 1), Source.VRRP, instance_rows,
     Column(6, "vrrpInstanceWantedState", INTEGER, lambda row: row.state),
     Column(7, "vrrpInstanceBasePriority", INTEGER, lambda row: row.instance.priority),
     Column(8, "vrrpInstanceEffectivePriority", INTEGER, lambda row: row.snapshot.priority),
-    Column(9, "vrrpInstanceVipsStatus", INTEGER, lambda row: truth(row.state == MASTER)),
+    Column(9, "vrrpInstanceVipsStatus", INTEGER, lambda row: truth(has_all_addresses(row.instance, row.snapshot))),
     Column(10, "vrrpInstancePrimaryInterface", STRING, lambda row: row.instance.advert_link or row.instance.interface or None),
     Column(11, "vrrpInstanceTrackPrimaryIf", INTEGER, lambda row: truth(_tracks_interfaces(row))),
     Column(12, "vrrpInstanceAdvertisementsInt", GAUGE, _advert_interval),

@@ -97,7 +97,7 @@ async def server(context: Context) -> Page:
 
 
 def _service_row(name: str, context: Context) -> ServiceRow:
-    services = resolve(context.snapshot, name).services
+    services = resolve(context.snapshot.require("balancer"), name).services
     if not services:
         raise NotFound(name)
     # An exact match comes first, because IPv4 and IPv6 services with the same mark share their other names.

@@ -61,6 +61,13 @@ def test_every_column_has_the_value_of_its_source(monkeypatch: pytest.MonkeyPatc
     assert [line.split()[2:] for line in listed(option).splitlines()[3:]] == [[*map(str, row)] for row in expected]
 
 
+def test_interval_with_a_counter_reset_has_no_rates(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(daemon_table.time, "sleep", lambda seconds: None)
+    readings = Traffic(connections=9, bytes_in=5), Traffic(connections=1, bytes_in=700)
+    mock_daemon_tables(monkeypatch, iter([[replace(states(1)[0], servers=(), traffic=each)] for each in readings]))
+    assert listed("--rate").splitlines()[3].split()[2:] == ["0"] * 5
+
+
 def test_listing_reports_that_no_daemon_is_running(tmp_path: Path) -> None:
     ran = relevo("status", "-L", "--run-dir", tmp_path)
     assert (ran.status, "no daemon is running" in ran.err) == (1, True)
