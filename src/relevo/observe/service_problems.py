@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from relevo.model.problem_kinds import Level
 from relevo.observe.health import PLANE_KINDS, STATE_KINDS, derived_problems, noticed_key
-from relevo.observe.resolve import Resolved, subjects_of
+from relevo.observe.resolve import Resolved, owned, subjects_of
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 
@@ -16,13 +16,15 @@ def with_critical_problems(snapshot: Snapshot) -> Snapshot:
     critical = [problem for problem in problems if problem.level is Level.CRITICAL]
     of_plane = next((problem for problem in critical if problem.kind in PLANE_KINDS), None)
     by_owner = {owner: problem for problem in critical for owner in problem.owners}
+    found = owned(snapshot, by_owner) if by_owner else Resolved()  # one search is much faster than one for each service
+    affected = set(map(id, (*found.services, *(server.service for server in found.servers))))
 
     def annotated(service: ServiceSnapshot) -> ServiceSnapshot:
         if service.state in STATE_KINDS and not service.awaiting_checks:
             return replace(service, critical_problem=STATE_KINDS[service.state], critical_since_at=service.state_since_at)
-        subjects = subjects_of(snapshot, Resolved(services=[service])) if by_owner else ()
-        owned = (by_owner[subject] for subject in subjects if subject in by_owner)
-        if problem := of_plane or min(owned, key=lambda problem: (problem.kind, problem.subject), default=None):
+        subjects = subjects_of(snapshot, Resolved(services=[service])) if id(service) in affected else ()
+        own = (by_owner[subject] for subject in subjects if subject in by_owner)
+        if problem := of_plane or min(own, key=lambda problem: (problem.kind, problem.subject), default=None):
             since_at = problem.since_at or snapshot.noticed_at.get(noticed_key(problem.kind, problem.subject))
             return replace(service, critical_problem=problem.kind, critical_since_at=since_at)
         return service

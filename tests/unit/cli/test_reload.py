@@ -90,7 +90,8 @@ def test_events_are_filtered_by_kind_name_and_count_and_can_be_followed(running:
 
 def test_plan_that_ends_an_outage_reports_client_impact(running: RunningDaemon, served_port: int) -> None:
     def plans(text: str, meaning: str) -> bool:
-        running.wait_for(lambda snapshot: not snapshot.balancer.services[0].up)
+        down = running.wait_for(lambda snapshot: not snapshot.balancer.services[0].up)
+        assert down.balancer.services[0].critical_problem == "service_down"
         running.file.write_text(text)
         planned = running.relevo("plan")
         return meaning in planned.out and planned.err.endswith(". Clients would be affected.\n")
