@@ -46,6 +46,6 @@ class BlockingPlane:
         return self._run(lambda: self.plane.drop(matching))
 
     def clear(self) -> None:
-        """Delete all services and connections."""
-        self.apply(*(DeleteService(state.service.key) for state in self.observe()))
+        """Delete all connections and services. Those of a deleted service would return with their server."""
         self.drop(ConnectionFilter())
+        self.apply(*(DeleteService(state.service.key) for state in self.observe()))

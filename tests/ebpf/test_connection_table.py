@@ -96,13 +96,15 @@ def test_entry_with_the_same_hash_is_found_only_if_every_field_matches(director:
 
 def reuse_server_slot(director: Director, key: ServiceKey) -> None:
     """Remove a service's only server, and add one with the same address and port in the same slot, as a later generation."""
-    number, endpoint = director.number(key), server(SERVER[4]).endpoint
-    for _ in range(director.instance.maps["servers"].max_entries):
-        method = Forwarding.NAT if director.server(key).forwarding else Forwarding.FULLNAT  # another method needs a new slot
-        director.table.apply([DeleteServer(key, endpoint), AddServer(key, server(SERVER[4], forwarding=method))])
-        if director.number(key) == number:
-            return
-    pytest.fail("the slot was not reused")
+    number, entry = director.number(key), server(SERVER[4])
+    slots = range(1, director.instance.maps["servers"].max_entries)
+    others = [replace(entry, endpoint=Endpoint(SECOND[4], port)) for port in slots]
+    director.apply(DeleteServer(key, entry.endpoint), *(AddServer(key, other) for other in others))
+    _, in_slot, _ = director.table.server_numbers()[number]
+    others.remove(in_slot)
+    director.apply(DeleteServer(key, in_slot.endpoint), AddServer(key, entry))
+    director.apply(*(DeleteServer(key, other.endpoint) for other in others))
+    assert director.number(key) == number
 
 
 def test_connection_does_not_belong_to_the_next_server_in_its_slot(director: Director) -> None:
