@@ -7,7 +7,7 @@ import sys
 
 from tests.interop.config_differential.__main__ import seeds
 from tests.outages.run_seeds import run_trials, summary
-from tests.outages.scenario import IPVS_SETUPS, SETUPS, generate
+from tests.outages.scenario import COMBINATIONS, IPVS_COMBINATIONS, generate
 from tests.outages.site import RELEVO
 
 
@@ -19,7 +19,7 @@ def main() -> int:
     parser.add_argument("--at-once", type=int, default=6, help="number of scenarios to run in parallel (default: 6)")
     parser.add_argument("--logs", action="store_true", help="print the timeline and the daemon's log of every scenario")
     options = parser.parse_args()
-    scenarios = [generate(seed, IPVS_SETUPS if options.ipvs else SETUPS) for group in options.seeds for seed in group]
+    scenarios = [generate(seed, IPVS_COMBINATIONS if options.ipvs else COMBINATIONS) for group in options.seeds for seed in group]
     trials = []
     for trial in run_trials(scenarios, options.relevo, options.at_once):
         trials.append(trial)

@@ -5,14 +5,17 @@ clients 10.7.0.0/16 ── router ── outside ── node ── inside ─�
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Final
 
 from tests.outages.faults import FAULTS, Fault
 
-SETUPS: Final = (("ebpf", "NAT"), ("ebpf", "DR"), ("proxy", "proxy"))
-IPVS_SETUPS: Final = (("ipvs", "NAT"), ("ipvs", "DR"))
+Combination = tuple[str, str, Fault]
+"""A data plane, a forwarding method and a fault."""
+COMBINATIONS: Final = [("proxy" if method == "proxy" else "ebpf", method, fault) for fault in FAULTS for method in fault.methods]
+IPVS_COMBINATIONS: Final = [("ipvs", method, fault) for plane, method, fault in COMBINATIONS if plane == "ebpf"]
 OUTSIDE, INSIDE, CLIENTS, BANNED = 1, 2, 7, 8
 """The numbers of the networks. The clients in ``BANNED`` also connect, but their results do not count."""
 NODE, ROUTER, UNUSED = 1, 2, 77
@@ -90,9 +93,8 @@ class Scenario:
         return "\n".join((*lines, ""))
 
 
-def generate(seed: int, setups: tuple[tuple[str, str], ...] = SETUPS) -> Scenario:
-    """Consecutive seeds go through all combinations of a data plane and a fault."""
-    combinations = [(plane, method, fault) for fault in FAULTS for plane, method in setups if method in fault.methods]
+def generate(seed: int, combinations: Sequence[Combination] = COMBINATIONS) -> Scenario:
+    """Consecutive seeds go through all combinations."""
     plane, method, fault = combinations[seed % len(combinations)]
     rng = Random(f"outage {seed}")
     pool = tuple(range(11, 11 + rng.choice((1, 2, 2, 3))))

@@ -29,6 +29,8 @@ RELEVO: Final = (sys.executable, "-m", "relevo")
 CLIENT_INTERVAL_S, HEALTH_INTERVAL_S = 0.25, 0.5
 CLIENT_TIMEOUT_S: Final = 4.0
 """Long enough for two retransmissions of a SYN."""
+SERVING_S: Final = (5.0, 10.0)
+"""The time for which the services work before a later fault. The range covers every phase of the node's periodic readings."""
 START_LIMIT_S: Final = 90.0
 SYSCTLS: Final = {
     "ipv4/conf/all/rp_filter": 0,
@@ -76,7 +78,7 @@ class _Site:
         self._in_background(self._run_clients())
         if not scenario.from_start:
             await self._wait_until(lambda: record.is_healthy(self.now), "clients are served and the node is healthy")
-            await asyncio.sleep(Random(scenario.seed).uniform(0, 3))
+            await asyncio.sleep(Random(scenario.seed).uniform(*SERVING_S))
             await self._run_fault(scenario.fault.apply)
         record.fault_at = self.now
         await asyncio.sleep(LIMIT_S + CLIENT_TIMEOUT_S + 2)
