@@ -26,7 +26,7 @@ export PATH={path} HOME=/root TMPDIR=/run/tmp {size}
 mount -t proc proc /proc
 mount -t sysfs sys /sys
 mount -t tmpfs tmpfs /run
-mkdir -p /run/tmp /run/uml/lib/modules /run/uml/bin
+mkdir -p /run/tmp /run/uml/lib/modules /run/uml/bin /dev/shm
 ln -s /usr/lib/uml/modules/$(uname -r) /run/uml/lib/modules/
 printf '#!/bin/sh\\nexec /run/uml/bin/modprobe -d /run/uml "$@"\\n' > /run/uml/modprobe
 chmod 755 /run/uml/modprobe

@@ -1,0 +1,21 @@
+"""Compare the health of a node on the ipvs data plane with its clients' results (``tests/outages``), in a user-mode kernel."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from tests.uml.rig import CommandResult
+
+SEEDS = "0 48 52 53 65"
+"""Faults of routes, addresses and links. This kernel lacks the nftables families that the firewall faults need."""
+
+
+@pytest.mark.full
+@pytest.mark.slow
+@pytest.mark.usefixtures("modprobe")
+@pytest.mark.uml("sh", "-c", f"modprobe -a ipv6 ip_vs && {sys.executable} -m tests.outages --ipvs --at-once 1 {SEEDS}")
+def test_total_outages_on_ipvs_are_critical_and_named(ran: CommandResult) -> None:
+    assert ran.status == 0, ran.output[-6000:]
+    assert "5 of them with the injected cause" in ran.output, ran.output[-6000:]
