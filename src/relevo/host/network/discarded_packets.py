@@ -25,17 +25,28 @@ class DiscardedPackets:
         for name in ("snmp", "netstat", "snmp6"):
             with contextlib.suppress(OSError):  # the kernel has no IPv6, or /proc/net is hidden
                 self._files[name] = os.open(f"/proc/thread-self/net/{name}", os.O_RDONLY | os.O_CLOEXEC)
+        # These files begin with a line of names and a line of values. The names are parsed once, which saves CPU time at idle.
+        self._columns = {
+            file: [(column, _SIGNS[key]) for column, key in enumerate(_line(file, 0).split()) if key in _SIGNS]
+            for name, file in self._files.items()
+            if name != "snmp6"
+        }
 
     def count(self, *, ipv6: bool) -> int:
-        """Return a number that changes when a packet is discarded. IPv6 packets are included only with ``ipv6``."""
-        counters: list[tuple[bytes, bytes]] = []
-        for name in self._files.keys() - {"snmp6"}:  # these begin with a line of names and a line of values
-            names, values, *_ = os.pread(self._files[name], _READ_BYTES, 0).split(b"\n", 2)
-            counters += zip(names.split(), values.split(), strict=True)
+        """Return a number that changes when a packet is discarded. The counters of IPv6 are included only with ``ipv6``."""
+        total = 0
+        for file, columns in self._columns.items():
+            values = _line(file, 1).split()
+            total += sum(sign * int(values[column]) for column, sign in columns)
         if ipv6 and "snmp6" in self._files:
-            counters += _IPV6_COUNTER.findall(os.pread(self._files["snmp6"], _READ_BYTES, 0))
-        return sum(_SIGNS[name] * int(value) for name, value in counters if name in _SIGNS)
+            counters = _IPV6_COUNTER.findall(os.pread(self._files["snmp6"], _READ_BYTES, 0))
+            total += sum(_SIGNS[name] * int(value) for name, value in counters)
+        return total
 
     def close(self) -> None:
         while self._files:
             os.close(self._files.popitem()[1])
+
+
+def _line(file: int, number: int) -> bytes:
+    return os.pread(file, _READ_BYTES, 0).split(b"\n", 2)[number]
