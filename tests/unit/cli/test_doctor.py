@@ -24,3 +24,9 @@ def test_missing_native_relay_is_reported(monkeypatch):
         "the native relay cannot be loaded, so the slower Python relay is used: architecture riscv64 is not supported"
         in answer.stdout
     )
+
+
+def test_path_check_without_a_daemon_is_not_verified(tmp_path):
+    *_, finding = json.loads(CliRunner().invoke(doctor, ["-j", "--run-dir", str(tmp_path / "run")]).stdout)
+    assert (finding["name"], finding["ok"]) == ("path check", False)
+    assert finding["found"].startswith("not verified: no daemon is running")
