@@ -19,7 +19,7 @@ from hypothesis import HealthCheck, settings
 from relevo.host import libc
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink, unavailable_reason
 from tests.difference_usage import DifferenceUsage
-from tests.scale import FRESH, FULL
+from tests.scale import FRESH, FULL, sized
 
 # A loaded host must not fail a test. Hypothesis would ignore the seed of the run if it detected CI.
 settings.register_profile("any-pace", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False)
@@ -173,6 +173,19 @@ def ebpf(namespace_refusal: str) -> None:
     reason = namespace_refusal or ("not root" if os.geteuid() != 0 else "") or unavailable_reason()
     if reason:
         pytest.skip(f"no eBPF data plane: {reason}")
+
+
+@pytest.fixture(scope="session")
+def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The Debian package of this revision."""
+    program("dpkg-deb")
+    if not Path("/usr/bin/python3").exists():
+        pytest.skip("the package needs Debian's Python")
+    command = [Path(__file__).parents[1] / "packaging" / "deb", tmp_path_factory.mktemp("deb")]
+    environment = os.environ | sized({"DPKG_DEB_COMPRESSOR_LEVEL": "0"}, {})
+    built = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
+    assert built.returncode == 0, built.stderr[-3000:]
+    return Path(built.stdout.strip())
 
 
 def in_user_namespace(*arguments: str) -> subprocess.CompletedProcess[str]:

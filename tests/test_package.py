@@ -17,7 +17,6 @@ import pytest
 from relevo.planes.ebpf.object_paths import PROGRAMS
 from relevo.planes.proxy.object_paths import ARCHITECTURES
 from tests.scale import sized
-from tests.system.conftest import package  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.slow
 
@@ -189,7 +188,7 @@ def test_ebpf_compile_error_produces_a_wheel_without_ebpf_programs(
 
 
 @pytest.mark.usefixtures("ebpf", "requirements")
-def test_debian_package_installs_runs_and_is_purged(package: Path) -> None:  # noqa: F811
+def test_debian_package_installs_runs_and_is_purged(package: Path) -> None:
     """The tests in ``tests/system`` cover the systemd units, which need a booted system."""
     command = [ROOT / "tests/system/in-overlay", package.parent, INSTALL_RUN_AND_PURGE]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=600)

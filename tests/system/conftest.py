@@ -4,30 +4,13 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.conftest import program
-from tests.scale import sized
 from tests.system.booted import BootedSystem, make_root
-
-ROOT = Path(__file__).parents[2]
-
-
-@pytest.fixture(scope="session")
-def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    program("dpkg-deb")
-    if not Path("/usr/bin/python3").exists():
-        pytest.skip("the package needs Debian's Python")
-    command = [ROOT / "packaging" / "deb", tmp_path_factory.mktemp("deb")]
-    environment = os.environ | sized({"DPKG_DEB_COMPRESSOR_LEVEL": "0"}, {})
-    built = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
-    assert built.returncode == 0, built.stderr[-3000:]
-    return Path(built.stdout.strip())
 
 
 @pytest.fixture(scope="session")

@@ -163,7 +163,11 @@ def test_migration_from_keepalived_upgrade_and_migration_back(pair: Pair) -> Non
     run("systemd-run -q --unit=mails -p StandardOutput=truncate:/root/mails python3 /root/connections.py inbox 2525")
     wait_until(lambda: run(QUEUED_EMAILS) == "", 90, "the emails are sent")
     mails = (pair.system.root / "root" / "mails").read_text()
-    assert re.findall(r"^Message-ID: (.*)$", mails, re.MULTILINE)[: len(waiting)] == waiting, "each once, in order"
+    position = 0
+    for count, first in re.findall(r"^Message-ID: <(?:(\d{1,4})\.)?(.*)$", mails, re.MULTILINE):  # a batch has a count
+        assert waiting[position : position + 1] in ([f"<{first}"], []), "each once, in order"
+        position += int(count or 1)
+    assert position >= len(waiting) > 0
 
     pair.write_configs("")
     assert step("the service is removed", "systemctl reload keepalived") == 0
