@@ -64,7 +64,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
     entry = ENTRY
     from_worker = FromWorker
     to_worker = ToWorker
-    section = "director"
+    section = "vrrp"
     accepts_dump_signals = True
 
     def __init__(self, daemon: Daemon) -> None:
