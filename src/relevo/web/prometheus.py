@@ -11,6 +11,7 @@ formatted once and reused for all of its metrics.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -47,9 +48,9 @@ class MetricsWriter:
         """Add a counter. ``_total`` is appended to the name."""
         self._add(f"{name}_total", description, "counter", series)
 
-    def for_each(self, subjects: Iterable[tuple[str, Subject]]) -> Subjects[Subject]:
-        """Return a builder for metrics that have one series for each of these (labels, subject) pairs."""
-        return Subjects(self, list(subjects))
+    def for_each(self, prefix: str, subjects: Iterable[tuple[str, Subject]]) -> Subjects[Subject]:
+        """Return a builder for the metrics with a common prefix that have a series for each (labels, subject) pair."""
+        return Subjects(self, prefix, list(subjects))
 
     def encode(self) -> bytes:
         return b"".join(self._metrics)
@@ -61,18 +62,21 @@ class MetricsWriter:
 
 
 class Subjects(Generic[Subject]):
-    """Objects of one type, such as all real servers, with their labels. ``read`` returns a metric's value for one object."""
+    """Objects of one type, such as all real servers, with their labels.
 
-    def __init__(self, writer: MetricsWriter, subjects: list[tuple[str, Subject]]) -> None:
-        self._writer = writer
-        self._labels = [labelled for labelled, _ in subjects]
-        self._subjects = [subject for _, subject in subjects]
+    A metric's ``value`` is the name of an attribute, by default the metric's own ``name``, or a function of the object. An object
+    whose value is ``None`` has no series, because an unknown value must not appear as 0.
+    """
 
-    def gauge(self, name: str, description: str, read: Callable[[Subject], float]) -> None:
-        self._writer.gauge(name, description, self._series(read))
+    def __init__(self, writer: MetricsWriter, prefix: str, subjects: list[tuple[str, Subject]]) -> None:
+        self._writer, self._prefix, self._subjects = writer, prefix, subjects
 
-    def counter(self, name: str, description: str, read: Callable[[Subject], float]) -> None:
-        self._writer.counter(name, description, self._series(read))
+    def gauge(self, name: str, description: str, value: str | Callable[[Subject], float | None] = "") -> None:
+        self._writer.gauge(f"{self._prefix}_{name}", description, self._series(value or name))
 
-    def _series(self, read: Callable[[Subject], float]) -> Series:
-        return zip(self._labels, map(read, self._subjects), strict=True)
+    def counter(self, name: str, description: str, value: str | Callable[[Subject], float | None] = "") -> None:
+        self._writer.counter(f"{self._prefix}_{name}", description, self._series(value or name))
+
+    def _series(self, value: str | Callable[[Subject], float | None]) -> Series:
+        read = attrgetter(value) if isinstance(value, str) else value
+        return ((labelled, number) for labelled, subject in self._subjects if (number := read(subject)) is not None)

@@ -7,7 +7,7 @@ sums. As in keepalived, a server counts as up if it passes its checks, whatever 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
@@ -52,8 +52,14 @@ PROTOCOLS: Final = {Protocol.TCP: 1, Protocol.UDP: 2, Protocol.SCTP: 3}
 _FORWARDING: Final = {Forwarding.NAT: 1, Forwarding.DR: 2, Forwarding.TUN: 3}
 _TUNNELS: Final = {TunnelKind.IPIP: 1, TunnelKind.GUE: 2, TunnelKind.GRE: 3}
 _CHECKSUMS: Final = {TunnelChecksum.NONE: 1, TunnelChecksum.PLAIN: 2, TunnelChecksum.REMOTE: 3}
-_RATES: Final = {"Cps": "connections", "InPPS": "packets_in", "OutPPS": "packets_out", "InBPS": "bytes_in", "OutBPS": "bytes_out"}
-"""The field of ``TrafficRates`` for each rate, in column order."""
+_COUNTERS: Final = {
+    "connections": ("Conns", GAUGE, "Cps"),
+    "packets_in": ("InPkts", COUNTER32, "InPPS"),
+    "packets_out": ("OutPkts", COUNTER32, "OutPPS"),
+    "bytes_in": ("InBytes", COUNTER64, "InBPS"),
+    "bytes_out": ("OutBytes", COUNTER64, "OutBPS"),
+}
+"""For each field of ``Traffic``, in column order: the name and the syntax of its total, and the name of its rate."""
 
 
 class TrafficRow(msgspec.Struct, kw_only=True, gc=False):
@@ -229,31 +235,23 @@ def _unless_sorry(read: Callable[[ServerRow], int | str | None]) -> Callable[[Se
     return lambda row: None if row.is_sorry else read(row)
 
 
-def _traffic_columns(prefix: str, first: int, first_64: int) -> list[Column[Any]]:
-    """Declare the 9 columns from ``first``, and the 13 columns for 64-bit values from ``first_64``."""
+def _traffic_columns(prefix: str, totals: Sequence[int], first_64: int) -> Iterator[Column[Any]]:
+    """Declare the columns ``totals``, the rates that follow them, and the 13 columns for 64-bit values from ``first_64``."""
 
-    def total(counter: str) -> Callable[[TrafficRow], int]:
-        return lambda row: row.total(counter)
+    def total(counter: str, syntax: Syntax) -> Callable[[TrafficRow], int]:
+        """keepalived lets a total wrap around even if it is a gauge in the MIB."""
+        return lambda row: row.total(counter) & 0xFFFFFFFF if syntax is GAUGE else row.total(counter)
 
     def rate(counter: str, shift: int = 0) -> Callable[[TrafficRow], int]:
         return lambda row: row.rate(counter) >> shift & 0xFFFFFFFF
 
-    columns = [
-        Column(first, f"{prefix}StatsInPkts", COUNTER32, total("packets_in")),
-        Column(first + 1, f"{prefix}StatsOutPkts", COUNTER32, total("packets_out")),
-        Column(first + 2, f"{prefix}StatsInBytes", COUNTER64, total("bytes_in")),
-        Column(first + 3, f"{prefix}StatsOutBytes", COUNTER64, total("bytes_out")),
-        Column(first_64, f"{prefix}StatsConns64", COUNTER64, total("connections")),
-        Column(first_64 + 1, f"{prefix}StatsInPkts64", COUNTER64, total("packets_in")),
-        Column(first_64 + 2, f"{prefix}StatsOutPkts64", COUNTER64, total("packets_out")),
-    ]
-    for offset, (name, counter) in enumerate(_RATES.items()):
-        columns += (
-            Column(first + 4 + offset, f"{prefix}Rate{name}", GAUGE, rate(counter)),
-            Column(first_64 + 3 + 2 * offset, f"{prefix}Rate{name}Low", GAUGE, rate(counter)),
-            Column(first_64 + 4 + 2 * offset, f"{prefix}Rate{name}High", GAUGE, rate(counter, 32)),
-        )
-    return columns
+    for offset, (counter, (name, syntax, rate_name)) in enumerate(_COUNTERS.items()):
+        yield Column(totals[offset], f"{prefix}Stats{name}", syntax, total(counter, syntax))
+        if syntax is not COUNTER64:
+            yield Column(first_64 + offset, f"{prefix}Stats{name}64", COUNTER64, total(counter, COUNTER64))
+        yield Column(totals[-1] + 1 + offset, f"{prefix}Rate{rate_name}", GAUGE, rate(counter))
+        yield Column(first_64 + 3 + 2 * offset, f"{prefix}Rate{rate_name}Low", GAUGE, rate(counter))
+        yield Column(first_64 + 4 + 2 * offset, f"{prefix}Rate{rate_name}High", GAUGE, rate(counter, 32))
 
 
 def _tunnel_columns(prefix: str, first: int) -> tuple[Column[Any], ...]:
@@ -267,11 +265,6 @@ def _tunnel_columns(prefix: str, first: int) -> tuple[Column[Any], ...]:
         column(1, "TunnelPort", GAUGE, lambda tunnel: tunnel.port if tunnel.kind is TunnelKind.GUE else None),
         column(2, "TunnelCsum", INTEGER, lambda tunnel: None if tunnel.kind is TunnelKind.IPIP else _CHECKSUMS[tunnel.checksum]),
     )
-
-
-def _connections(row: TrafficRow) -> int:
-    """The column is a gauge in the MIB, but keepalived lets it wrap around like a counter."""
-    return row.total("connections") & 0xFFFFFFFF
 
 
 # -- tables ------------------------------------------------------------------------------------------------------------
@@ -302,8 +295,7 @@ SERVICES: Final = Table[ServiceRow]((*CHECK, 3, 1), Source.VIRTUAL_SERVERS, _ser
     Column(24, "virtualServerQuorumUp", STRING, lambda row: command(row.service.quorum_up)),
     Column(25, "virtualServerQuorumDown", STRING, lambda row: command(row.service.quorum_down)),
     Column(26, "virtualServerHysteresis", GAUGE, lambda row: row.service.hysteresis),
-    Column(27, "virtualServerStatsConns", GAUGE, _connections),
-    *_traffic_columns("virtualServer", 28, 38),
+    *_traffic_columns("virtualServer", (27, 28, 29, 30, 31), 38),
     Column(37, "virtualServerOPS", INTEGER, lambda row: truth(row.service.one_packet)),
     Column(51, "virtualServerPersistGranularity6", GAUGE, _prefix_length),
     Column(52, "virtualServerHashed", INTEGER, lambda _: truth(False)),
@@ -338,11 +330,10 @@ SERVERS: Final = Table[ServerRow]((*CHECK, 4, 1), Source.REAL_SERVERS, _server_r
     Column(11, "realServerNotifyUp", STRING, lambda row: command(row.server.notify_up)),
     Column(12, "realServerNotifyDown", STRING, lambda row: command(row.server.notify_down)),
     Column(13, "realServerFailedChecks", GAUGE, _unless_sorry(lambda row: sum(not each.up for each in row.snapshots[0].checks))),
-    Column(14, "realServerStatsConns", GAUGE, _connections),
     Column(15, "realServerStatsActiveConns", GAUGE, lambda row: row.total("active")),
     Column(16, "realServerStatsInactiveConns", GAUGE, lambda row: row.total("inactive")),
     Column(17, "realServerStatsPersistentConns", GAUGE, lambda row: row.total("persistent")),
-    *_traffic_columns("realServer", 18, 27),
+    *_traffic_columns("realServer", (14, 18, 19, 20, 21), 27),
     Column(40, "realServerForwardingMethod", INTEGER, lambda row: _FORWARDING.get(row.server.forwarding)),
     Column(41, "realServerVirtualHost", STRING, lambda row: row.settings.virtualhost or None),
     Column(42, "realServerAlpha", INTEGER, lambda row: truth(row.settings.alpha)),
