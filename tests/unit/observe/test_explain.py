@@ -163,19 +163,21 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (real(weight=2, declared_weight=3, active=11, half_open=4, inactive=5), [],
      "UP for 1.0 s. Its weight in the data plane is 2 (configured: 3). Active connections: 7. Half-open connections: 4."),
     (real(up=False, in_plane=False, source="dns", sorry=True), [],
-     "DOWN for 1.0 s. It was discovered through dns. It is the sorry server, which receives traffic while the virtual server "
+     "SORRY. It was discovered through dns. It is the sorry server, which receives traffic while the virtual server "
      "has no quorum. It is not in the data plane and receives no connections."),
     (real(fail_open=True, grows=True, handshakes=Handshakes(6)), real(),
-     "Its checks fail, but it stays in service because too many other servers are down (max_unavailable). It recovered "
+     "KEPT. Its checks fail, but it stays in service because too many other servers are down (max_unavailable). It recovered "
      "recently, and its weight is ramping up (slow_start)."),
     (real(in_plane=False, unused=Reason(ReasonKind.NOT_IN_PLANE)), real(),
      "It receives no new connections: it is not installed in the data plane."),
     (real(override="drain", override_reason="disk swap", unused=Reason(ReasonKind.NOT_IN_PLANE), **BY_ANNA), real(),
-     "It was drained by anna, 12 min 0 s ago: disk swap. This overrides its health checks until you run relevo server … ready."),
+     "DRAIN for 12 min 0 s. It was drained by anna, 12 min 0 s ago: disk swap. This overrides its health checks "
+     "until you run relevo server … ready."),
     (real(override="maint", **BY_ANNA), real(override="drain", **BY_ANNA),
-     "It was taken out of service by anna, 12 min 0 s ago."),
-    (real(override="weight 7", **BY_ANNA), real(override="drain", **BY_ANNA), "It was set to weight 7 by anna, 12 min 0 s ago."),
-    (real(override="drain"), real(), "It is set to drain by relevo server, which overrides its health checks."),
+     "MAINT for 12 min 0 s. It was taken out of service by anna, 12 min 0 s ago."),
+    (real(override="weight 7", **BY_ANNA), real(override="drain", **BY_ANNA),
+     "UP for 1.0 s. It was set to weight 7 by anna, 12 min 0 s ago."),
+    (real(override="drain"), real(), "DRAIN. It is set to drain by relevo server, which overrides its health checks."),
     (real(handshakes=Handshakes(6, 2, 0, 1), failed_checks=8, downtime_s=9.5), real(),
      "TCP handshakes: 6 succeeded, 2 failed, 0 refused. Failed checks: 8. State changes: 0. Total downtime: 9.5 s."),
     (real(handshakes=Handshakes(6, 0, 3), state_changes=2), real(),

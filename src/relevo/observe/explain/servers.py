@@ -15,10 +15,11 @@ from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.certificates import format_date
 from relevo.observe.explain.sentence import Sentence, format_duration, format_milliseconds
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot
+from relevo.observe.states import ServerStatus
 
 
 def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
-    yield Sentence("{state} for {time}.", state="UP" if real.up else "DOWN", time=format_duration(now - real.since_at))
+    yield _state(real, now)
     if real.source:
         yield Sentence("It was discovered through {source}.", source=real.source)
     if real.sorry:
@@ -55,6 +56,13 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
     yield from _check_statistics(real)
     yield from (_check(check, now) for check in real.checks)
     yield from _certificates(real)
+
+
+def _state(real: ServerSnapshot, now: float) -> Sentence:
+    since_at = real.overridden_at if real.is_disabled else real.since_at
+    if since_at is None or real.state in (ServerStatus.KEPT, ServerStatus.SORRY):  # the snapshot has no time for these
+        return Sentence("{state}.", state=real.state)
+    return Sentence("{state} for {time}.", state=real.state, time=format_duration(now - since_at))
 
 
 def _check_statistics(real: ServerSnapshot) -> Iterator[Sentence]:
