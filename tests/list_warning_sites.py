@@ -25,6 +25,8 @@ MECHANISMS: Final = {
     "limited": "problem, raised",
     "Problem.of": "problem, derived from state",
     "_problem_of": "problem, derived from state",
+    "_of_instance": "problem, derived from state",
+    "_of_service": "problem, derived from state",
     "ProblemLog": "log line about a problem",
     "Incident": "incident",
     "internal_error": "incident",

@@ -130,7 +130,7 @@ class Dispatcher:
     def _on_instance_changed(self, event: InstanceChanged) -> None:
         name, state, priority, reason = event.name, event.state, event.priority, event.reason
         self._notify_instance(name, state, priority)  # even if the state is not new: a restarted worker may undo a handover
-        if not self._record_state(INSTANCE, name, state):
+        if not _update(self._states, (INSTANCE, name), state):
             return
         self._record(*describe_decision(event))
         if (instance := self._instances.get(name)) is not None:
@@ -144,7 +144,7 @@ class Dispatcher:
 
     def _notify_instance(self, name: str, state: str, priority: int) -> None:
         self._priorities[name] = priority
-        if self._record_notified(INSTANCE, name, state) and (instance := self._instances.get(name)) is not None:
+        if _update(self._notified, (INSTANCE, name), state) and (instance := self._instances.get(name)) is not None:
             self._notify(instance.notify, INSTANCE, name, _reported_state(instance, state), priority)
 
     @receive.register
@@ -168,7 +168,7 @@ class Dispatcher:
         name, state = event.name, event.state
         self._notify_group(name, state)
         group = self._groups.get(name)
-        if group is not None and self._record_state(GROUP, name, state):
+        if group is not None and _update(self._states, (GROUP, name), state):
             self._record(*describe_decision(event))
             self._outbox.send(vrrp_alert("Group", name, state), mail=group.smtp_alert and self._is_mailed(state))
 
@@ -177,20 +177,8 @@ class Dispatcher:
         self._notify_group(event.name, event.target)
 
     def _notify_group(self, name: str, state: str) -> None:
-        if (group := self._groups.get(name)) is not None and self._record_notified(GROUP, name, state):
+        if (group := self._groups.get(name)) is not None and _update(self._notified, (GROUP, name), state):
             self._notify(group.notify, GROUP, name, state, GROUP_PRIORITY)
-
-    def _record_notified(self, kind: str, name: str, state: str) -> bool:
-        """Record a state for FIFOs and scripts; return whether it differs from the last one that they received."""
-        previous = self._notified.get((kind, name))
-        self._notified[kind, name] = state
-        return previous != state
-
-    def _record_state(self, kind: str, name: str, state: str) -> bool:
-        """Record a state; return whether it differs from the previous one."""
-        previous = self._states.get((kind, name))
-        self._states[kind, name] = state
-        return previous != state
 
     def _is_mailed(self, state: str) -> bool:
         return not (state == "FAULT" and self._configuration.global_defs.no_email_faults)
@@ -272,6 +260,12 @@ class Dispatcher:
         self._notifier.begin_state(prefix)
         self._notifier.run(prefix, declared.notify if declared is not None else None, "ROUTE", prefix, state, reason)
         self._outbox.send(route_alert(prefix, announced, reason))
+
+
+def _update(states: dict[tuple[str, str], str], key: tuple[str, str], state: str) -> bool:
+    """Record a state; return whether it differs from the previous one."""
+    previous, states[key] = states.get(key), state
+    return previous != state
 
 
 def _reported_state(instance: VrrpInstance, state: str) -> str:

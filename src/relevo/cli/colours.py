@@ -10,26 +10,13 @@ from relevo.observe.event_history import EventState
 
 _RED, _GREEN, _YELLOW, _CYAN = "31", "32", "33", "36"
 """ECMA-48 (SGR) foreground colours, which every terminal supports."""
-_COLOURS: Final[dict[str, str]] = {
-    "MASTER": _GREEN,
-    "UP": _GREEN,
-    "ACTIVE": _GREEN,
-    "ANNOUNCED": _GREEN,
-    "WITHHELD": _YELLOW,
-    "DIFFERENT": _RED,
-    EventState.UNREACHABLE: _RED,
-    "UNREACHABLE": _RED,
-    "BACKUP": _CYAN,
-    "FAULT": _RED,
-    "DOWN": _RED,
-    "SORRY": _YELLOW,
-    "DRAIN": _YELLOW,
-    "MAINT": _YELLOW,
-    "KEPT": _YELLOW,
-    "SORRY SERVER": _YELLOW,
-    "CRITICAL": _RED,
-    "WARNING": _YELLOW,
+_STATES: Final = {
+    _GREEN: ("MASTER", "UP", "ACTIVE", "ANNOUNCED"),
+    _CYAN: ("BACKUP",),
+    _YELLOW: ("WARNING", "WITHHELD", "SORRY", "SORRY SERVER", "DRAIN", "MAINT", "KEPT"),
+    _RED: ("CRITICAL", "FAULT", "DOWN", "DIFFERENT", "UNREACHABLE", EventState.UNREACHABLE),
 }
+_COLOURS: Final = {state: colour for colour, states in _STATES.items() for state in states}
 
 
 def state_text(text: str) -> str:

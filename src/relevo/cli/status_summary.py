@@ -12,7 +12,7 @@ from relevo.model.problem_kinds import Level
 from relevo.observe.explain import format_duration
 from relevo.observe.health import NodeHealth
 from relevo.observe.problem_grouping import truncate_fairly
-from relevo.observe.snapshot import Snapshot
+from relevo.observe.snapshot import InstanceSnapshot, Snapshot
 
 EXIT_STATUS: Final = {Level.OK: 0, Level.WARNING: 3, Level.CRITICAL: 4}
 """Exit statuses; 1 means that the daemon does not respond, and 2 is a usage error."""
@@ -50,14 +50,15 @@ def age(problem: Problem, now: float) -> str:
     return f", for {format_duration(now - problem.since_at)}" if problem.since_at is not None else ""
 
 
+def instance_heading(instance: InstanceSnapshot, now: float) -> str:
+    duration = format_duration(now - instance.since_at)
+    return f"{instance.name}: {state_text(instance.state)} for {duration} (last transition: {instance.reason})"
+
+
 def summary_lines(snapshot: Snapshot) -> list[str]:
     now = snapshot.taken_at
     instances, balancer = snapshot.vrrp.instances, snapshot.balancer
-    out = [
-        f"{instance.name}: {state_text(instance.state)} for {format_duration(now - instance.since_at)} (last "
-        f"transition: {instance.reason})"
-        for instance in instances[:MAX_INSTANCES]
-    ]
+    out = [instance_heading(instance, now) for instance in instances[:MAX_INSTANCES]]
     if len(instances) > MAX_INSTANCES:
         states = Counter(instance.state for instance in instances)
         out.append(f"{len(instances)} instances: {', '.join(f'{count} {state}' for state, count in states.items())}")

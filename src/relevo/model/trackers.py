@@ -20,6 +20,7 @@ Example: raise the priority by 20 while haproxy is running.
 from __future__ import annotations
 
 import enum
+from typing import Final
 
 import msgspec
 
@@ -38,6 +39,15 @@ class TrackerKind(enum.StrEnum):
     PROCESS = "process"
     SERVICE = "virtual_server"
     BFD = "bfd"
+
+
+DECLARED_BY: Final = {
+    TrackerKind.SCRIPT: "vrrp_script",
+    TrackerKind.FILE: "track_file",
+    TrackerKind.PROCESS: "vrrp_track_process",
+    TrackerKind.BFD: "bfd_instance",
+}
+"""The keyword of the block that declares each kind of tracker."""
 
 
 class Tracked(msgspec.Struct, frozen=True):

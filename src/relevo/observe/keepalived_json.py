@@ -86,10 +86,14 @@ def _instance(configuration: Configuration, declared: VrrpInstance, state: Insta
             "track_ifp": tracked(TrackerKind.INTERFACE),
             "track_script": [commands[name] for name in tracked(TrackerKind.SCRIPT)],
             "track_process": tracked(TrackerKind.PROCESS),
-            "auth_type": AUTHENTICATION_TYPES[authentication.type] if authentication else 0,
+            "auth_type": authentication_type(declared),
             "auth_data": MASKED_PASSWORD if authentication else None,
         }
     )
+
+
+def authentication_type(instance: VrrpInstance) -> int:
+    return AUTHENTICATION_TYPES[instance.authentication.type] if instance.authentication else 0
 
 
 def _process(process: TrackProcess, instances: Iterable[InstanceSnapshot]) -> dict[str, Any]:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from relevo.model import Endpoint, ServerOverride
-from relevo.observe.health import MAX_LISTED
+from relevo.observe.health import first_names
 from relevo.observe.service_names import labelled
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
@@ -56,11 +56,7 @@ def has_peers(snapshot: Snapshot) -> bool:
 def local_overrides(snapshot: Snapshot) -> str:
     """List the servers that are disabled on this node, unless every peer is known to send clients to the same servers."""
     nodes = snapshot.balancer.directors
-    if (
-        len(nodes) > 1
-        and not snapshot.balancer.unreachable_directors
-        and all(node.table == nodes[0].table != "" for node in nodes)
-    ):
+    is_complete = len(nodes) > 1 and not snapshot.balancer.unreachable_directors
+    if is_complete and all(node.table == nodes[0].table != "" for node in nodes):
         return ""
-    names = sorted({f"{real.endpoint} {real.override}" for real in snapshot.balancer.servers if real.is_disabled})
-    return ", ".join(names[:MAX_LISTED]) + (", …" if len(names) > MAX_LISTED else "")
+    return first_names(sorted({f"{real.endpoint} {real.override}" for real in snapshot.balancer.servers if real.is_disabled}))

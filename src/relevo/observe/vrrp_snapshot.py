@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from msgspec import UNSET
+from msgspec.structs import asdict
 
 from relevo.fsm.bfd import BfdMachine
 from relevo.fsm.tracker import tracker_effect
@@ -49,11 +50,9 @@ def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str, now: float) 
         ),
         sessions=tuple(_session(machine, offset) for machine in engine.sessions.machines.values()),
         missing_peers=tuple(
-            MissingPeerSnapshot(
-                address=address, reason=str(peer.error), structured_reason=peer.error, since_at=peer.since + offset
-            )
+            MissingPeerSnapshot(address=address, reason=str(error), structured_reason=error, since_at=peer.since + offset)
             for address, peer in engine.context.peers.rows.items()
-            if peer.down and peer.error
+            if peer.down and (error := peer.error)
         ),
         refused_bfd={str(reason): count for reason, count in engine.sessions.refused.items()},
         unknown_adverts=dict(engine.receiver.unknown),
@@ -84,7 +83,8 @@ def _session(machine: BfdMachine, offset: float) -> BfdSnapshot:
 
 def _instance(engine: VrrpEngine, router: Router, not_set: tuple[str, ...], offset: float, now: float) -> InstanceSnapshot:
     instance, machine = router.instance, router.machine
-    counters, dropped = machine.counters, router.dropped
+    counters, last = asdict(machine.counters), router.dropped
+    counters["refused"] = {str(reason): count for reason, count in machine.counters.refused.items()}
     takeover = outlook(router, engine.heartbeat_failover, engine.configuration.directors, engine.peer_probes, now)
     return InstanceSnapshot(
         name=instance.name,
@@ -117,20 +117,8 @@ def _instance(engine: VrrpEngine, router: Router, not_set: tuple[str, ...], offs
         master_hardware_address=machine.master_mac,
         faults=tuple(map(str, machine.faults)),
         trackers=_trackers(engine, router),
-        adverts_sent=counters.adverts_sent,
-        adverts_received=counters.adverts_received,
-        became_master=counters.became_master,
-        released_master=counters.released_master,
-        priority_zero_sent=counters.priority_zero_sent,
-        priority_zero_received=counters.priority_zero_received,
-        address_list_mismatches=counters.address_list_mismatches,
-        unanswered=counters.unanswered,
-        latest_advert_s=counters.latest_advert_s,
-        adverts_late=counters.adverts_late,
-        refused={str(reason): count for reason, count in counters.refused.items()},
-        dropped=None
-        if dropped is None
-        else DroppedSnapshot(dropped.source, dropped.reason, dropped.at + offset, dropped.interval_s),
+        **counters,
+        dropped=None if last is None else DroppedSnapshot(last.source, last.reason, last.at + offset, last.interval_s),
     )
 
 

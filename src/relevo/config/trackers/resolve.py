@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cached_property
-from typing import Final
 
 import msgspec
 
@@ -21,13 +20,7 @@ from relevo.config.trackers.build_model import DeclaredTrackers
 from relevo.config.trackers.keywords import Weight
 from relevo.config.trackers.track_list_keywords import TRACKS, Reference
 from relevo.model import Tracked, TrackerKind, VirtualServer
-
-_DECLARED_BY: Final = {
-    TrackerKind.SCRIPT: "vrrp_script",
-    TrackerKind.FILE: "track_file",
-    TrackerKind.PROCESS: "vrrp_track_process",
-    TrackerKind.BFD: "bfd_instance",
-}
+from relevo.model.trackers import DECLARED_BY
 
 
 class TrackLine(msgspec.Struct, frozen=True):
@@ -87,7 +80,7 @@ class TrackerResolver:
         weight = self._declared.weights[kind].get(name)
         if weight is None:
             message = f"{keyword} '{name}' is not declared: ignored, as in keepalived"
-            fields.diagnostics.add(Severity.ERROR, position, message, f"declare it: {_DECLARED_BY[kind]} {name} {{ … }}", keyword)
+            fields.diagnostics.add(Severity.ERROR, position, message, f"declare it: {DECLARED_BY[kind]} {name} {{ … }}", keyword)
         elif kind is TrackerKind.BFD and not is_available(self._declared.blocks[kind][name], FOR_VRRP):
             message = f"bfd_instance '{name}' has 'checker' without 'vrrp': it is not tracked, as in keepalived"
             with fields.diagnostics.advisory():

@@ -11,18 +11,13 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from relevo.model import Configuration, Tracked, TrackerKind, VrrpInstance
+from relevo.model.trackers import DECLARED_BY
 from relevo.node.vrrp.inputs import NetworkState, Observation
 
 SourceKey = tuple[TrackerKind, str]
 
 _KINDS_TO_WAIT_FOR: Final = frozenset((TrackerKind.SCRIPT, TrackerKind.FILE, TrackerKind.PROCESS, TrackerKind.BFD))
 """Kinds whose first value arrives soon, so that an instance can wait for it. That of a virtual server may take too long."""
-_NAMES: Final = {
-    TrackerKind.SCRIPT: "vrrp_script",
-    TrackerKind.FILE: "track_file",
-    TrackerKind.PROCESS: "vrrp_track_process",
-    TrackerKind.BFD: "bfd_instance",
-}
 
 
 class TrackerValues:
@@ -62,7 +57,7 @@ class TrackerValues:
             # A tracker without a weight is a fault when it is down. A weighted one may prevent preemption of a failing master.
             decides = tracked.weight == 0 or instance.preempt_failing_master
             if decides and tracked.kind in _KINDS_TO_WAIT_FOR and key not in self._values:
-                return f"{_NAMES[tracked.kind]} {tracked.name}"
+                return f"{DECLARED_BY[tracked.kind]} {tracked.name}"
         return ""
 
 

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from relevo.model import AuthenticationType, SyncDaemon, SyncGroup, VirtualAddress, VrrpInstance
+from relevo.model import SyncDaemon, SyncGroup, VirtualAddress, VrrpInstance
 from relevo.observe.keepalived_dumps import STATES, has_all_addresses, is_set
+from relevo.observe.keepalived_json import authentication_type
 from relevo.observe.network_entries import Entry, entry_name
 from relevo.observe.snapshot import InstanceSnapshot
 from relevo.snmp.mibs.values import GAUGE, INTEGER, KEEPALIVED, STRING, address_type, command, numbered, packed, scope_type, truth
@@ -22,7 +23,6 @@ VRRP: Final = (*KEEPALIVED, 2)
 STATIC: Final = (0,)
 BACKUP: Final = STATES["BACKUP"]
 MASTER: Final = STATES["MASTER"]
-_AUTHENTICATION_TYPES: Final = {AuthenticationType.PASS: 1, AuthenticationType.AH: 2}
 
 
 class InstanceRow(NamedTuple):
@@ -107,10 +107,6 @@ def _addresses_of(row: InstanceRow) -> Iterator[AddressRow]:
 
 def initial_state(instance: VrrpInstance) -> int:
     return MASTER if instance.starts_as_master else BACKUP
-
-
-def authentication_type(instance: VrrpInstance) -> int:
-    return 0 if instance.authentication is None else _AUTHENTICATION_TYPES[instance.authentication.type]
 
 
 def _advert_interval(row: InstanceRow) -> int:

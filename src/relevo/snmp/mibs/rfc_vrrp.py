@@ -13,9 +13,10 @@ from typing import Any, Final
 from relevo.model import VrrpInstance
 from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.keepalived_dumps import dropped
+from relevo.observe.keepalived_json import authentication_type
 from relevo.observe.snapshot import InstanceSnapshot
 from relevo.snmp.mibs.keepalived_global import scalars
-from relevo.snmp.mibs.keepalived_vrrp import BACKUP, MASTER, InstanceRow, authentication_type, instance_rows
+from relevo.snmp.mibs.keepalived_vrrp import BACKUP, MASTER, InstanceRow, instance_rows
 from relevo.snmp.mibs.values import COUNTER32, COUNTER64, GAUGE, INTEGER, STRING, packed, truth
 from relevo.snmp.node_state import NodeState
 from relevo.snmp.tables import Column, Source, Table
