@@ -201,10 +201,8 @@ class MailOutbox(_MailQueue):
                 self._queue_of(recipient).add_alerts(alerts, delivery.deferred.get(recipient, ""))
             for recipient in current:
                 if recipient not in delivery.deferred:
-                    rejection = delivery.rejected.get(recipient)
-                    self._report(
-                        raise_or_clear(Kind.ALERTS_LOST, mails_to(recipient), rejection, suggested_command="relevo alert test")
-                    )
+                    subject, rejection = mails_to(recipient), delivery.rejected.get(recipient)
+                    self._report(raise_or_clear(Kind.ALERTS_LOST, subject, rejection, suggested_command="relevo alert test"))
             self._rejected = delivery.rejected
         return delivery.outcome
 

@@ -206,9 +206,8 @@ class Outbox(ABC):
             self.dropped += count
             self._report(Incident(f"{self.label} dropped: {effect.reason}", kind=IncidentKind.LOST))
             if self.is_configured:  # alerts for a removed destination are not reported as lost
-                self._report(
-                    RaiseProblem(Kind.ALERTS_LOST, self.destination, effect.reason, suggested_command="relevo alert test")
-                )
+                lost = RaiseProblem(Kind.ALERTS_LOST, self.destination, effect.reason, suggested_command="relevo alert test")
+                self._report(lost)
         if not len(self.machine):
             self._report(ClearProblem(Kind.STATE_NOT_SAVED, f"the queue of {self.destination}"))
 

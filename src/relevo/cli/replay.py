@@ -15,7 +15,6 @@ from typing import Final, NoReturn
 
 import click
 import msgspec
-from msgspec import UNSET
 
 from relevo import __version__
 from relevo.cli.events import format_event
@@ -146,17 +145,8 @@ def events_of(replay_events: Iterable[ReplayEvent]) -> list[Event]:
 
 def _event(replay_event: ReplayEvent, number: int) -> Event:
     kind, name, state, reason, server = _describe_event(replay_event)
-    structured_reason = reason if isinstance(reason, Reason) else UNSET
-    return Event(
-        number=number,
-        at=replay_event.clock,
-        kind=kind,
-        name=name,
-        state=state,
-        reason=str(reason),
-        server=server,
-        structured_reason=structured_reason,
-    )
+    event = Event(number=number, at=replay_event.clock, kind=kind, name=name, state=state, reason=str(reason), server=server)
+    return msgspec.structs.replace(event, structured_reason=reason) if isinstance(reason, Reason) else event
 
 
 def _describe_event(replay_event: ReplayEvent) -> _EventFields:

@@ -26,7 +26,7 @@ from relevo.fsm.base import earliest
 from relevo.fsm.events import ServerChanged
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_error
 from relevo.model.active_problem import Problem
-from relevo.model.problem_kinds import MAILS, REPORTED_AS_STATE_CHANGES, WEBHOOK_ALERTS, Kind
+from relevo.model.problem_kinds import MAILS, REPORTED_AS_STATE_CHANGES, WEBHOOK_ALERTS, Kind, Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.alert_debounce import AlertDebouncer
@@ -112,11 +112,7 @@ class ProblemsComponent(Component):
         if self._count(counted) >= MAX_CHANGES:
             reason = Reason(ReasonKind.CHANGES_OFTEN, (str(MAX_CHANGES), f"{WINDOW_S:g} s"))
             command, lifetime_s = f"relevo events {subject}", 1.5 * WINDOW_S
-            self.report(
-                RaiseProblem(
-                    Kind.FLAPPING, str(subject), reason, suggested_command=command, expires_after_s=lifetime_s, owners=(subject,)
-                )
-            )
+            self.report(RaiseProblem(Kind.FLAPPING, str(subject), reason, Level.WARNING, command, lifetime_s, owners=(subject,)))
 
     def _count(self, key: str) -> int:
         """Count an occurrence, and return the total in the current window."""

@@ -51,14 +51,8 @@ class PlaneSelector:
                 choice = registry.choose(configuration, refused)
         self.refused = refused
         self._report(Log(f"data plane: {choice.name} ({choice.reason})", Severity.NOTICE))
-        self._report(
-            raise_or_clear(
-                Kind.PLANE_LIMITED,
-                f"data plane {choice.name}",
-                choice.reason if refused else "",
-                suggested_command="relevo doctor",
-            )
-        )
+        reason = choice.reason if refused else ""
+        self._report(raise_or_clear(Kind.PLANE_LIMITED, f"data plane {choice.name}", reason, suggested_command="relevo doctor"))
         # Unsupported features are not raised as problems: check, doctor and status keep showing them.
         for message in registry.limitations(choice.name, configuration):
             self._report(Incident(message, kind=IncidentKind.ADVICE))

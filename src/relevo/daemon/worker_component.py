@@ -314,10 +314,8 @@ class WorkerComponent(Component, Generic[To]):
         self._deaths.append(time.monotonic())
         if len(self._deaths) == MAX_DEATHS and self._deaths[-1] - self._deaths[0] < FLAPPING_S:
             reason = Reason(ReasonKind.DIES_OFTEN, (str(MAX_DEATHS), f"{FLAPPING_S:g} s"))
-            command = "relevo events --kind problem"
-            self.report(
-                RaiseProblem(Kind.FLAPPING, f"process {self.name}", reason, suggested_command=command, expires_after_s=FLAPPING_S)
-            )
+            subject, command = f"process {self.name}", "relevo events --kind problem"
+            self.report(RaiseProblem(Kind.FLAPPING, subject, reason, suggested_command=command, expires_after_s=FLAPPING_S))
 
     def _give_up(self, reason: str) -> None:
         """Suspend restarts for ``SLOW_RESTART_S``, or until a reload."""

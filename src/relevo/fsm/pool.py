@@ -184,11 +184,8 @@ class PoolMachine:
         health.record_transition(now)
         if health.next_step_at() is not None:
             self._slow_starting[health.server.endpoint] = health
-        return [
-            *self._report_change(health.server, health.up, by, reason),
-            *self._remove_fail_open(now),
-            *self._update_quorum(now),
-        ]
+        reports = self._report_change(health.server, health.up, by, reason)
+        return [*reports, *self._remove_fail_open(now), *self._update_quorum(now)]
 
     # -- max_unavailable: failing servers that are kept in service ---------------------------------------------
 

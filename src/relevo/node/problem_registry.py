@@ -118,7 +118,7 @@ class ProblemRegistry:
             # No reporter clears this entry, and the problems that it represents may still be active while the others are.
             message = RaiseProblem(message.kind, OVERFLOW, message.reason, message.level, expires_after_s=MAX_LIFETIME_S)
         entry = entries.get(message.subject)
-        problem = _condition(message, now if entry is None else entry.problem.since_at)
+        problem = _problem(message, now if entry is None else entry.problem.since_at)
         lines = []
         if entry is None:
             ended_at = self._ended_at.pop((message.kind, message.subject), None)
@@ -160,16 +160,14 @@ class ProblemRegistry:
         return [Log(f"Problem cleared: {replace(problem, reason='')}", Severity.NOTICE)]
 
 
-def _condition(message: RaiseProblem, since_at: float | None) -> Problem:
+def _problem(message: RaiseProblem, since_at: float | None) -> Problem:
     """Return the problem for a ``RaiseProblem``. A compromised worker can neither report "ok" nor forge log lines or commands."""
     level = Level.CRITICAL if message.level is Level.CRITICAL else Level.WARNING
     text = str(message.reason)
     reason = message.reason if isinstance(message.reason, Reason) and _one_line(text) == text else _one_line(text)
-    suggested_command = _one_line(message.suggested_command) if message.suggested_command.startswith("relevo ") else ""
+    command = _one_line(message.suggested_command) if message.suggested_command.startswith("relevo ") else ""
     owners = tuple(Subject(owner.kind, _one_line(owner.name), _one_line(owner.service)) for owner in message.owners[:MAX_OWNERS])
-    return Problem.of(
-        level, message.kind, message.subject, reason, since_at=since_at, suggested_command=suggested_command, owners=owners
-    )
+    return Problem.of(level, message.kind, message.subject, reason, since_at=since_at, suggested_command=command, owners=owners)
 
 
 def _one_line(text: str) -> str:

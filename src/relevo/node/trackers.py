@@ -129,10 +129,8 @@ class Trackers:
                 machine.reconfigure(script, now)
         effects += [ClearProblem(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(self._unusable - unusable.keys())]
         for name, reason in unusable.items():
-            owner = Subject(SubjectKind.SCRIPT, name)
-            effects.append(
-                RaiseProblem(Kind.CHECK_NOT_RUN, str(owner), reason, suggested_command="relevo check", owners=(owner,))
-            )
+            owner, command = Subject(SubjectKind.SCRIPT, name), "relevo check"
+            effects.append(RaiseProblem(Kind.CHECK_NOT_RUN, str(owner), reason, suggested_command=command, owners=(owner,)))
             effects += self._observe(TrackerKind.SCRIPT, name, None)  # so that no instance waits for its first result
         self._unusable = set(unusable)
         return effects

@@ -95,6 +95,5 @@ def _problem(
 ) -> CertificateProblem:
     at = certificate.begins_at if kind is ReasonKind.CERTIFICATE_EARLY else certificate.ends_at
     since_at = at if kind is ReasonKind.CERTIFICATE_EXPIRED else None
-    return CertificateProblem(
-        certificate.name, Reason(kind, (format_date(at),)), since_at, command, presented_by, affects_clients
-    )
+    reason = Reason(kind, (format_date(at),))
+    return CertificateProblem(certificate.name, reason, since_at, command, presented_by, affects_clients)

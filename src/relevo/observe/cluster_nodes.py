@@ -57,11 +57,9 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 def cluster_nodes(snapshot: Snapshot) -> list[Node]:
     """Return the known nodes, this one first."""
     peers = {report.address: _reporting_peer(report, snapshot) for report in snapshot.balancer.directors[1:]}
-    for unreachable in snapshot.balancer.unreachable_directors:  # a peer is in both lists for a moment after its last hello
-        name = unreachable.name or unreachable.address
-        peers[unreachable.address] = Node(
-            name=name, address=unreachable.address, role=Role.UNREACHABLE, since_at=unreachable.since_at
-        )
+    for lost in snapshot.balancer.unreachable_directors:  # a peer is in both lists for a moment after its last hello
+        name = lost.name or lost.address
+        peers[lost.address] = Node(name=name, address=lost.address, role=Role.UNREACHABLE, since_at=lost.since_at)
     for master in _advertising_masters(snapshot):
         # Adverts and hellos may come from different addresses of one node.
         is_listed = any(peer.report and all(map(peer.is_master_of, master.masters)) for peer in peers.values())

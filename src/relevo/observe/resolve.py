@@ -144,14 +144,12 @@ def _by_primary_names(snapshot: Snapshot, name: str, compare: Comparison) -> Res
 
 
 def _by_secondary_names(snapshot: Snapshot, matches: Matcher) -> Resolved:
-    vrrp, balancer = snapshot.vrrp, snapshot.balancer
+    vrrp, balancer, unreachable = snapshot.vrrp, snapshot.balancer, snapshot.balancer.unreachable_directors
     return Resolved(
         instances=[router for router in vrrp.instances if matches(*names.secondary_names_of_instance(router))],
         sessions=[session for session in vrrp.sessions if matches(session.name, session.neighbour)],
         peers=[peer for peer in balancer.directors if matches(*names.names_of_director(peer.name, peer.address))],
-        unreachable_peers=[
-            peer for peer in balancer.unreachable_directors if matches(*names.names_of_director(peer.name, peer.address))
-        ],
+        unreachable_peers=[peer for peer in unreachable if matches(*names.names_of_director(peer.name, peer.address))],
         sorry=_with_sorry_server(balancer.services, matches),
     )
 

@@ -102,10 +102,8 @@ def _check_flood_protection(service: VirtualServer, plane: str) -> Iterator[Unsu
         yield UnsupportedFeature(
             "syn_proof", message, "use data_plane ebpf, or enable net.ipv4.tcp_syncookies where TCP is terminated"
         )
-    for keyword, limit in (
-        ("src_conn_rate", service.flood_protection.src_conn_rate),
-        ("src_conn_cur", service.flood_protection.src_conn_cur),
-    ):
+    limits = service.flood_protection
+    for keyword, limit in (("src_conn_rate", limits.src_conn_rate), ("src_conn_cur", limits.src_conn_cur)):
         if limit:
             message = f"{service.label}: {plane} does not support per-source limits: {keyword} has no effect"
             yield UnsupportedFeature(keyword, message, "use data_plane ebpf, or set the limits in the host's firewall")

@@ -433,7 +433,5 @@ def _service_state(service: Service) -> ServiceState:
         bytes_in=service.removed_bytes_in + sum(server.bytes_in for server in counted),
         bytes_out=service.removed_bytes_out + sum(server.bytes_out for server in counted),
     )
-    refused = dict(service.refused)
-    return ServiceState(
-        service=service.entry, servers=servers, traffic=traffic, refused=refused, listen_error=service.listen_error
-    )
+    refused, error = dict(service.refused), service.listen_error
+    return ServiceState(service=service.entry, servers=servers, traffic=traffic, refused=refused, listen_error=error)

@@ -210,9 +210,8 @@ def impact_of_plan(plan: ReloadPlan) -> ImpactPreview:
         sentences.append(Sentence("The reload would be rejected: {reason}", reason=plan.refused))
     elif not plan.changes:
         sentences.append(Sentence("The file matches the running configuration."))
-    return ImpactPreview(
-        sentences, blake2b(msgspec.json.encode((plan.refused, plan.changes, plan.findings)), digest_size=8).hexdigest()
-    )
+    digest = blake2b(msgspec.json.encode((plan.refused, plan.changes, plan.findings)), digest_size=8)
+    return ImpactPreview(sentences, digest.hexdigest())
 
 
 def plan_values(plan: ReloadPlan, language: str) -> dict[str, Any]:

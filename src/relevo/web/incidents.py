@@ -73,12 +73,9 @@ def failovers(events: Sequence[Event], snapshot: Snapshot, nodes: Sequence[Node]
     moves = list(_moves(events))
     for instance in snapshot.vrrp.instances:  # its event may no longer be stored
         at, reason = instance.took_over_at, instance.took_over
-        if (
-            at is not None
-            and reason
-            and reason.kind in TAKEOVERS
-            and not any(abs(at - move.at) <= SIMULTANEOUS_S for move in moves)
-        ):
+        if at is None or any(abs(at - move.at) <= SIMULTANEOUS_S for move in moves):
+            continue
+        if reason and reason.kind in TAKEOVERS:
             moves.append(_Move(at, instance.name, master_of(reason), "", reason))
     merged: list[Failover] = []
     for move in sorted(moves, key=lambda move: move.at):
@@ -109,15 +106,12 @@ def _moves(events: Sequence[Event]) -> Iterator[_Move]:
         if event.kind is not EventKind.INSTANCE or event.state == EventState.DUPLICATE_VIP:
             continue
         previous, states[event.name], reason = states.get(event.name), event.state, event.structured_reason
+        stepped_down = previous == EventState.MASTER and event.state in (EventState.BACKUP, EventState.FAULT, EventState.STOP)
         if event.state == EventState.MASTER and reason and reason.kind in TAKEOVERS:
             yield _Move(event.at, event.name, master_of(reason), "", reason)
         elif reason and reason.kind in _NAMES_NEW_MASTER and previous != EventState.BACKUP:
             yield _Move(event.at, event.name, "", str(reason.values[0]), reason)
-        elif (
-            previous == EventState.MASTER
-            and event.state in (EventState.BACKUP, EventState.FAULT, EventState.STOP)
-            and not (reason and reason.kind == ReasonKind.WITH_GROUP)
-        ):
+        elif stepped_down and not (reason and reason.kind == ReasonKind.WITH_GROUP):
             yield _Move(event.at, event.name, "", None, reason or event.reason)
 
 

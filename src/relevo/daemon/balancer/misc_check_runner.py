@@ -114,11 +114,8 @@ class MiscCommands:
         if bool(problem) != (script in self._unusable):
             self._unusable ^= {script}
             reason = problem and f"{problem}. Its real servers are treated as up, as in keepalived"
-            self._report(
-                raise_or_clear(
-                    Kind.CHECK_NOT_RUN, script, reason, suggested_command="relevo check", owners=owners(SubjectKind.CHECK, script)
-                )
-            )
+            check = owners(SubjectKind.CHECK, script)
+            self._report(raise_or_clear(Kind.CHECK_NOT_RUN, script, reason, suggested_command="relevo check", owners=check))
 
 
 def _name(script: Script) -> str:

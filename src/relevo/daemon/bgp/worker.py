@@ -29,7 +29,7 @@ from relevo.fsm.reporting import Incident, ProblemLog, RaiseProblem, process_lim
 from relevo.host.background_tasks import start_background_task
 from relevo.host.processes.landlock import OWN
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
-from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.subject import SubjectKind, owners
 from relevo.speakers.base import Speaker, SpeakerState
 
@@ -193,16 +193,8 @@ class BgpWorker:
             if now - since >= EXPORT_TIMEOUT_S:
                 command, lifetime_s = f"relevo explain {prefix}", 2.5 * RECONCILE_INTERVAL_S
                 route = owners(SubjectKind.ROUTE, prefix)
-                self.channel.send(
-                    RaiseProblem(
-                        Kind.ROUTE_NOT_ANNOUNCED,
-                        prefix,
-                        reason,
-                        suggested_command=command,
-                        expires_after_s=lifetime_s,
-                        owners=route,
-                    )
-                )
+                problem = RaiseProblem(Kind.ROUTE_NOT_ANNOUNCED, prefix, reason, Level.WARNING, command, lifetime_s, owners=route)
+                self.channel.send(problem)
 
 
 def _text_of(error: SpeakerError) -> str:

@@ -111,10 +111,8 @@ class FailoverReasons:
         if change.state == "STOP" and self._exit_reason is not None:
             return self._exit_reason
         if router_id is not None:
-            cause = {"FAULT": Reason(ReasonKind.FAULTED, (reason,)), "DELETED": Reason(ReasonKind.REMOVED)}.get(
-                change.state, reason
-            )
-            self._step_downs[name] = _StepDown(router_id, cause, time.monotonic())
+            causes = {"FAULT": Reason(ReasonKind.FAULTED, (reason,)), "DELETED": Reason(ReasonKind.REMOVED)}
+            self._step_downs[name] = _StepDown(router_id, causes.get(change.state, reason), time.monotonic())
             self._schedule_notice()
         return reason
 
@@ -155,9 +153,8 @@ class FailoverReasons:
 
     def _annotate_instance(self, router: InstanceSnapshot) -> InstanceSnapshot:
         reasons, takeover = self._reasons.get(router.name), self._last_takeovers.get(router.name)
-        if (
-            reasons and router.structured_reason and _without_cause(reasons[0]) == _without_cause(router.structured_reason)
-        ):  # the same transition
+        current = router.structured_reason
+        if reasons and current and _without_cause(reasons[0]) == _without_cause(current):  # the same transition
             router = replace(router, reason=str(reasons[1]), structured_reason=reasons[1])
         if takeover is not None:
             router = replace(router, took_over_at=takeover.at, took_over=takeover.reason)

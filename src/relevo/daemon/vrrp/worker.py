@@ -241,9 +241,8 @@ class VrrpWorker:
         if messages is None:  # the supervisor died and cannot restart this worker, so a peer must take over
             self._epoll.unregister(self.channel.socket.fileno())
             step_down = self.peers.sender.step_down
-            self.peers.update(
-                StepDownReasons(step_down.left, step_down.ending or Reason(ReasonKind.DAEMON_DIED)), time.monotonic()
-            )
+            ending = step_down.ending or Reason(ReasonKind.DAEMON_DIED)
+            self.peers.update(StepDownReasons(step_down.left, ending), time.monotonic())
             self._feed(inputs.StopRequested())
             return
         for message in messages:

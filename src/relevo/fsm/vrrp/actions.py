@@ -383,9 +383,8 @@ class Actions:
         return Reason(ReasonKind.MASTER_TIMED_OUT, (self.master_address, silence, Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
 
     def take_over_with_group(self, _: object, now: float) -> list[Effect]:
-        return self._become_master(
-            now, self._takeover_reason(now) if self._group_request_pending else Reason(ReasonKind.WITH_GROUP)
-        )
+        reason = self._takeover_reason(now) if self._group_request_pending else Reason(ReasonKind.WITH_GROUP)
+        return self._become_master(now, reason)
 
     def _become_master(self, now: float, reason: Reason, *lines: Log) -> list[Effect]:
         """Advertise, announce, and enter MASTER. ``lines`` are logged before the change of state."""

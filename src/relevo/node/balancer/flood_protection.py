@@ -10,6 +10,7 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Iterable, Sequence
+from itertools import starmap
 from typing import Final
 
 import msgspec
@@ -69,15 +70,9 @@ class FloodProtectionMonitor:
     def update(self, observed: Iterable[ServiceState], now: float) -> list[FloodProtectionChanged | Log]:
         """Return the changes since the last call."""
         previous, self._active = self._active, _active_measures(observed)
-        effects: list[FloodProtectionChanged | Log] = [
-            FloodProtectionChanged(name, state, reason)
-            for (name, state), reason in self._active.items()
-            if (name, state) not in previous
-        ]
-        effects += [
-            FloodProtectionChanged(name, END_EVENTS[state]) for name, state in previous if (name, state) not in self._active
-        ]
-        return effects + self._log_changes(now)
+        started = [(name, state, reason) for (name, state), reason in self._active.items() if (name, state) not in previous]
+        ended = [(name, END_EVENTS[state]) for name, state in previous if (name, state) not in self._active]
+        return [*starmap(FloodProtectionChanged, [*started, *ended]), *self._log_changes(now)]
 
     def _log_changes(self, now: float) -> list[Log]:
         """Log the changes since the last log line. A measure that started and ended in between is not logged."""
@@ -94,17 +89,13 @@ def _active_measures(observed: Iterable[ServiceState]) -> dict[Activity, str]:
     """Return the active measures, each with its reason."""
     events = {}
     for state in observed:
-        name, flood_protection = str(state.service.key), state.flood_protection
-        if flood_protection is None:
+        name, protection = str(state.service.key), state.flood_protection
+        if protection is None:
             continue
-        if flood_protection.up and flood_protection.above:
-            events[name, FloodProtectionEvent.UP] = (
-                f"{flood_protection.unverified_syns_per_s} SYNs per second from unverified clients"
-            )
-        if flood_protection.limited_sources:
-            events[name, FloodProtectionEvent.LIMITS] = _first_names(
-                [limited_source.source for limited_source in flood_protection.limited_sources]
-            )
+        if protection.up and protection.above:
+            events[name, FloodProtectionEvent.UP] = f"{protection.unverified_syns_per_s} SYNs per second from unverified clients"
+        if protection.limited_sources:
+            events[name, FloodProtectionEvent.LIMITS] = _first_names([limited.source for limited in protection.limited_sources])
     return events
 
 

@@ -108,9 +108,8 @@ class PlaneTable:
         refusals = "; ".join(describe_rejections(self.rejected)[:MAX_NAMED])
         if refusals != self._refused:
             self._refused = refusals
-            effects.append(
-                raise_or_clear(Kind.PLANE_LIMITED, "data plane", refusals, suggested_command="relevo status --listing")
-            )
+            command = "relevo status --listing"
+            effects.append(raise_or_clear(Kind.PLANE_LIMITED, "data plane", refusals, suggested_command=command))
         problems = dict.fromkeys(describe_listen_errors(reconciled.observed), Kind.SERVICE_DOWN)
         if reconciled.problem:
             problems[f"connection sync failed: {reconciled.problem}"] = Kind.SYNC_FAILS

@@ -99,10 +99,9 @@ def _servers_of_successors(
 def _is_inherited(server: ServerEntry, deletion: DeleteService, servers: Mapping[ServiceKey, list[ServerEntry]]) -> bool:
     """Whether a server of a deleted service keeps its connections, because a successor has the same server."""
     return any(
-        successor_server.forwarding is server.forwarding
-        and successor_server.endpoint in equivalent_endpoints(server.endpoint, deletion.key, key)
+        other.forwarding is server.forwarding and other.endpoint in equivalent_endpoints(server.endpoint, deletion.key, key)
         for key in deletion.successors
-        for successor_server in servers[key]
+        for other in servers[key]
     )
 
 

@@ -68,10 +68,8 @@ class AddressConflicts:
         if now - conflict.first_at < CONFIRM_S:
             return []
         # Report once. Report again only if adverts follow a claim: they show the other master's IP address, and the cause.
-        if conflict.reported is not None and (conflict.reported.kind, reason.kind) != (
-            ReasonKind.ADDRESS_IN_USE,
-            ReasonKind.COMPETING_ADVERTS,
-        ):
+        reported = conflict.reported
+        if reported is not None and (reported.kind, reason.kind) != (ReasonKind.ADDRESS_IN_USE, ReasonKind.COMPETING_ADVERTS):
             return []
         conflict.reported = reason
         command = f"relevo explain {subject}" if kind is Kind.TWO_MASTERS else ""

@@ -72,6 +72,7 @@ class HelloSender:
         """Return this node's state, without the limits of the wire format. Its digests are empty while they are unknown."""
         configuration, routers = self._context.configuration, self._context.routers
         services = (self.services or ServiceStatus("", "")) if configuration.virtual_servers else ServiceStatus(rate=0.0)
+        step_downs = self.step_down.left[:MAX_STEP_DOWNS]
         return replace(
             self._identity,
             name=configuration.global_defs.router_id or self._identity.name,
@@ -79,9 +80,7 @@ class HelloSender:
             **asdict(self.health),
             routes=len(services.announced),
             masters=tuple(sorted(name for name, router in routers.items() if router.machine.state is State.MASTER)),
-            departures=tuple(
-                StepDownReport(vrids, reason, now - at) for vrids, reason, at in self.step_down.left[:MAX_STEP_DOWNS]
-            ),
+            departures=tuple(StepDownReport(vrids, reason, now - at) for vrids, reason, at in step_downs),
             ending=self.step_down.ending,
             heartbeats=bool(configuration.vrrp_instances),
         )

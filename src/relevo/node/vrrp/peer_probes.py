@@ -50,11 +50,8 @@ class PeerProbes:
                 continue
             unicast.update((instance.interface, address) for address in instance.unicast_peers)
             is_of_macvlan = instance.is_ipv6 and bool(instance.advert_link)  # its address exists only in MASTER state
-            if (
-                machine.reason.kind == ReasonKind.MASTER_TIMED_OUT
-                and now - machine.since < PREVIOUS_MASTER_S
-                and not is_of_macvlan
-            ):
+            just_took_over = machine.reason.kind == ReasonKind.MASTER_TIMED_OUT and now - machine.since < PREVIOUS_MASTER_S
+            if just_took_over and not is_of_macvlan:
                 master = instance.interface, str(machine.reason.values[0])
                 if self._prober.can_probe(*master, is_neighbour=not instance.unicast_peers):  # multicast is not routed
                     self._previous.add(master)

@@ -75,9 +75,8 @@ def _next_transition(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[S
             down = _seconds(router.master_down_s)
             yield Sentence("No master has been detected yet; this node takes over after {time} without an advert.", time=down)
         case "FAULT":
-            yield Sentence(
-                "It rejoins the election when the fault clears: {faults}.", faults=router.structured_reason or router.reason
-            )
+            faults = router.structured_reason or router.reason
+            yield Sentence("It rejoins the election when the fault clears: {faults}.", faults=faults)
 
 
 def _seconds(seconds: float) -> str:

@@ -53,22 +53,18 @@ class FloodProtection:
 
     # -- settings ----------------------------------------------------------------------------------------------
 
-    def write(self, number: int, old_flags: int, flood_protection: FloodProtectionSettings, *, ipv6: bool) -> ServiceFlag:
+    def write(self, number: int, old_flags: int, settings: FloodProtectionSettings, *, ipv6: bool) -> ServiceFlag:
         """Write a service's flood protection settings; return the service flags that they require."""
         flags = ServiceFlag(0)
-        if flood_protection.syn_proof is not None:
-            self._write_challenge(number, old_flags, flood_protection.syn_proof)
+        if settings.syn_proof is not None:
+            self._write_challenge(number, old_flags, settings.syn_proof)
             flags |= ServiceFlag.SYN_PROOF
-        if flood_protection.src_conn_rate or flood_protection.src_conn_cur:
+        if settings.src_conn_rate or settings.src_conn_cur:
             limit = self._limits[number]
             if not old_flags & ServiceFlag.LIMITED:
                 ctypes.memset(ctypes.byref(limit), 0, ctypes.sizeof(limit))
-            limit.mask.bytes[:] = mask_bytes(flood_protection.src_prefix_v6 if ipv6 else flood_protection.src_prefix_v4, ipv6)
-            limit.burst, limit.rate, limit.open = (
-                flood_protection.src_conn_burst,
-                flood_protection.src_conn_rate,
-                flood_protection.src_conn_cur,
-            )
+            limit.mask.bytes[:] = mask_bytes(settings.src_prefix_v6 if ipv6 else settings.src_prefix_v4, ipv6)
+            limit.burst, limit.rate, limit.open = settings.src_conn_burst, settings.src_conn_rate, settings.src_conn_cur
             flags |= ServiceFlag.LIMITED
         return flags
 

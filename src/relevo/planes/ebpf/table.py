@@ -265,10 +265,10 @@ class Table:
         added = dict.fromkeys(service for service in self._added if self.services.get(service.entry.key) is service)
         replaced, self._added, self._replaced = self._replaced, [], []
         successor_servers = {
-            server: successor_server
+            server: target
             for service, successors in replaced
             for server in service.all_servers()
-            if (successor_server := self._successor_server(server, service.entry.key, successors))
+            if (target := self._successor(server, service.entry.key, successors))
         }
         obsolete_templates = copy_templates(self._instance, successor_servers, added)
         for service in added:
@@ -284,32 +284,28 @@ class Table:
             self._instance.delete(slot, 0)
         self.ranges = KeyIndex(key for key in self.services if key.last_port)
 
-    def _successor_server(
-        self, server: Server, key: ServiceKey, successors: tuple[ServiceKey, ...]
-    ) -> tuple[Service, Server] | None:
+    def _successor(self, server: Server, key: ServiceKey, successors: tuple[ServiceKey, ...]) -> tuple[Service, Server] | None:
         """Return the successor of service ``key`` and its server that inherit the connections of ``server``, if there are any."""
         for successor in filter(None, map(self.services.get, successors)):
             for endpoint in equivalent_endpoints(server.entry.endpoint, key, successor.entry.key):
-                successor_server = successor.find(endpoint) or successor.retained.get(endpoint)
-                if successor_server is None and (successor.entry.key, endpoint) in self._retained and not self._slots.is_full:
-                    successor_server = successor.retained[endpoint] = self._new_server(
-                        successor, replace(server.entry, endpoint=endpoint)
-                    )
-                    successor_server.value.is_retained = True
-                    self._write_server(successor_server)
-                if successor_server is not None and successor_server.entry.forwarding is server.entry.forwarding:
-                    return successor, successor_server
+                target = successor.find(endpoint) or successor.retained.get(endpoint)
+                if target is None and (successor.entry.key, endpoint) in self._retained and not self._slots.is_full:
+                    target = successor.retained[endpoint] = self._new_server(successor, replace(server.entry, endpoint=endpoint))
+                    target.value.is_retained = True
+                    self._write_server(target)
+                if target is not None and target.entry.forwarding is server.entry.forwarding:
+                    return successor, target
         return None
 
     def _hand_over(self, service: Service, successor_servers: SuccessorServers) -> None:
         """Move the server slots of a replaced service to their successors. The other servers are freed with the service."""
         for server in filter(successor_servers.__contains__, service.all_servers()):
-            successor, successor_server = successor_servers[server]
+            successor, target = successor_servers[server]
             slots, server.inherited = server.slots(), []
             for slot in slots:
                 slot.value.service = successor.number
-                self._write_inherited(slot, successor_server)
-            successor_server.inherited += slots
+                self._write_inherited(slot, target)
+            target.inherited += slots
         service.servers, service.retained = [server for server in service.all_servers() if server not in successor_servers], {}
 
     def _add_to_filter(self, key: ServiceKey) -> None:
@@ -500,12 +496,9 @@ class Table:
         for slot in server.inherited:
             self._write_inherited(slot, server)
 
-    def _write_inherited(self, slot: Server, successor_server: Server) -> None:
+    def _write_inherited(self, slot: Server, target: Server) -> None:
         """Give an inherited slot the settings of its successor. It keeps its port, which its connections use."""
-        slot.entry, slot.value.is_retained = (
-            replace(successor_server.entry, endpoint=slot.entry.endpoint),
-            successor_server.value.is_retained,
-        )
+        slot.entry, slot.value.is_retained = replace(target.entry, endpoint=slot.entry.endpoint), target.value.is_retained
         self._write_server(slot)
 
     def _free_unused_inherited(self) -> None:
@@ -678,13 +671,11 @@ class Table:
             (server for server in service.servers if server.entry.endpoint.address == entry.endpoint.address) if service else ()
         )
         ports = (0, entry.endpoint.port)
-        successor_server = next(
-            (server for server in servers if server.entry.endpoint.port in ports or not entry.endpoint.port), None
-        )
-        if successor_server is None:
+        target = next((server for server in servers if server.entry.endpoint.port in ports or not entry.endpoint.port), None)
+        if target is None:
             value.generation += 1
         else:
-            successor_server.inherited.append(self._adopted_server(number, value))
+            target.inherited.append(self._adopted_server(number, value))
 
     def _adopted_server(self, slot: int, value: ServerValue) -> Server:
         entry = server_entry(value, self._local_addresses(value))

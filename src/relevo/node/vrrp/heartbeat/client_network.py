@@ -165,9 +165,8 @@ class ClientNetwork:
         unusable = " ".join(address for address in self._context.configuration.directors.witnesses if address not in usable)
         text = f"{unusable} must be another host in the subnet of a non-virtual address on an instance's interface"
         reports: list[Effect] = []
-        if (
-            reasons := {f"witness {address}": Reason(ReasonKind.NO_ARP_REPLY, (link,)) for link, address in unreachable}
-        ) != self._unreachable:
+        reasons = {f"witness {address}": Reason(ReasonKind.NO_ARP_REPLY, (link,)) for link, address in unreachable}
+        if reasons != self._unreachable:
             self._unreachable = reasons
             reports += set_problems(Kind.WITNESS_UNREACHABLE, reasons)
         if unusable != self._unusable:

@@ -118,11 +118,8 @@ class Fencing:
             return Reason(ReasonKind.ADVERTS_ON_OTHER_LINK)
         witnesses = self._network.witnesses()
         if witnesses and not (replies := self._network.probes.any_replies(witnesses)):
-            return (
-                ""
-                if replies is None
-                else Reason(ReasonKind.WITNESS_UNREACHABLE, (" ".join(address for _, address in witnesses),))
-            )
+            addresses = " ".join(address for _, address in witnesses)
+            return "" if replies is None else Reason(ReasonKind.WITNESS_UNREACHABLE, (addresses,))
         failure = attempt.failure if attempt is not None else ""
         if failure and attempt is not None and not self._update.has_passed((attempt.ended_at or 0.0) + RETRY_S, now):
             return failure
