@@ -99,6 +99,7 @@ def test_stopped_worker_is_replaced(plane, role, start_example, tmp_path, reques
     master = cluster.topology.directors[0]
     for _ in range(ROUNDS):
         wait_until_settled(cluster)
+        wait_until(lambda: Path(f"/proc/{cluster.worker_pid(master, role)}").exists(), START_LIMIT_S, "the worker is running")
         os.kill(pid := cluster.worker_pid(master, role), signal.SIGSTOP)
         process = Path(f"/proc/{pid}")
         wait_until(lambda process=process: not process.exists() and is_served(cluster), LIMIT_S, "clients are served again")

@@ -24,7 +24,7 @@ class Group:
 GROUPS: Final = (
     Group("unit", ("tests",), processes=3),
     Group("simulation", ("tests/sim",), processes=2, parts=3),
-    Group("netns", ("tests/netns",), processes=4),
+    Group("netns", ("tests/netns",), processes=4, parts=2),
     Group("interop", ("tests/interop",), processes=4),
     Group("configurations", ("tests/interop/test_config_vs_keepalived.py",), processes=2),
     Group("failover", ("tests/interop/test_failover_vs_keepalived.py",)),
