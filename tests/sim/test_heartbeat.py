@@ -201,6 +201,17 @@ def test_blocked_adverts_keep_master_and_both_nodes_report_problem(instance):
     assert (cluster.run(2.0), cluster.problems("a"), cluster.problems("b")) == ("a", [], [])
 
 
+@pytest.mark.parametrize("paused", ["a", "b"])
+def test_late_heartbeats_do_not_interrupt_the_problem_of_blocked_adverts(paused):
+    cluster = Cluster()
+    cluster.lan.vrrp_blocked = {"b"}
+    cluster.run(12.0)
+    for hundredths in range(20, 32):
+        cluster.pause(paused, hundredths / 100)
+        assert cluster.run(1.03) == "a"
+    assert [line for host in cluster.hosts.values() for line in host.log if "Problem cleared" in str(line)] == []
+
+
 def test_adverts_faster_than_heartbeats_fail_over_at_once_and_split_brain_ends():
     cluster = Cluster(instance="version 3\nadvert_int 0.01")
     cluster.lan.vrrp_blocked = {"b"}

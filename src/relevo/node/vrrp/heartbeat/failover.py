@@ -14,7 +14,15 @@ from msgspec.structs import replace
 from relevo.fsm import vrrp
 from relevo.fsm.base import NextUpdate, earliest
 from relevo.fsm.faults import Fault, FaultKind
-from relevo.fsm.heartbeat import DOUBTED_AFTER, ECHO_TOLERANCE_S, POLL_INTERVAL_S, SHORTEST_LOSS_S, Liveness, PeerLiveness
+from relevo.fsm.heartbeat import (
+    DOUBTED_AFTER,
+    ECHO_TOLERANCE_S,
+    LOST_AFTER_S,
+    POLL_INTERVAL_S,
+    SHORTEST_LOSS_S,
+    Liveness,
+    PeerLiveness,
+)
 from relevo.fsm.reporting import set_problems
 from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import IncidentKind, Kind
@@ -70,6 +78,7 @@ class HeartbeatFailover:
         self._still_cut_off: dict[Key, InstanceStatus] = {}  # former possible masters whose neighbours cannot be reached yet
         self._published: tuple[InstanceStatus, ...] = ()
         self._problems: dict[str, Reason] = {}
+        self._problem_ends_at: dict[str, float] = {}  # for the problems that have no evidence at the moment
 
     def configure(self, now: float) -> list[Effect]:
         """Apply the current configuration, and warn about the instances that heartbeats do not cover."""
@@ -271,6 +280,7 @@ class HeartbeatFailover:
     def _publish(self, now: float) -> list[Effect]:
         """Update the status in the heartbeats, and raise a problem for missing adverts, which are otherwise invisible."""
         statuses, problems = [], {}
+        ends_at, self._problem_ends_at = self._problem_ends_at, {}
         for name, number in self._numbers.items():
             machine = self._context.routers[name].machine
             alive = self.evidence.alive(name)
@@ -291,6 +301,8 @@ class HeartbeatFailover:
                 statuses.append(status)
             if reason := _problem(machine.state, missed, [other for other in alive if other.status.misses_adverts]):
                 problems[name] = reason
+            elif name in self._problems and not self._update.has_passed(end := ends_at.get(name, now + LOST_AFTER_S), now):
+                problems[name], self._problem_ends_at[name] = self._problems[name], end  # late heartbeats interrupt the evidence
         effects: list[Effect] = []
         if tuple(statuses) != self._published:
             self._published = tuple(statuses)
