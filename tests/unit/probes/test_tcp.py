@@ -117,8 +117,9 @@ def test_bindto_port_can_be_reused_immediately() -> None:
 
 def test_bindto_without_port_shares_local_ports_between_servers(monkeypatch: pytest.MonkeyPatch) -> None:
     """A port stays in TIME_WAIT for a minute after a check, so about 28 000 checks would otherwise exhaust the ports."""
-    with socket.create_server(("127.0.44.6", 0)) as spare:
-        port = spare.getsockname()[1]
+    spare = socket.socket()
+    spare.bind(("", 0))  # ``connect`` skips a port that is bound on any address, even by a socket in TIME_WAIT
+    port = spare.getsockname()[1]
 
     class OnePort(socket.SocketType):
         def __init__(self, *arguments: int) -> None:
@@ -130,6 +131,7 @@ def test_bindto_without_port_shares_local_ports_between_servers(monkeypatch: pyt
 
     monkeypatch.setattr(probe_socket.socket, "SocketType", OnePort)
     with server(lambda sock: sock.recv(1)) as one, server(lambda sock: sock.recv(1)) as other:
+        spare.close()
         assert [probe(tcp(target, bind=Endpoint("127.0.44.6"))) for target in (one, other)] == [Result()] * 2
 
 

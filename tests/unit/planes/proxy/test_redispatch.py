@@ -46,8 +46,7 @@ def test_refused_connection_is_redispatched_without_data_loss(plane: ProxyProces
 def test_no_client_fails_with_any_scheduler_when_a_server_starts_to_refuse(
     plane: ProxyProcess, backend: Make, persistence_s: int
 ) -> None:
-
-    clients = [f"127.7.1.{number}" for number in range(1, 7)]
+    clients = [f"127.7.1.{number}" for number in range(1, 25)]  # ``mh`` also hashes the servers' ports, which are random
     healthy = backend(echo("A"))
     for scheduler in SCHEDULERS:
         failing = backend(echo("B"), SERVERS + "2")
