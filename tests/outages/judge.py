@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from tests.outages.scenario import INSIDE, Scenario
 
 LIMIT_S: Final = 15.0
-"""The longest total outage without a critical problem, and the longest time for which such a problem may outlast its outage."""
+"""The longest total outage without a critical problem, and the longest time for which that problem may remain afterwards."""
 PARTIAL_LIMIT_S: Final = 30.0
 """The longest time without any problem for a service that keeps failing for some clients."""
 PARTIAL_PERIOD_S: Final = 2.0
