@@ -44,7 +44,6 @@ NICENESS: Final = 10
 
 def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], previous: int, sock: socket.socket) -> None:
     """Run the worker on the listening ``sockets``. For ``previous``, see ``with_previous_certificate``."""
-    os.nice(NICENESS)  # first, because the imports take half a second
     from relevo.web.access_control import AccessPolicy
     from relevo.web.app import Application
     from relevo.web.server import HttpServer
@@ -60,6 +59,7 @@ def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], previous: i
         [(tcp, application.with_access(by_token), files.context), (unix, application.with_access(trusted), None)]
     )
     channel.send(raise_or_clear(Kind.WEB_FAILS, "web block", "; ".join(files.problems), suggested_command="relevo check"))
+    os.nice(NICENESS)  # only now: on a busy host, the half second of imports would take ten times as long
     channel.send(process_limits_report("web", sandbox.confine(ROLE)))  # nothing can be imported from here on
     libc.freeze_and_trim_memory()
     gc.set_threshold(50_000)  # a snapshot of ten thousand servers is that many objects, and none of them is garbage yet
