@@ -19,10 +19,11 @@ from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
 from relevo.host.files import track_files
 from relevo.host.files.track_files import read_number
 from relevo.host.files.watched_files import FileWatcher
-from relevo.host.processes.resolve_script import Command, prepare, start_error
+from relevo.host.processes.resolve_script import Command, Identity, prepare, prepare_as, start_error
 from relevo.host.processes.run_command import CommandResult, Outcome, run_command
 from relevo.model import Configuration, TrackerKind, TrackFile
-from relevo.model.problem_kinds import IncidentKind
+from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.subject import Subject, SubjectKind
 from relevo.node.balancer.effects import ServiceFound
 from relevo.node.trackers import Effect, RunScript, StopScript, Trackers, WatchFiles, WatchProcesses
 from relevo.node.vrrp.effects import SessionChanged
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 
 SWEEP_S: Final = 1.0
 """Polling interval for changes that the kernel does not report."""
+RETRY_S: Final = 1.0
+"""Seconds after which a script that has become insecure is checked again."""
 STARTS_AT_ONCE: Final = 4
 """Number of scripts that are started before the supervisor yields to other work. Each start takes a few milliseconds."""
 COALESCE_S: Final = 0.01
@@ -46,7 +49,7 @@ class TrackersComponent(Component):
         self._timer: asyncio.TimerHandle | None = None  # for ``Trackers.deadline``
         self._stopped = False  # a callback may still be pending after the stop, and must start nothing
 
-        self._commands: dict[str, Command] = {}  # of the scripts that can run, by name
+        self._identities: dict[str, Identity | None] = {}  # by script name; a run does not depend on the user database
         self._running: dict[int, asyncio.Task[None]] = {}  # by the number of the run
         self._starting = asyncio.Semaphore(STARTS_AT_ONCE)
 
@@ -81,7 +84,7 @@ class TrackersComponent(Component):
 
     def _prepare(self, configuration: Configuration) -> dict[str, str]:
         """Find the programs and users of all scripts; return why some of them cannot run, by name."""
-        self._commands, unusable = {}, {}
+        self._identities, unusable = {}, {}
         for script in configuration.trackers.scripts:
             try:
                 command = prepare(script.script, configuration.global_defs)
@@ -92,7 +95,7 @@ class TrackersComponent(Component):
             if problem:
                 unusable[script.name] = problem
             else:
-                self._commands[script.name] = command
+                self._identities[script.name] = command.identity
         return unusable
 
     async def shutdown(self) -> None:
@@ -142,14 +145,30 @@ class TrackersComponent(Component):
         self._execute(self.trackers.expire(time.monotonic()))
 
     async def _run(self, script: RunScript) -> None:
-        command = self._commands[script.name]
         try:
+            command = await self._wait_until_permitted(script)
             result = await run_command(
                 command.argv, timeout_s=script.timeout_s, identity=command.identity, starting=self._starting
             )
         finally:  # also when it is cancelled; such a run has no result
             del self._running[script.run]
         self._execute(self.trackers.script_ended(script.run, _reason(result), time.monotonic()))
+
+    async def _wait_until_permitted(self, script: RunScript) -> Command:
+        """Return the command of a run. While it is rejected, the tracker keeps its status: a failure could stop every node."""
+        owner, was_rejected = Subject(SubjectKind.SCRIPT, script.name), False
+        while True:
+            try:
+                command = prepare_as(self._identities[script.name], script.script, self.daemon.configuration.global_defs)
+                break
+            except HostError as error:
+                was_rejected, reason = True, f"{error}. The tracker keeps its last status"
+            # The problem expires if a reload removes the script.
+            self.report(RaiseProblem(Kind.CHECK_NOT_RUN, str(owner), reason, expires_after_s=5 * RETRY_S, owners=(owner,)))
+            await asyncio.sleep(RETRY_S)
+        if was_rejected:
+            self.report(ClearProblem(Kind.CHECK_NOT_RUN, str(owner)))
+        return command
 
     # -- files and processes -----------------------------------------------------------------------------------
 

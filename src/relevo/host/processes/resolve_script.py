@@ -3,24 +3,26 @@
     command = prepare(script, global_defs)  # HostError if it cannot or must not run
     await run_command(command.argv, timeout_s=…, identity=command.identity)
 
-With ``enable_script_security``, a script that would run as root is rejected if any other user could change it.
+With ``enable_script_security``, a script that would run as root is rejected if any other user could change it, its interpreter,
+or a directory or symbolic link on the way to them. Call ``prepare`` before every run, because permissions and links change.
 """
 
 from __future__ import annotations
 
 import grp
-import itertools
 import os
 import pwd
 import re
 import stat
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import msgspec
 
 from relevo.errors import HostError
+from relevo.host.files.path_security import insecure_reason
 from relevo.host.files.watched_files import read_head
+from relevo.host.processes.interpreters import LAUNCHERS, operands
 from relevo.model import GlobalDefs, Script
 from relevo.model.checks import MiscCheck
 from relevo.model.script import DEFAULT_USER
@@ -28,14 +30,14 @@ from relevo.non_utf8 import decode_lossless, encode_lossless
 
 DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Search path for programs if PATH is not set."""
-INTERPRETERS: Final = r"env|(ba|da|k|z)?sh|busybox|(python|perl|ruby|php|lua|node|tclsh)[0-9.]*"
-"""The programs that run the file in their first argument, which the security check must therefore cover too."""
 FILE_REDIRECTION: Final = "<"
 """Prefix of a script that is a file name: it succeeds if the file can be opened (keepalived.conf(5), "script")."""
 SOCKET_REDIRECTION: Final = r"[<>]\s*/dev/(tcp|udp)/([^/]+)/([^/]+)"
 """A script that succeeds if a host and port can be connected to (bash(1), "REDIRECTION"), as in keepalived's samples."""
 MAX_SHEBANG_BYTES: Final = 256
 """Bytes of a script in which the kernel looks for its interpreter (execve(2))."""
+MAX_INTERPRETERS: Final = 8
+"""Number of nested ``#!`` lines that are checked. The kernel follows five, and a script may name itself as its interpreter."""
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -53,24 +55,30 @@ class Command(msgspec.Struct, frozen=True):
 
 def prepare(script: Script, defaults: GlobalDefs) -> Command:
     """Find the program and the user of a script; ``HostError`` if it cannot or must not run."""
-    identity = identity_of(script.user, script.group, defaults)
+    return prepare_as(identity_of(script.user, script.group, defaults), script, defaults)
+
+
+def prepare_as(identity: Identity | None, script: Script, defaults: GlobalDefs) -> Command:
+    """Like ``prepare``, for a script whose user has already been looked up."""
     program = script.argv[0]
     if program in ("<", ">"):  # a space may follow the operator
         program = "".join(script.argv[:2])
     if is_redirection(program):
         return Command((program,), identity)
-    if "/" not in program:
-        from shutil import which  # imported late: shutil loads three compression libraries
+    if (path := _find_program(program)) is None:
+        raise HostError(f"{program} is not in PATH")
+    argv = (path, *script.argv[1:])
+    if defaults.enable_script_security and (violation := security_error(argv, identity)):
+        raise HostError(violation)
+    return Command(argv, identity)
 
-        path = which(program, path=os.environ.get("PATH", DEFAULT_PATH))
-        if path is None:
-            raise HostError(f"{program} is not in PATH")
-        program = path
-    if defaults.enable_script_security:
-        for path in (program, *interpreted_files(script.argv)):
-            if violation := security_error(path, identity):
-                raise HostError(violation)
-    return Command((program, *script.argv[1:]), identity)
+
+def _find_program(program: str) -> str | None:
+    if "/" in program:
+        return program
+    from shutil import which  # imported late: shutil loads three compression libraries
+
+    return which(program, path=os.environ.get("PATH", DEFAULT_PATH))
 
 
 def script_of(check: MiscCheck) -> Script:
@@ -176,31 +184,31 @@ def find_identity(user: str, group: str = "", *, supplementary: bool = False) ->
     return Identity(entry.pw_uid, gid, tuple(os.getgrouplist(user, gid)) if supplementary else ())
 
 
-def interpreted_files(argv: Sequence[str]) -> list[str]:
-    """Return the script file that an interpreter at the start of a command line runs, if there is one."""
-    words = list(argv)
-    while words and re.fullmatch(INTERPRETERS, os.path.basename(words[0])):  # they may be chained: env PATH=/bin sh FILE
-        words = list(itertools.dropwhile(lambda word: word.startswith("-") or "=" in word, words[1:]))
-        if words and os.path.isfile(encode_lossless(words[0])) and "/" in words[0]:
-            return words[:1]
-    return []
-
-
-def security_error(path: str, identity: Identity | None) -> str:
-    """Return an error if a program would run as root and another user could modify it; otherwise an empty string."""
-    if os.geteuid() != 0 or (identity is not None and identity.uid != 0):
+def security_error(argv: Sequence[str], identity: Identity | None) -> str:
+    """Return an error if a command would run as the user or group root, and another user could change the code that it runs."""
+    if os.geteuid() != 0 or (identity is not None and 0 not in (identity.uid, identity.gid)):
         return ""
-    part = os.path.realpath(encode_lossless(path))
-    while True:  # the file, then each parent directory: write access to a directory allows replacing its entries
+    for path in executed_files(argv):
         try:
-            status = os.stat(part)
-        except OSError as error:
-            return f"{decode_lossless(part)}: {error.strerror}"
-        writable = status.st_mode & stat.S_IWOTH or (status.st_mode & stat.S_IWGRP and status.st_gid != 0)
-        # In root's sticky directories, such as /tmp, other users cannot replace root's files.
-        sticky = stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX
-        if status.st_uid != 0 or (writable and not sticky):
-            return f"{decode_lossless(part)} is writable by users other than root"
-        if part == b"/":
-            return ""
-        part = os.path.dirname(part)
+            if reason := insecure_reason(os.fsdecode(encode_lossless(path))):
+                return reason
+        except (OSError, ValueError) as error:  # ValueError: the path has a NUL byte
+            return f"{path}: {getattr(error, 'strerror', None) or error}"
+    return ""
+
+
+def executed_files(argv: Sequence[str], depth: int = 0) -> Iterator[str]:
+    """Yield the program of a command, the interpreter in its ``#!`` line, and the file that it runs if it is an interpreter.
+
+    A file is read only after it has been yielded, so the caller can first check that no other user can change it.
+    """
+    yield argv[0]
+    line = _first_line(argv[0]) or b""
+    if line.startswith(b"#!") and (interpreter := line[2:].split()) and depth < MAX_INTERPRETERS:
+        yield from executed_files([decode_lossless(word) for word in interpreter], depth + 1)
+    if not (words := operands(argv)):
+        return
+    if os.path.basename(argv[0]) in LAUNCHERS:  # a name that is not in PATH may be an applet of busybox
+        yield from executed_files((_find_program(words[0]) or f"/bin/{words[0]}", *words[1:]), depth)
+    else:
+        yield words[0]

@@ -6,9 +6,11 @@ import contextlib
 from relevo.daemon.trackers import component
 from relevo.daemon.trackers.component import STARTS_AT_ONCE, TrackersComponent
 from relevo.host.processes.run_command import CommandResult, Outcome
-from relevo.model import Configuration, Script, VrrpScript
+from relevo.model import Configuration, GlobalDefs, Script, VrrpScript
 from relevo.model.trackers import Trackers
+from tests.processes import write_script
 from tests.unit.daemon.fake_daemon import FakeDaemon, until
+from tests.unit.host.processes.test_run_command import ROOT_ONLY
 
 
 async def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
@@ -32,3 +34,28 @@ async def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
     await until(lambda: len(seen) >= len(scripts))
     await trackers.shutdown()
     assert max(seen) == STARTS_AT_ONCE
+
+
+@ROOT_ONLY
+async def test_script_that_becomes_insecure_is_not_run_and_keeps_its_status(monkeypatch, tmp_path):
+    monkeypatch.setattr(component, "RETRY_S", 0.01)
+    directory = tmp_path / "scripts"
+    directory.mkdir(0o755)
+    script = VrrpScript(name="S", script=Script((write_script(directory / "check", "exit 0"),)), interval_s=0.01, timeout_s=30)
+    daemon = FakeDaemon(tmp_path)
+    defaults = GlobalDefs(enable_script_security=True, script_user="root")
+    daemon.configuration = Configuration(global_defs=defaults, trackers=Trackers(scripts=(script,)))
+    trackers = TrackersComponent(daemon)
+    trackers.start()
+    await until(lambda: daemon.news)
+
+    directory.chmod(0o777)
+    await until(lambda: any(f"{directory} is writable by users other than root" in line for line in daemon.lines))
+    write_script(directory / "check", "exit 1")
+    await asyncio.sleep(0.1)
+    assert [observation.value for observation in daemon.news] == [1]
+
+    directory.chmod(0o755)
+    await until(lambda: len(daemon.news) == 2)
+    await trackers.shutdown()
+    assert daemon.news[1].value == 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import struct
 from pathlib import Path
 
 import pytest
@@ -12,8 +13,8 @@ from relevo.host.processes import resolve_script
 from relevo.host.processes.resolve_script import (
     Command,
     Identity,
+    executed_files,
     find_identity,
-    interpreted_files,
     prepare,
     security_error,
     start_error,
@@ -49,14 +50,13 @@ def test_parent_directories_and_symlink_target_must_be_owned_by_root(tmp_path: P
     inner.mkdir()
     inner.chmod(0o777)
     safe = write_script(inner / "safe", "exit 0")
-    assert security_error(safe, None) == f"{inner} is writable by users other than root"
+    assert security_error([safe], None) == f"{inner} is writable by users other than root"
     inner.chmod(0o755)
     os.chown(safe, 65_534, -1)
-    assert security_error(safe, None) == f"{safe} is writable by users other than root"
+    assert security_error([safe], None) == f"{safe} is writable by users other than root"
     link = tmp_path / "link"
     link.symlink_to(safe)
-    assert security_error(str(link), None) == f"{safe} is writable by users other than root"
-    assert security_error(str(tmp_path / "missing"), None) == f"{tmp_path}/missing: No such file or directory"
+    assert security_error([str(link)], None) == f"{safe} is writable by users other than root"
 
 
 @ROOT_ONLY
@@ -65,9 +65,9 @@ def test_script_in_sticky_root_directory_is_secure_as_in_keepalived(tmp_path: Pa
     shared.mkdir()
     safe = write_script(shared / "safe", "exit 0")
     shared.chmod(0o1777)
-    assert security_error(safe, None) == ""
+    assert security_error([safe], None) == ""
     Path(safe).chmod(0o1777)
-    assert security_error(safe, None) == f"{safe} is writable by users other than root", (
+    assert security_error([safe], None) == f"{safe} is writable by users other than root", (
         "the sticky bit applies to directories only"
     )
 
@@ -77,31 +77,35 @@ def test_script_writable_by_non_root_group_is_insecure(tmp_path: Path) -> None:
     one = write_script(tmp_path / "one", "exit 0")
     Path(one).chmod(0o775)
     os.chown(one, 0, 65_534)
-    assert security_error(one, None) == f"{one} is writable by users other than root"
+    assert security_error([one], None) == f"{one} is writable by users other than root"
 
 
 @ROOT_ONLY
 def test_system_binary_and_non_root_script_pass_security_check(tmp_path: Path) -> None:
-    assert security_error("/bin/sh", None) == ""
-    assert security_error("/bin/sh", Identity(0, 0)) == ""
+    assert security_error(["/bin/sh"], None) == ""
+    assert security_error(["/bin/sh"], Identity(0, 0)) == ""
     one = write_script(tmp_path / "one", "exit 0")
     Path(one).chmod(0o777)
-    assert security_error(one, Identity(65_534, 65_534)) == ""
+    assert security_error([one], Identity(65_534, 65_534)) == ""
 
 
 @pytest.mark.parametrize(
     "before",
-    ["/bin/sh", "/bin/bash -x", "/usr/bin/env bash", "/usr/bin/env -i A=1 python3.11 -u", "busybox sh"],
+    [
+        *("/bin/sh", "/bin/bash -x", "/usr/bin/env bash", "/usr/bin/env -i A=1 python3.11 -u", "busybox sh", "/usr/bin/env"),
+        *("/bin/bash -euo pipefail", "/bin/sh --", "/bin/sh -c", "env -u HOME python3 -W ignore", "perl -I /opt -MData::Dumper"),
+    ],
 )
 def test_file_run_by_an_interpreter_is_checked(tmp_path: Path, before: str) -> None:
-    script = tmp_path / "script"
-    script.touch()
-    assert interpreted_files([*before.split(), str(script), "/etc/passwd"]) == [str(script)]
+    script = tmp_path / "script"  # it does not exist yet, but it may when the interpreter opens it
+    assert list(executed_files([*before.split(), str(script), "/etc/passwd"]))[-1] == str(script)
 
 
-@pytest.mark.parametrize("line", ["/bin/sh -c true", "/bin/sh", "/usr/bin/logger SCRIPT", "/bin/sh missing", "/opt/mysh SCRIPT"])
+@pytest.mark.parametrize(
+    "line", ["/bin/sh -c true", "/bin/sh", "/usr/bin/logger SCRIPT", "/opt/python3 -m venv SCRIPT", "/opt/mysh SCRIPT"]
+)
 def test_arguments_are_not_checked_without_interpreter_and_file(tmp_path: Path, line: str) -> None:
-    assert interpreted_files(line.replace("SCRIPT", "/etc/passwd").split()) == []
+    assert list(executed_files(line.replace("SCRIPT", "/etc/passwd").split())) == line.split()[:1]
 
 
 @ROOT_ONLY
@@ -123,3 +127,94 @@ def test_supplementary_group_grants_execute_permission(tmp_path: Path) -> None:
     group, other_id = program.stat().st_gid, 65_533
     assert start_error(Command((str(program),), Identity(other_id, other_id, (group,)))) == ""
     assert "is not executable" in start_error(Command((str(program),), Identity(other_id, other_id)))
+
+
+# -- links and directories of other users ----------------------------------------------------------------------------
+
+NOBODY = 65_534
+
+
+@pytest.fixture
+def tree(tmp_path: Path) -> Path:
+    """Create root's script ``root/script``, a directory ``user`` of another user, and root's sticky directory ``sticky``."""
+    for name in ("root", "user", "sticky"):
+        (tmp_path / name).mkdir(0o755)
+    write_script(tmp_path / "root/script", "exit 0")
+    os.chown(tmp_path / "user", NOBODY, NOBODY)
+    (tmp_path / "sticky").chmod(0o1777)
+    return tmp_path
+
+
+def link(path: Path, target: object, owner: int = 0) -> str:
+    path.symlink_to(str(target))
+    os.lchown(path, owner, owner)
+    return str(path)
+
+
+@ROOT_ONLY
+@pytest.mark.parametrize("interpreter", [(), ("/bin/sh",), ("/usr/bin/env", "-S", "sh -e")])
+def test_every_link_on_the_way_to_a_script_is_checked(tree: Path, interpreter: tuple[str, ...]) -> None:
+    paths = (
+        link(tree / "user/file", tree / "root/script"),
+        link(tree / "user/directory", tree / "root") + "/script",
+        link(tree / "root/indirect", "../user/file"),
+        link(tree / "root/to-user", tree / "user") + "/../root/script",
+        str(tree / "user/missing"),
+    )
+    for path in paths:
+        assert security_error([*interpreter, path], None) == f"{tree}/user is writable by users other than root"
+
+
+@ROOT_ONLY
+def test_links_that_only_root_can_replace_are_secure(tree: Path) -> None:
+    assert security_error([link(tree / "current", "root") + "/script"], None) == ""
+    assert security_error([link(tree / "sticky/link", "../current/./script")], None) == ""
+    assert security_error([link(tree / "root/unpacked", "script", NOBODY)], None) == ""
+
+
+@ROOT_ONLY
+def test_link_of_another_user_and_missing_file_in_sticky_directory_are_insecure(tree: Path) -> None:
+    theirs, missing = link(tree / "sticky/link", tree / "root/script", NOBODY), str(tree / "sticky/missing")
+    assert security_error([theirs], None) == f"{theirs} is a symbolic link that a user other than root can replace"
+    assert security_error(["/bin/sh", missing], None) == f"{missing} does not exist, and users other than root can create it"
+    assert security_error(["/bin/sh", str(tree / "root/missing")], None) == "", "only root can create it"
+
+
+@ROOT_ONLY
+def test_link_loop_and_nul_byte_are_reported(tree: Path) -> None:
+    loop = link(tree / "root/loop", "loop")
+    assert security_error([loop], None) == f"{loop}: Too many levels of symbolic links"
+    assert "null" in security_error(["/bin/\0"], None)
+
+
+@ROOT_ONLY
+def test_relative_path_is_checked_from_the_root_directory(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tree / "user")
+    for argv in (["./script"], ["/bin/sh", "script"], ["../root/script"]):
+        assert security_error(argv, None) == f"{tree}/user is writable by users other than root"
+    assert security_error(["/bin/sh", "-c", "exit 0"], None) == ""
+
+
+@ROOT_ONLY
+@pytest.mark.parametrize("line", ["#!USER/sh", "#! /usr/bin/env USER/sh", "#!/bin/sh USER/file"])
+def test_interpreter_in_the_first_line_is_checked(tree: Path, line: str) -> None:
+    script = tree / "root/script"
+    script.write_text(line.replace("USER", str(tree / "user")))
+    assert security_error([str(script)], None) == f"{tree}/user is writable by users other than root"
+    script.write_text(f"#!{script}")
+    assert security_error([str(script)], None) == "", "the check ends although the script is its own interpreter"
+
+
+@ROOT_ONLY
+def test_script_that_runs_with_the_group_root_is_checked_as_in_keepalived(tree: Path) -> None:
+    assert security_error([str(tree / "user/script")], Identity(NOBODY, 0)) != ""
+
+
+@ROOT_ONLY
+def test_write_access_through_an_acl_is_insecure(tree: Path) -> None:
+    directory, script = tree / "root", str(tree / "root/script")
+    directory.chmod(0o775)
+    assert security_error([script], None) == ""
+    entries = ((0x01, 7, -1), (0x02, 7, NOBODY), (0x04, 5, -1), (0x10, 7, -1), (0x20, 5, -1))  # setfacl -m u:nobody:rwx
+    os.setxattr(directory, "system.posix_acl_access", struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *e) for e in entries))
+    assert security_error([script], None) == f"{directory} is writable by users other than root"
