@@ -4,32 +4,22 @@ from typing import Final
 
 from relevo.alerts import notify_scripts
 from relevo.config.services import groups
-from relevo.config.text import diagnostics
-from relevo.config.text import macros
-from relevo.config.text import preprocess
-from relevo.config.text import tokenizer
-from relevo.config.text import parse_tree
+from relevo.config.text import diagnostics, macros, parse_tree, preprocess, tokenizer
 from relevo.config.text.includes import MAX_INCLUDE_DEPTH, MAX_INCLUDED
+from relevo.daemon.config import compiler_process, load_protocol
 from relevo.daemon.control import event_files
-from relevo.daemon.config import compiler_process
-from relevo.daemon.config import load_protocol
 from relevo.discovery import file as files
 from relevo.discovery import json_stream
-from relevo.host.files import configuration_file
-from relevo.host.files import read_includes
-from relevo.host.files import prefix_lists
-from relevo.model import port_ranges
-from relevo.host.processes import run_command
 from relevo.fsm import mail_queue
+from relevo.host.files import configuration_file, prefix_lists, read_includes
+from relevo.host.processes import run_command
+from relevo.model import port_ranges
 from relevo.node import problem_registry
 from relevo.node.discovery import validate_servers
 from relevo.observe import chart_history, event_history, rate_history
 from relevo.planes import persistence
-from relevo.planes.ebpf import layout
-from relevo.planes.ebpf import map_sizes
-from relevo.planes.ebpf import requirements
-from relevo.planes.proxy import control_client
-from relevo.planes.proxy import lingering
+from relevo.planes.ebpf import layout, map_sizes, requirements
+from relevo.planes.proxy import control_client, lingering
 from relevo.web import server
 
 Row = tuple[str, float, str, str]
@@ -46,8 +36,18 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("lines in all files", preprocess.MAX_LINES, "", REFUSED),
         ("statements in all files", parse_tree.MAX_STATEMENTS, "", REFUSED),
         ("nesting depth of blocks", parse_tree.MAX_BLOCK_DEPTH, "", "an error is reported"),
-        ("members of a `virtual_server_group` or `local_address_group`; a port range counts once", groups.MAX_MEMBERS, "", "the group is skipped, with a diagnostic"),
-        ("ports of a virtual server on the `ipvs` and `proxy` data planes", port_ranges.MAX_EXPANDED_PORTS, "", "a range that exceeds the limit is not served, and is reported"),
+        (
+            "members of a `virtual_server_group` or `local_address_group`; a port range counts once",
+            groups.MAX_MEMBERS,
+            "",
+            "the group is skipped, with a diagnostic",
+        ),
+        (
+            "ports of a virtual server on the `ipvs` and `proxy` data planes",
+            port_ranges.MAX_EXPANDED_PORTS,
+            "",
+            "a range that exceeds the limit is not served, and is reported",
+        ),
         ("listed diagnostics per severity", diagnostics.MAX_DIAGNOSTICS, "", "the others are only counted"),
         ("memory of the compiler process", compiler_process.MAX_MEMORY, "bytes", "the daemon keeps its current configuration"),
         ("time to load a configuration", load_protocol.LOAD_TIMEOUT_S, "s", "the daemon keeps its current configuration"),
@@ -68,19 +68,58 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("discovered servers per service", validate_servers.MAX_DISCOVERED, "", "the source's response is rejected"),
         ("size of a `discover` file", files.MAX_SIZE, "bytes", "the source's response is rejected"),
         ("length of a line in a `discover` stream", json_stream.MAX_LINE, "bytes", "the source's response is rejected"),
-        ("servers per service on the `ebpf` data plane", requirements.MAX_SERVERS, "", "further servers are rejected; `plan` and `reload` exit with 1"),
-        ("entries for hash tables and server lists to which the `ebpf` maps grow; 15/16 of them are usable, and an `mh` service needs `mh_table_size`", map_sizes.MAX_LIST_ENTRIES, "", OVERSIZED),
-        ("listening sockets of the `proxy` data plane, in percent of its limit of open files less a reserve of 256", int(100 * control_client.LISTENER_SHARE), "", OVERSIZED),
-        ("prefixes in the deny and allow lists", layout.MAX_LISTINGS, "", "the file is not applied: the previous list, or none at a start, stays in use"),
-        ("size of a `deny_file` or `allow_file`", prefix_lists.MAX_FILE, "bytes", "the file is not applied: the previous list, or none at a start, stays in use"),
-        ("persistent clients per service on the `proxy` data plane", persistence.MAX_TEMPLATES, "", "further clients have no persistence"),
-        ("delivery of data sent before a reset on the `proxy` data plane", lingering.LINGER_S, "s", "the rest is discarded, and the peer is reset"),
+        (
+            "servers per service on the `ebpf` data plane",
+            requirements.MAX_SERVERS,
+            "",
+            "further servers are rejected; `plan` and `reload` exit with 1",
+        ),
+        (
+            "entries for hash tables and server lists to which the `ebpf` maps grow; "
+            "15/16 of them are usable, and an `mh` service needs `mh_table_size`",
+            map_sizes.MAX_LIST_ENTRIES,
+            "",
+            OVERSIZED,
+        ),
+        (
+            "listening sockets of the `proxy` data plane, in percent of its limit of open files less a reserve of 256",
+            int(100 * control_client.LISTENER_SHARE),
+            "",
+            OVERSIZED,
+        ),
+        (
+            "prefixes in the deny and allow lists",
+            layout.MAX_LISTINGS,
+            "",
+            "the file is not applied: the previous list, or none at a start, stays in use",
+        ),
+        (
+            "size of a `deny_file` or `allow_file`",
+            prefix_lists.MAX_FILE,
+            "bytes",
+            "the file is not applied: the previous list, or none at a start, stays in use",
+        ),
+        (
+            "persistent clients per service on the `proxy` data plane",
+            persistence.MAX_TEMPLATES,
+            "",
+            "further clients have no persistence",
+        ),
+        (
+            "delivery of data sent before a reset on the `proxy` data plane",
+            lingering.LINGER_S,
+            "s",
+            "the rest is discarded, and the peer is reset",
+        ),
     ),
     "Alerts, events and clients": (
         ("queued emails, and queued webhook alerts", mail_queue.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
         ("active problems per kind and process", problem_registry.MAX_SUBJECTS, "", "one summary problem represents the others"),
         ("queued notify scripts", notify_scripts.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
-        ("concurrent notify scripts", notify_scripts.MAX_RUNNING, "", "the others wait"),
+        ("concurrent notify scripts of real and virtual servers", notify_scripts.MAX_RUNNING, "", "the others wait"),
+        ("notify scripts of real and virtual servers in their first second", notify_scripts.MAX_STARTING, "", "the others wait"),
+        ("running copies of one notify script for one object", notify_scripts.MAX_COPIES, "", "the oldest is terminated"),
+        ("identical consecutive calls in the queue of one object", notify_scripts.MAX_COPIES, "", "further ones are dropped"),
         ("output of a command", run_command.MAX_OUTPUT_BYTES, "bytes", "the command is treated as failed"),
         ("retained server events", event_history.MAX_SERVER_EVENTS, "", "the oldest is discarded"),
         ("other retained events", event_history.MAX_OTHER_EVENTS, "", "the oldest is discarded"),
@@ -105,7 +144,8 @@ def _amount(number: float, unit: str) -> str:
 def page() -> str:
     """Return the tables."""
     out = [
-        "# Limits\n\nThese limits are far above normal use. They prevent a mistake from exhausting the host's CPU time or memory. "
+        "# Limits\n\n"
+        "These limits are far above normal use. They prevent a mistake from exhausting the host's CPU time or memory. "
         "Below them, the time to load and check a file is proportional to its length. "
         "`relevo check` reports a configuration file, prefix list or `discover` file that exceeds a limit of size or number.\n"
     ]

@@ -698,8 +698,9 @@ vrrp_instance W {{
 """
 
 
-def test_two_active_nodes_never_run_their_fence_scripts_at_the_same_time():
-    cluster = Cluster(more="fence_script /sbin/power-off\nscript_timeout 5", file=FILE + SECOND)
+@pytest.mark.parametrize("timeouts", ["script_timeout 5", "script_timeout 600\nfence_timeout 5"])
+def test_two_active_nodes_never_run_their_fence_scripts_at_the_same_time(timeouts):
+    cluster = Cluster(more=f"fence_script /sbin/power-off\n{timeouts}", file=FILE + SECOND)
     ends = []
     for name, host in cluster.hosts.items():
         host.fence, host.fence_s = lambda _, name=name: ends.append((cluster.simulation.now, name)) or "timed out", 5.0

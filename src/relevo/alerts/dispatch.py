@@ -154,7 +154,7 @@ class Dispatcher:
         self._priorities[event.name] = event.priority
         self._fifos.write_vrrp(INSTANCE, event.name, event.what, event.priority)
         if instance is not None and event.what == "MASTER_RX_LOWER_PRI":
-            self._notifier.run(event.name, instance.notify.lower_priority)
+            self._notifier.run(event.name, instance.notify.lower_priority, urgent=True)
 
     @receive.register
     def _on_address_conflict(self, event: InstanceContested) -> None:
@@ -189,8 +189,8 @@ class Dispatcher:
         self._fifos.write_vrrp(kind, name, state, priority)
         subject = str(Subject(SubjectKind.INSTANCE if kind == INSTANCE else SubjectKind.GROUP, name))
         self._notifier.begin_state(subject)
-        self._notifier.run(subject, notify.deleted if state == "DELETED" else scripts[state])
-        self._notifier.run(subject, notify.any, kind, name, state, str(priority))
+        self._notifier.run(subject, notify.deleted if state == "DELETED" else scripts[state], urgent=True)
+        self._notifier.run(subject, notify.any, kind, name, state, str(priority), urgent=True)
 
     # -- real and virtual servers ------------------------------------------------------------------------------
 
@@ -258,7 +258,8 @@ class Dispatcher:
         self._fifos.write_service(f"ROUTE {prefix} {state}")
         declared = self._configuration.bgp
         self._notifier.begin_state(prefix)
-        self._notifier.run(prefix, declared.notify if declared is not None else None, "ROUTE", prefix, state, reason)
+        script = declared.notify if declared is not None else None
+        self._notifier.run(prefix, script, "ROUTE", prefix, state, reason, urgent=True)
         self._outbox.send(route_alert(prefix, announced, reason))
 
 

@@ -38,6 +38,8 @@ _EDITED: Final[dict[StepAction, tuple[Model, ...]]] = {
 _NAMED: Final[tuple[Model, ...]] = (VrrpInstance, SyncGroup, VirtualServer, RealServer, *get_args(Check))
 """The models that the subject of a consequence identifies by name alone, without the path to them."""
 DERIVED: Final = {
+    ("GlobalDefs", "script_timeout_s"): "script_timeout",
+    ("GlobalDefs", "script_timeout_action"): "script_timeout",
     ("Directors", "addresses"): "directors",
     ("Directors", "key_file"): "directors_key",
     ("Directors", "witnesses"): "witness",

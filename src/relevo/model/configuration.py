@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import math
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -136,6 +137,14 @@ class Directors(msgspec.Struct, frozen=True):
         return self.heartbeat_timeout_s or math.inf
 
 
+class TimeoutAction(enum.StrEnum):
+    """The effect of ``script_timeout_s`` on a notify script that is still running."""
+
+    REPORT = "report"  # without the keyword ``script_timeout``
+    TERMINATE = "terminate"
+    NONE = "none"  # ``script_timeout 0``
+
+
 class GlobalDefs(msgspec.Struct, frozen=True, kw_only=True):
     """``global_defs``: identity, alerts, limits and other daemon-wide settings."""
 
@@ -146,6 +155,9 @@ class GlobalDefs(msgspec.Struct, frozen=True, kw_only=True):
     script_user: str = ""
     script_group: str = ""
     script_timeout_s: float = 60.0
+    script_timeout_action: TimeoutAction = TimeoutAction.REPORT
+    fence_timeout_s: float | None = None
+    """``None`` for the value of ``script_timeout_s``."""
     enable_script_security: bool = False
     plane: str = "auto"
     connection_table_size: int = 524_288
@@ -174,6 +186,10 @@ class GlobalDefs(msgspec.Struct, frozen=True, kw_only=True):
     mark_chain: MarkChain | None = None
     """The settings of ``nftables_ipvs``; ``None`` without that keyword."""
     directors: Directors = Directors()
+
+    @property
+    def effective_fence_timeout_s(self) -> float:
+        return self.script_timeout_s if self.fence_timeout_s is None else self.fence_timeout_s
 
 
 class LinkDelay(msgspec.Struct, frozen=True):

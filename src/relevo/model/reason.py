@@ -88,7 +88,7 @@ class ReasonKind(enum.StrEnum):
     NO_ARP_REPLY = "no_arp_reply", "no ARP or neighbour discovery reply on {}"
     WITNESS_UNREACHABLE = "witness_silent", "witness {} does not reply, so this node may be the isolated one"
     ADVERTS_ON_OTHER_LINK = "adverts_on_other_link", "its adverts still arrive on another network"
-    FENCING_TURN = "fencing_turn", "the peer may be fencing this node; waiting for one script_timeout"
+    FENCING_TURN = "fencing_turn", "the peer may be fencing this node; waiting for one fence_timeout"
     FENCE_SCRIPT_RUNNING = "fence_script_running", "fence_script is still running"
     PEER_NOT_READY = "peer_not_ready", "peer {} is in FAULT state, starting or stopping"
     PEER_ABSENT = "peer_absent", "peer {} is down: {}"

@@ -211,6 +211,7 @@ def limits_of(cluster: Cluster) -> Limits:
         no_master_s += _PROBING_S
     waits_s = max(instance.preempt_delay_s + instance.garp.delay_s + instance.garp.lower_prio_delay_s for instance in instances)
     # Nodes that may fence each other take turns.
-    waits_s += max((file.global_defs.script_timeout_s + 2 * down_s for file in files if file.directors.fence), default=0.0)
+    turns_s = (file.global_defs.effective_fence_timeout_s + 2 * down_s for file in files if file.directors.fence)
+    waits_s += max(turns_s, default=0.0)
     settle_s = len(files) * (no_master_s + waits_s)  # at worst the nodes take over one after the other
     return Limits(two_masters_s, no_master_s, settle_s)

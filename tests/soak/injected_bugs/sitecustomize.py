@@ -47,9 +47,9 @@ def loses_notifications():
     numbers = count()
     run = Notifier.run
 
-    def losing(self, subject, script, *arguments):
+    def losing(self, subject, script, *arguments, **options):
         if script is not None and next(numbers) % 3:
-            run(self, subject, script, *arguments)
+            run(self, subject, script, *arguments, **options)
 
     Notifier.run = losing
 

@@ -58,7 +58,7 @@ class FakeNotifier:
     def begin_state(self, subject: str) -> None:
         assert subject
 
-    def run(self, subject: str, script: Script | None, *arguments: str) -> None:
+    def run(self, subject: str, script: Script | None, *arguments: str, urgent: bool = False) -> None:
         assert subject
         if script is not None:
             self.ran.append(" ".join((*script.argv, *arguments)))

@@ -1,4 +1,4 @@
-"""Notify scripts: run in order per subject, with a timeout, with unchanged arguments, and never through a shell."""
+"""Notify scripts: start in order per subject, with a bounded delay, with unchanged arguments, and never through a shell."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -14,11 +15,19 @@ from relevo.alerts import notify_scripts
 from relevo.alerts.notify_scripts import Notifier
 from relevo.host.processes import run_command
 from relevo.model import GlobalDefs, Script
+from relevo.model.configuration import TimeoutAction
 from tests.processes import alive, assert_exit, write_script
 from tests.unit.fake_reporter import FakeReporter
 
 SCRIPT_USER = {"script_user": "root"} if os.geteuid() == 0 else {}
 """Scripts run as the user that runs the tests."""
+TERMINATE = {"script_timeout_action": TimeoutAction.TERMINATE}
+
+
+@pytest.fixture(autouse=True)
+def long_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The order of the scripts must not depend on the load of the host. Tests of the delay set their own value."""
+    monkeypatch.setattr(notify_scripts, "MAX_DELAY_S", 30.0)
 
 
 def script(directory: Path, name: str, body: str) -> Script:
@@ -119,7 +128,7 @@ def test_timed_out_script_is_killed_with_children_and_next_one_runs(tmp_path: Pa
     pids, out = tmp_path / "pids", tmp_path / "out"
     hanging = script(tmp_path, "hanging", f"sleep 60 & echo $! $$ > {pids}; wait")
     after = script(tmp_path, "after", f"echo ran > {out}")
-    notifier, lines = run((hanging, ()), (after, ()), script_timeout_s=0.2)
+    notifier, lines = run((hanging, ()), (after, ()), script_timeout_s=0.2, **TERMINATE)
     assert lines == [f"script {tmp_path}/hanging: timed out after 0.2 s and was killed"]
     assert notifier.failed == 1
     assert out.read_text() == "ran\n"
@@ -130,7 +139,7 @@ def test_script_that_ignores_sigterm_is_killed(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setattr(run_command, "KILL_AFTER_S", 0.1)
     pid = tmp_path / "pid"
     stubborn = script(tmp_path, "stubborn", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
-    _, lines = run((stubborn, ()), script_timeout_s=0.2)
+    _, lines = run((stubborn, ()), script_timeout_s=0.2, **TERMINATE)
     assert lines == [f"script {tmp_path}/stubborn: timed out after 0.2 s and was killed"]
     assert not alive(int(pid.read_text()))
 
@@ -140,7 +149,7 @@ def test_child_that_ignores_sigterm_is_killed_after_script_exits(tmp_path: Path,
     pid = tmp_path / "pid"
     child = script(tmp_path, "child", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
     parent = script(tmp_path, "parent", f"{child.argv[0]} & wait")
-    run((parent, ()), script_timeout_s=0.3)
+    run((parent, ()), script_timeout_s=0.3, **TERMINATE)
     assert_exit(int(pid.read_text()), within_s=1.0)
 
 
@@ -190,6 +199,140 @@ async def test_idle_notifier_runs_next_script(tmp_path: Path) -> None:
         notifier.run("VI_1", one, str(number))
         await notifier.flush(5.0)
     assert out.read_text() == "0\n1\n2\n"
+
+
+# -- scripts that do not end -----------------------------------------------------------------------------------------------
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(20.0):
+        while not condition():
+            await asyncio.sleep(0.01)
+
+
+class Endless:
+    """A notifier with a script that never ends, and one that ends at once. Both record their calls."""
+
+    def __init__(self, directory: Path, **settings: object) -> None:
+        self._pids, self._calls = directory / "pids", directory / "calls"
+        self._pids.touch()
+        self._calls.touch()
+        self.endless = script(directory, "endless", f"echo $$ >> {self._pids}; exec sleep 60")
+        self.fast = script(directory, "fast", f"echo $1 >> {self._calls}")
+        self.reports = FakeReporter()
+        self.notifier = Notifier(self.reports)
+        self.notifier.configure(GlobalDefs(**SCRIPT_USER, **settings))  # type: ignore[arg-type]
+
+    def enter_state(self, subject: str, state_script: Script, *arguments: str, urgent: bool = False) -> None:
+        self.notifier.begin_state(subject)
+        self.notifier.run(subject, state_script, *arguments, urgent=urgent)
+
+    def pids(self) -> list[int]:
+        return list(map(int, self._pids.read_text().split()))
+
+    def calls(self) -> list[str]:
+        return self._calls.read_text().split()
+
+
+@pytest.fixture
+def short_delay(long_delay: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(notify_scripts, "MAX_DELAY_S", 0.2)
+
+
+@pytest.mark.usefixtures("short_delay")
+@pytest.mark.parametrize("urgent", [False, True])
+async def test_running_script_delays_the_next_only_briefly_and_keeps_running(tmp_path: Path, urgent: bool) -> None:
+    rig = Endless(tmp_path)
+    rig.enter_state("VI_1", rig.endless, urgent=urgent)
+    rig.notifier.run("VI_1", rig.fast, "MASTER", urgent=urgent)
+    await until(lambda: rig.calls() and rig.pids())
+    rig.enter_state("VI_1", rig.fast, "BACKUP", urgent=urgent)
+    await until(lambda: rig.calls() == ["MASTER", "BACKUP"])
+    assert (alive(*rig.pids()), rig.reports) == (True, [])
+    await rig.notifier.flush(0.0)
+
+
+async def test_delays_of_queued_scripts_do_not_add_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(notify_scripts, "MAX_DELAY_S", 1.0)  # 30 delays would exceed the limit of `until`
+    rig = Endless(tmp_path)
+    for _ in range(30):
+        rig.enter_state("VI_1", rig.endless, urgent=True)
+    await until(lambda: len(rig.pids()) == 30)
+    await rig.notifier.flush(0.0)
+
+
+@pytest.mark.usefixtures("short_delay")
+@pytest.mark.time_limit(20)
+async def test_stop_runs_its_script_and_does_not_wait_for_an_outdated_one(tmp_path: Path) -> None:
+    rig = Endless(tmp_path)
+    rig.enter_state("VI_1", rig.endless, urgent=True)
+    await until(rig.pids)
+    rig.enter_state("VI_1", rig.fast, "STOP", urgent=True)
+    await rig.notifier.flush(50.0)
+    assert rig.calls() == ["STOP"]
+    assert rig.reports == [f"script {tmp_path}/endless: terminated: still running when the daemon stopped"]
+    assert_exit(*rig.pids())
+
+
+async def test_long_script_is_a_problem_until_it_ends_and_is_not_terminated(tmp_path: Path) -> None:
+    rig = Endless(tmp_path, script_timeout_s=0.05)
+    rig.enter_state("VI_1", shell(f"until [ -e {tmp_path}/end ]; do sleep 0.02; done; touch {tmp_path}/ended"))
+    await until(lambda: rig.reports.problems)
+    assert "script /bin/sh: still running after 0.05 s; set script_timeout" in rig.reports.problems[0]
+    (tmp_path / "end").touch()
+    await until(lambda: not rig.reports.problems)
+    assert (tmp_path / "ended").exists()
+
+
+async def test_long_script_is_no_problem_with_script_timeout_0(tmp_path: Path) -> None:
+    rig = Endless(tmp_path, script_timeout_s=0.01, script_timeout_action=TimeoutAction.NONE)
+    rig.enter_state("VI_1", shell("sleep 0.1"))
+    await rig.notifier.flush(20.0)
+    assert (rig.notifier.failed, rig.reports) == (0, [])
+
+
+@pytest.mark.usefixtures("short_delay")
+async def test_oldest_copy_of_an_endless_script_is_terminated_at_the_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(notify_scripts, "MAX_COPIES", 2)
+    rig = Endless(tmp_path)
+    for count in (1, 2, 3):
+        rig.enter_state("VI_1", rig.endless, urgent=True)
+        await until(lambda count=count: len(rig.pids()) == count)
+    await until(lambda: list(map(alive, rig.pids())) == [False, True, True])
+    assert rig.reports == [f"script {tmp_path}/endless: terminated: it is the oldest of 2 copies that are still running for VI_1"]
+    await rig.notifier.flush(0.0)
+
+
+async def test_flood_of_identical_calls_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(notify_scripts, "MAX_COPIES", 2)
+    rig = Endless(tmp_path)
+    for argument in "aaab":
+        rig.notifier.run("VI_1", rig.fast, argument, urgent=True)
+    await rig.notifier.flush(20.0)
+    assert rig.calls() == ["a", "a", "b"]
+    assert rig.reports[0].endswith("not run: 2 identical calls are already queued")
+
+
+@pytest.mark.usefixtures("short_delay")
+async def test_scripts_of_servers_wait_at_the_limit_but_urgent_scripts_do_not(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(notify_scripts, "MAX_STARTING", 1)
+    monkeypatch.setattr(notify_scripts, "MAX_RUNNING", 2)
+    rig = Endless(tmp_path)
+    rig.enter_state("web1", rig.endless)
+    rig.enter_state("web2", rig.endless)
+    rig.enter_state("web3", rig.fast, "web3")
+    await until(lambda: rig.reports.problems and len(rig.pids()) == 2)
+    assert "delayed: 2 notify scripts are still running" in rig.reports.problems[0]
+    rig.enter_state("VI_1", rig.fast, "VI_1", urgent=True)
+    await until(rig.calls)
+    os.kill(rig.pids()[0], signal.SIGKILL)
+    await until(lambda: rig.calls() == ["VI_1", "web3"])
+    assert not any("delayed" in problem for problem in rig.reports.problems)
+    await rig.notifier.flush(0.0)
 
 
 # -- users and script security---------------------------------------------------------------------------------------------

@@ -12,8 +12,10 @@ from relevo.config.global_defs.keywords import (
     DIRECTORS_KEY,
     ENABLE_SCRIPT_SECURITY,
     FENCE_SCRIPT,
+    FENCE_TIMEOUT,
     HEARTBEAT_TIMEOUT,
     NO_QUORUM_POLICY,
+    SCRIPT_TIMEOUT,
     SCRIPT_USER,
     WITNESS,
 )
@@ -29,7 +31,7 @@ from relevo.config.trackers.keywords import SCRIPTS
 from relevo.config.vrrp.keywords import INSTANCES, PREEMPT_WHEN_SYNCED
 from relevo.config.vrrp.sync_groups import SYNC_GROUPS
 from relevo.model import GlobalDefs, Mail, Script, SyncDaemon
-from relevo.model.configuration import Directors, DumpFiles, Firewall
+from relevo.model.configuration import Directors, DumpFiles, Firewall, TimeoutAction
 from relevo.model.process import ReloadSettings
 
 
@@ -52,8 +54,18 @@ def global_defs(root: Fields, defaults: Fields, daemon: SyncDaemon | None, insta
         directors=_directors(defaults),
         firewall=defaults.into(Firewall),
         mark_chain=mark_chain(defaults),
+        **_script_timeout(defaults.given(SCRIPT_TIMEOUT)),
         **({} if identity is None else {"script_user": identity[0], "script_group": identity[1]}),
     )
+
+
+def _script_timeout(timeout_s: float | None) -> dict[str, object]:
+    """Return the fields that ``script_timeout`` sets. The value 0 leaves the default timeout, which still limits fencing."""
+    if timeout_s is None:
+        return {}
+    if not timeout_s:
+        return {"script_timeout_action": TimeoutAction.NONE}
+    return {"script_timeout_s": timeout_s, "script_timeout_action": TimeoutAction.TERMINATE}
 
 
 def _directors(defaults: Fields) -> Directors:
@@ -67,7 +79,7 @@ def _directors(defaults: Fields) -> Directors:
         defaults.given(HEARTBEAT_TIMEOUT),
     )
     if not directors.addresses:
-        for keyword in (WITNESS, NO_QUORUM_POLICY, FENCE_SCRIPT, HEARTBEAT_TIMEOUT):
+        for keyword in (WITNESS, NO_QUORUM_POLICY, FENCE_SCRIPT, FENCE_TIMEOUT, HEARTBEAT_TIMEOUT):
             if defaults.given(keyword):
                 message = f"{keyword.key} has no effect without directors"
                 defaults.report(Severity.WARNING, keyword.key, message, "add 'directors' with the addresses of all nodes")

@@ -131,6 +131,23 @@ FENCE_SCRIPT: Final = Keyword(
     default_text="none",
     since=RELEVO_ONLY,
 )
+FENCE_TIMEOUT: Final = Keyword(
+    "fence_timeout",
+    seconds(0.1, 3600, "a timeout"),
+    "timeout of fence_script; it also sets the length of the turns in which two masters fence each other, so it must be the same "
+    "on all nodes",
+    target="fence_timeout_s",
+    default_text="script_timeout if that is above 0, otherwise 60",
+    since=RELEVO_ONLY,
+)
+SCRIPT_TIMEOUT: Final = Keyword(
+    "script_timeout",
+    seconds(0, 3600, "a timeout"),
+    "time after which a notify script is terminated; 0: a notify script may keep running, and raises no problem",
+    target=ASSEMBLED,
+    default_text="a script is not terminated, but raises a problem after 60 s",
+    since=RELEVO_ONLY,
+)
 GLOBAL_DEFS: Final = Block(
     "global_defs",
     (
@@ -147,8 +164,9 @@ GLOBAL_DEFS: Final = Block(
         NO_QUORUM_POLICY,
         Keyword("without_proof", NO_QUORUM_POLICY.argument, "old name of no_quorum_policy", sets=NO_QUORUM_POLICY.key, since=RELEVO_ONLY),
         FENCE_SCRIPT,
+        FENCE_TIMEOUT,
         SCRIPT_USER,
-        Keyword("script_timeout", seconds(0.1, 3600, "a timeout"), "timeout of notify scripts", target="script_timeout_s", since=RELEVO_ONLY),
+        SCRIPT_TIMEOUT,
         ENABLE_SCRIPT_SECURITY,
         Keyword("enable_dbus", flag(), "offer keepalived's VRRP objects, methods and signals on the D-Bus system bus"),
         Keyword("dbus_service_name", Argument(_bus_name, "NAME"), "name that the daemon owns on the D-Bus system bus"),

@@ -201,7 +201,11 @@ def _sync_groups(first: Node, second: Node, pairs: Pairs) -> Iterator[Diagnostic
 
 def _directors(first: Node, second: Node) -> Iterator[Diagnostic]:
     one, other = (Side(node, node.configuration.directors, ("global_defs",)) for node in (first, second))
-    return _compare(shared_settings.DIRECTORS_SETTINGS, one, other)
+    yield from _compare(shared_settings.DIRECTORS_SETTINGS, one, other)
+    there, here = first.configuration.global_defs, second.configuration.global_defs
+    if (there.fence_timeout_s or here.fence_timeout_s) and there.effective_fence_timeout_s != here.effective_fence_timeout_s:
+        message = f"fence_timeout differs from the one in {first.file}: two masters may fence each other at the same time"
+        yield second.diagnostic(Severity.WARNING, message, "use the same value on both nodes", "global_defs", "fence_timeout")
 
 
 def _sync_daemons(first: Node, second: Node) -> Iterator[Diagnostic]:

@@ -269,5 +269,5 @@ async def fence(configuration: Configuration, address: str) -> Fenced:
         command = prepare(script, settings)
     except HostError as error:
         return Fenced(address, str(error))
-    result = await run_command((*command.argv, address), timeout_s=settings.script_timeout_s, identity=command.identity)
+    result = await run_command((*command.argv, address), timeout_s=settings.effective_fence_timeout_s, identity=command.identity)
     return Fenced(address, "" if result.succeeded else f"{command.argv[0]}: {result.reason}")

@@ -59,7 +59,8 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     GlobalDefs: {
         **_all(no_impact, "router_id no_email_faults no_checker_emails log_unknown_vrids"),
         **_all(no_impact, "enable_dbus dbus_service_name dbus_no_interface_name"),
-        **_all(script, "script_user script_group script_timeout_s enable_script_security"),
+        **_all(script, "script_user script_group script_timeout_s script_timeout_action enable_script_security"),
+        "fence_timeout_s": directors,
         **_all(access, "deny_file allow_file"),
         "lvs_sync_daemon": synchronisation,
     },

@@ -251,10 +251,25 @@ def test_invalid_positional_sync_id_is_reported(number):
 
 
 @pytest.mark.parametrize(
+    ("lines", "action", "fence_timeout_s"),
+    [
+        ("", "report", 60),
+        ("script_timeout 0", "none", 60),
+        ("script_timeout 5", "terminate", 5),
+        ("fence_timeout 7", "report", 7),
+        ("script_timeout 600\nfence_timeout 7", "terminate", 7),
+    ],
+)
+def test_fencing_has_its_own_timeout_which_defaults_to_script_timeout(lines, action, fence_timeout_s):
+    settings = with_globals(lines).configuration.global_defs
+    assert (settings.script_timeout_action, settings.effective_fence_timeout_s) == (action, fence_timeout_s)
+
+
+@pytest.mark.parametrize(
     ("keyword", "low", "high", "step"),
     [
         ("smtp_connect_timeout", 0, 4294, 1),
-        ("script_timeout", 0.1, 3600, 0.01),
+        ("script_timeout", 0, 3600, 0.01),
         ("vrrp_version", 2, 3, 1),
         ("vrrp_garp_master_delay", 0, 4294, 1),
         ("vrrp_garp_master_repeat", 0, 2**32 - 1, 1),

@@ -293,7 +293,9 @@ def test_same_local_address_in_both_files_is_reported() -> None:
     assert mismatches(bfd + ONE, bfd.replace("2.1\n", "2.2\n") + OTHER) == []
 
 
-@pytest.mark.parametrize("line", ["directors 192.0.2.3", "directors_key file:/k", "witness 192.0.2.9", "no_quorum_policy yield"])
+@pytest.mark.parametrize(
+    "line", ["directors 192.0.2.3", "directors_key file:/k", "witness 192.0.2.9", "no_quorum_policy yield", "fence_timeout 5"]
+)
 def test_quorum_settings_must_match(line):
     both = "global_defs {{\ndirectors 192.0.2.1 192.0.2.2\n{}\n}}\n"
     (diagnostic,) = mismatches(ONE + both.format(""), OTHER + both.format(line))

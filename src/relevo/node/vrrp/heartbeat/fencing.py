@@ -5,7 +5,7 @@ without that, this node may be the isolated one. The script is terminated if the
 be the next to fence.
 
 If each of two nodes is master of an instance, each may want to fence the other. They then take turns. The node with the highest
-address in ``directors`` is fenced first, and a turn is long enough for the script to run into ``script_timeout``.
+address in ``directors`` is fenced first, and a turn is long enough for the script to run into ``fence_timeout``.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ class Fencing:
     def _turn(self, address: str) -> tuple[float, float]:
         """Return when the first turn for fencing a node begins, in seconds after the failure, and at which interval it recurs."""
         configuration = self._context.configuration
-        turn_s = configuration.global_defs.script_timeout_s + 2 * self._margin_s()
+        turn_s = configuration.global_defs.effective_fence_timeout_s + 2 * self._margin_s()
         higher = sum(address_rank(node) > address_rank(address) for node in configuration.directors.addresses)
         return higher * turn_s, len(configuration.directors.addresses) * turn_s
 
