@@ -21,6 +21,7 @@ RFC6527 = ".1.3.6.1.2.1.207"
 LIMIT_S = 60.0
 """Timeout of every wait. It allows for a user-mode kernel on a busy host."""
 _CLIENT = ("-v2c", "-c", "secret", "-On", "-Oe", "-Ot", "-t", "5", "127.0.0.1")
+_SNMPD_SETTINGS = "master agentx\nagentaddress udp:127.0.0.1:161\nrwcommunity secret 127.0.0.1\ntrap2sink 127.0.0.1 secret"
 _TRAP_OID = ".1.3.6.1.6.3.1.1.4.1.0 = OID: "
 
 Trap = tuple[str, ...]
@@ -80,9 +81,9 @@ class SnmpHost:
 
     # -- the daemons -------------------------------------------------------------------------------------------
 
-    def start_snmpd(self) -> None:
-        lines = ("master agentx", f"agentXSocket {self.agentx}", "rwcommunity secret 127.0.0.1", "trap2sink 127.0.0.1 secret")
-        self._start_net_snmp("snmpd", *lines, "dontLogTCPWrappersConnects yes", options=("-I", "-smux", "udp:127.0.0.1:161"))
+    def start_snmpd(self, settings: str = _SNMPD_SETTINGS) -> None:
+        lines = (settings, f"agentXSocket {self.agentx}", "dontLogTCPWrappersConnects yes")
+        self._start_net_snmp("snmpd", *lines, options=("-I", "-smux"))
 
     def start_snmptrapd(self) -> None:
         options = ("-X", "-n", "-On", "-Oe", "-F", "TRAP\t%v\n", "udp:127.0.0.1:162")
@@ -108,15 +109,15 @@ class SnmpHost:
 
     def relevo(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         run_directory = next(self.directory.glob("run*"), self.directory / "run")
-        return self._run(sys.executable, "-m", "relevo", *arguments, "--run-dir", str(run_directory))
+        return self.run(sys.executable, "-m", "relevo", *arguments, "--run-dir", str(run_directory))
 
     # -- queries and traps -------------------------------------------------------------------------------------
 
-    def _run(self, *argv: str) -> subprocess.CompletedProcess[str]:
+    def run(self, *argv: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(argv, env=self._environment, capture_output=True, text=True, errors="replace", check=False)
 
     def client(self, name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        return self._run(program(name), *_CLIENT, *arguments)
+        return self.run(program(name), *_CLIENT, *arguments)
 
     def get(self, oid: str) -> str:
         """Return a variable as ``TYPE: VALUE``."""

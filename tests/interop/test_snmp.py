@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -48,6 +49,8 @@ virtual_server 127.0.0.80 80 {
     }
 }
 """
+MANUAL = Path(__file__).parents[2] / "docs"
+DEBIAN_SETTINGS = Path("/etc/snmp/snmpd.conf")
 STATE = f"{VRRP}.3.1.4.1"
 MASTER, FAULT = "INTEGER: 2", "INTEGER: 3"
 
@@ -80,6 +83,22 @@ def host(tmp_path: Path, lone_host: None, request: pytest.FixtureRequest) -> Ite
     with contextlib.closing(SnmpHost(tmp_path, getattr(request, "param", ""))) as host:
         host.start_snmptrapd()
         yield host
+
+
+def manual_examples(page: str) -> list[str]:
+    section = (MANUAL / page).read_text().partition("\n## SNMP\n")[2].partition("\n## ")[0]
+    return re.findall(r"```\n(.*?)```", section, re.DOTALL)
+
+
+def test_instructions_of_the_manual_work_with_the_default_snmpd_conf_of_debian(host: SnmpHost) -> None:
+    if not os.access(DEBIAN_SETTINGS, os.R_OK) or "-V systemonly" not in DEBIAN_SETTINGS.read_text():
+        pytest.skip(f"{DEBIAN_SETTINGS} is unreadable, or is not Debian's default file")
+    settings, global_defs, walk = manual_examples("guides/monitoring.md")
+    assert manual_examples("es/monitoring.md") == [settings, global_defs, walk]
+    host.start_snmpd(DEBIAN_SETTINGS.read_text() + settings.replace("192.0.2.5", "127.0.0.1"))  # the test's trap receiver
+    host.start_daemon("relevo", global_defs + INSTANCE, "--snmp-agent-socket", host.agentx)
+    host.wait(lambda: MASTER in instance_states(host), "the trap arrives")
+    assert 'STRING: "VI_1"' in host.run(*walk.split()).stdout
 
 
 @pytest.mark.full

@@ -38,6 +38,8 @@ DOCUMENTED = {
     *NOT_SERVED.values(),
 }
 """The variables that differ with the files below."""
+ADDED_AFTER_2_2_7 = re.compile(r"(Script|Quorum(Up|Down)|Notify(Up|Down))Path|Script\w+Usec|Rate\w+64|ChecksumAsV2|NotRunCheckers")
+"""The installed keepalived may not have these variables. ``test_snmp_objects`` checks their values."""
 
 VRRP_FILE = """
 global_defs {
@@ -326,7 +328,8 @@ def comparable_walk(host: SnmpHost, *subtrees: str) -> dict[str, str]:
 
 
 def differences(ours: dict[str, str], theirs: dict[str, str]) -> dict[str, tuple[str | None, str | None]]:
-    return {name: (ours.get(name), theirs.get(name)) for name in ours | theirs if ours.get(name) != theirs.get(name)}
+    names = [name for name in ours | theirs if name in theirs or not ADDED_AFTER_2_2_7.search(name)]
+    return {name: (ours.get(name), theirs.get(name)) for name in names if ours.get(name) != theirs.get(name)}
 
 
 def compare(tmp_path: Path, observe: Callable[[SnmpHost, str], Observations], minimum: int) -> None:

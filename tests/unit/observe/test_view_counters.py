@@ -365,6 +365,7 @@ def test_every_snmp_traffic_column_has_the_value_of_its_source():
         for (name, field), rate in zip(counters.items(), ("Cps", "InPPS", "OutPPS", "InBPS", "OutBPS"), strict=True):
             high, low, totals = ([getattr(each, field) * factor for each in subjects] for factor in (1, 2, 2**32 + 3))
             expected |= {f"{prefix}Rate{rate}": low, f"{prefix}Rate{rate}Low": low, f"{prefix}Rate{rate}High": high}
+            expected[f"{prefix}Rate{rate}64"] = [getattr(each, field) * (2**32 + 2) for each in subjects]
             expected |= {f"{prefix}Stats{name}{width}": totals for width in ("", "64")[: 1 if "Bytes" in name else 2]}
         expected[f"{prefix}StatsConns"] = [3 * each.connections for each in subjects]  # a gauge of 32 bits that wraps around
     columns = SampleNode().columns(node(shop))

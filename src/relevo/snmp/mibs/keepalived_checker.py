@@ -235,15 +235,22 @@ def _unless_sorry(read: Callable[[ServerRow], int | str | None]) -> Callable[[Se
     return lambda row: None if row.is_sorry else read(row)
 
 
-def _traffic_columns(prefix: str, totals: Sequence[int], first_64: int) -> Iterator[Column[Any]]:
-    """Declare the columns ``totals``, the rates that follow them, and the 13 columns for 64-bit values from ``first_64``."""
+def _checks_not_run(row: ServerRow) -> int:
+    return 0 if row.is_sorry else sum(check.last_at is None for check in row.snapshots[0].checks)
+
+
+def _traffic_columns(prefix: str, totals: Sequence[int], first_64: int, first_rate_64: int) -> Iterator[Column[Any]]:
+    """Declare the columns ``totals`` and the rates that follow them.
+
+    The 64-bit totals and the halves of the 64-bit rates start at ``first_64``, and the whole 64-bit rates at ``first_rate_64``.
+    """
 
     def total(counter: str, syntax: Syntax) -> Callable[[TrafficRow], int]:
         """keepalived lets a total wrap around even if it is a gauge in the MIB."""
         return lambda row: row.total(counter) & 0xFFFFFFFF if syntax is GAUGE else row.total(counter)
 
-    def rate(counter: str, shift: int = 0) -> Callable[[TrafficRow], int]:
-        return lambda row: row.rate(counter) >> shift & 0xFFFFFFFF
+    def rate(counter: str, shift: int = 0, bits: int = 32) -> Callable[[TrafficRow], int]:
+        return lambda row: (row.rate(counter) >> shift) % 2**bits
 
     for offset, (counter, (name, syntax, rate_name)) in enumerate(_COUNTERS.items()):
         yield Column(totals[offset], f"{prefix}Stats{name}", syntax, total(counter, syntax))
@@ -252,6 +259,7 @@ def _traffic_columns(prefix: str, totals: Sequence[int], first_64: int) -> Itera
         yield Column(totals[-1] + 1 + offset, f"{prefix}Rate{rate_name}", GAUGE, rate(counter))
         yield Column(first_64 + 3 + 2 * offset, f"{prefix}Rate{rate_name}Low", GAUGE, rate(counter))
         yield Column(first_64 + 4 + 2 * offset, f"{prefix}Rate{rate_name}High", GAUGE, rate(counter, 32))
+        yield Column(first_rate_64 + offset, f"{prefix}Rate{rate_name}64", COUNTER64, rate(counter, bits=64))
 
 
 def _tunnel_columns(prefix: str, first: int) -> tuple[Column[Any], ...]:
@@ -295,7 +303,7 @@ SERVICES: Final = Table[ServiceRow]((*CHECK, 3, 1), Source.VIRTUAL_SERVERS, _ser
     Column(24, "virtualServerQuorumUp", STRING, lambda row: command(row.service.quorum_up)),
     Column(25, "virtualServerQuorumDown", STRING, lambda row: command(row.service.quorum_down)),
     Column(26, "virtualServerHysteresis", GAUGE, lambda row: row.service.hysteresis),
-    *_traffic_columns("virtualServer", (27, 28, 29, 30, 31), 38),
+    *_traffic_columns("virtualServer", (27, 28, 29, 30, 31), 38, 74),
     Column(37, "virtualServerOPS", INTEGER, lambda row: truth(row.service.one_packet)),
     Column(51, "virtualServerPersistGranularity6", GAUGE, _prefix_length),
     Column(52, "virtualServerHashed", INTEGER, lambda _: truth(False)),
@@ -333,7 +341,7 @@ SERVERS: Final = Table[ServerRow]((*CHECK, 4, 1), Source.REAL_SERVERS, _server_r
     Column(15, "realServerStatsActiveConns", GAUGE, lambda row: row.total("active")),
     Column(16, "realServerStatsInactiveConns", GAUGE, lambda row: row.total("inactive")),
     Column(17, "realServerStatsPersistentConns", GAUGE, lambda row: row.total("persistent")),
-    *_traffic_columns("realServer", (14, 18, 19, 20, 21), 27),
+    *_traffic_columns("realServer", (14, 18, 19, 20, 21), 27, 58),
     Column(40, "realServerForwardingMethod", INTEGER, lambda row: _FORWARDING.get(row.server.forwarding)),
     Column(41, "realServerVirtualHost", STRING, lambda row: row.settings.virtualhost or None),
     Column(42, "realServerAlpha", INTEGER, lambda row: truth(row.settings.alpha)),
@@ -348,6 +356,7 @@ SERVERS: Final = Table[ServerRow]((*CHECK, 4, 1), Source.REAL_SERVERS, _server_r
     Column(51, "realServerConnTimeoutUsec", GAUGE, lambda row: microseconds(row.settings.connect_timeout_s)),
     *_tunnel_columns("realServer", 52),
     Column(55, "realServerName", STRING, lambda row: row.settings.snmp_name or None),
+    Column(63, "realServerNotRunCheckers", GAUGE, _checks_not_run),
 ))  # fmt: skip
 TABLES: Final[tuple[Table[Any], ...]] = (
     Table[str]((*CHECK, 1, 1), Source.CONFIGURATION, _group_names, (

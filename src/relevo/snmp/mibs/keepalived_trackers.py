@@ -112,6 +112,8 @@ TABLES: Final[tuple[Table[Any], ...]] = (
         Column(7, "vrrpScriptRise", GAUGE, lambda row: row.tracker.rise),
         Column(8, "vrrpScriptFall", GAUGE, lambda row: row.tracker.fall),
         Column(9, "vrrpScriptWgtRev", INTEGER, lambda row: truth(row.default.reverse)),
+        Column(11, "vrrpScriptIntervalUsec", GAUGE, lambda row: microseconds(row.tracker.interval_s)),
+        Column(12, "vrrpScriptTimeoutUsec", GAUGE, lambda row: microseconds(row.tracker.timeout_s)),
     )),
     Table[TrackerRow[TrackFile]]((*VRRP, 13, 1), Source.VRRP, _file_rows, (
         Column(2, "vrrpFileName", STRING, lambda row: row.tracker.name),

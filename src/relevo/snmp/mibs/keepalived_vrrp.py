@@ -183,6 +183,7 @@ INSTANCES: Final = Table[InstanceRow]((*VRRP, 3, 1), Source.VRRP, instance_rows,
     Column(33, "vrrpInstanceNotifyDeleted", INTEGER, lambda row: truth(row.instance.notify_deleted)),
     Column(34, "vrrpInstanceMulticastAddressType", INTEGER, lambda row: address_type(_multicast_group(row))),
     Column(35, "vrrpInstanceMulticastAddress", STRING, lambda row: packed(_multicast_group(row))),
+    Column(36, "vrrpInstanceV3ChecksumAsV2", INTEGER, lambda row: truth(not row.instance.checksum_with_pseudo_header)),
 ))  # fmt: skip
 _ADDRESSES: Final = Table[AddressRow]((*VRRP, 6, 1), Source.VRRP, _address_rows, (
     Column(2, "vrrpAddressType", INTEGER, lambda row: address_type(row.address.address)),
