@@ -18,9 +18,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from relevo.daemon.component import Component, Daemon
-from relevo.fsm.reporting import Incident
+from relevo.fsm.reporting import Incident, raise_or_clear
 from relevo.host.files.atomic_write import write_atomically
-from relevo.model.problem_kinds import IncidentKind
+from relevo.host.processes import systemd
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
 
@@ -61,6 +62,19 @@ class DumpsComponent(Component):
     def start(self) -> None:
         for number in RELEVO_FILES:
             asyncio.get_running_loop().add_signal_handler(number, self._request, number)
+        self._report_hidden_files()
+
+    def _report_hidden_files(self) -> None:
+        """Raise a problem for each configured file that is written successfully, but that its readers cannot see."""
+        declared = self.daemon.configuration.global_defs.dumps
+        for kind, location in (("state", declared.state), ("stats", declared.stats), ("json", declared.json)):
+            reason = ""
+            if location and (path := self._path(location, "keepalived")) and systemd.is_in_private_tmp(path.parent):
+                reason = (
+                    f"the systemd unit has PrivateTmp=yes, so other programs cannot see its files in {path.parent}. "
+                    f"Use a path in {self.daemon.options.runtime}, or run relevo-keepalived.service"
+                )
+            self.report(raise_or_clear(Kind.NOT_IN_EFFECT, f"{kind}_dump_file", reason))
 
     def _request(self, number: int) -> None:
         """Start a dump. All signals that arrive while it is being written cause one further dump."""
