@@ -74,7 +74,8 @@ class Snmp(msgspec.Struct, frozen=True, kw_only=True):
     smtp_alert_vrrp: bool | None = None
     smtp_alert_checker: bool | None = None
     dynamic_interfaces: bool = False
-    v3_checksum_as_v2: bool = False
+    checksum_as_v2: bool = False
+    """``v3_checksum_as_v2`` in ``global_defs``."""
     flushes_own_services: bool = False
     """``lvs_flush_on_stop VS``."""
     default_weights: tuple[Tracked, ...] = ()

@@ -47,7 +47,7 @@ def snmp(
         **{name: defaults.get(name) for name in ("smtp_alert", "smtp_alert_vrrp", "smtp_alert_checker")},
         # A keyword without effect stores no value.
         dynamic_interfaces=any(line.keyword == "dynamic_interfaces" for line in defaults.cursor.statement.block or ()),
-        v3_checksum_as_v2=defaults.get("v3_checksum_as_v2") is False,  # the stored value means "with the pseudo-header"
+        checksum_as_v2=defaults.get("v3_checksum_as_v2") is False,  # the stored value means "with the pseudo-header"
         flushes_own_services=defaults.get("lvs_flush_on_stop") is False,
         default_weights=tuple(
             Tracked(kind, name, weight.value, weight.reverse)

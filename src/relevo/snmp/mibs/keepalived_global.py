@@ -61,7 +61,7 @@ SCALARS: Final = Table[NodeState](GLOBAL, Source.CONFIGURATION, scalars, (
     Column(9, "dbus", INTEGER, lambda state: truth(state.configuration.global_defs.enable_dbus)),
     Column(10, "dynamicInterfaces", INTEGER, lambda state: truth(state.snmp.dynamic_interfaces)),
     Column(11, "lvsFlushOnStop", INTEGER, _flush_on_stop),
-    Column(12, "v3ChecksumAsV2", INTEGER, lambda state: truth(state.snmp.v3_checksum_as_v2)),
+    Column(12, "v3ChecksumAsV2", INTEGER, lambda state: truth(state.snmp.checksum_as_v2)),
 ))  # fmt: skip
 TABLES: Final[tuple[Table[Any], ...]] = (
     SCALARS,
