@@ -67,8 +67,9 @@ def test_version_and_help_go_to_standard_error_with_status_0(keepalived: tuple[s
         ("", 0),
         (f"{VALID}include /no/such.conf\n", 0),
         ("global_defs {\n}\ninclude /no/such/*.conf\n", 0),
+        (f"linkbeat_use_polling\nglobal_defs {{\nmax_auto_priority\nmin_auto_priority_delay 1000\n}}\n{VALID}", 0),
     ],
-    ids=["valid", "invalid", "empty", "missing include", "include matches nothing"],
+    ids=["valid", "invalid", "empty", "missing include", "include matches nothing", "keywords that Relevo lacks"],
 )
 @pytest.mark.parametrize("option", ["-t", "--config-test"])
 def test_config_test_exit_status_matches_keepalived(

@@ -1,35 +1,31 @@
 """Each keyword that Relevo declares unnecessary has a test of the result for which a keepalived user sets it.
 
-The tests that use ``start`` also run with keepalived under ``make proof``, with the same file and the same assertions.
+Some tests show what Relevo does in place of a missing keyword. The tests that use ``start`` also run with keepalived under
+``make proof``, with the same file and the same assertions.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import resource
 import signal
 import socket
 import subprocess
-import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
 
 import pytest
 
-from relevo.config import compile_text
 from relevo.config.language.keyword_reference import support_levels
 from relevo.config.language.registry import SupportLevel
 from relevo.host.processes import track_processes
 from relevo.model import TrackProcess
-from relevo.probes import run_probe
 from tests.conftest import program, shell
 from tests.interop import either_daemon
 from tests.interop.config_differential.keepalived import build_library, run_in_sandbox
 from tests.interop.either_daemon import OWN, VIP, Start, configuration, has_vip, vrrp_pid
-from tests.interop.keepalived_checks import keepalived_check_results, skip_without_ipvs
 from tests.interop.test_track_process_vs_keepalived import kernel_reports_processes
 from tests.unit.in_process_daemon import RunningDaemon, until
 
@@ -157,7 +153,6 @@ def test_no_advert_of_a_thousand_is_dropped_while_the_vrrp_process_is_busy(tmp_p
 # -- scheduling ------------------------------------------------------------------------------------------------------
 
 
-@covers("max_auto_priority min_auto_priority_delay")
 @pytest.mark.usefixtures("host")
 def test_vrrp_process_has_real_time_priority_before_any_timer_is_late(tmp_path: Path) -> None:
     if subprocess.run([program("chrt"), "--rr", "1", "true"], check=False, capture_output=True).returncode:
@@ -180,7 +175,6 @@ def test_process_that_runs_bfd_has_no_cpu_time_limit_to_raise(tmp_path: Path) ->
 # -- interfaces and the firewall -------------------------------------------------------------------------------------
 
 
-@covers("linkbeat_use_polling linkbeat_interfaces")
 def test_vip_follows_the_carrier_of_a_polled_interface(start: Start) -> None:
     start("linkbeat_interfaces {\neth0 ETHTOOL\n}\n" + configuration(instance="linkbeat_use_polling"))
     until(has_vip, "the node is master")
@@ -259,40 +253,3 @@ def test_keepalived_only_records_debug_and_ignores_hashed(tmp_path: Path) -> Non
     assert "Hashed = disabled" in without
     differing = {*with_them.splitlines()} ^ {*without.splitlines()}
     assert [line.strip() for line in differing if "Last transition" not in line] == ["Debug level = 4"]
-
-
-# -- health checks ---------------------------------------------------------------------------------------------------
-
-
-@pytest.fixture
-def regex_server(host: None) -> Iterator[Callable[[str], str]]:
-    """Serve a page for which a search backtracks deeply. Yield a function that returns its ``real_server`` block."""
-
-    def serve(server: socket.socket) -> None:
-        with contextlib.suppress(OSError):
-            while True:
-                with server.accept()[0] as client:
-                    client.recv(4096)
-                    client.sendall(b"HTTP/1.0 200 OK\r\n\r\nx" + b"ab" * 1900 + b"c")
-
-    with socket.create_server((OWN, 8080)) as server:
-        threading.Thread(target=serve, args=(server,), daemon=True).start()
-        yield lambda more: f'real_server {OWN} 8080 {{\nHTTP_GET {{\nurl {{\npath /\nregex "x(a|b)*c"\n{more}\n}}\n}}\n}}'
-        server.shutdown(socket.SHUT_RDWR)
-
-
-@covers("regex_stack")
-def test_regex_that_needs_a_large_stack_matches(regex_server: Callable[[str], str]) -> None:
-    text = f"virtual_server {VIP} 80 {{\nprotocol TCP\n{regex_server('regex_stack 32768 1048576')}\n}}\n"
-    (check,) = compile_text(text, "f").configuration.virtual_servers[0].real_servers[0].checks
-    assert asyncio.run(run_probe(check)).passed
-
-
-@pytest.mark.full
-def test_keepalived_needs_regex_stack_for_that_regex(regex_server: Callable[[str], str], tmp_path: Path) -> None:
-    skip_without_ipvs()
-    results = []
-    for number, keyword in enumerate(("", "regex_stack 32768 1048576")):  # the stack is shared by all checks of a daemon
-        (tmp_path / str(number)).mkdir()
-        results += keepalived_check_results([regex_server(keyword)], tmp_path / str(number))
-    assert results == [False, True]

@@ -24,7 +24,7 @@ def test_misbehaving_servers_get_the_same_check_status_as_with_keepalived_except
 @pytest.mark.uml(
     *PYTEST,
     "tests/interop/test_real_servers.py::test_check_results_match_keepalived",
-    "tests/interop/test_unnecessary_keywords.py::test_keepalived_needs_regex_stack_for_that_regex",
+    "tests/interop/test_regex_stack.py::test_keepalived_needs_regex_stack_for_that_regex",
     "tests/interop/test_dumps_vs_keepalived.py::test_checker_and_bfd_dumps_have_a_subset_of_keepalived_lines",
     "tests/interop/test_scripts_vs_keepalived.py::test_virtual_server_scripts_get_the_same_environment_as_in_keepalived",
 )

@@ -16,8 +16,11 @@ from relevo.model.checks import REGEX_OPTIONS
 MATCH_LIMIT: Final = 200_000
 """Maximum steps per search, which take a few milliseconds."""
 HEAP_LIMIT_KB: Final = 4096
+JIT_FRAME_BYTES: Final = 8
+"""The least stack that keepalived's JIT-compiled search needs to backtrack once. The interpreter needs a larger heap frame."""
 LIBRARY: Final = "libpcre2-8.so.0"
 _NO_MATCH: Final = -1
+_INFO_FRAME_SIZE: Final = 24
 _CACHE_SIZE: Final = 1024
 
 
@@ -30,6 +33,7 @@ def _library() -> ctypes.CDLL:
     pointer, size, number = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_uint32
     for name, result, arguments in (
         ("compile", pointer, (ctypes.c_char_p, size, number, pointer, pointer, pointer)),
+        ("pattern_info", ctypes.c_int, (pointer, number, pointer)),
         ("code_free", None, (pointer,)),
         ("match_data_create_from_pattern", pointer, (pointer, pointer)),
         ("match_data_free", None, (pointer,)),
@@ -51,7 +55,6 @@ def _limits() -> int:
     library = _library()
     context: int = library.pcre2_match_context_create_8(None)
     library.pcre2_set_match_limit_8(context, MATCH_LIMIT)
-    library.pcre2_set_heap_limit_8(context, HEAP_LIMIT_KB)
     return context
 
 
@@ -70,15 +73,23 @@ class Pattern:
         self._code = library.pcre2_compile_8(encoded, len(encoded), bits, ctypes.byref(number), ctypes.byref(offset), None)
         if not self._code:
             raise HostError(f"regex '{text}' is invalid at character {offset.value}: {_message(number.value)}")
+        frame = ctypes.c_size_t()
+        library.pcre2_pattern_info_8(self._code, _INFO_FRAME_SIZE, ctypes.byref(frame))
+        self._frame_bytes = frame.value
         self._data = library.pcre2_match_data_create_from_pattern_8(self._code, None)
         weakref.finalize(self, library.pcre2_code_free_8, self._code)
         weakref.finalize(self, library.pcre2_match_data_free_8, self._data)
 
-    def search(self, subject: bytes, start: int = 0) -> int | None:
-        """Return the offset of the first match at or after ``start``, or ``None``. Raises ``HostError`` if a limit is hit."""
+    def search(self, subject: bytes, start: int = 0, stack_bytes: int = 0) -> int | None:
+        """Return the offset of the first match at or after ``start``, or ``None``. Raises ``HostError`` if a limit is hit.
+
+        ``stack_bytes`` raises the heap limit, so that the search can backtrack as deeply as with a JIT stack of that size.
+        """
         if start > len(subject):
             return None
         library = _library()
+        frames = min(stack_bytes // JIT_FRAME_BYTES, MATCH_LIMIT)  # each frame takes a step
+        library.pcre2_set_heap_limit_8(_limits(), max(HEAP_LIMIT_KB, frames * self._frame_bytes // 1024))
         result = library.pcre2_match_8(self._code, subject, len(subject), start, 0, self._data, _limits())
         if result == _NO_MATCH:
             return None

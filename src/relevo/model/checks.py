@@ -126,6 +126,7 @@ class Url(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     ``status_codes`` are inclusive ranges; ``digest`` is the MD5 of the body in lower-case hexadecimal, or empty. The body must
     match the PCRE2 pattern ``regex`` (with ``regex_no_match``: must not match) at or after byte ``regex_min_offset``. The match
     must start before ``regex_max_offset``, unless that is 0. ``regex_options`` are pcre2api(3) option names in lower case.
+    ``regex_stack`` is the maximum size in bytes of keepalived's stack for the search, or 0.
     """
 
     path: str
@@ -137,6 +138,7 @@ class Url(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     regex_no_match: bool = False
     regex_min_offset: int = 0
     regex_max_offset: int = 0
+    regex_stack: int = 0
     tls_compliant: bool = False
 
 

@@ -133,7 +133,7 @@ def check_response(url: Url, response: ProbeResponse) -> Result:
 def _search(url: Url, body_prefix: bytes) -> str:
     """Apply ``regex`` to a body; return why the check fails, or an empty string."""
     try:
-        offset = pcre.pattern(url.regex, url.regex_options).search(body_prefix, url.regex_min_offset)
+        offset = pcre.pattern(url.regex, url.regex_options).search(body_prefix, url.regex_min_offset, url.regex_stack)
     except HostError as error:
         return str(error)
     matches = offset is not None and (not url.regex_max_offset or offset < url.regex_max_offset)

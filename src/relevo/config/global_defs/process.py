@@ -37,7 +37,8 @@ from relevo.config.language.argument_types import (
     whole_seconds,
 )
 from relevo.config.language.block_values import Fields
-from relevo.config.language.no_effect_keywords import no_effect
+from relevo.config.language.evaluate import report_missing
+from relevo.config.language.no_effect_keywords import not_implemented
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.includes import FAILURES, INCLUDE_CHECK
@@ -156,7 +157,15 @@ def _worker_keywords(prefix: str, worker: str, role: str) -> tuple[Keyword[Any],
 
 
 _REALTIME: Final = integer(-(2**31), 2**31 - 1, "a real-time priority", clamp_min=1, clamp_max=99)
-_ALWAYS_REALTIME: Final = "the VRRP process has real-time priority from startup; vrrp_rt_priority sets a higher one"
+_FIXED_PRIORITY: Final = "priorities are fixed; set vrrp_rt_priority or checker_rt_priority if other real-time processes compete"
+MAX_AUTO_PRIORITY: Final = not_implemented(
+    "max_auto_priority", Argument(_auto_priority, "[N]", "", "-1..99"),
+    "highest real-time priority to which keepalived raises itself when its timers run late", _FIXED_PRIORITY, conditional=True,
+)  # fmt: skip
+AUTO_PRIORITY_DELAY: Final = not_implemented(
+    "min_auto_priority_delay", integer(0, 10_000_000, "a delay", "µs"),
+    "timer delay above which keepalived raises its real-time priority", _FIXED_PRIORITY, conditional=True,
+)  # fmt: skip
 _KEEPALIVED_NAMES: Final = {"vrrp": "keepalived_vrrp", "checker": "keepalived_lvs"}
 PROCESS_NAMES: Final = Keyword(
     "process_names",
@@ -198,8 +207,8 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("bfd_no_swap", flag(), f"lock the memory of {_WITH_BFD}"),
     Keyword("bfd_cpu_affinity", advisory(Argument(_cpus, "N …", "", f"0..{MAX_CPUS - 1}")), f"CPUs for {_WITH_BFD}, in addition to those of `vrrp_cpu_affinity`"),
     Keyword("bfd_process_name", advisory(Argument(_process_name, "NAME")), f"name of {_WITH_BFD} and has no other configured name"),
-    no_effect("max_auto_priority", Argument(_auto_priority, "[N]", "", "-1..99"), "highest real-time priority to which keepalived raises itself when its timers run late", _ALWAYS_REALTIME),
-    no_effect("min_auto_priority_delay", integer(0, 10_000_000, "a delay", "µs"), "timer delay above which keepalived raises its real-time priority", _ALWAYS_REALTIME),
+    MAX_AUTO_PRIORITY,
+    AUTO_PRIORITY_DELAY,
     Keyword("umask", Argument(_umask, "N | NAME …", "", "0..0777"), "permission bits that are cleared on the files that the daemon creates", default_text="inherited from the parent process"),
     Keyword("startup_script", script(), "script to run at startup, before anything else"),
     Keyword("startup_script_timeout", whole_seconds(1, MAX_SCRIPT_TIMEOUT_S, "a timeout"), "timeout of startup_script", target="startup_script_timeout_s"),
@@ -260,10 +269,19 @@ _WORKER_FIELDS: Final = {
 
 
 def processes(root: Fields, defaults: Fields) -> Processes:
+    _check_auto_priority(defaults)
     vrrp = _worker(defaults, "vrrp")
     if BFD_INSTANCES.key in root:
         vrrp = _with_bfd(vrrp, _worker(defaults, "bfd"))
     return defaults.into(Processes, **root.values_for(Processes), vrrp=vrrp, balancer=_worker(defaults, "checker"))
+
+
+def _check_auto_priority(defaults: Fields) -> None:
+    """Warn if keepalived would raise its priority. It does not with ``max_auto_priority`` 0, which is the default, or -1."""
+    if defaults.get(MAX_AUTO_PRIORITY.key, 0) > 0:
+        for keyword in (MAX_AUTO_PRIORITY, AUTO_PRIORITY_DELAY):
+            if keyword.key in defaults:
+                report_missing(keyword, Cursor(defaults.origin[keyword.key], defaults.diagnostics))
 
 
 def _worker(defaults: Fields, prefix: str) -> ProcessSettings:

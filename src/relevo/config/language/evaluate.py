@@ -104,7 +104,7 @@ def _evaluate_statement(keyword: Keyword[Any], statement: Statement, fields: Fie
         if cursor.position < len(statement.args) or (statement.block is not None and not keyword.argument.takes_block):
             _report_extra_arguments(keyword, cursor)
     if keyword.support is not SupportLevel.SUPPORTED:  # the argument was still parsed, so that an invalid one is reported
-        _report_unsupported(keyword, cursor, fields)
+        _report_unsupported(keyword, value, cursor, fields)
         return
     _store(fields, keyword, value, cursor)
     # Only cache values without a diagnostic. ``added`` also counts the diagnostics beyond the list's limit.
@@ -164,11 +164,11 @@ def name_of(fields: Fields) -> str:
 # -- diagnostics -------------------------------------------------------------------------------------------------------
 
 
-def _report_unsupported(keyword: Keyword[Any], cursor: Cursor, fields: Fields) -> None:
+def _report_unsupported(keyword: Keyword[Any], value: Any, cursor: Cursor, fields: Fields) -> None:
     if keyword.support is SupportLevel.NO_EFFECT:
         cursor.report(Severity.NOTE, f"'{keyword.name}' has no effect in Relevo: {keyword.reason}", word=0)
     elif keyword.conditional:
-        fields.origin[keyword.key] = cursor.statement
+        fields[keyword.key], fields.origin[keyword.key] = value, cursor.statement
     else:
         report_missing(keyword, cursor)
 

@@ -2,7 +2,7 @@
 
 ::
 
-    linkbeat_use_polling
+    vrrp_rx_bufs_multiplier 10
 
 An unnecessary keyword gets a note with the reason, and needs a test in ``tests/interop/test_unnecessary_keywords.py`` that shows
 the same result without it. A missing function gets a warning. An implemented keyword moves to the package of its feature.
@@ -33,6 +33,8 @@ WORDS: Final = Argument(_rest, "[WORD …]")
 ONE_OR_MORE_WORDS: Final = Argument(_one_or_more_words, "WORD …")
 LINES: Final = Argument(_lines, "{ … }", takes_block=True)
 BUFFER: Final = integer(1, 2**31 - 1, "a size", "bytes")
+PASS_CONFIG_TEST: Final = ("linkbeat_use_polling", "linkbeat_interfaces", "max_auto_priority", "min_auto_priority_delay")
+"""Missing keywords that many files have without depending on them. Their warnings fail neither ``keepalived -t`` nor a reload."""
 
 
 def no_effect(name: str, argument: Argument[Any], help_text: str, reason: str) -> Keyword[Any]:
@@ -88,10 +90,10 @@ GLOBALS: Final[tuple[Keyword[Any], ...]] = (
 
 # -- outside any block -----------------------------------------------------------------------------------------------
 
-_LINKBEAT: Final = "the kernel reports link state changes, so polling is not needed"
+_LINKBEAT: Final = "links are not polled, so a driver that does not report carrier changes needs a vrrp_script"
 ROOT_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
-    no_effect("linkbeat_use_polling", flag(), "polls the link state of interfaces instead of using netlink events", _LINKBEAT),
-    no_effect("linkbeat_interfaces", LINES, "interfaces whose link state is polled", _LINKBEAT),
+    not_implemented("linkbeat_use_polling", flag(), "polls the link state of interfaces instead of using netlink events", _LINKBEAT),
+    not_implemented("linkbeat_interfaces", LINES, "interfaces whose link state is polled", _LINKBEAT),
     no_effect("namespace_with_ipsets", flag(), "allows the use of ipsets in a network namespace", _FIREWALL),
     not_implemented("net_namespace_ipvs", WORDS, "network namespace for the IPVS virtual servers", "virtual servers are created in the daemon's namespace (net_namespace)", fails_strict=True),
 )  # fmt: skip
@@ -102,7 +104,7 @@ ROOT_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
 INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     no_effect("debug", WORDS, "debug level of the instance", "keepalived ignores it too"),
     no_effect("kernel_rx_buf_size", BUFFER, "receive buffer size of the instance's VRRP socket", _RX_BUFFERS),
-    no_effect(
+    not_implemented(
         "linkbeat_use_polling",
         flag(),
         "polls the link state of the instance's interface instead of using netlink events",

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.config import Compiled, Diagnostic, PositionIndex, Severity, compile_text, flatten
+from relevo.config.language.no_effect_keywords import PASS_CONFIG_TEST
 from relevo.config.text.includes import INCLUDES
 from relevo.host.files.configuration_file import read_configuration
 from relevo.host.files.host_facts import collect_host_facts
@@ -32,12 +33,12 @@ def flat_text(file: str, config_id: str | None = None) -> str:
 
 
 def validation_failures(diagnostics: Iterable[Diagnostic]) -> list[Diagnostic]:
-    """Return the diagnostics that fail ``keepalived -t``. A failed optional include does not."""
+    """Return the diagnostics that fail ``keepalived -t``. A failed optional include does not, nor do some missing keywords."""
     return [
         diagnostic
         for diagnostic in diagnostics
         if diagnostic.severity is not Severity.NOTE
-        and not (diagnostic.severity is Severity.WARNING and diagnostic.keyword in INCLUDES)
+        and not (diagnostic.severity is Severity.WARNING and diagnostic.keyword in (*INCLUDES, *PASS_CONFIG_TEST))
     ]
 
 

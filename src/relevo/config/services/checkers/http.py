@@ -31,7 +31,6 @@ from relevo.config.language.argument_types import MAX_UINT, Argument, boolean, f
 from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.no_effect_keywords import ONE_OR_MORE_WORDS, no_effect
 from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
 from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, from_server, register, timing
 from relevo.config.text.diagnostics import Severity
@@ -123,6 +122,17 @@ def _regex_options(cursor: Cursor) -> tuple[str, ...]:
     return tuple(options)
 
 
+def _regex_stack(cursor: Cursor) -> int:
+    """Return the maximum size. keepalived ignores invalid sizes, but its configuration test accepts them."""
+    words = (cursor.word("a size"), *cursor.rest())
+    sizes = [int(word) for word in words[:2] if re.fullmatch("[0-9]{1,18}", word)]
+    if len(words) != 2 or len(sizes) != 2 or sizes[0] > sizes[1]:
+        message = "regex_stack needs an initial size and a maximum size that is at least as large: ignored, as in keepalived"
+        cursor.report(Severity.NOTE, message, "write: regex_stack 32768 1048576", word=0)
+        return 0
+    return sizes[1]
+
+
 REGEX: Final = Keyword("regex", Argument(_regex, "EXPRESSION"), "PCRE2 regular expression that the response body must match")
 MIN_OFFSET: Final = Keyword(
     "regex_min_offset", integer(0, MAX_UINT, "an offset"), "byte offset in the response body at which the `regex` search starts"
@@ -146,8 +156,11 @@ _REGEX: Final = (
     OPTIONS,
     MIN_OFFSET,
     MAX_OFFSET,
-    no_effect(
-        "regex_stack", ONE_OR_MORE_WORDS, "stack size for the `regex` search", "the search uses up to 4 MB of heap memory instead"
+    Keyword(
+        "regex_stack",
+        Argument(_regex_stack, "START MAX", "bytes"),
+        "lets the `regex` search backtrack as deeply as it can in keepalived with a stack of MAX bytes; START is ignored",
+        default_text="4 MB of heap memory",
     ),
 )
 TLS_COMPLIANT: Final = Keyword(
