@@ -101,6 +101,18 @@ def test_instructions_of_the_manual_work_with_the_default_snmpd_conf_of_debian(h
     assert 'STRING: "VI_1"' in host.run(*walk.split()).stdout
 
 
+def test_number_of_tracked_processes_follows_changes_that_keep_the_quorum(host: SnmpHost) -> None:
+    (link := host.directory / f"snmp-{os.getpid()}").symlink_to(program("cat"))
+    tracker = f"vrrp_track_process workers {{\nprocess {link.name}\n}}\n"
+    host.start_snmpd()
+    with subprocess.Popen([link], stdin=subprocess.PIPE):
+        with subprocess.Popen([link], stdin=subprocess.PIPE):
+            instance = INSTANCE.replace("version 3", "version 3\ntrack_process {\nworkers\n}")
+            host.start_daemon("relevo", configuration(tracker, instance))
+            host.wait_for(f"{VRRP}.21.1.13.1", "INTEGER: 2")
+        host.wait_for(f"{VRRP}.21.1.13.1", "INTEGER: 1")
+
+
 @pytest.mark.full
 def test_subagent_survives_an_absent_and_a_restarted_snmpd(host: SnmpHost) -> None:
     host.start_daemon("relevo", configuration(INSTANCE))

@@ -27,7 +27,6 @@ COLUMNS = {
     for table in subtree.tables
     for column in table.columns
 }
-NOT_SERVED = {f"{VRRP}.21.1.13": "vrrpProcessCurProc"}
 DOCUMENTED = {
     "version",
     "vrrpAddressAdvertising",
@@ -35,10 +34,9 @@ DOCUMENTED = {
     "lvsSyncDaemonTTL",
     "lvsSyncDaemonMcastGroupAddrType",
     "lvsSyncDaemonMcastGroupAddrValue",
-    *NOT_SERVED.values(),
 }
 """The variables that differ with the files below."""
-ADDED_AFTER_2_2_7 = re.compile(r"(Script|Quorum(Up|Down)|Notify(Up|Down))Path|Script\w+Usec|Rate\w+64|ChecksumAsV2|NotRunCheckers")
+ADDED_AFTER_2_2_7 = re.compile(r"(Script|Up|Down)Path|Script\w+Usec|Rate\w+64|ChecksumAsV2|NotRunCheckers")
 """The installed keepalived may not have these variables. ``test_snmp_objects`` checks their values."""
 
 VRRP_FILE = """
@@ -316,8 +314,8 @@ Observations = dict[str, dict[str, str] | list[Trap]]
 
 def name_of(oid: str) -> str:
     """Return the MIB's name for a variable, followed by its index."""
-    prefix = next((prefix for prefix in (*COLUMNS, *NOT_SERVED) if oid.startswith(f"{prefix}.")), "")
-    return (NOT_SERVED.get(prefix) or COLUMNS[prefix].name) + oid.removeprefix(prefix) if prefix else oid
+    prefix = next((prefix for prefix in COLUMNS if oid.startswith(f"{prefix}.")), "")
+    return COLUMNS[prefix].name + oid.removeprefix(prefix) if prefix else oid
 
 
 def comparable_walk(host: SnmpHost, *subtrees: str) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -10,7 +10,7 @@ import msgspec
 from relevo.model import AuthenticationType, Configuration, TrackerKind, VrrpInstance
 from relevo.model.trackers import MAX_QUORUM, ParameterMatch, TrackProcess
 from relevo.observe.keepalived_dumps import STATES, Counters, address_line, command_line, has_all_addresses, paired_instances
-from relevo.observe.snapshot import InstanceSnapshot, Snapshot
+from relevo.observe.snapshot import InstanceSnapshot, Snapshot, VrrpSnapshot
 
 AUTHENTICATION_TYPES: Final = {AuthenticationType.PASS: 1, AuthenticationType.AH: 2}
 """The numbers of RFC 2338 §5.3.6."""
@@ -25,7 +25,7 @@ def json_dump(configuration: Configuration, snapshot: Snapshot, counters: Mappin
     ]
     if configuration.global_defs.dumps.json_version == 1:
         return msgspec.json.encode(instances).decode()
-    processes = [_process(process, snapshot.vrrp.instances) for process in configuration.trackers.processes]
+    processes = [_process(process, snapshot.vrrp) for process in configuration.trackers.processes]
     return msgspec.json.encode({"vrrp": instances} | _present({"track_process": processes})).decode()
 
 
@@ -96,9 +96,9 @@ def authentication_type(instance: VrrpInstance) -> int:
     return AUTHENTICATION_TYPES[instance.authentication.type] if instance.authentication else 0
 
 
-def _process(process: TrackProcess, instances: Iterable[InstanceSnapshot]) -> dict[str, Any]:
+def _process(process: TrackProcess, vrrp: VrrpSnapshot) -> dict[str, Any]:
     # A snapshot contains a tracker's result only under the instances that track it.
-    trackers = (tracker for state in instances for tracker in state.trackers if tracker.kind == TrackerKind.PROCESS)
+    trackers = (tracker for state in vrrp.instances for tracker in state.trackers if tracker.kind == TrackerKind.PROCESS)
     return _present(
         {
             "process": process.name,
@@ -106,6 +106,7 @@ def _process(process: TrackProcess, instances: Iterable[InstanceSnapshot]) -> di
             "param_match": "none" if process.match is ParameterMatch.ANY else process.match.value,
             "min_processes": process.quorum,
             "max_processes": process.quorum_max if process.quorum_max < MAX_QUORUM else None,
+            "current_processes": vrrp.process_counts.get(process.name),
             "have_quorum": any(tracker.value == 1 for tracker in trackers if tracker.name == process.name),
             "terminate_delay": _number(process.terminate_delay_s),
             "fork_delay": _number(process.fork_delay_s),

@@ -212,6 +212,8 @@ class VrrpSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Unicast peers that adverts do not reach."""
     static_not_set: tuple[str, ...] = ()
     """Static addresses, routes and rules that the kernel does not have."""
+    process_counts: dict[str, int] = {}
+    """Number of matching processes, by the name of the ``vrrp_track_process``. A tracker without a count is omitted."""
     refused_bfd: dict[str, int] = {}
     """Number of dropped BFD packets, by reason."""
     unknown_adverts: dict[str, int] = {}

@@ -183,6 +183,7 @@ def test_json_dump_of_backup() -> None:
 
 def test_json_dump_has_the_optional_settings() -> None:
     tracked = node(**router(master_interval_s=1.5, trackers=(TrackerSnapshot(kind="process", name="a", weight=0, value=1),)))
+    tracked = replace(tracked, vrrp=replace(tracked.vrrp, process_counts={"a": 3}))  # "b" has not been counted
     dumped, usual = decoded_json(tracked, OPTIONS), decoded_json(snapshot("MASTER"))[0]["data"]
     assert {key: value for key, value in dumped["vrrp"][0]["data"].items() if usual.get(key) != value} == {
         "dont_track_primary": 1, "vmac_ifname": "vrrp.51", "ifp_ifname": "vrrp.51", "garp_delay": 5, "garp_refresh": 0,
@@ -197,7 +198,7 @@ def test_json_dump_has_the_optional_settings() -> None:
     }  # fmt: skip
     assert dumped["track_process"] == [
         {"process": "a", "param_match": "none", "min_processes": 2, "max_processes": 3, "have_quorum": True,
-         "terminate_delay": 4, "fork_delay": 0.5, "full_command": True},
+         "terminate_delay": 4, "fork_delay": 0.5, "full_command": True, "current_processes": 3},
         {"process": "b", "parameters": "-x", "param_match": "partial", "min_processes": 1, "have_quorum": False,
          "terminate_delay": 0, "fork_delay": 0, "full_command": True},
     ]  # fmt: skip

@@ -16,6 +16,8 @@ from mmap import mmap
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.control.event_persistence import Recovered
 from relevo.daemon.ipc_messages import DryRun, Reload
@@ -162,8 +164,10 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         self.daemon.broadcast(message)
 
     def snapshot_fields(self, response: SnapshotResponse) -> Mapping[str, Any]:
+        processes = self.daemon.find(TrackersComponent).trackers.processes
+        counts = {name: machine.count for name, machine in processes.items() if machine.up is not None}
         return {
-            "vrrp": self.failover_reasons.annotate_snapshot(response.snapshot),
+            "vrrp": replace(self.failover_reasons.annotate_snapshot(response.snapshot), process_counts=counts),
             "balancer.directors": response.directors,
             "balancer.unreachable_directors": response.unreachable_directors,
         }

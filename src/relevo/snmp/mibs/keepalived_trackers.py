@@ -37,6 +37,7 @@ class TrackerRow(NamedTuple, Generic[T]):
     tracker: T
     default: Tracked
     value: int | None
+    node: NodeState
 
 
 def _tracker_rows(kind: TrackerKind, trackers: Iterable[T], node: NodeState) -> dict[Oid, TrackerRow[T]]:
@@ -45,7 +46,7 @@ def _tracker_rows(kind: TrackerKind, trackers: Iterable[T], node: NodeState) -> 
     values = {tracker.name: tracker.value for instance in instances for tracker in instance.trackers if tracker.kind == kind}
     defaults = {default.name: default for default in node.snmp.default_weights if default.kind is kind}
     return numbered(
-        TrackerRow(tracker, defaults[tracker.name], values[tracker.name]) for tracker in trackers if tracker.name in values
+        TrackerRow(tracker, defaults[tracker.name], values[tracker.name], node) for tracker in trackers if tracker.name in values
     )
 
 
@@ -68,6 +69,10 @@ def _process_rows(node: NodeState) -> dict[Oid, TrackerRow[TrackProcess]]:
 def _quorum_max(row: TrackerRow[TrackProcess]) -> int:
     """keepalived reports the absence of a limit as -1."""
     return -1 if row.tracker.quorum_max == MAX_QUORUM else row.tracker.quorum_max
+
+
+def _process_count(row: TrackerRow[TrackProcess]) -> int | None:
+    return row.node.vrrp.latest.snapshot.process_counts.get(row.tracker.name)
 
 
 def _list_rows(kind: TrackerKind, owners: Owners, node: NodeState) -> dict[Oid, Tracked]:
@@ -140,6 +145,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
         Column(10, "vrrpProcessForkDelay", GAUGE, lambda row: microseconds(row.tracker.fork_delay_s)),
         Column(11, "vrrpProcessTerminateDelay", GAUGE, lambda row: microseconds(row.tracker.terminate_delay_s)),
         Column(12, "vrrpProcessFullCommand", INTEGER, lambda row: truth(row.tracker.full_command)),
+        Column(13, "vrrpProcessCurProc", INTEGER, _process_count),
         Column(14, "vrrpProcessResult", INTEGER, lambda row: truth(row.value)),
     )),
 )  # fmt: skip

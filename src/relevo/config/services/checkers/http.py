@@ -158,7 +158,7 @@ _REGEX: Final = (
     MAX_OFFSET,
     Keyword(
         "regex_stack",
-        Argument(_regex_stack, "START MAX", "bytes"),
+        Argument(_regex_stack, "START MAX"),
         "lets the `regex` search backtrack as deeply as it can in keepalived with a stack of MAX bytes; START is ignored",
         default_text="4 MB of heap memory",
     ),
