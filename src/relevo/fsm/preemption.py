@@ -5,7 +5,7 @@ wait, a lower-priority advert restarts that timer like any other advert. So noth
 has stopped sending adverts.
 
 The first reason that applies wins: ``nopreempt``, a planned failover, a data plane that is not ready or is failing, incomplete
-connection sync (``preempt_when_synced``), and a ``preempt_delay`` that has not elapsed.
+connection sync (``preempt_when_synced``), a ``preempt_delay`` that has not elapsed, and a tracker that has no result yet.
 
 With ``preempt_failing_master``, a node whose tracker fails advertises the last-resort priority, and is preempted even with
 ``nopreempt``. The backup makes this decision, because only it has its own tracker state: if both nodes fail, their priorities are
@@ -30,6 +30,7 @@ class PreemptionWait(enum.StrEnum):
     PLANE = "data_plane"
     SYNC = "connections"
     DELAY = "preempt_delay"
+    TRACKER = "tracker"
 
 
 class PreemptionDecision(msgspec.Struct, frozen=True):
@@ -40,7 +41,7 @@ class PreemptionDecision(msgspec.Struct, frozen=True):
 
 
 class Preemption:
-    """The preemption state of one instance. The caller sets ``synced`` and ``plane_…``; a failover sets ``suppressed``."""
+    """The preemption state of one instance. A failover sets ``suppressed``, and the caller sets the other conditions."""
 
     def __init__(self, instance: VrrpInstance) -> None:
         self.instance = instance
@@ -48,6 +49,7 @@ class Preemption:
         self.synced = False
         self.plane_ready = True
         self.plane_failing = False
+        self.pending_tracker = ""  # a tracker without a result, which may still lower the priority
         self.waiting: PreemptionWait | None = None
         self.lower_since: float | None = None  # when ``preempt_delay`` began
         self._sync_since: float | None = None  # when the wait for connection sync began
@@ -78,9 +80,11 @@ class Preemption:
             return PreemptionWait.PLANE
         if self._waits_for_sync(now):
             return PreemptionWait.SYNC
-        if self.lower_since is None:  # the delay begins when nothing else blocks preemption
+        if self.lower_since is None:  # the delay begins when none of the reasons above applies
             self.lower_since = now
-        return PreemptionWait.DELAY if now < self.lower_since + self.instance.preempt_delay_s else None
+        if now < self.lower_since + self.instance.preempt_delay_s:
+            return PreemptionWait.DELAY
+        return PreemptionWait.TRACKER if self.pending_tracker else None
 
     def _waits_for_sync(self, now: float) -> bool:
         limit_s = self.instance.preempt_when_synced_s
@@ -102,5 +106,7 @@ class Preemption:
                 )
             case PreemptionWait.DELAY:
                 return f"({name}) start preempt delay ({instance.preempt_delay_s:g} secs)"
+            case PreemptionWait.TRACKER:
+                return f"({name}) Waiting for the first result of {self.pending_tracker} before preempting {master}"
             case _:
                 return ""

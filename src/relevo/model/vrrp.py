@@ -155,7 +155,7 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     virtual_router_id: int
     priority: int = 100
     starts_as_master: bool = False
-    """``state MASTER``: the first wait for another master is shorter."""
+    """``state MASTER``: with priority 255, the router does not wait for another master."""
     advert_interval_s: float = 1.0
     version: int = 2
     authentication: Authentication | None = None

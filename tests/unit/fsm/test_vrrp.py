@@ -167,12 +167,12 @@ def test_a_router_starts_as_backup_without_addresses_and_waits_for_a_master():
     ("changes", "wait_s"),
     [
         ({}, 6.609375),
-        ({"starts_as_master": True}, 2 + 2 / 256),
+        ({"starts_as_master": True}, 6.609375),
         ({"starts_as_master": True, "grouped": True}, 6.609375),
         ({"priority": 255}, 6 + 1 / 256),
     ],
 )
-def test_first_wait_follows_startup_delay_and_is_short_only_for_ungrouped_state_master(changes, wait_s, hold_until, begins_at):
+def test_first_wait_is_the_master_down_interval_after_the_startup_delay(changes, wait_s, hold_until, begins_at):
     machine = router(advert_interval_s=2.0, **changes)
     machine.hold_until = hold_until
     machine.receive(Start(), 5.0)
@@ -192,7 +192,7 @@ def test_takeover_without_master_reports_time_waited():
     machine = router(starts_as_master=True)
     machine.receive(Start(), 50.0)
     machine.expire(machine.deadline())
-    assert str(machine.reason) == "elected after 1 s without an advert from another master"
+    assert str(machine.reason) == "elected after 3.61 s without an advert from another master"
 
 
 def test_address_owner_becomes_master_immediately():
@@ -1268,16 +1268,21 @@ def test_no_preemption_while_data_plane_is_not_ready(changes):
 
 @pytest.mark.parametrize(
     ("changes", "wait_s"),
-    [({}, 3.609375), ({"starts_as_master": True}, 1 + 1 / 256), ({"starts_as_master": True, "grouped": True}, 3.609375)],
+    [
+        ({"starts_as_master": True}, 3.609375),
+        ({"priority": 255}, 3 + 1 / 256),
+        ({"priority": 255, "starts_as_master": True}, 1 + 1 / 256),
+        ({"priority": 255, "starts_as_master": True, "grouped": True}, 3 + 1 / 256),
+    ],
 )
-def test_state_master_gets_short_first_wait_when_data_plane_becomes_ready(changes, wait_s):
+def test_only_an_owner_gets_short_first_wait_when_data_plane_becomes_ready(changes, wait_s):
     machine = without_plane(**changes)
     machine.receive(advert_from(50), 1.0)
     machine.receive(SetPlaneReady(True), 1.0)
     assert machine.deadline() == pytest.approx(1.0 + wait_s)
-    machine.receive(advert_from(100), 1.1)
+    machine.receive(advert_from(machine.priority), 1.1)
     machine.receive(SetPlaneReady(True), 1.1)
-    assert machine.deadline() == pytest.approx(1.1 + 3.609375), "a master of equal priority is followed as usual"
+    assert machine.deadline() == pytest.approx(1.1 + machine.master_down_s()), "a master of equal priority is followed as usual"
 
 
 @pytest.mark.parametrize("changes", [{}, {"priority": 255, "starts_as_master": True}, {"starts_as_master": True}])

@@ -156,7 +156,7 @@ def _priorities(first: Side[VrrpInstance], second: Side[VrrpInstance]) -> Iterat
                 Severity.WARNING, "priority", f"{equal}: the node with the higher IP address becomes master", hint
             )
     elif first.block.starts_as_master and second.block.starts_as_master:
-        message = f"'{name}' has state MASTER on both nodes: both start as master until the priority decides"
+        message = f"'{name}' has state MASTER on both nodes: the priority alone decides which one is master"
         yield second.diagnostic(Severity.NOTE, "state", message, "set state BACKUP on the node with the lower priority")
 
 

@@ -105,6 +105,7 @@ class Actions:
         self._adaptive_timeout = timers.AdaptiveTimeout()
         self._silent_since = 0.0  # the time of the master's last advert, or when this router began to wait
         self._stalls = 0  # how many stalls have extended the current wait
+        self._postponed_preemption_at: float | None = None  # when it would preempt if every tracker had a result
         self._group_request_pending = False  # the master-down timer has fired, and the sync group's decision is pending
 
         # Why a backup is about to take over. The first that is set becomes the reason; if none is, the master timed out.
@@ -149,7 +150,7 @@ class Actions:
 
     def _await_master(self, now: float) -> None:
         """Restart the master-down timer."""
-        self._stalls, self.is_overdue = 0, False
+        self._stalls, self.is_overdue, self._postponed_preemption_at = 0, False, None
         self._timers.set(Symbol.MASTER_DOWN_TIMER, max(now, self.hold_until) + self.master_down_s())
 
     def _shorten_wait(self, wait_s: float, now: float) -> None:
@@ -170,34 +171,26 @@ class Actions:
             return self._enter(State.FAULT, now, self._fault_reason())
         if event.resume:
             return self._become_master(now, Reason(ReasonKind.RESUMED))
-        plane_ready = self.preemption.plane_ready
-        # RFC 9568 §6.4.1: the address owner becomes master immediately. With ``state BACKUP`` it waits, as in keepalived.
-        is_owner = self.priority == PRIORITY_OWNER and self.instance.starts_as_master
-        if is_owner and plane_ready and now >= self.hold_until:
+        need_not_wait = self._starts_as_owner and self.preemption.plane_ready
+        if need_not_wait and now >= self.hold_until:
             return self._become_master(now, Reason(ReasonKind.OWNER))
         effects = self._enter(State.BACKUP, now, Reason(ReasonKind.STARTED), remark=" (init)")
-        if is_owner and plane_ready:
+        if need_not_wait:
             self._timers.set(Symbol.MASTER_DOWN_TIMER, self.hold_until)
-        elif self._starts_quickly and plane_ready:
-            self._timers.set(Symbol.MASTER_DOWN_TIMER, max(now, self.hold_until) + self._first_wait_s())
         else:
             self._await_master(now)
         return effects
 
     def on_plane_ready(self, _: object, now: float) -> list[Effect]:
-        """Give a router with ``state MASTER`` its short first wait, which was withheld while the data plane was not ready."""
-        if self.preemption.plane_ready and self._starts_quickly and self.master_priority < self.priority:
-            self._shorten_wait(self._first_wait_s(), now)
+        """Shorten the wait of an address owner that started before its data plane: one advert shows whether it may preempt."""
+        if self.preemption.plane_ready and self._starts_as_owner and not self.grouped and self.master_priority < self.priority:
+            self._shorten_wait(self.instance.advert_interval_s * 257 / 256, now)  # an interval plus the owner's skew time
         return []
 
     @property
-    def _starts_quickly(self) -> bool:
-        """Whether the first wait is the shorter one of ``state MASTER``. Members of a sync group begin as BACKUP (keepalived)."""
-        return self.instance.starts_as_master and not self.grouped
-
-    def _first_wait_s(self) -> float:
-        """Return the first wait with ``state MASTER``: one interval plus the skew time of the highest priority."""
-        return self.instance.advert_interval_s * 257 / 256
+    def _starts_as_owner(self) -> bool:
+        """Whether it may skip the first wait (RFC 9568 §6.4.1). As in keepalived, that needs priority 255 and state MASTER."""
+        return self.priority == PRIORITY_OWNER and self.instance.starts_as_master
 
     def stop(self, _: object, now: float) -> list[Effect]:
         return self._enter(State.INIT, now, Reason(ReasonKind.STOPPED))
@@ -311,14 +304,20 @@ class Actions:
     def consider_preemption(self, received: AdvertReceived, now: float) -> list[Effect]:
         """On an advert of lower priority: preempt its sender, unless ``Preemption`` gives a reason to wait."""
         decision = self.preemption.evaluate(received.source, received.advert.priority, now)
+        due = self._postponed_preemption_at or self._master_down_at
         if decision.waiting is not None:
             self._preempt_reason = None
-            logged: list[Effect] = [Log(decision.message)] if decision.message else []
-            return [*logged, *self._stay_backup(received, now)]
+            effects: list[Effect] = [Log(decision.message)] if decision.message else []
+            effects += self._stay_backup(received, now)
+            if decision.waiting is PreemptionWait.TRACKER:  # the first result must not start the wait again
+                self._postponed_preemption_at = due
+            return effects
         # To preempt is to ignore the advert (RFC 9568 §6.4.2): the master-down timer is not restarted, and fires soon.
+        if self._postponed_preemption_at is not None:
+            self._shorten_wait(max(0.0, due - now), now)
         self._resigned_master = ""
         self._preempt_reason = Reason(ReasonKind.MASTER_LOWER, (received.source, str(received.advert.priority)))
-        effects: list[Effect] = []
+        effects = []
         if self._throttle.is_new_source(received.source):
             detail = f"received lower priority ({received.advert.priority}) {received.kind} from {received.source} - discarding"
             effects.append(Log(f"({self.instance.name}) {detail}"))

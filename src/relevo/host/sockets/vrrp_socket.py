@@ -179,7 +179,7 @@ def _prepare_receiver6(spec: SocketSpec, link: Link, receiver: socket.socket) ->
 
 
 def _prepare_sender6(spec: SocketSpec, sender: socket.socket) -> None:
-    if spec.sender is not None:  # a macvlan sends from an address of its base interface, which bind(2) would otherwise reject
+    if spec.sender is not None or spec.borrowed:  # bind(2) would reject a missing address, and that of a macvlan's base
         sender.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
     sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, TTL)
     sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, spec.ttl or 1)

@@ -1,17 +1,21 @@
-"""Handles an address that the kernel rejects: the virtual router lets another node take over, or else serves without it.
+"""Handles a virtual router of which the kernel rejects every VIP: it lets another node take over, or else is master without them.
 
 ::
 
-    rejected ─▶ FAULT ── an advert from another master ──▶ FAULT: that node has the addresses
-                  │
-                  └──── no advert for longer than a backup waits ──▶ master without them, at the lowest priority
+    all rejected ─▶ FAULT ── an advert from another master ──▶ FAULT: that node has the addresses
+                      │
+                      └──── no advert for longer than a backup waits ──▶ master without them, at the lowest priority
 
-If no other node takes over, such a master is better than none, because it has the other addresses. Every ten seconds a trial
-checks whether the kernel now accepts the rejected ones.
+Every ten seconds a trial checks whether the kernel now accepts one of them.
+
+A master that has any of its VIPs keeps its state and priority, as in keepalived, and so does a member of a sync group. The other
+nodes may reject the same address, and adverts cannot show that. A fault would interrupt the working VIPs, and the lowest priority
+on every node would disable the weights of trackers.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from relevo.fsm.base import earliest
@@ -29,7 +33,8 @@ class AddressFailures:
     """The rejected addresses of one virtual router, and whether it may be master without them."""
 
     def __init__(self) -> None:
-        self.rejected: dict[InterfaceAddress, str] = {}
+        self.rejected: tuple[InterfaceAddress, ...] = ()  # all VIPs, or none
+        self._reason = ""
         self.in_trial = False
         self._trial_at: float | None = None
         self._tolerate_at: float | None = None  # without an advert by this time, no other node is master
@@ -38,14 +43,15 @@ class AddressFailures:
     @property
     def fault(self) -> Fault | None:
         """The fault, while another node may be master."""
-        return Fault(FaultKind.ADDRESS, next(iter(self.rejected.values()))) if self.rejected and not self._tolerated else None
+        return Fault(FaultKind.ADDRESS, self._reason) if self.rejected and not self._tolerated else None
 
     def priority(self, wanted: int) -> int:
         """Return the priority to advertise."""
         return min(wanted, PRIORITY_LAST_RESORT) if self.rejected and self._tolerated else wanted
 
-    def record_failure(self, address: InterfaceAddress, reason: str, instance: VrrpInstance, now: float) -> None:
-        self.rejected[address] = reason
+    def record_failure(self, vips: Iterable[InterfaceAddress], reason: str, instance: VrrpInstance, now: float) -> None:
+        """Record that the kernel has rejected all ``vips``, the last of them for ``reason``."""
+        self.rejected, self._reason = tuple(vips), reason
         self.in_trial, self._trial_at = False, now + TRIAL_INTERVAL_S
         if not self._tolerated and self._tolerate_at is None:
             self._wait(instance, now)
@@ -73,14 +79,11 @@ class AddressFailures:
             self.reset()
 
     def observe(self, network: NetworkState) -> None:
-        """Forget the rejected addresses that now exist, and those whose interface is gone."""
+        """Clear the fault if one of the addresses now exists, or if its interface is gone."""
         if not self.rejected:
             return
         present, links = {observed.set for observed in network.addresses}, {link.index for link in network.links.values()}
-        self.rejected = {
-            address: reason for address, reason in self.rejected.items() if address not in present and address.index in links
-        }
-        if not self.rejected:
+        if any(address in present or address.index not in links for address in self.rejected):
             self.reset()
 
     def retry_now(self, now: float) -> None:
@@ -89,7 +92,7 @@ class AddressFailures:
             self._trial_at = now
 
     def reset(self) -> None:
-        self.rejected.clear()
+        self.rejected = ()
         self.in_trial = self._tolerated = False
         self._trial_at = self._tolerate_at = None
 

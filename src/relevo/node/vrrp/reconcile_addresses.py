@@ -12,12 +12,12 @@ subnet, it removes the secondary addresses too, so a removal lists them as ``sur
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from ipaddress import IPv4Network, ip_address, ip_interface
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_interface, ip_network
 from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.model import Configuration, VirtualAddress, VrrpInstance
+from relevo.model import Configuration, LinkKind, VirtualAddress, VrrpInstance
 from relevo.model.configuration import StaticNetwork
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.node.vrrp.effects import AddAddress, RemoveAddress
@@ -121,6 +121,24 @@ def addition(address: InterfaceAddress, network: NetworkState) -> AddAddress:
         if own.set.index == base and ":" not in own.set.address
     )
     return AddAddress(address, VIRTUAL_LINK_METRIC if has_metric else 0)
+
+
+def routes_through_virtual_mac(instance: VrrpInstance, network: NetworkState) -> bool:
+    """Whether a master's traffic leaves through a macvlan: by a virtual route, or to a subnet that the base does not have."""
+    for virtual in instance.virtual_links:
+        link = network.links.get(virtual.name)
+        if link is None or virtual.kind is not LinkKind.MACVLAN:
+            continue
+        if any(hop.device == link.name for route in instance.routes for hop in route.next_hops):
+            return True
+        if _subnets(link.index, network) - _subnets(link.base, network):
+            return True
+    return False
+
+
+def _subnets(index: int, network: NetworkState) -> set[IPv4Network | IPv6Network]:
+    subnets = (ip_network((own.address, own.prefix_length), strict=False) for own in network.addresses_on(index))
+    return {subnet for subnet in subnets if subnet.num_addresses > 1 and not subnet.is_link_local}
 
 
 def _ipv4_subnet(address: InterfaceAddress) -> IPv4Network | None:

@@ -20,7 +20,7 @@ from relevo.fsm.reporting import Incident, RaiseProblem
 from relevo.fsm.vrrp import State
 from relevo.model import LinkDelay, VrrpInstance
 from relevo.model.link import Link
-from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.routes import Route, Rule
 from relevo.model.subject import Owners, Subject, SubjectKind, owners
 from relevo.node.vrrp import inputs, reconcile_routes
@@ -29,7 +29,7 @@ from relevo.node.vrrp.effects import AddAddress, AddRoute, Effect, LocalAddresse
 from relevo.node.vrrp.garp import GarpScheduler
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState, own_addresses
 from relevo.node.vrrp.netlink_retry import FAILURE_LIFETIME_S
-from relevo.node.vrrp.reconcile_addresses import desired_addresses, expected_after, resolve, static_network, virtual_addresses
+from relevo.node.vrrp.reconcile_addresses import desired_addresses, expected_after, static_network, virtual_addresses
 from relevo.node.vrrp.reconcile_routes import RouteReconciler
 from relevo.node.vrrp.reconcile_virtual_links import wanted_links
 from relevo.node.vrrp.router import Router
@@ -112,7 +112,17 @@ class NetworkReconciler:
         if failure.adding:
             self._notify_routers(address, failure.reason, now)
         owner = Subject(SubjectKind.ADDRESS, address.address)
-        return self._report_failure(str(owner), (owner,), failure.reason, now)
+        level = Level.CRITICAL if failure.adding and self._is_master_without(address) else Level.WARNING
+        return self._report_failure(str(owner), (owner,), failure.reason, now, level)
+
+    def _is_master_without(self, rejected: InterfaceAddress) -> bool:
+        """Whether a router stays master without this VIP, so that no node serves it. ``no_track`` marks a VIP as optional."""
+        return any(
+            vip.tracked and vip.address == rejected.address
+            for router in self._context.routers.values()
+            if self._routers.has_addresses(router) and router.address_failures.fault is None
+            for vip in virtual_addresses(router.instance)
+        )
 
     def _instances(self, is_owner: Callable[[VrrpInstance], bool]) -> Owners:
         """Return the instances that own a link, route or rule. A static route or rule has none."""
@@ -120,18 +130,20 @@ class NetworkReconciler:
             SubjectKind.INSTANCE, *(name for name, router in self._context.routers.items() if is_owner(router.instance))
         )
 
-    def _report_failure(self, subject: str, users: Owners, reason: str, now: float) -> list[Effect]:
-        problem = RaiseProblem(Kind.KERNEL_REJECTED, subject, reason, expires_after_s=FAILURE_LIFETIME_S, owners=users)
+    def _report_failure(self, subject: str, users: Owners, reason: str, now: float, level: Level = Level.WARNING) -> list[Effect]:
+        problem = RaiseProblem(Kind.KERNEL_REJECTED, subject, reason, level, expires_after_s=FAILURE_LIFETIME_S, owners=users)
         return self._context.raise_throttled(problem, now)
 
     def _notify_routers(self, refused: InterfaceAddress, reason: str, now: float) -> None:
-        """Pass the failure to the routers that requested the address."""
-        for router in self._context.routers.values():
-            tracked = [address for address in virtual_addresses(router.instance) if address.tracked]
-            resolved = (resolve(address, router.instance, self._context.network) for address in tracked)
+        """Pass the failure to the routers that requested the address, if it leaves them without any VIP."""
+        context = self._context
+        for router in context.routers.values():
             has_requested = self._routers.has_addresses(router) or router.address_failures.in_trial
-            if has_requested and any(address is not None and address.key == refused.key for address in resolved):
-                router.address_failures.record_failure(refused, reason, router.instance, now)
+            if not has_requested or router.machine.grouped or not any(vip.tracked for vip in virtual_addresses(router.instance)):
+                continue
+            vips = desired_addresses((router.instance,), context.network)
+            if refused.key in vips and all(vip in context.addresses.failures for vip in vips.values()):
+                router.address_failures.record_failure(vips.values(), reason, router.instance, now)
                 self._routers.arm(router)
 
     # -- time --------------------------------------------------------------------------------------------------

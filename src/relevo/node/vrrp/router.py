@@ -5,7 +5,7 @@ each of which is retried::
 
     the socket cannot be opened      ``socket_backoff``      an immediate fault; retried after 1, 2, 4 … 60 s
     adverts cannot be sent           ``send_backoff``        a fault after three in a row; retried with an advert of priority 0
-    the kernel rejects an address    ``address_failures``    a fault, unless no other node can take the address either
+    the kernel rejects every VIP     ``address_failures``    a fault, unless no other node can take the VIPs either
 """
 
 from __future__ import annotations
@@ -143,7 +143,9 @@ class Router:
         instance = self.instance
         tracked = evaluate(instance.priority, instance.tracked, tracker_values.lookup(network))
         faults = [*self._interface_faults(network), *links.faults(instance, network), *tracked.faults, *heartbeat_faults]
-        if not any(fault.kind is FaultKind.INTERFACE_MISSING for fault in faults) and not self._source(network, virtual):
+        has_interfaces = not any(fault.kind is FaultKind.INTERFACE_MISSING for fault in faults)
+        opens_socket_to_resign = self.machine.has_addresses and self.spec is not None and not self.opened
+        if has_interfaces and not self._source(network, virtual) and not opens_socket_to_resign:
             faults.append(self._no_source())
         if instance.unicast_fault_no_peer and not instance.unicast_peers:
             faults.append(Fault(FaultKind.NO_PEER))
@@ -182,9 +184,7 @@ class Router:
         """Return the source address of adverts, empty if there is none now."""
         instance = self.instance
         if instance.source_address:
-            # keepalived builds the header of such adverts itself, and checks that their source exists only with track_src_ip.
-            may_borrow = not (instance.track_src_ip or instance.unicast_peers or instance.is_ipv6)
-            return instance.source_address if may_borrow or not self._source_is_missing(network) else ""
+            return instance.source_address if self._may_borrow_source or not self._source_is_missing(network) else ""
         link = network.links.get(instance.interface)
         if link is None:
             return ""
@@ -193,6 +193,18 @@ class Router:
         if instance.is_ipv6:  # multicast adverts must have a link-local source (RFC 9568 §5.1.2.1)
             candidates = [*filter(self._reaches_peers, candidates), *filter(is_link_local, candidates)]
         return candidates[0] if candidates else ""
+
+    @property
+    def _may_borrow_source(self) -> bool:
+        """Whether adverts may have a configured source that is not on this host. keepalived checks only with ``track_src_ip``.
+
+        With unicast or IPv6 only a master continues. A unicast backup would receive no adverts, and become a second master.
+        """
+        instance = self.instance
+        if instance.track_src_ip:
+            return False
+        is_ipv4_multicast = not (instance.unicast_peers or instance.is_ipv6)
+        return is_ipv4_multicast or (self.machine.has_addresses and not instance.transport.udp_port)
 
     def _source_is_missing(self, network: NetworkState) -> bool:
         """Whether the configured source address of adverts is missing from this host."""
@@ -208,6 +220,9 @@ class Router:
         """Return the socket that this router needs now, ``None`` if it can have none."""
         instance = self.instance
         source = self._source(network, virtual)
+        borrowed = not source or self._source_is_missing(network)
+        if not source and self.machine.has_addresses and not instance.transport.udp_port:
+            source = self.machine.own_address  # for priority 0, without which the backups would wait for three intervals
         if not source:
             return None
         if instance.transport.udp_port:
@@ -216,13 +231,13 @@ class Router:
         if link is None:
             return None
         if instance.unicast_peers:
-            return SocketSpec(source, link, ttl=instance.unicast_ttl, ah=instance.has_ah)
+            return SocketSpec(source, link, ttl=instance.unicast_ttl, ah=instance.has_ah, borrowed=borrowed)
         sender = network.links.get(instance.advert_link) if instance.advert_link else link
         if sender is None:
             return None  # the macvlan is still being created
         # The macvlan goes up and down with each takeover. Exclude that from the spec, or the socket would be reopened.
         sender = None if sender is link else replace(sender, up=True, raised=True)
-        borrowed = self.shares_source or self._source_is_missing(network)  # a VIP comes and goes, and the socket must stay
+        borrowed |= self.shares_source  # a VIP comes and goes, and the socket must stay
         return SocketSpec(source, link, instance.multicast_group, ah=instance.has_ah, sender=sender, borrowed=borrowed)
 
     def reconcile_socket(self, spec: SocketSpec | None) -> list[Effect]:
@@ -236,7 +251,8 @@ class Router:
             if self.machine.own_address != spec.source:
                 self.machine.own_address = spec.source
                 self.adverts.clear_cache()
-            if spec.borrowed and not (self.adverts.has_nonlocal_source or self.shares_source):
+            continues = spec.borrowed and bool(self.instance.source_address) and self._may_borrow_source
+            if continues and not (self.adverts.has_nonlocal_source or self.shares_source):
                 text = f"Sending adverts from {spec.source}, which is not on this host: the host that has it cannot receive them"
                 effects.append(Incident(f"({name}) {text}", kind=IncidentKind.ADVICE))
             self.adverts.has_nonlocal_source = spec.borrowed

@@ -29,8 +29,10 @@ from relevo.node.vrrp.tracker_values import TrackerValues
 
 MAX_WARNED: Final = 4096
 """Maximum number of warning keys. Beyond it, new warnings are dropped, because packets can create unlimited keys."""
+OWN_ADDRESS_WAIT_S: Final = 0.05
+"""Seconds for which a removed VIP waits for the interface's own address to return. Clients get no response meanwhile."""
 RESTORE_PAUSE_S: Final = 0.5
-"""Seconds for which a removed address stays absent while another program seems to be reconfiguring its interface.
+"""The minimum seconds between two restorations of an address, so that a program that reconfigures its interface can finish.
 
 ``ip address flush`` repeats until the interface has no address, and fails after ten rounds within milliseconds.
 """
@@ -104,7 +106,7 @@ class OwnedAddresses:
     An address that another program has removed is ``lost``, and is normally restored at once. The exceptions keep a VIP from
     becoming the primary address of its subnet, which the host would use as the source of its own connections:
 
-        the interface has lost its own addresses too   restored when one returns, or after ``RESTORE_PAUSE_S``
+        the interface has lost its own addresses too   restored when one returns, or after ``OWN_ADDRESS_WAIT_S``
         the address has only just been restored        restored ``RESTORE_PAUSE_S`` after the previous time
         an own address returns as a secondary one      the VIPs are removed and added again, after it
     """
@@ -123,7 +125,7 @@ class OwnedAddresses:
         present = {observed.set.key for observed in network.addresses}
         self.lost = {key: at for key, at in self.lost.items() if key not in present}
         for key in self.placed - present:
-            self.lost[key] = now + RESTORE_PAUSE_S if self._has_own_address(key, previous) else now
+            self.lost[key] = now + OWN_ADDRESS_WAIT_S if self._has_own_address(key, previous) else now
         self.placed &= present
         self.failures.retry()
 

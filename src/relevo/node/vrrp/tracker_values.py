@@ -52,12 +52,16 @@ class TrackerValues:
 
         Until then the instance does not start, or it might become master only to step down (keepalived waits for scripts).
         """
-        for tracked in instance.tracked:
+        # A tracker without a weight is a fault when it is down. A weighted one may prevent preemption of a failing master.
+        decisive = (tracked for tracked in instance.tracked if tracked.weight == 0 or instance.preempt_failing_master)
+        return self.first_without_result(tracked for tracked in decisive if tracked.kind in _KINDS_TO_WAIT_FOR)
+
+    def first_without_result(self, trackers: Iterable[Tracked]) -> str:
+        """Return the first of these sources that has no value yet, with its keyword; empty if there is none."""
+        for tracked in trackers:
             key = (tracked.kind, tracked.name)
-            # A tracker without a weight is a fault when it is down. A weighted one may prevent preemption of a failing master.
-            decides = tracked.weight == 0 or instance.preempt_failing_master
-            if decides and tracked.kind in _KINDS_TO_WAIT_FOR and key not in self._values:
-                return f"{DECLARED_BY[tracked.kind]} {tracked.name}"
+            if key in self._declared and key not in self._values:
+                return f"{DECLARED_BY.get(tracked.kind, 'virtual_server')} {tracked.name}"
         return ""
 
 

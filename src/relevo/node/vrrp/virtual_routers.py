@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from heapq import heapify, heappop, heappush
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from msgspec.structs import replace
 
@@ -26,6 +26,7 @@ from relevo.fsm.sync_group import SyncGroupMachine
 from relevo.fsm.vrrp import State
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.problem_kinds import Kind
+from relevo.model.reason import ReasonKind
 from relevo.model.reload_diff import changes
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.vrrp import inputs
@@ -43,12 +44,18 @@ from relevo.node.vrrp.effects import (
     state_name,
 )
 from relevo.node.vrrp.garp import GarpScheduler
-from relevo.node.vrrp.reconcile_addresses import virtual_addresses
+from relevo.node.vrrp.reconcile_addresses import routes_through_virtual_mac, virtual_addresses
 from relevo.node.vrrp.resume_state import ResumeState
 from relevo.node.vrrp.router import Router, identity_change
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.sync_groups import SyncGroups
 from relevo.wire.vrrp import PRIORITY_STOP
+
+VIRTUAL_MAC_REPEATS_S: Final = (0.1, 0.3, 0.6, 1.2)
+"""Seconds after a takeover from priority 0 at which a virtual MAC address is announced again.
+
+The previous master has the address until it processes the first advert, and a switch follows the last frame that it has seen.
+"""
 
 
 class VirtualRouters:
@@ -167,7 +174,12 @@ class VirtualRouters:
         """Stop every router: the first time gracefully, the second time immediately."""
         self.resume = frozenset()  # their state machines have not started, so only their addresses must be removed
         running = [router for router in self._context.routers.values() if router.machine.state is not State.INIT]
-        return [effect for router in running for effect in self.feed(router, vrrp.Stop(), now)]
+        effects = [effect for router in running for effect in self.feed(router, vrrp.Stop(), now)]
+        for router in running:
+            # Each frame that it sent after the takeover would move the virtual MAC address back to this node's switch port.
+            if router.machine.state is State.LEAVING and routes_through_virtual_mac(router.instance, self._context.network):
+                effects += self.feed(router, vrrp.Stop(), now)
+        return effects
 
     # -- time --------------------------------------------------------------------------------------------------
 
@@ -313,6 +325,9 @@ class VirtualRouters:
         self._context.needs_reconcile = True
         change = InstanceChanged(name, state_name(after), router.machine.priority, transition.reason)
         if after is State.MASTER:
+            if transition.reason.kind is ReasonKind.MASTER_STEPPED_DOWN and router.instance.virtual_links:
+                for delay_s in VIRTUAL_MAC_REPEATS_S:
+                    self._announcements.announce_all(router, 1, now + delay_s)
             return [change, *self.report(group, sync_group.Symbol.MASTER, name, now)]
         if after is State.BACKUP and transition.before is State.MASTER:
             return [change, *self.report(group, sync_group.Symbol.BACKUP, name, now)]

@@ -22,6 +22,7 @@ WAITING: Final = {
     "data_plane": "Preemption is delayed until the data plane is ready.",
     "connections": "Preemption is delayed until all of the master's connections are synchronised.",
     "preempt_delay": "Preemption is delayed by preempt_delay.",
+    "tracker": "Preemption is delayed until every tracker has a result.",
 }
 """Why a backup does not preempt a master of lower priority, by ``InstanceSnapshot.waiting``."""
 

@@ -100,7 +100,7 @@ def test_the_examples_agree(name: str) -> None:
         (
             "state BACKUP",
             "state MASTER",
-            "other:5: note: 'VI_1' has state MASTER on both nodes: both start as master until the priority decides",
+            "other:5: note: 'VI_1' has state MASTER on both nodes: the priority alone decides which one is master",
         ),
         ("router_id B", "router_id A", "other:2: note: both nodes have router_id 'A': their emails cannot be distinguished"),
         (

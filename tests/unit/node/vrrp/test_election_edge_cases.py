@@ -1,22 +1,27 @@
 """Edge cases of the election: which adverts are accepted, a stalled node, split brain, and a BFD shutdown."""
 
 import pytest
+from msgspec.structs import replace
 
 from relevo.fsm.vrrp import State
-from relevo.model import Authentication, AuthenticationType, VirtualAddress
+from relevo.model import Authentication, AuthenticationType, Tracked, TrackerKind, Trackers, VirtualAddress
 from relevo.model.problem_kinds import Kind
+from relevo.model.routes import NextHop, Route
 from relevo.model.vrrp import PeerLimits
-from relevo.node.vrrp.inputs import Stalled
+from relevo.node.vrrp.inputs import Observation, Stalled
 from relevo.wire import vrrp as wire
 from relevo.wire.bfd import SessionState
 from relevo.wire.vrrp import Advert
 from tests.unit.node.vrrp.test_address_conflicts import pair
 from tests.unit.node.vrrp.test_engine import (
+    CHK,
+    MACVLAN,
     PEER,
     bfd_packet,
     configuration_of,
     instance,
     machine,
+    on_one_segment,
     receive_advert,
     started,
     texts,
@@ -114,12 +119,110 @@ def test_a_missing_source_address_is_a_fault_where_it_is_tracked_or_must_receive
     assert machine(started(instance(source_address=PEER, **changes))).state is State.FAULT
 
 
+@pytest.mark.parametrize(("track_src_ip", "states"), [(False, ["MASTER", "BACKUP"]), (True, ["FAULT", "MASTER"])])
+def test_unicast_master_keeps_advertising_without_its_source_address_unless_it_is_tracked(track_src_ip, states):
+    hosts = on_one_segment(2)
+    for host, priority, own, peer in zip(hosts, (150, 100), ("10.0.0.1", PEER), (PEER, "10.0.0.1"), strict=True):
+        unicast = instance(priority=priority, source_address=own, unicast_peers=(peer,), track_src_ip=track_src_ip)
+        host.start(configuration_of(unicast))
+    wait(hosts[0], 5.0)
+    hosts[0].kernel.flush("eth0")
+    hosts[0].observe()
+    wait(hosts[0], 10.0)
+    assert [machine(host).state for host in hosts] == states
+
+
+def test_master_that_loses_its_only_address_sends_priority_zero_from_it():
+    hosts = on_one_segment(2)
+    for host, priority in zip(hosts, (150, 100), strict=True):
+        host.start(configuration_of(instance(priority=priority)))
+    wait(hosts[0], 5.0)
+    hosts[0].kernel.flush("eth0")
+    hosts[0].observe()
+    wait(hosts[0], 0.62)  # the skew time
+    assert [machine(host).state for host in hosts] == [State.FAULT, State.MASTER]
+
+
 def test_promote_secondaries_follows_the_configuration():
     other = instance("W", interface="eth1", addresses=(VirtualAddress(address="10.0.1.9", prefix_length=24),))
     host = started(instance(promote_secondaries=True), other)
     assert host.engine.promoting_links == {host.kernel.links["eth0"].index}
     host.reload(configuration_of(instance(), other))
     assert host.engine.promoting_links == set()
+
+
+# -- a tracker without a result -----------------------------------------------------------------------------------------
+
+
+def start_with_weighted_tracker(host, kind=TrackerKind.SCRIPT):
+    tracking = instance(priority=110, starts_as_master=True, tracked=(Tracked(kind, "chk", -20),))
+    host.start(replace(configuration_of(tracking), trackers=Trackers(scripts=(CHK,))))
+
+
+@pytest.mark.parametrize("kind", [TrackerKind.SCRIPT, TrackerKind.SERVICE])
+@pytest.mark.parametrize(("value", "states"), [(0, ["BACKUP"]), (1, ["BACKUP", "MASTER"])])
+def test_preemption_waits_for_the_first_result_of_a_weighted_tracker(kind, value, states):
+    master, starting = on_one_segment(2)
+    master.start(configuration_of(instance()))
+    wait(master, 5.0)
+    start_with_weighted_tracker(starting, kind)
+    wait(master, 20.0)
+    assert (machine(starting).state, machine(starting).waiting) == (State.BACKUP, "tracker")
+    starting.observe_source(Observation(kind, value, "chk"))
+    wait(master, 1.01)  # the next advert
+    assert [event.state for event in starting.events] == states
+
+
+def test_early_result_of_a_tracker_does_not_change_the_time_of_preemption():
+    master, starting = on_one_segment(2)
+    master.start(configuration_of(instance()))
+    wait(master, 5.0)
+    start_with_weighted_tracker(starting)
+    wait(master, 1.5)
+    starting.observe_source(Observation(TrackerKind.SCRIPT, 1, "chk"))
+    wait(master, 5.0)
+    assert machine(starting).since == pytest.approx(5.0 + machine(starting).master_down_s())
+
+
+def test_lone_node_does_not_wait_for_a_weighted_tracker():
+    (host,) = on_one_segment(1)
+    start_with_weighted_tracker(host)
+    wait(host, 3.6)
+    assert machine(host).state is State.MASTER
+
+
+# -- a virtual MAC address at a graceful stop ---------------------------------------------------------------------------
+
+
+def pair_with_virtual_mac(address, *routes):
+    hosts, link = on_one_segment(2), MACVLAN
+    vip = VirtualAddress(address=address, prefix_length=24, device=link.name)
+    for host, priority in zip(hosts, (150, 100), strict=True):
+        settings = {"virtual_links": (link,), "advert_link": link.name, "addresses": (vip,), "routes": routes}
+        host.start(configuration_of(instance(priority=priority, **settings)))
+    wait(hosts[0], 10.0)
+    return hosts
+
+
+@pytest.mark.parametrize(
+    ("address", "routes", "state"),
+    [
+        ("10.0.0.9", (), State.LEAVING),
+        ("10.0.7.9", (), State.INIT),
+        ("10.0.0.9", (Route(destination="10.7.0.0/16", next_hops=(NextHop(device="vrrp.51"),)),), State.INIT),
+    ],
+)
+def test_stopping_master_releases_a_virtual_mac_at_once_if_its_traffic_leaves_through_it(address, routes, state):
+    master, _ = pair_with_virtual_mac(address, *routes)
+    master.stop()
+    assert machine(master).state is state
+
+
+def test_virtual_mac_is_announced_again_after_a_takeover_from_priority_zero():
+    master, backup = pair_with_virtual_mac("10.0.0.9")
+    master.stop()
+    wait(master, 3.0)
+    assert sorted({round(at - machine(backup).since, 3) for at, _, _ in backup.announced}) == [0.0, 0.1, 0.3, 0.6, 1.2]
 
 
 # -- a stalled node ---------------------------------------------------------------------------------------------------

@@ -944,7 +944,7 @@ def reject_address(host, address="10.0.0.9"):
     return add
 
 
-def test_node_with_a_rejected_address_lets_the_other_become_master():
+def test_node_that_rejects_every_vip_lets_the_other_become_master():
     hosts = on_one_segment(2)
     add = reject_address(hosts[0])
     for host, priority in zip(hosts, (150, 100), strict=True):
@@ -961,16 +961,16 @@ def test_node_with_a_rejected_address_lets_the_other_become_master():
 def test_rejected_address_is_retried_silently_and_forgotten_when_unconfigured():
     hosts = on_one_segment(2)
     reject_address(hosts[0], "10.0.0.8")
-    extra = {"excluded_addresses": (VirtualAddress(address="10.0.0.8"),)}
     for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(configuration_of(instance(priority=priority, **extra)))
+        host.start(configuration_of(instance(priority=priority, addresses=(VirtualAddress(address="10.0.0.8"),))))
     wait(hosts[0], 20.0)
     event_count = len(hosts[0].events)
     hosts[0].kernel.add(InterfaceAddress(hosts[0].kernel.links["eth0"].index, "10.0.0.77", 24))
     hosts[0].observe()
     wait(hosts[0], 30.0)
     assert (machine(hosts[0]).state, len(hosts[0].events)) == (State.FAULT, event_count), "a retry does not change the state"
-    hosts[0].reload(configuration_of(instance(priority=150)))
+    for host, priority in zip(hosts, (150, 100), strict=True):
+        host.reload(configuration_of(instance(priority=priority)))
     wait(hosts[0], 10.0)
     assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
 
@@ -980,7 +980,7 @@ def test_rejected_address_is_forgotten_with_its_interface():
     add = reject_address(hosts[0], "10.0.1.8")
     elsewhere = VirtualAddress(address="10.0.1.8", device="eth1")
     for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(configuration_of(instance(priority=priority, excluded_addresses=(elsewhere,))))
+        host.start(configuration_of(instance(priority=priority, addresses=(elsewhere,))))
     wait(hosts[0], 20.0)
     assert [machine(host).state for host in hosts] == [State.FAULT, State.MASTER]
     hosts[0].kernel.remove_link("eth1")
@@ -992,15 +992,45 @@ def test_rejected_address_is_forgotten_with_its_interface():
     assert machine(hosts[0]).state is State.BACKUP, "without a trial"
 
 
-def test_one_node_becomes_master_if_all_reject_an_address():
+def test_fault_ends_when_the_kernel_accepts_one_of_the_vips():
     hosts = on_one_segment(2)
+    reject_address(hosts[0], "10.0.0.8")
+    add = reject_address(hosts[0])
+    for host, priority in zip(hosts, (150, 100), strict=True):
+        host.start(configuration_of(instance(priority=priority, excluded_addresses=(VirtualAddress(address="10.0.0.8"),))))
+    wait(hosts[0], 30.0)
+    assert [machine(host).state for host in hosts] == [State.FAULT, State.MASTER]
+    hosts[0].kernel.add = add
+    wait(hosts[0], 20.0)
+    assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
+
+
+@pytest.mark.parametrize("grouped", [False, True])
+def test_rejected_address_changes_no_state_and_no_priority_while_another_vip_works(grouped):
+    hosts, rejected = on_one_segment(2), (VirtualAddress(address="10.0.0.8"),)
     for host, priority in zip(hosts, (150, 100), strict=True):
         reject_address(host, "10.0.0.8")
-        host.start(configuration_of(instance(priority=priority, excluded_addresses=(VirtualAddress(address="10.0.0.8"),))))
+        members = instance(priority=priority), instance("W", virtual_router_id=52, priority=priority, addresses=rejected)
+        group = configuration_of(*members, groups=(SyncGroup(name="G", members=("V", "W")),))
+        host.start(group if grouped else configuration_of(instance(priority=priority, excluded_addresses=rejected)))
+        wait(host, 30.0)
+    states = [[event.state for event in host.events if event.name == "V"] for host in hosts]
+    assert (states, machine(hosts[0]).priority) == ([["BACKUP", "MASTER"], ["BACKUP"]], 150)
+    (problem,) = hosts[0].active_problems()
+    assert (problem.level, str(problem)) == ("critical", "address 10.0.0.8 was rejected by the kernel: Permission denied")
+    hosts[0].stop()
+    wait(hosts[0], 0.62)  # the skew time
+    assert ("eth0", "10.0.0.9") in addresses(hosts[1])
+
+
+def test_one_node_becomes_master_if_all_reject_every_vip():
+    hosts = on_one_segment(2)
+    for host, priority in zip(hosts, (150, 100), strict=True):
+        reject_address(host)
+        host.start(configuration_of(instance(priority=priority)))
     wait(hosts[0], 40.0)
     assert [machine(host).state for host in hosts].count(State.MASTER) == 1
     (master,) = (host for host in hosts if machine(host).state is State.MASTER)
-    assert ("eth0", "10.0.0.9") in addresses(master)
     assert machine(master).priority == 1
     events = len(master.events)
     wait(master, 60.0)

@@ -24,7 +24,7 @@ def on_eth1(host):
     return [observed.set.address for observed in listed if observed.set.index == OWN.index]
 
 
-@pytest.mark.parametrize(("pause_s", "meanwhile"), [(0.1, []), (3.0, ["10.0.1.8", "10.0.1.9"])])
+@pytest.mark.parametrize(("pause_s", "meanwhile"), [(0.04, []), (0.06, ["10.0.1.8", "10.0.1.9"])])
 def test_own_address_is_primary_again_after_a_flush(pause_s, meanwhile):
     host = started(instance(addresses=VIPS))
     host.kernel.flush("eth1")
