@@ -920,7 +920,7 @@ def test_a_socket_that_cannot_be_opened_is_a_fault_until_it_can():
     assert machine(host).state is State.MASTER
 
 
-def test_rejected_address_is_logged_once_and_retried():
+def test_rejected_address_is_logged_once_for_each_level_and_retried():
     host = started()
     address = next(each.set for each in host.kernel.addresses if each.set.address == "10.0.0.9")
     host.kernel.remove(address)
@@ -931,7 +931,8 @@ def test_rejected_address_is_logged_once_and_retried():
         host.observe()
         wait(host, 6.0)
     assert len(tries) > 3
-    assert sum(line.endswith("was rejected by the kernel: Invalid argument") for line in texts(host)) == 1
+    logged = [line.severity.name for line in host.log if line.text.endswith("was rejected by the kernel: Invalid argument")]
+    assert logged == ["WARNING", "ERROR"], "the error follows when the node is master without the address"
     host.kernel.add = add
     wait(host, 6.0)
     assert ("eth0", "10.0.0.9") in addresses(host)
