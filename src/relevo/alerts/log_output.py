@@ -23,6 +23,7 @@ from typing import Final
 
 import msgspec
 
+from relevo.host.files.path_security import open_file
 from relevo.model.process import Processes
 from relevo.non_utf8 import escape_character
 from relevo.severity import Severity
@@ -175,7 +176,7 @@ def _append(path: str, line: str) -> str:
     # Links are rejected: in a directory that other users can write to, a link could make root write to any file.
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     try:
-        with open(os.open(path, flags, 0o600), "ab") as file:
+        with open(open_file(path, flags), "ab") as file:
             status = os.fstat(file.fileno())
             if not stat.S_ISREG(status.st_mode) or status.st_uid != os.geteuid() or status.st_nlink > 1:
                 return "not a regular file with a single link, owned by the daemon's user"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path
 
 import click
 
@@ -12,6 +11,7 @@ from relevo.api.client import request_daemon
 from relevo.cli.options import PATH, run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import RecordingError
+from relevo.host.files.path_security import open_file, remove_file
 
 
 @click.command()
@@ -33,7 +33,7 @@ def record(file: str, force: bool, run_dir: str | None) -> None:
         raise RecordingError(f"{file} is not a regular file", hint='use "-" to write to standard output')
     try:
         if force:
-            Path(file).unlink(missing_ok=True)
+            remove_file(file)
         with open(file, "xb", opener=_open_private) as written:
             written.write(content)
     except FileExistsError as error:
@@ -44,4 +44,4 @@ def record(file: str, force: bool, run_dir: str | None) -> None:
 
 def _open_private(path: str, flags: int) -> int:
     """Open a file with owner-only permissions, because a recording contains names and addresses."""
-    return os.open(path, flags, 0o600)
+    return open_file(path, flags | os.O_NOFOLLOW, 0o600)

@@ -57,7 +57,7 @@ CONNECT_CALLS: Final = _words("bind connect")
 SERVER_CALLS: Final = _words("listen accept accept4 splice tee")
 OPEN_CALLS: Final = _words("""
     open openat openat2 access faccessat faccessat2 stat stat64 lstat lstat64 newfstatat fstatat64 statx readlink readlinkat
-    getdents getdents64 statfs statfs64 fstatfs fstatfs64 getcwd fadvise64
+    getdents getdents64 statfs statfs64 fstatfs fstatfs64 getcwd fadvise64 getxattr
 """)
 """Opening and inspecting files, within the role's Landlock rules."""
 MODIFY_CALLS: Final = _words(

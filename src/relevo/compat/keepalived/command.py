@@ -30,6 +30,7 @@ from relevo.daemon.options import Options, Scope
 from relevo.errors import ConfigurationError, RelevoError
 from relevo.host.files import state_format
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
+from relevo.host.files.path_security import create_directories, open_file
 from relevo.host.files.run_dir import private_directory, runtime_directory
 from relevo.host.files.state_dir import fallback_warnings, state_directory
 from relevo.model.process import PlaneAtStop, Processes
@@ -122,7 +123,7 @@ def _test_log(path: str) -> contextlib.AbstractContextManager[TextIO]:
         return contextlib.nullcontext(sys.stderr)
     try:
         # O_NOFOLLOW: root may be writing to a world-writable directory such as /tmp, where a symlink could point to any file.
-        descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o644)
+        descriptor = open_file(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o644)
     except OSError as error:
         _fail(f"Unable to open config-test log file {path} {error.errno} - {error.strerror}")
     return os.fdopen(descriptor, "a", encoding="utf-8", errors="backslashreplace")
@@ -133,7 +134,7 @@ def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> St
     loaded = _read_or_exit(arguments, file, config_id)
     pid_files = pid_files_of(arguments, loaded.configuration.global_defs.processes)
     with contextlib.suppress(OSError):  # the daemon also runs without a PID file, and logs that it cannot write it
-        pid_files["main"].parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+        create_directories(pid_files["main"].parent, 0o755)
     other_pid = running_daemon(pid_files["main"])
     if other_pid is not None:
         _fail(f"daemon is already running with PID {other_pid}")

@@ -27,6 +27,7 @@ from relevo.errors import SpeakerError, SpeakerRefusal
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident, ProblemLog, RaiseProblem, process_limits_report
 from relevo.host.background_tasks import start_background_task
+from relevo.host.files.path_security import create_directories, guarded
 from relevo.host.processes.landlock import OWN
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
@@ -215,9 +216,7 @@ def serve(start: Start, sock: socket.socket) -> None:
     problems = []
     directory = Path(declared.file).parent
     try:
-        directory.mkdir(parents=True)
-        directory.chmod(0o755)  # regardless of the umask: BIRD runs as its own user
-        sandbox.chown_to_role(ROLE, directory)
+        _create_directory(directory)
     except FileExistsError:
         pass  # an existing directory keeps its owner
     except OSError as error:
@@ -227,6 +226,18 @@ def serve(start: Start, sock: socket.socket) -> None:
     files = [(directory, OWN)] if directory.exists() else []
     channel.send(process_limits_report("bgp", [*problems, *sandbox.confine(ROLE, files, group=_group_of(declared))]))
     asyncio.run(BgpWorker(speaker, channel, start.routes).run())
+
+
+def _create_directory(directory: Path) -> None:
+    """Create the directory of the routes file, whose parent may belong to the user of the routing daemon."""
+    create_directories(directory.parent, 0o777)
+    previous_umask = os.umask(0o022)  # BIRD runs as its own user, and chmod(2) would follow a link that replaced the directory
+    try:
+        with guarded(directory) as name:
+            os.mkdir(name, 0o755)
+            sandbox.chown_to_role(ROLE, Path(name))
+    finally:
+        os.umask(previous_umask)
 
 
 def speaker_of(declared: Bgp, interface: str) -> Speaker:

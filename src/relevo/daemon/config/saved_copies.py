@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 from collections.abc import Sequence
 from pathlib import Path
 
 from relevo.host.files.atomic_write import write_atomically
+from relevo.host.files.path_security import guarded
 from relevo.non_utf8 import encode_lossless
 
 
@@ -23,7 +25,8 @@ class SavedCopies:
             return ""
         path = Path(directory, f"keepalived.conf.{os.getpid()}.{next(self._numbers)}")
         try:
-            path.parent.mkdir(mode=0o700, exist_ok=True)
+            with contextlib.suppress(FileExistsError), guarded(path.parent) as name:
+                os.mkdir(name, 0o700)
             write_atomically(path, encode_lossless("\n".join(lines)), 0o600)
         except OSError as error:
             return f"cannot write {path}: {error.strerror}"

@@ -12,13 +12,13 @@ import re
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import Final
 
 from relevo.daemon.component import Component, Daemon
 from relevo.daemon.control.request_handlers import reload_for
 from relevo.fsm.reporting import ClearProblem, Incident, raise_or_clear
 from relevo.host.files.decode_bom_and_newlines import as_utf_8
+from relevo.host.files.path_security import remove_file
 from relevo.host.files.watched_files import FileWatcher, read_head
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind, Kind
@@ -115,7 +115,7 @@ class ScheduledReload(Component):
         line = _first_line(path)
         if not self._settings.repeat or (line is not None and "-" in line):  # a time with a date cannot repeat
             try:
-                Path(path).unlink(missing_ok=True)
+                remove_file(path)
             except OSError as error:
                 self.report(Incident(f"cannot remove reload_time_file {path}: {error.strerror}", kind=IncidentKind.NOT_WRITTEN))
         self.daemon.log("Starting the reload scheduled by reload_time_file", Severity.NOTICE)

@@ -16,6 +16,7 @@ from relevo.daemon.config.rollback_store import RollbackStore
 from relevo.daemon.options import Options, apply_options
 from relevo.errors import PlaneError
 from relevo.fsm.reporting import Incident, Reporter
+from relevo.host.files.path_security import open_file, remove_file
 from relevo.host.processes.fork import kill_and_reap
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind
@@ -82,7 +83,7 @@ def write_check_log(path: str, candidate: LoadResult, report: Reporter) -> None:
     if path:
         lines = (*candidate.diagnostics, *([f"reload rejected: {candidate.error}"] if candidate.error else ()))
         try:
-            with open(os.open(path, _CREATE_FLAGS, 0o600), "w", encoding="utf-8", errors="backslashreplace") as log:
+            with open(open_file(path, _CREATE_FLAGS), "w", encoding="utf-8", errors="backslashreplace") as log:
                 log.writelines(f"{line}\n" for line in lines)
         except OSError as error:
             report(Incident(f"cannot write reload_check_config {path}: {error.strerror}", kind=IncidentKind.NOT_WRITTEN))
@@ -120,7 +121,7 @@ def reload_marker(marker: str, report: Reporter) -> Iterator[None]:
         yield
         return
     try:
-        os.close(os.open(marker, _CREATE_FLAGS, 0o644))
+        os.close(open_file(marker, _CREATE_FLAGS, 0o644))
     except OSError as error:
         report(Incident(f"cannot create reload_file {marker}: {error.strerror}", kind=IncidentKind.NOT_WRITTEN))
     try:
@@ -132,4 +133,4 @@ def reload_marker(marker: str, report: Reporter) -> Iterator[None]:
 def remove_marker(marker: str) -> None:
     if marker:
         with suppress(OSError):
-            os.unlink(marker)
+            remove_file(marker)

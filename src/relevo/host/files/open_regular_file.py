@@ -6,6 +6,8 @@ import os
 import stat
 from typing import BinaryIO
 
+from relevo.host.files.path_security import open_file
+
 
 class NotRegularFile(OSError):
     """The path refers to a FIFO or a device instead of a regular file."""
@@ -13,7 +15,7 @@ class NotRegularFile(OSError):
 
 def nonblocking_opener(path: str, flags: int) -> int:
     """An ``opener`` for ``open``. Without ``O_NONBLOCK``, opening a FIFO blocks until it has a writer (fifo(7))."""
-    return os.open(path, flags | os.O_NONBLOCK)
+    return open_file(path, flags | os.O_NONBLOCK)
 
 
 def open_regular(path: str) -> BinaryIO:

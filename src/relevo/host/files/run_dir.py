@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.errors import ControlError, HostError
+from relevo.host.files.path_security import create_directories
 
 DEFAULT_RUN_DIR: Final = Path("/run/relevo")
 SOCKET_NAME: Final = "control.sock"
@@ -44,7 +45,7 @@ def private_directory(path: Path) -> Path:
     Return an absolute path: the processes that use it have other working directories.
     """
     try:
-        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_directories(path, 0o700)
         status = path.lstat()  # in /tmp, another user may have created it, or a symlink in its place
     except OSError as error:
         hint = "make it writable, or choose another directory with --run-dir, RELEVO_RUN_DIR or RELEVO_STATE_DIR"

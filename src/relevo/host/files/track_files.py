@@ -8,6 +8,7 @@ from typing import Final
 
 from relevo.errors import HostError
 from relevo.host.files.decode_bom_and_newlines import as_utf_8
+from relevo.host.files.path_security import open_file
 from relevo.host.files.watched_files import read_head
 from relevo.model import TrackFile
 from relevo.strtol import strtol
@@ -33,7 +34,7 @@ def write_initial_value(file: TrackFile, *, starting: bool) -> None:
     overwrite = file.init_overwrite and starting
     flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC | (0 if overwrite else os.O_EXCL)
     try:
-        descriptor = os.open(file.path, flags, FILE_MODE)
+        descriptor = open_file(file.path, flags, FILE_MODE)
     except FileExistsError:
         return
     except (OSError, ValueError) as error:

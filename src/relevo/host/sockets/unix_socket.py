@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.errors import HostError
+from relevo.host.files.path_security import guarded
 
 MAX_PATH: Final = 107
 """Longest path of a Unix socket in bytes: ``sun_path`` has 108, with a zero byte at the end (unix(7))."""
@@ -25,13 +26,14 @@ def private_listener(path: Path, mode: int = 0o600) -> socket.socket:
     if len(os.fsencode(path)) > MAX_PATH:
         raise HostError(f"{path} is too long for a Unix socket", hint=f"the limit is {MAX_PATH} bytes: use a shorter --run-dir")
     try:
-        _remove_stale(path)
-        return _listen(path, mode)
+        with guarded(path) as name:
+            _remove_stale(Path(name), path)
+        return _listen(path, mode)  # by its own path, which tools display; bind(2) never replaces a file
     except OSError as error:
         raise HostError(f"cannot listen on {path}: {error.strerror or error}") from error
 
 
-def _remove_stale(path: Path) -> None:
+def _remove_stale(path: Path, configured: Path) -> None:
     """Remove the stale socket of a killed daemon: bind(2) fails if the path exists."""
     if not path.exists():
         return
@@ -39,7 +41,8 @@ def _remove_stale(path: Path) -> None:
         raise FileExistsError("the path exists and is not a socket")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
         if probe.connect_ex(str(path)) in (0, errno.EAGAIN):  # EAGAIN: its backlog is full
-            raise HostError(f"another Relevo daemon is listening on {path}", hint="stop it, or give this one its own --run-dir")
+            hint = "stop it, or give this one its own --run-dir"
+            raise HostError(f"another Relevo daemon is listening on {configured}", hint=hint)
     path.unlink(missing_ok=True)
 
 

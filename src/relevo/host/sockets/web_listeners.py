@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import socket
 from pathlib import Path
 from typing import Final
 
 from relevo.errors import HostError
+from relevo.host.files.path_security import ForeignLink, remove_file
 from relevo.host.sockets.unix_socket import private_listener
 from relevo.model import Endpoint
 from relevo.model.web import Web
@@ -45,7 +47,8 @@ class WebListeners:
     def _close(self, location: Endpoint | str) -> None:
         self.listeners.pop(location).close()
         if isinstance(location, str):
-            Path(location).unlink(missing_ok=True)
+            with contextlib.suppress(ForeignLink):  # the socket is no longer at this path
+                remove_file(location)
 
 
 def _is_local(address: str) -> bool:

@@ -35,11 +35,12 @@ def chown_pins(path: Path, uid: int, gid: int) -> None:
 
     The balancer process switches to that user after loading the programs, and must still pin links for new interfaces.
     """
-    os.chown(path.parent, uid, gid)
-    os.chown(path, uid, gid)
-    for directory, directories, files in os.walk(path):
+    os.lchown(path.parent, uid, gid)
+    os.lchown(path, uid, gid)
+    # The tree may already belong to that user, so no symbolic link in it is followed.
+    for _, directories, files, descriptor in os.fwalk(path):
         for name in (*directories, *files):
-            os.chown(os.path.join(directory, name), uid, gid)
+            os.chown(name, uid, gid, dir_fd=descriptor, follow_symlinks=False)
 
 
 def remove_pins(path: Path) -> None:
