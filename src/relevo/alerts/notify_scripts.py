@@ -229,7 +229,7 @@ class Notifier:
         else:
             timer, timeout_s = asyncio.get_running_loop().call_later(timeout_s, self._report_timeout, job, timeout_s), math.inf
         try:
-            failure = await run_for_error(replace(command, argv=(*command.argv, *job.arguments)), timeout_s)
+            failure = await run_for_error(replace(command, argv=(*command.argv, *job.arguments)), timeout_s, self._report)
         finally:
             if timer is not None:
                 timer.cancel()

@@ -108,7 +108,7 @@ class StartupScripts(Component):
             command = prepare(script, self.daemon.configuration.global_defs)
         except HostError as error:
             return f"script {script.argv[0]}: not run: {error}"
-        failure = await run_for_error(command, limit_s)
+        failure = await run_for_error(command, limit_s, self.report)
         return failure and f"script {script.argv[0]}: {failure}"
 
 

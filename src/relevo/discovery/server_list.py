@@ -38,15 +38,16 @@ _WITH_PORT: Final = re.compile(r"(^[^:]*|\]):\d+$")
 _YAML_ITEM: Final = re.compile(r"^[ \t]*-\s", re.MULTILINE)
 
 
-def parse_server_list(data: bytes) -> Answer:
+def parse_server_list(data: bytes, *, quote: bool = True) -> Answer:
     """Parse a list in any of the formats; ``ValueError`` if all entries are invalid.
 
-    An empty text is an error too, not an empty list: the file may be half written.
+    An empty text is an error too, not an empty list: the file may be half written. Without ``quote``, a problem gives only the
+    position of an invalid entry, and not its text.
     """
     text = decode_text_file(data).text.strip()
     if not text:
         raise ValueError("the server list is empty")
-    collector = ServerCollector()
+    collector = ServerCollector(quote=quote)
     if text[0] in "[{" and _BRACKETS.match(text) is None:
         _read_json(text, collector)
     else:
@@ -62,7 +63,7 @@ def _read_line(words: list[str], position: str, collector: ServerCollector) -> N
     try:
         server = parse_server(words[0], words[1] if len(words) > 1 else None)
     except ValueError as error:
-        collector.add_problem(position, error)
+        collector.add_invalid(position, error)
         return
     collector.servers.append(server)
     # Users write "ADDRESS PORT" as in `real_server`. The number stays a weight, because existing lists rely on that, but it
@@ -87,7 +88,7 @@ def _read_json(text: str, collector: ServerCollector) -> None:
         try:
             collector.servers.append(_from_json(entry))
         except ValueError as error:
-            collector.add_problem(position, error)
+            collector.add_invalid(position, error)
 
 
 def _numbered_entries(entries: Iterable[Any]) -> Iterator[tuple[str, Any]]:
@@ -149,12 +150,16 @@ def is_host_name(text: str) -> bool:
 class ServerCollector:
     """Collects the valid servers of a result, and the problems of its invalid entries."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, quote: bool = True) -> None:
+        self._quote = quote
         self.servers: list[FoundServer] = []
         self.problems: list[str] = []
 
     def add_problem(self, position: str, problem: object) -> None:
         self.problems.append(f"{position}: {problem}" if position else str(problem))
+
+    def add_invalid(self, position: str, error: ValueError) -> None:
+        self.add_problem(position, error if self._quote else "invalid server")
 
     def result(self) -> Answer:
         """Return the servers with a summary of the problems; ``ValueError`` if there are only problems."""

@@ -376,9 +376,9 @@ def shell(text: str) -> Script:
     return Script(("/bin/sh", "-c", text))
 
 
-def test_failure_includes_escaped_stderr_tail() -> None:
+def test_escaped_stderr_tail_is_logged_separately_from_the_failure() -> None:
     _, lines = run((shell(r"yes | head -c 999998 >&2; printf 'token\033[2J expired\n\n' >/dev/stderr; exit 1"), ()))
-    assert lines == [r"script /bin/sh: exited with status 1: token\x1b[2J expired"]
+    assert lines == [r"Last output of script /bin/sh: token\x1b[2J expired", "script /bin/sh: exited with status 1"]
 
 
 def test_background_process_can_write_to_stderr_after_daemon_exits(tmp_path: Path) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, TableAnswer, Trace, TraceReport
@@ -32,6 +34,9 @@ from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
 from relevo.observe.snapshot import BalancerSnapshot
+
+FIRST_WEIGHT: Final = 2
+"""Exit status of a dynamic MISC_CHECK that means weight 0."""
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -162,8 +167,6 @@ class CheckEnded(msgspec.Struct, frozen=True, tag=True):
     reason: str = ""
     attempted: bool = True
     """False if the command was not run because this node is temporarily out of resources."""
-    output: str = ""
-    """The last line that the command printed, escaped and truncated."""
 
 
 class DryRunChecks(msgspec.Struct, frozen=True, tag=True):

@@ -9,15 +9,11 @@ The message identifies a check, not a command, so a compromised balancer can run
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
-from relevo.daemon.balancer.ipc_messages import CancelCheck, CheckEnded, RunCheck
+from relevo.daemon.balancer.ipc_messages import FIRST_WEIGHT, CancelCheck, CheckEnded, RunCheck
 from relevo.fsm.check import Failure, Result, Weight
 from relevo.model.checks import MiscCheck
 from relevo.node.balancer.schedule_checks import CheckKey
-
-FIRST_WEIGHT: Final = 2
-"""Exit status of a dynamic MISC_CHECK that means weight 0."""
 
 
 class MiscChecks:
@@ -64,4 +60,4 @@ def _result_of_script(check: MiscCheck, response: CheckEnded) -> Result:
         return Result()
     if check.dynamic and status >= FIRST_WEIGHT:
         return Result(detail=response.reason, weight=Weight(status - FIRST_WEIGHT, instead=True))
-    return Result(Failure.SCRIPT, f"{response.reason}: {response.output}" if response.output else response.reason)
+    return Result(Failure.SCRIPT, response.reason)

@@ -8,8 +8,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from relevo.daemon.balancer.ipc_messages import CancelCheck, CheckEnded, RunCheck
+from relevo.daemon.balancer.ipc_messages import FIRST_WEIGHT, CancelCheck, CheckEnded, RunCheck
 from relevo.errors import HostError
+from relevo.fsm.events import Log
 from relevo.fsm.reporting import Reporter, raise_or_clear
 from relevo.host.processes.resolve_script import Command, prepare, script_of, start_error
 from relevo.host.processes.run_command import CommandResult, Outcome, run_with_last_line
@@ -30,7 +31,7 @@ RESOURCE_ERRORS: Final = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE
 
 
 class MiscCommands:
-    """Runs the commands. ``send`` sends results to the balancer; ``report`` reports commands that cannot run."""
+    """Runs the commands. ``send`` sends results to the balancer; ``report`` receives problems and log lines."""
 
     def __init__(self, send: Callable[[CheckEnded], None], report: Reporter) -> None:
         self._send = send
@@ -41,6 +42,7 @@ class MiscCommands:
         self._starting = asyncio.Semaphore(STARTS_AT_ONCE)
         self._slots = asyncio.Semaphore(MAX_RUNNING)
         self._unusable: set[str] = set()
+        self._logged: dict[tuple[str, str, int], str] = {}  # by check: the failure whose output was logged last
 
     def configure(self, configuration: Configuration) -> None:
         self._defaults = configuration.global_defs
@@ -51,6 +53,7 @@ class MiscCommands:
             for name, check in check_names(server)
             if isinstance(check, MiscCheck)
         }
+        self._logged = {key: reason for key, reason in self._logged.items() if key in self._checks}
         scripts = {_name(check.script): script_of(check) for check in self._checks.values()}
         for name in self._unusable - scripts.keys():
             self._report_problem(name, "")
@@ -70,7 +73,7 @@ class MiscCommands:
         if len(self._running) >= MAX_RUNS_PER_CHECK * len(self._checks):  # only a compromised balancer requests this many
             self._send(CheckEnded(number, None, "too many check commands are running", attempted=False))
             return
-        task = asyncio.create_task(self._run(number, check), name=f"check {request.server}")
+        task = asyncio.create_task(self._run(request, check), name=f"check {request.server}")
         self._running[number] = task
         task.add_done_callback(partial(self._forget, number))  # also called if the task is cancelled before it starts
 
@@ -87,14 +90,25 @@ class MiscCommands:
         if running:
             await asyncio.wait(running)
 
-    async def _run(self, number: int, check: MiscCheck) -> None:
+    async def _run(self, request: RunCheck, check: MiscCheck) -> None:
         command = self._prepared(script_of(check))
         if command is None:
-            self._send(CheckEnded(number, None, "the command cannot run"))
+            self._send(CheckEnded(request.number, None, "the command cannot run"))
             return
         async with self._slots:
             result, output = await run_with_last_line(command, check.timeout_s, self._starting)
-        self._send(_response(number, result, output))
+        self._log_output(request, check, result, output)
+        self._send(_response(request.number, result))
+
+    def _log_output(self, request: RunCheck, check: MiscCheck, result: CommandResult, output: str) -> None:
+        """Log the last line of a failed command, once for consecutive runs that fail in the same way."""
+        key = (request.service, request.server, request.check)
+        is_weight = check.dynamic and result.outcome is Outcome.EXITED and result.number >= FIRST_WEIGHT
+        if result.succeeded or is_weight:
+            self._logged.pop(key, None)
+        elif output and self._logged.get(key) != result.reason:
+            self._logged[key] = result.reason
+            self._report(Log(f"Last output of {_name(check.script)} for {request.server} of {request.service}: {output}"))
 
     def _forget(self, number: int, task: asyncio.Task[None]) -> None:
         if self._running.get(number) is task:  # a restarted balancer reuses numbers from 1
@@ -122,11 +136,11 @@ def _name(script: Script) -> str:
     return f"MISC_CHECK {script.argv[0]}"
 
 
-def _response(number: int, result: CommandResult, output: str) -> CheckEnded:
+def _response(number: int, result: CommandResult) -> CheckEnded:
     match result.outcome:
         case Outcome.EXITED:
-            return CheckEnded(number, result.number, result.reason, output=output)
+            return CheckEnded(number, result.number, result.reason)
         case Outcome.NOT_STARTED:
             return CheckEnded(number, None, result.reason, attempted=result.number not in RESOURCE_ERRORS)
         case _:
-            return CheckEnded(number, -1, result.reason, output=output)
+            return CheckEnded(number, -1, result.reason)

@@ -2,12 +2,12 @@
 
     run_command                returns how the command ended
     run_with_last_line         also returns the last line that it printed
-    run_for_error              returns why it failed, with the last line of its standard error
+    run_for_error              returns why it failed, and logs the last line of its standard error
     run_for_output             returns its standard output
     start, terminate_session   start and stop a long-running command
 
 ``resolve_script`` finds the program and the user. The callers decide which commands run, how many at once, and what a failure
-means.
+means. The output of a script may contain secrets, so it is written only to the log, and is never part of a reason.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ from typing import Any, Final
 import msgspec
 
 from relevo.errors import HostError
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Reporter
 from relevo.host import libc
 from relevo.host.processes import privileges
 from relevo.host.processes.resolve_script import FILE_REDIRECTION, SOCKET_REDIRECTION, Command, Identity, needs_shell
@@ -105,8 +107,8 @@ async def run_with_last_line(command: Command, timeout_s: float, starting: async
     return result, line
 
 
-async def run_for_error(command: Command, timeout_s: float) -> str:
-    """Run a command; return the failure reason with the last line of its standard error, or an empty string on success."""
+async def run_for_error(command: Command, timeout_s: float, report: Reporter) -> str:
+    """Run a command; return the failure reason, or an empty string on success. A failure logs the last line of standard error."""
     try:
         stderr_tail = OutputTail()
     except OSError as error:
@@ -115,7 +117,9 @@ async def run_for_error(command: Command, timeout_s: float) -> str:
         result = await run_command(command.argv, timeout_s=timeout_s, identity=command.identity, stderr=stderr_tail.write_end)
     finally:
         line = await stderr_tail.close()
-    return f"{result.reason}: {line}" if line and not result.succeeded else result.reason
+    if line and not result.succeeded:
+        report(Log(f"Last output of script {command.argv[0]}: {line}"))
+    return result.reason
 
 
 async def run_for_output(command: Command, timeout_s: float) -> bytes:

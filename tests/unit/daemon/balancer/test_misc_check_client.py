@@ -109,20 +109,25 @@ def test_exit_status_is_reported(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "detail"),
+    ("text", "logged"),
     [
-        ("echo first; echo replica lags; exit 1", "exited with status 1: replica lags"),
-        ("echo denied >&2; exit 1", "exited with status 1: denied"),
-        (r"printf '\033[2J<b>\377\r{0}'; exit 1", r"exited with status 1: \x1b[2J<b>\xff\x0d{0}"),
-        ("printf %0999999d 0; exit 1", "exited with status 1: " + "0" * 200),
-        ("echo fine", ""),
+        ("echo first; echo replica lags; exit 1", "replica lags"),
+        ("echo denied >&2; exit 1", "denied"),
+        (r"printf '\033[2J<b>\377\r{0}'; exit 1", r"\x1b[2J<b>\xff\x0d{0}"),
+        ("printf %0999999d 0; exit 1", "0" * 200),
     ],
 )
-def test_failure_includes_the_last_line_of_output_as_bounded_text(tmp_path: Path, text: str, detail: str) -> None:
-    check, checks = misc(write_script(tmp_path / "check", text)), MiscChecks(lambda _: None)
-    checks.start(KEY, check)
-    (response,), _ = run(file(check), run_request())
-    assert [result.detail for _, result in checks.ended(response)] == [detail]
+def test_last_line_of_a_failure_is_logged_once_and_not_sent_to_the_balancer(tmp_path: Path, text: str, logged: str) -> None:
+    path = write_script(tmp_path / "check", text)
+    sent, lines = run(file(misc(path)), run_request(1), run_request(2), answers=2)
+    assert set(sent) == {CheckEnded(number, 1, "exited with status 1") for number in (1, 2)}
+    assert lines == [f"Last output of MISC_CHECK {path} for {SERVER} of {KEY[0]}: {logged}"]
+
+
+@pytest.mark.parametrize("status", [0, 12])
+def test_output_of_a_passing_check_is_not_logged(tmp_path: Path, status: int) -> None:
+    sent, lines = run(file(misc(write_script(tmp_path / "check", f"echo fine; exit {status}"), dynamic=True)), run_request())
+    assert (sent[0].status, lines) == (status, [])
 
 
 def test_command_is_killed_after_its_timeout(tmp_path: Path) -> None:
