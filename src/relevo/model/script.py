@@ -11,7 +11,10 @@ DEFAULT_USER: Final = "keepalived_script"
 
 
 class Script(msgspec.Struct, frozen=True):
-    """``argv[0]`` is a path; ``user`` and ``group`` are names, empty for the default script user."""
+    """``argv[0]`` is a path; ``user`` and ``group`` are names, empty for the default script user.
+
+    As in keepalived.conf(5), a colon before ``group``, or in its place, selects the supplementary groups of the user.
+    """
 
     argv: tuple[str, ...]
     user: str = ""

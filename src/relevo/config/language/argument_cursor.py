@@ -307,6 +307,8 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             message = f"'{argv[0]}' is not an absolute path: the program is looked up in PATH"
             self.report(Severity.NOTE, message, "write the absolute path of the program", word=1)
         user, group = [*owner, "", ""][:2]
+        if len(names) > 1 and names[1].startswith(":"):
+            group = names[1]
         return Script(argv, user, group)
 
     def _join_adjacent(self, words: list[str]) -> list[str]:

@@ -247,11 +247,11 @@ def script(*, identity: bool = True) -> Argument[Script]:
 
 
 def user() -> Argument[tuple[str, str]]:
-    """The user and group of a command; an empty group means the user's own. keepalived also accepts ``USER :GROUP``."""
+    """The user and group of a command; an empty group means the user's own. The group keeps a leading colon (see ``Script``)."""
 
     def read(cursor: Cursor) -> tuple[str, str]:
         name = cursor.word("a user")
-        group = cursor.word().removeprefix(":") if cursor.has_more() else ""
+        group = cursor.word() if cursor.has_more() else ""
         return name, group
 
     return Argument(read, "USER [GROUP]")

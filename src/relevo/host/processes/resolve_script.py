@@ -106,7 +106,7 @@ def missing_identity(user: str, group: str) -> str:
     except KeyError:
         return f"user '{user}'"
     try:
-        if group:
+        if group := group.removeprefix(":"):
             grp.getgrnam(group)
     except KeyError:
         return f"group '{group}'"
@@ -180,8 +180,9 @@ def find_identity(user: str, group: str = "", *, supplementary: bool = False) ->
             return None
         user = DEFAULT_USER
     entry = pwd.getpwnam(user)
+    supplementary, group = supplementary or group.startswith(":"), group.removeprefix(":")
     gid = grp.getgrnam(group).gr_gid if group else entry.pw_gid
-    return Identity(entry.pw_uid, gid, tuple(os.getgrouplist(user, gid)) if supplementary else ())
+    return Identity(entry.pw_uid, gid, tuple(os.getgrouplist(user, entry.pw_gid)) if supplementary else ())
 
 
 def security_error(argv: Sequence[str], identity: Identity | None) -> str:

@@ -317,7 +317,7 @@ def test_invalid_interface_name_is_rejected(word):
         ('k "/bin/x a" nobody', Script(("/bin/x", "a"), "nobody")),
         ('k "/bin/x a" nobody nogroup', Script(("/bin/x", "a"), "nobody", "nogroup")),
         ('k "/bin/x a" nobody:nogroup', Script(("/bin/x", "a"), "nobody", "nogroup")),
-        ('k "/bin/x a" nobody :nogroup', Script(("/bin/x", "a"), "nobody", "nogroup")),
+        ('k "/bin/x a" nobody :nogroup', Script(("/bin/x", "a"), "nobody", ":nogroup")),
     ],
 )
 def test_script_is_a_command_with_optional_user_and_group(line, expected):

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from relevo.config import compile_text
+from relevo.daemon.config import list_references
 from relevo.errors import HostError
 from relevo.host.processes import resolve_script
 from relevo.host.processes.resolve_script import (
@@ -15,6 +17,7 @@ from relevo.host.processes.resolve_script import (
     Identity,
     executed_files,
     find_identity,
+    missing_identity,
     prepare,
     security_error,
     start_error,
@@ -22,6 +25,7 @@ from relevo.host.processes.resolve_script import (
 from relevo.model import GlobalDefs, Script
 from tests.processes import write_script
 from tests.unit.host.processes.test_run_command import ROOT_ONLY
+from tests.unit.in_process_daemon import FIRST, instance, service
 
 
 @ROOT_ONLY
@@ -218,3 +222,26 @@ def test_write_access_through_an_acl_is_insecure(tree: Path) -> None:
     entries = ((0x01, 7, -1), (0x02, 7, NOBODY), (0x04, 5, -1), (0x10, 7, -1), (0x20, 5, -1))  # setfacl -m u:nobody:rwx
     os.setxattr(directory, "system.posix_acl_access", struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *e) for e in entries))
     assert security_error([script], None) == f"{directory} is writable by users other than root"
+
+
+@ROOT_ONLY
+@pytest.mark.parametrize(
+    ("names", "gid", "groups"),
+    [("nobody", NOBODY, ()), ("nobody root", 0, ()), ("nobody :", NOBODY, (NOBODY, 77)), ("nobody :root", 0, (NOBODY, 77))],
+)
+@pytest.mark.parametrize(
+    "text",
+    [
+        "global_defs {\nstartup_script /bin/true NAMES\n}",
+        "global_defs {\nscript_user NAMES\nstartup_script /bin/true\n}",
+        "vrrp_script S {\nscript /bin/true\nuser NAMES\n}\n" + instance(1, "track_script {\nS\n}"),
+        service(80, FIRST, check="MISC_CHECK {\nmisc_path /bin/true\nuser NAMES\n}"),
+    ],
+    ids=["after the command", "script_user", "vrrp_script", "MISC_CHECK"],
+)
+def test_colon_before_the_group_selects_the_supplementary_groups(monkeypatch, text, names, gid, groups) -> None:
+    monkeypatch.setattr(os, "getgrouplist", lambda user, gid: [gid, 77])
+    configuration = compile_text(text.replace("NAMES", names), "keepalived.conf").configuration
+    [(script, _, _)] = list_references.scripts(configuration)
+    assert missing_identity(script.user, script.group) == ""
+    assert prepare(script, configuration.global_defs).identity == Identity(NOBODY, gid, groups)
