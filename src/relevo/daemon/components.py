@@ -39,7 +39,7 @@ from relevo.daemon.config.scheduled_reload import ScheduledReload
 from relevo.daemon.control.component import ControlComponent
 from relevo.daemon.control.event_persistence import EventPersistence
 from relevo.daemon.control.signal_dumps import DumpsComponent
-from relevo.daemon.host_setup import Firewall, LocalIgmpReports, PidFiles, StartupScripts
+from relevo.daemon.host_setup import Firewall, LocalIgmpReports, Paths, PidFiles, StartupScripts
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.daemon.publish_problems import ProblemsComponent
 from relevo.daemon.sandbox import Role, supervisor_capabilities
@@ -48,6 +48,7 @@ from relevo.daemon.trackers.component import TrackersComponent
 COMPONENTS: Final = (
     ComponentSpec("PID files", PidFiles),
     ComponentSpec("control socket", ControlComponent),  # rejects a second daemon early; keeps responding while the others stop
+    ComponentSpec("paths", Paths),  # before any script runs
     ComponentSpec("scripts", StartupScripts),  # startup_script runs before the others start, shutdown_script after they stop
     ComponentSpec("events", EventPersistence),  # the VRRP component needs the events that previous daemons stored
     ComponentSpec("dumps", DumpsComponent),

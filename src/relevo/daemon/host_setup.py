@@ -1,4 +1,4 @@
-"""Small components without a worker: PID files, startup and shutdown scripts, IGMP reports, and ``no_accept``.
+"""Small components without a worker: PID files, paths, startup and shutdown scripts, IGMP reports, and ``no_accept``.
 
 The classes are independent of each other. A failure is reported as a problem, or as an incident during the stop, and the daemon
 keeps running. Only ``set_up_process``, which sets up the process before any component exists, can abort the start.
@@ -7,22 +7,25 @@ keeps running. Only ``set_up_process``, which sets up the process before any com
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 from pathlib import Path
 from typing import Final
 
 from relevo.daemon.component import Component, Daemon
+from relevo.daemon.config import list_references
 from relevo.daemon.worker_component import ProcessStarted
 from relevo.errors import HostError
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, raise_or_clear
 from relevo.host import libc
 from relevo.host.files.atomic_write import remove_pid_file, write_pid_file
+from relevo.host.files.path_security import insecure_reason
 from relevo.host.network import firewall
 from relevo.host.network.netlink import NETFILTER
 from relevo.host.network.netlink_monitor import NetlinkMonitor
 from relevo.host.network.sysctl import Sysctl
-from relevo.host.processes.resolve_script import prepare
+from relevo.host.processes.resolve_script import prepare, use_scripts
 from relevo.host.processes.run_command import run_for_error
 from relevo.model import Configuration, Script, ServiceKey
 from relevo.model.configuration import Firewall as FirewallSettings
@@ -81,6 +84,21 @@ class PidFiles(Component):
                 remove_pid_file(file)
             except OSError as error:
                 self.report(Incident(f"cannot remove PID file {file}: {error.strerror}", kind=IncidentKind.AT_STOP))
+
+
+class Paths(Component):
+    """Resolves the links of the scripts, and warns if another user could replace the daemon's directories."""
+
+    async def open(self) -> None:
+        self.configure(self.daemon.configuration)  # for ``startup_script``
+        for name, directory in (("run", self.daemon.options.runtime), ("state", self.daemon.options.state)):
+            with contextlib.suppress(OSError):  # the components that use the directory report this
+                if os.geteuid() == 0 and (reason := insecure_reason(str(directory))):
+                    text = f"other users can replace the {name} directory {directory} and take control of the daemon: {reason}"
+                    self.report(Incident(text, kind=IncidentKind.CONTINUED))
+
+    def configure(self, configuration: Configuration) -> None:
+        use_scripts((script for script, _, _ in list_references.scripts(configuration)), configuration.global_defs)
 
 
 class StartupScripts(Component):

@@ -52,6 +52,7 @@ class Processes(msgspec.Struct, frozen=True, kw_only=True):
     shutdown_script: Script | None = None
     shutdown_script_timeout_s: float = 10.0
     supplementary_groups: bool = False
+    use_symlink_paths: bool = False
 
 
 class PlaneAtStop(enum.StrEnum):

@@ -215,6 +215,7 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("shutdown_script", script(), "script to run at shutdown, after everything else"),
     Keyword("shutdown_script_timeout", whole_seconds(1, MAX_SCRIPT_TIMEOUT_S, "a timeout"), "timeout of shutdown_script", target="shutdown_script_timeout_s"),
     Keyword("set_supplementary_groups", advisory(boolean()), "run scripts with the supplementary groups of their user", target="supplementary_groups"),
+    Keyword("use_symlink_paths", boolean(), "follow the symbolic links in the path of a script at every run, instead of resolving them at startup and at each reload"),
     Keyword("random_seed", integer(0, MAX_UINT, "a number"), "seed that makes the values of ${_RANDOM} repeatable"),
     *(keyword_def for pair in FIFO_KEYWORDS.values() for keyword_def in pair),
     Keyword("fifo_write_vrrp_states_on_reload", flag(), "write the state of each VRRP instance to the notify FIFOs again after a reload", target="states_on_reload"),

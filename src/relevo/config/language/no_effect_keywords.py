@@ -83,7 +83,6 @@ GLOBALS: Final[tuple[Keyword[Any], ...]] = (
     no_effect("bfd_rlimit_rttime", integer(1, 2**32 - 1, "a time"), "CPU time limit of the BFD process", _BFD_LIMIT),
     no_effect("bfd_rlimit_rtime", integer(1, 2**32 - 1, "a time"), "CPU time limit of the BFD process (deprecated spelling of bfd_rlimit_rttime)", _BFD_LIMIT),
     no_effect("tmp_config_directory", text("a directory"), "directory for the temporary copy of the configuration that the processes share", "the configuration is kept in memory"),
-    no_effect("use_symlink_paths", boolean(), "runs scripts by their configured path, without resolving symlinks", "scripts always run by their configured path"),
     no_effect("vrrp_rx_bufs_policy", ONE_OR_MORE_WORDS, "how the receive buffer size of VRRP sockets is calculated", _RX_BUFFERS),
     no_effect("vrrp_rx_bufs_multiplier", integer(1, 2**31 - 1, "a factor"), "multiplier for the receive buffer size of VRRP sockets", _RX_BUFFERS),
 )  # fmt: skip

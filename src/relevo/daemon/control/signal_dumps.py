@@ -20,6 +20,7 @@ import msgspec
 from relevo.daemon.component import Component, Daemon
 from relevo.fsm.reporting import Incident, raise_or_clear
 from relevo.host.files.atomic_write import write_atomically
+from relevo.host.files.path_security import remove_file
 from relevo.host.processes import systemd
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.observe.snapshot import Snapshot
@@ -142,7 +143,7 @@ class DumpsComponent(Component):
         cause = missing
         try:
             if missing:
-                path.unlink(missing_ok=True)
+                remove_file(path)
             else:
                 write_atomically(path, text.encode(), mode)
                 self.daemon.log(f"wrote {path}", Severity.NOTICE)

@@ -1,7 +1,7 @@
 """Turns a configured script into a command that can be run: finds its program and its user, and applies the security checks.
 
     command = prepare(script, global_defs)  # HostError if it cannot or must not run
-    await run_command(command.argv, timeout_s=…, identity=command.identity)
+    await run_command(command.argv, timeout_s=…, identity=command.identity, file=command.file)
 
 With ``enable_script_security``, a script that would run as root is rejected if any other user could change it, its interpreter,
 or a directory or symbolic link on the way to them. Call ``prepare`` before every run, because permissions and links change.
@@ -14,7 +14,7 @@ import os
 import pwd
 import re
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -23,6 +23,7 @@ from relevo.errors import HostError
 from relevo.host.files.path_security import insecure_reason
 from relevo.host.files.watched_files import read_head
 from relevo.host.processes.interpreters import LAUNCHERS, operands
+from relevo.host.processes.script_links import resolve_links, target_of
 from relevo.model import GlobalDefs, Script
 from relevo.model.checks import MiscCheck
 from relevo.model.script import DEFAULT_USER
@@ -51,6 +52,8 @@ class Command(msgspec.Struct, frozen=True):
 
     argv: tuple[str, ...]
     identity: Identity | None
+    file: str = ""
+    """The file to execute, if it differs from ``argv[0]`` because its symbolic links have been resolved."""
 
 
 def prepare(script: Script, defaults: GlobalDefs) -> Command:
@@ -67,10 +70,23 @@ def prepare_as(identity: Identity | None, script: Script, defaults: GlobalDefs) 
         return Command((program,), identity)
     if (path := _find_program(program)) is None:
         raise HostError(f"{program} is not in PATH")
-    argv = (path, *script.argv[1:])
-    if defaults.enable_script_security and (violation := security_error(argv, identity)):
-        raise HostError(violation)
-    return Command(argv, identity)
+    secure = defaults.enable_script_security and _runs_as_root(identity)
+    file, arguments = target_of(path, secure=secure), script.argv[1:]
+    for checked in dict.fromkeys((path, file)) if secure else ():
+        if violation := security_error((checked, *arguments)):
+            raise HostError(violation)
+    return Command((path, *arguments), identity, "" if file == path else file)
+
+
+def use_scripts(scripts: Iterable[Script], defaults: GlobalDefs) -> None:
+    """Resolve the links of these scripts for all runs until the next call, unless ``use_symlink_paths`` is set."""
+    programs = () if defaults.processes.use_symlink_paths else {script.argv[0] for script in scripts}
+    resolve_links(filter(None, map(_find_program, programs)))
+
+
+def _runs_as_root(identity: Identity | None) -> bool:
+    """Whether a script runs as the user root or the group root."""
+    return os.geteuid() == 0 and (identity is None or 0 in (identity.uid, identity.gid))
 
 
 def _find_program(program: str) -> str | None:
@@ -120,7 +136,7 @@ def is_redirection(program: str) -> bool:
 
 def start_error(command: Command) -> str:
     """Return why a prepared command could not be started now; empty if it could."""
-    program = command.argv[0]
+    program = command.file or command.argv[0]
     if is_redirection(program):
         return ""
     try:
@@ -185,10 +201,8 @@ def find_identity(user: str, group: str = "", *, supplementary: bool = False) ->
     return Identity(entry.pw_uid, gid, tuple(os.getgrouplist(user, entry.pw_gid)) if supplementary else ())
 
 
-def security_error(argv: Sequence[str], identity: Identity | None) -> str:
-    """Return an error if a command would run as the user or group root, and another user could change the code that it runs."""
-    if os.geteuid() != 0 or (identity is not None and 0 not in (identity.uid, identity.gid)):
-        return ""
+def security_error(argv: Sequence[str]) -> str:
+    """Return an error if a user other than root could change the code that a command runs; otherwise an empty string."""
     for path in executed_files(argv):
         try:
             if reason := insecure_reason(os.fsdecode(encode_lossless(path))):

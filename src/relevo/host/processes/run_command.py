@@ -69,11 +69,12 @@ async def run_command(
     *,
     timeout_s: float,
     identity: Identity | None = None,
+    file: str = "",
     starting: asyncio.Semaphore | None = None,
     stdout: int = asyncio.subprocess.DEVNULL,
     stderr: int = asyncio.subprocess.DEVNULL,
 ) -> CommandResult:
-    """Run ``argv`` to completion; ``argv[0]`` is a path. Arguments are passed unchanged.
+    """Run ``argv`` to completion; ``argv[0]`` is the path of the program, unless ``file`` is set. Arguments are passed unchanged.
 
     Input and output are /dev/null. After ``timeout_s`` seconds, or when the caller is cancelled, the session receives SIGTERM and
     then SIGKILL. If the command exits in time, its background processes keep running. ``starting`` limits concurrent starts.
@@ -85,7 +86,7 @@ async def run_command(
         return _open_once(argv[0].removeprefix(FILE_REDIRECTION).strip())
     try:
         async with starting or contextlib.nullcontext():
-            process = await start(argv, identity, stdout=stdout, stderr=stderr)
+            process = await start(argv, identity, file=file, stdout=stdout, stderr=stderr)
     except HostError as error:
         return not_started(str(error), getattr(error.__cause__, "errno", None) or 0)
     return await _wait(process, timeout_s)
@@ -100,7 +101,13 @@ async def run_with_last_line(command: Command, timeout_s: float, starting: async
     try:
         pipe = tail.write_end
         result = await run_command(
-            command.argv, timeout_s=timeout_s, identity=command.identity, starting=starting, stdout=pipe, stderr=pipe
+            command.argv,
+            timeout_s=timeout_s,
+            identity=command.identity,
+            file=command.file,
+            starting=starting,
+            stdout=pipe,
+            stderr=pipe,
         )
     finally:
         line = await tail.close()
@@ -114,7 +121,9 @@ async def run_for_error(command: Command, timeout_s: float, report: Reporter) ->
     except OSError as error:
         return not_started(error.strerror or str(error)).reason
     try:
-        result = await run_command(command.argv, timeout_s=timeout_s, identity=command.identity, stderr=stderr_tail.write_end)
+        result = await run_command(
+            command.argv, timeout_s=timeout_s, identity=command.identity, file=command.file, stderr=stderr_tail.write_end
+        )
     finally:
         line = await stderr_tail.close()
     if line and not result.succeeded:
@@ -125,7 +134,7 @@ async def run_for_error(command: Command, timeout_s: float, report: Reporter) ->
 async def run_for_output(command: Command, timeout_s: float) -> bytes:
     """Run a command and return what it writes to its standard output; ``HostError`` if it fails, or writes too much."""
     try:
-        process = await start(command.argv, command.identity, stdout=asyncio.subprocess.PIPE)
+        process = await start(command.argv, command.identity, file=command.file, stdout=asyncio.subprocess.PIPE)
     except HostError as error:
         raise HostError(not_started(str(error)).reason) from error
     assert process.stdout is not None
@@ -173,13 +182,16 @@ async def start(
     argv: Sequence[str],
     identity: Identity | None,
     *,
+    file: str = "",
     stdout: int = asyncio.subprocess.DEVNULL,
     stderr: int = asyncio.subprocess.DEVNULL,
 ) -> asyncio.subprocess.Process:
     """Start a command. Raises ``HostError`` on failure."""
+    program = file or argv[0]
     try:
         return await asyncio.create_subprocess_exec(
             *map(encode_lossless, argv),
+            executable=encode_lossless(program),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=stdout,
             stderr=stderr,
@@ -189,8 +201,8 @@ async def start(
     except (OSError, ValueError) as error:  # ValueError: an argument has a NUL byte
         number = getattr(error, "errno", 0)
         # Try execve(2) first: the kernel checks the permissions, and may have an interpreter for the file.
-        if number == errno.ENOEXEC and argv[0] != SHELL and needs_shell(argv[0]):
-            return await start((SHELL, "--", *argv), identity, stdout=stdout, stderr=stderr)
+        if number == errno.ENOEXEC and program != SHELL and needs_shell(program):
+            return await start((SHELL, "--", program, *argv[1:]), identity, stdout=stdout, stderr=stderr)
         if identity is not None and number == errno.EPERM and not _may_change_groups():
             reason = f"cannot switch to user {identity.uid}: the daemon needs CAP_SETGID and CAP_SETUID"
             raise HostError(reason) from error

@@ -54,13 +54,13 @@ def test_parent_directories_and_symlink_target_must_be_owned_by_root(tmp_path: P
     inner.mkdir()
     inner.chmod(0o777)
     safe = write_script(inner / "safe", "exit 0")
-    assert security_error([safe], None) == f"{inner} is writable by users other than root"
+    assert security_error([safe]) == f"{inner} is writable by users other than root"
     inner.chmod(0o755)
     os.chown(safe, 65_534, -1)
-    assert security_error([safe], None) == f"{safe} is writable by users other than root"
+    assert security_error([safe]) == f"{safe} is writable by users other than root"
     link = tmp_path / "link"
     link.symlink_to(safe)
-    assert security_error([str(link)], None) == f"{safe} is writable by users other than root"
+    assert security_error([str(link)]) == f"{safe} is writable by users other than root"
 
 
 @ROOT_ONLY
@@ -69,11 +69,9 @@ def test_script_in_sticky_root_directory_is_secure_as_in_keepalived(tmp_path: Pa
     shared.mkdir()
     safe = write_script(shared / "safe", "exit 0")
     shared.chmod(0o1777)
-    assert security_error([safe], None) == ""
+    assert security_error([safe]) == ""
     Path(safe).chmod(0o1777)
-    assert security_error([safe], None) == f"{safe} is writable by users other than root", (
-        "the sticky bit applies to directories only"
-    )
+    assert security_error([safe]) == f"{safe} is writable by users other than root", "the sticky bit applies to directories only"
 
 
 @ROOT_ONLY
@@ -81,16 +79,15 @@ def test_script_writable_by_non_root_group_is_insecure(tmp_path: Path) -> None:
     one = write_script(tmp_path / "one", "exit 0")
     Path(one).chmod(0o775)
     os.chown(one, 0, 65_534)
-    assert security_error([one], None) == f"{one} is writable by users other than root"
+    assert security_error([one]) == f"{one} is writable by users other than root"
 
 
 @ROOT_ONLY
 def test_system_binary_and_non_root_script_pass_security_check(tmp_path: Path) -> None:
-    assert security_error(["/bin/sh"], None) == ""
-    assert security_error(["/bin/sh"], Identity(0, 0)) == ""
+    assert security_error(["/bin/sh"]) == ""
     one = write_script(tmp_path / "one", "exit 0")
     Path(one).chmod(0o777)
-    assert security_error([one], Identity(65_534, 65_534)) == ""
+    assert prepare(Script((one,), "nobody"), GlobalDefs(enable_script_security=True)).argv == (one,)
 
 
 @pytest.mark.parametrize(
@@ -166,37 +163,37 @@ def test_every_link_on_the_way_to_a_script_is_checked(tree: Path, interpreter: t
         str(tree / "user/missing"),
     )
     for path in paths:
-        assert security_error([*interpreter, path], None) == f"{tree}/user is writable by users other than root"
+        assert security_error([*interpreter, path]) == f"{tree}/user is writable by users other than root"
 
 
 @ROOT_ONLY
 def test_links_that_only_root_can_replace_are_secure(tree: Path) -> None:
-    assert security_error([link(tree / "current", "root") + "/script"], None) == ""
-    assert security_error([link(tree / "sticky/link", "../current/./script")], None) == ""
-    assert security_error([link(tree / "root/unpacked", "script", NOBODY)], None) == ""
+    assert security_error([link(tree / "current", "root") + "/script"]) == ""
+    assert security_error([link(tree / "sticky/link", "../current/./script")]) == ""
+    assert security_error([link(tree / "root/unpacked", "script", NOBODY)]) == ""
 
 
 @ROOT_ONLY
 def test_link_of_another_user_and_missing_file_in_sticky_directory_are_insecure(tree: Path) -> None:
     theirs, missing = link(tree / "sticky/link", tree / "root/script", NOBODY), str(tree / "sticky/missing")
-    assert security_error([theirs], None) == f"{theirs} is a symbolic link that a user other than root can replace"
-    assert security_error(["/bin/sh", missing], None) == f"{missing} does not exist, and users other than root can create it"
-    assert security_error(["/bin/sh", str(tree / "root/missing")], None) == "", "only root can create it"
+    assert security_error([theirs]) == f"{theirs} is a symbolic link that a user other than root can replace"
+    assert security_error(["/bin/sh", missing]) == f"{missing} does not exist, and users other than root can create it"
+    assert security_error(["/bin/sh", str(tree / "root/missing")]) == "", "only root can create it"
 
 
 @ROOT_ONLY
 def test_link_loop_and_nul_byte_are_reported(tree: Path) -> None:
     loop = link(tree / "root/loop", "loop")
-    assert security_error([loop], None) == f"{loop}: Too many levels of symbolic links"
-    assert "null" in security_error(["/bin/\0"], None)
+    assert security_error([loop]) == f"{loop}: Too many levels of symbolic links"
+    assert "null" in security_error(["/bin/\0"])
 
 
 @ROOT_ONLY
 def test_relative_path_is_checked_from_the_root_directory(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tree / "user")
     for argv in (["./script"], ["/bin/sh", "script"], ["../root/script"]):
-        assert security_error(argv, None) == f"{tree}/user is writable by users other than root"
-    assert security_error(["/bin/sh", "-c", "exit 0"], None) == ""
+        assert security_error(argv) == f"{tree}/user is writable by users other than root"
+    assert security_error(["/bin/sh", "-c", "exit 0"]) == ""
 
 
 @ROOT_ONLY
@@ -204,24 +201,25 @@ def test_relative_path_is_checked_from_the_root_directory(tree: Path, monkeypatc
 def test_interpreter_in_the_first_line_is_checked(tree: Path, line: str) -> None:
     script = tree / "root/script"
     script.write_text(line.replace("USER", str(tree / "user")))
-    assert security_error([str(script)], None) == f"{tree}/user is writable by users other than root"
+    assert security_error([str(script)]) == f"{tree}/user is writable by users other than root"
     script.write_text(f"#!{script}")
-    assert security_error([str(script)], None) == "", "the check ends although the script is its own interpreter"
+    assert security_error([str(script)]) == "", "the check ends although the script is its own interpreter"
 
 
 @ROOT_ONLY
 def test_script_that_runs_with_the_group_root_is_checked_as_in_keepalived(tree: Path) -> None:
-    assert security_error([str(tree / "user/script")], Identity(NOBODY, 0)) != ""
+    with pytest.raises(HostError, match="is writable by users other than root"):
+        prepare(Script((str(tree / "user/script"),), "nobody", "root"), GlobalDefs(enable_script_security=True))
 
 
 @ROOT_ONLY
 def test_write_access_through_an_acl_is_insecure(tree: Path) -> None:
     directory, script = tree / "root", str(tree / "root/script")
     directory.chmod(0o775)
-    assert security_error([script], None) == ""
+    assert security_error([script]) == ""
     entries = ((0x01, 7, -1), (0x02, 7, NOBODY), (0x04, 5, -1), (0x10, 7, -1), (0x20, 5, -1))  # setfacl -m u:nobody:rwx
     os.setxattr(directory, "system.posix_acl_access", struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *e) for e in entries))
-    assert security_error([script], None) == f"{directory} is writable by users other than root"
+    assert security_error([script]) == f"{directory} is writable by users other than root"
 
 
 @ROOT_ONLY
