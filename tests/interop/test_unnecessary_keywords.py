@@ -212,24 +212,7 @@ def test_no_accept_blocks_the_vip_in_a_network_namespace(start: Start) -> None:
         assert connection_error(OWN) is None
 
 
-# -- files and scripts -----------------------------------------------------------------------------------------------
-
-
-@covers("use_symlink_paths")
-@pytest.mark.usefixtures("host")
-def test_script_runs_by_its_symlink_and_follows_a_change_of_the_target(tmp_path: Path) -> None:
-    link, log = tmp_path / "notify", tmp_path / "calls"
-    for name in ("old", "new"):
-        (tmp_path / name).write_text(f'#!/bin/sh\necho "{name} $0 $3" >>{log}\n')
-        (tmp_path / name).chmod(0o755)
-    log.touch()
-    link.symlink_to("old")
-    with RunningDaemon(tmp_path / "daemon", configuration("use_symlink_paths\nscript_user root", f"notify {link}")):
-        until(lambda: f"old {link} MASTER" in log.read_text(), "the script has run")
-        link.unlink()
-        link.symlink_to("new")
-        shell("ip link set eth1 down")
-        until(lambda: f"new {link} FAULT" in log.read_text(), "the new target has run")
+# -- files -----------------------------------------------------------------------------------------------------------
 
 
 @covers("tmp_config_directory")

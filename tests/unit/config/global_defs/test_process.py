@@ -45,6 +45,7 @@ def test_worker_keywords_set_process_settings(line, changes):
         ("shutdown_script /z", "shutdown_script", Script(("/z",))),
         ("shutdown_script_timeout 1", "shutdown_script_timeout_s", 1.0),
         ("set_supplementary_groups", "supplementary_groups", True),
+        ("use_symlink_paths", "use_symlink_paths", True),
     ],
 )
 def test_daemon_keywords_set_process_fields(body, field, value):
