@@ -18,12 +18,18 @@ _LABEL = re.compile(r"\[[^]]*\] ")
 
 
 def convert_eml(mail: bytes) -> bytes:
+    """Return the alert in the current format, or nothing if the email is damaged."""
     message = BytesParser(policy=default).parsebytes(mail)
+    if message["Message-ID"] is None or message["Subject"] is None:
+        return b""
     try:
         at = parsedate_to_datetime(str(message["Date"])).timestamp()
     except ValueError:
         at = time.time()
-    text = message.get_content() if message.get_content_maintype() == "text" else ""
+    try:
+        text = message.get_content() if message.get_content_maintype() == "text" else ""
+    except LookupError:  # an unknown character set
+        return b""
     return msgspec.json.encode(
-        StoredAlert(at, _LABEL.sub("", str(message["Subject"] or ""), count=1), text.rstrip("\r\n"), str(message["Message-ID"]))
+        StoredAlert(at, _LABEL.sub("", str(message["Subject"]), count=1), text.rstrip("\r\n"), str(message["Message-ID"]))
     )

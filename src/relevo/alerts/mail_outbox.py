@@ -11,6 +11,7 @@ server along the path, and the other recipients' emails must not depend on that.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import pwd
 import socket
@@ -28,7 +29,7 @@ import msgspec
 from relevo import __version__
 from relevo.alerts.alert_texts import Alert, StoredAlert
 from relevo.alerts.credentials import Credentials, SecretReader
-from relevo.alerts.outbox import Outbox
+from relevo.alerts.outbox import Outbox, decode_alert
 from relevo.alerts.smtp import Delivery, deliver
 from relevo.alerts.spool import Spool
 from relevo.fsm.mail_queue import Failed, Input, Sent
@@ -157,24 +158,21 @@ class MailOutbox(_MailQueue):
     def recover(self) -> None:
         """Queue the emails left by a previous run, including those for single recipients."""
         super().recover()
-        try:
-            suffixes = {os.path.splitext(name)[1] for name in os.listdir(self.spool.directory) if RECIPIENT_SUFFIX in name}
-        except OSError:
-            return  # the spool has already reported the error
-        for suffix in sorted(suffixes):
-            spool = Spool(self.spool.directory, suffix)
+        names = [key.partition("@")[0] for key in self.spool.unsaved.entries]
+        with contextlib.suppress(OSError):  # the spool has already reported the error
+            names += os.listdir(self.spool.directory)
+        for suffix in sorted({suffix for _, suffix in map(os.path.splitext, names) if suffix.startswith(RECIPIENT_SUFFIX)}):
+            spool = Spool(self.spool.directory, suffix, unsaved=self.spool.unsaved)
             numbers = spool.recover()
             # The suffix is only a hash, but each stored alert names its recipient.
             if recipient := next(filter(None, (_recipient_of(spool.read(number)) for number in numbers)), ""):
                 self._queue_of(recipient).recover()
-            else:
+            elif numbers:
+                for number in numbers:
+                    spool.mark_damaged(number)
                 spool.remove(*numbers)
-                self._report(
-                    Incident(
-                        f"{len(numbers)} queued alerts for one recipient were dropped: their files are corrupt",
-                        kind=IncidentKind.LOST,
-                    )
-                )
+                text = f"{len(numbers)} queued alerts for one recipient were dropped: their files are corrupt"
+                self._report(Incident(f"{text}, and are kept as *{suffix}.damaged", kind=IncidentKind.LOST))
 
     async def flush(self, limit_s: float) -> None:
         """Wait up to ``limit_s`` until all emails are sent; the rest stays on disk."""
@@ -208,7 +206,8 @@ class MailOutbox(_MailQueue):
 
     def _queue_of(self, recipient: str) -> RecipientOutbox:
         if recipient not in self.recipient_queues:
-            spool = Spool(self.spool.directory, f"{RECIPIENT_SUFFIX}{sha256(recipient.encode()).hexdigest()[:16]}")
+            suffix = f"{RECIPIENT_SUFFIX}{sha256(recipient.encode()).hexdigest()[:16]}"
+            spool = Spool(self.spool.directory, suffix, unsaved=self.spool.unsaved)
             queue = self.recipient_queues[recipient] = RecipientOutbox(recipient, spool, self)
             queue.configure(self.mail, self.router_id)
         return self.recipient_queues[recipient]
@@ -255,10 +254,8 @@ class RecipientOutbox(_MailQueue):
 
 
 def _recipient_of(text: bytes | None) -> str:
-    try:
-        return msgspec.json.decode(text or b"", type=StoredAlert).recipient
-    except msgspec.MsgspecError:
-        return ""  # corrupt
+    alert = decode_alert(text or b"")
+    return "" if alert is None else alert.recipient
 
 
 def _bare_address(address: str) -> str:

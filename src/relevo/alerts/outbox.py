@@ -188,9 +188,6 @@ class Outbox(ABC):
     def _postpone(self, effect: Postponed) -> None:
         text = f"{self.label} not sent ({effect.reason}): retrying in {effect.delay_s:g} s, {len(self.machine)} queued"
         self._report(ProblemLog(text, kind=Kind.ALERTS_STUCK))
-        # A disk error is raised as a problem only while alerts are queued. Otherwise its own alert would cause the next error.
-        if self._disk_error:
-            self._report(RaiseProblem(Kind.STATE_NOT_SAVED, f"the queue of {self.destination}", self._disk_error))
         self._timer = asyncio.get_running_loop().call_later(effect.delay_s, self._end_wait)
         if self.credentials.retry_pending and self._credentials_watch is None:
             self._credentials_watch = asyncio.create_task(self._await_credentials(), name="wait for new credentials")
@@ -208,13 +205,11 @@ class Outbox(ABC):
             if self.is_configured:  # alerts for a removed destination are not reported as lost
                 lost = RaiseProblem(Kind.ALERTS_LOST, self.destination, effect.reason, suggested_command="relevo alert test")
                 self._report(lost)
-        if not len(self.machine):
-            self._report(ClearProblem(Kind.STATE_NOT_SAVED, f"the queue of {self.destination}"))
 
     async def _deliver(self, numbers: tuple[int, ...]) -> None:
         first = numbers[0]
         try:
-            alerts = [_decode_alert(text, number) for number in numbers if (text := self.spool.read(number)) is not None]
+            alerts = [self._decode(text, number) for number in numbers if (text := self.spool.read(number)) is not None]
             if alerts:
                 outcome = await self.deliver(first, alerts)
             else:
@@ -224,14 +219,24 @@ class Outbox(ABC):
             outcome = Failed(first, f"{type(error).__name__}: {error}")
         self._receive(outcome)
 
+    def _decode(self, text: bytes, number: int) -> StoredAlert:
+        """Decode a stored alert. A damaged alert is replaced by a notice, and its file is kept."""
+        if (alert := decode_alert(text)) is not None:
+            return alert
+        if file := self.spool.mark_damaged(number):
+            line = f"mail queue: {file} is damaged, and will be kept with the suffix .damaged"
+            self._report(Incident(line, kind=IncidentKind.LOST))
+        return StoredAlert(time.time(), "An alert that was damaged on the disk", "", f"<damaged.{number}@localhost>")
+
 
 def _new_message_id(host: str) -> str:
     return f"<{time.time_ns():x}.{os.urandom(6).hex()}@{host}>"
 
 
-def _decode_alert(text: bytes, number: int) -> StoredAlert:
-    """Decode a stored alert. A corrupt alert is replaced by a notice about the corruption."""
+def decode_alert(text: bytes) -> StoredAlert | None:
+    """Return a stored alert; ``None`` if it is damaged."""
     try:
-        return msgspec.json.decode(text, type=StoredAlert)
-    except msgspec.MsgspecError:
-        return StoredAlert(time.time(), "An alert that was damaged on the disk", "", f"<damaged.{number}@localhost>")
+        alert = msgspec.json.decode(text, type=StoredAlert)
+        return alert if alert.when else None  # a damaged time may be out of range
+    except (ValueError, OverflowError, OSError, RecursionError):
+        return None

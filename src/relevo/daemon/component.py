@@ -27,6 +27,7 @@ from relevo.daemon.control.history_store import HistoryStore
 from relevo.daemon.ipc_messages import ReloadSteps
 from relevo.daemon.options import Options, apply_options
 from relevo.daemon.sandbox import Role
+from relevo.daemon.state_store import StateStore
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident, RaiseProblem, Reportable, internal_error, raise_or_clear
 from relevo.host.background_tasks import start_background_task
@@ -147,6 +148,7 @@ class Daemon:
         self.connector = connector
         self.plane = Choice("", "")
         self.history_store = HistoryStore()
+        self.state = StateStore(options.state, options.runtime, self.report)
         self.problems = ProblemRegistry()
         self.clock = Clock()
         self.starting, self.stopping = True, False

@@ -101,7 +101,7 @@ async def test_backlog_of_removed_recipient_is_dropped_and_corrupt_files_are_rep
         (tmp_path / "000000000001.late-0").write_bytes(b"{")
         box.recover()
     assert "1 queued alerts for one recipient were dropped: their files are corrupt" in log.text
-    assert list(tmp_path.iterdir()) == []
+    assert [path.name for path in tmp_path.iterdir()] == ["000000000001.late-0.damaged"]
 
 
 async def test_permanently_rejected_recipient_is_reported_once(tmp_path: Path) -> None:

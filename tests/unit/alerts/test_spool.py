@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from relevo.alerts.alert_texts import StoredAlert
 from relevo.alerts.legacy_queue import SUFFIX, convert_eml
-from relevo.alerts.spool import Spool
+from relevo.alerts.spool import Spool, Unsaved
 
 
 def spool(directory: Path) -> tuple[Spool, list[int]]:
@@ -108,6 +108,48 @@ def test_alerts_missing_from_truncated_batch_read_as_empty(tmp_path: Path) -> No
     (tmp_path / "000000000001-000000000003.mail").write_bytes(b"whole")
     queue, found = spool(tmp_path)
     assert [queue.read(number) for number in found] == [b"", b"", b"whole"]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        (b"\nthree\nfour", b"", [b"two", b"", b""]),
+        (b"three", b"thr\nee", [b"two", b"", b"four"]),
+        (b"one\n", b"one ", [b"", b"three", b"four"]),
+        (b"crc32", b"\0\0\0", [b"two", b"three", b"four"]),
+    ],
+)
+def test_damaged_batch_repeats_no_sent_alert_and_is_kept(tmp_path: Path, old: bytes, new: bytes, expected: list[bytes]) -> None:
+    queue, _ = spool(tmp_path)
+    queue.remove(queue.add_all([b"one", b"two", b"three", b"four"])[0])
+    (path,) = tmp_path.iterdir()
+    path.write_bytes(damaged := path.read_bytes().replace(old, new))
+    again, found = spool(tmp_path)
+    assert [again.read(number) for number in found] == expected
+    assert [again.mark_damaged(3), again.mark_damaged(4)] == [path.name, ""]
+    again.remove(*found)
+    assert [(path.suffix, path.read_bytes()) for path in tmp_path.iterdir()] == [(".damaged", damaged)]
+
+
+def test_next_process_completes_the_changes_that_the_disk_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object, **_options: object) -> None:
+        raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+
+    def next_process() -> list[bytes | None]:
+        again = Spool(tmp_path, unsaved=unsaved)
+        return [again.read(number) for number in again.recover()]
+
+    queue = Spool(tmp_path, unsaved=(unsaved := Unsaved()))
+    numbers = [queue.add(b"sent"), *queue.add_all([b"sent too", b"waiting"])]
+    with monkeypatch.context() as read_only:
+        read_only.setattr(os, "open", refuse)
+        read_only.setattr(os, "rename", refuse)
+        read_only.setattr(os, "unlink", refuse)
+        queue.add(b"unwritten")
+        queue.remove(*numbers[:2])
+        assert next_process() == next_process() == [b"waiting", b"unwritten"]
+    assert next_process() == [b"waiting", b"unwritten"]
+    assert (unsaved.entries, spool(tmp_path)[1]) == ({}, [3, 4])
 
 
 def test_crash_during_write_leaves_no_partial_alert(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

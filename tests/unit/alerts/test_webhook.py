@@ -156,17 +156,26 @@ async def test_permanent_status_drops_only_that_alert(tmp_path: Path) -> None:
     assert log[:2] == ["Webhook alert dropped: status 400", "webhook alerts were rejected and are lost: status 400"]
 
 
-async def test_restart_posts_previous_queue_and_reports_corrupt_alert(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"[1]",
+        b'{"at":1,"subject":"\xff","body":"","identification":""}',
+        b'{"at":1e18,"subject":"","body":"","identification":""}',
+    ],
+)
+async def test_restart_posts_previous_queue_and_reports_corrupt_alert(tmp_path: Path, content: bytes) -> None:
     before, _ = outbox(tmp_path, "http://127.0.0.1:1/")
     queue(before, Alert("left", ""))
     await before.flush(0.0)
-    (tmp_path / "000000000002.webhook").write_bytes(b"[1]")
+    (tmp_path / "000000000002.webhook").write_bytes(content)
     receiver = Receiver()
     async with listening(receiver) as url:
         box, _ = outbox(tmp_path, url)
         box.recover()
         await until(lambda: box.delivered == 2, "both")
     assert receiver.subjects == ["left", "An alert that was damaged on the disk"]
+    assert (tmp_path / "000000000002.webhook.damaged").read_bytes() == content
 
 
 async def test_unresponsive_receiver_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -81,10 +81,6 @@ class _UnsupportedFeatures(NamedTuple):
     lines: list[str]
 
 
-def _call_later(delay_s: float, work: Callable[[], None]) -> None:
-    asyncio.get_running_loop().call_later(delay_s, work)
-
-
 class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
     entry = ENTRY
     from_worker = ipc_messages.FromWorker
@@ -95,7 +91,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self.recording = memoryview(mmap(-1, SIZE))  # shared memory: each worker writes to it, and it survives restarts
-        self.overrides = ServerOverrides(daemon.options.state / "orders.json", self._send_overrides, self.report, _call_later)
+        self.overrides = ServerOverrides(daemon.state, self._send_overrides, self.report)
         self.awaits_servers = False  # set by discovery to delay the first worker until real servers are found
         self._commands = MiscCommands(self.send, self.report)
         self._diagnostics = Diagnostics(daemon)
@@ -398,7 +394,6 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._cancel_resize()
         # The callbacks run in reverse order, and continue after one raises.
         async with contextlib.AsyncExitStack() as stack:
-            stack.callback(self.overrides.save)  # last attempt, in case earlier writes failed
             stack.callback(self._echo_range.restore)
             stack.push_async_callback(self._commands.stop)
             stack.push_async_callback(super().shutdown)

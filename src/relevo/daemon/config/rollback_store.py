@@ -14,23 +14,22 @@ import contextlib
 import hashlib
 import os
 import time
-from pathlib import Path
+from functools import cached_property
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from relevo.daemon.config.load_protocol import SourceFile, SourceFiles
+from relevo.daemon.state_store import StateStore
 from relevo.errors import ControlError
-from relevo.host.files.atomic_write import write_atomically
-from relevo.host.files.configuration_file import MAX_CONFIGURATION
-from relevo.host.files.open_regular_file import nonblocking_opener
+from relevo.host.files.state_file import StateName
 from relevo.model import Configuration
 from relevo.non_utf8 import decode_lossless, encode_lossless
+from relevo.wire.damaged_json import intact_objects
 
 FORMAT: Final = 1
 """Format version of the index. An index written by a later release is never modified."""
-_INDEX: Final = "index.json"
 _MAX_NAME_BYTES: Final = 100
 """Maximum bytes of the original file name that are used in the copy's name."""
 
@@ -63,74 +62,78 @@ class PreviousConfiguration(msgspec.Struct, frozen=True):
 
 
 class RollbackStore:
-    def __init__(self, state: Path) -> None:
-        self.directory = state / "configurations"
-        self._failure = ""
+    """The state store retries a failed write and reads include it, so a rollback also works while the disk is full."""
+
+    def __init__(self, state: StateStore) -> None:
+        self.directory = state.directory / StateName.ROLLBACK_COPIES
+        self._state = state
+        self._loss = ""  # why the previous daemon's index is incomplete
 
     def store(self, texts: SourceFiles, configuration: Configuration) -> str:
-        """Store a configuration that comes into use. Return the error, or an empty string.
+        """Store a configuration that comes into use. Return why rollback is unavailable, or an empty string.
 
         The current configuration becomes the previous one only if the new model differs. A reload for a changed comment or a new
         certificate therefore preserves the rollback target.
         """
-        try:
-            index = self._index()
-            self.directory.mkdir(mode=0o700, exist_ok=True)
-            copies = SourceFiles([replace(text, text=self._copy(text)) for text in texts.files])
-            new = Version(copies, _digest(msgspec.msgpack.encode(configuration)), time.time())
-            present, previous = index.present, index.former
-            # Compare the texts too: another release builds a different model from the same file.
-            if present is not None and (present.meaning == new.meaning or present.copies == copies):
-                new = replace(new, used_at=present.used_at)
-            elif present is not None:
-                previous = present
-            self._write(index, _Index(present=new, former=previous))
-            self._failure = ""
-        except (OSError, ControlError) as error:
-            self._failure = f"{self.directory}: {error.strerror}" if isinstance(error, OSError) else str(error)
-        return self._failure
+        if refusal := self._refusal():
+            return refusal
+        copies = SourceFiles([replace(text, text=self._copy(text)) for text in texts.files])
+        new = Version(copies, _digest(msgspec.msgpack.encode(configuration)), time.time())
+        present, previous = self._index.present, self._index.former
+        # Compare the texts too: another release builds a different model from the same file, which may also have moved.
+        if present is not None and (present.meaning == new.meaning or _text_digests(present.copies) == _text_digests(copies)):
+            new = replace(new, used_at=present.used_at)
+        elif present is not None:
+            previous = present
+        self._write(_Index(present=new, former=previous))
+        return ""
 
     def previous(self) -> PreviousConfiguration:
         """Return the previous configuration. Raise ``ControlError`` if it is not stored."""
-        if self._failure:  # the index's previous entry is out of date
-            raise ControlError(f"the previous configuration could not be stored: {self._failure}")
-        version = self._index().former
+        if refusal := self._refusal():
+            raise ControlError(f"the previous configuration could not be stored: {refusal}")
+        version = self._index.former
         if version is None or not version.copies.files:
-            raise ControlError("no previous configuration is stored: this node has used only one so far")
+            raise ControlError(f"no previous configuration is stored: {self._loss or 'this node has used only one so far'}")
         return PreviousConfiguration(self._texts(version), version.used_at, str(self.directory / version.copies.files[0].text))
 
     def current(self) -> SourceFiles | None:
         """Return the texts of the configuration in use; ``None`` if they are not stored."""
+        version = self._index.present
         try:
-            version = None if self._failure else self._index().present
             return self._texts(version) if version is not None and version.copies.files else None
         except ControlError:
             return None
 
     def record_rollback(self) -> None:
         """Record a rollback. The target remains the previous configuration, so a second rollback does not restore the bad one."""
-        with contextlib.suppress(OSError, ControlError):  # the next reload then still finds it in the index, or fails too
-            index = self._index()
-            self._write(index, replace(index, present=index.former))
+        self._write(replace(self._index, present=self._index.former))
 
+    @cached_property
     def _index(self) -> _Index:
-        """Return the index. A corrupt index is treated as empty and rewritten, which loses only the rollback target."""
-        try:
-            content = self._read(_INDEX)
-            if msgspec.json.decode(content, type=_Format).format > FORMAT:
-                raise ControlError(f"{self.directory} was written by a later release and is left unchanged")
-            return msgspec.json.decode(content, type=_Index)
-        except (OSError, ValueError, RecursionError):  # a DecodeError is a ValueError
-            return _Index()
+        if self._state.is_stale(StateName.ROLLBACK_INDEX):
+            self._loss = "the disk was full when the previous daemon stopped"
+        return self._state.load(StateName.ROLLBACK_INDEX, _decode_index, self._salvage_index) or _Index()
 
-    def _write(self, before: _Index, index: _Index) -> None:
-        if index == before:
-            return
-        # The index is written first, so that it never lists a deleted copy.
-        write_atomically(self.directory / _INDEX, msgspec.json.encode(index), 0o600)
-        needed = {copy.text for version in (index.present, index.former) if version for copy in version.copies.files}
-        for name in set(os.listdir(self.directory)) - needed - {_INDEX}:
-            (self.directory / name).unlink()
+    def _salvage_index(self, content: bytes) -> _Index | None:
+        """Return the intact versions. Without the present one, it is unknown whether the former one is the rollback target."""
+        self._loss = f"{self._state.directory / StateName.ROLLBACK_INDEX} was damaged"
+        versions = dict(intact_objects(content, Version))
+        return _Index(present=versions["present"], former=versions.get("former")) if "present" in versions else None
+
+    def _refusal(self) -> str:
+        return f"{self.directory} was written by a later release and is left unchanged" if self._index.format > FORMAT else ""
+
+    def _write(self, index: _Index) -> None:
+        before, self._index = self._index, index
+        if index != before:  # the index is written first, so that it never lists a deleted copy
+            self._state.write(StateName.ROLLBACK_INDEX, msgspec.json.encode(index))
+        needed = _copies_in(index)
+        for name in sorted(_copies_in(before)):
+            with contextlib.suppress(ControlError):  # a damaged copy is reported before a rollback needs it, and is not deleted
+                self._text(name)
+            if name not in needed:
+                self._state.write(_path_of(name), None, invalidates=False)
 
     def _copy(self, text: SourceFile) -> str:
         """Ensure that a copy of a text exists, and return its name."""
@@ -138,32 +141,49 @@ class RollbackStore:
             return ""
         content = encode_lossless(text.text)
         name = f"{_digest(content)}-{os.path.basename(text.path).encode('ascii', 'ignore')[:_MAX_NAME_BYTES].decode()}"
-        with contextlib.suppress(OSError):
-            if self._read(name) == content:
-                return name
-        # No fsync(2), which would take seconds for a thousand included files. The digest detects an incomplete copy.
-        flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-        with open(os.open(self.directory / name, flags, 0o600), "wb") as file:
-            file.write(content)
+        try:
+            self._text(name)
+        except ControlError:
+            # No fsync(2), which would take seconds for a thousand included files. The digest detects an incomplete copy.
+            self._state.write(_path_of(name), content, invalidates=False, sync=False)
         return name
 
     def _texts(self, version: Version) -> SourceFiles:
         return SourceFiles([replace(copy, text=self._text(copy.text)) for copy in version.copies.files])
 
     def _text(self, name: str) -> str:
+        """Return the text of a copy, or raise ``ControlError``. A damaged copy is renamed and reported."""
         if not name:
             return ""
+        path = self.directory / name
         try:
-            content = self._read(name)
+            content = self._state.read(_path_of(name))
         except OSError as error:
-            raise ControlError(f"cannot read the stored copy {self.directory / name}: {error.strerror}") from error
+            raise ControlError(f"cannot read the stored copy {path}: {error.strerror or error}") from error
+        if content is None:
+            raise ControlError(f"the stored copy {path} is missing, or was damaged")
         if not name.startswith(f"{_digest(content)}-"):
-            raise ControlError(f"the stored copy {self.directory / name} is corrupt or was modified")
+            self._state.replace_damaged(_path_of(name), None, "its content does not match the digest in its name")
+            raise ControlError(f"the stored copy {path} is corrupt or was modified")
         return decode_lossless(content)
 
-    def _read(self, name: str) -> bytes:
-        with open(self.directory / name, "rb", opener=nonblocking_opener) as file:
-            return file.read(min(os.fstat(file.fileno()).st_size, 2 * MAX_CONFIGURATION))
+
+def _decode_index(content: bytes) -> _Index:
+    if (version := msgspec.json.decode(content, type=_Format).format) > FORMAT:
+        return _Index(version)
+    return msgspec.json.decode(content, type=_Index)
+
+
+def _text_digests(copies: SourceFiles) -> list[str]:
+    return [copy.text.partition("-")[0] for copy in copies.files]
+
+
+def _copies_in(index: _Index) -> set[str]:
+    return {copy.text for version in (index.present, index.former) if version for copy in version.copies.files if copy.text}
+
+
+def _path_of(copy: str) -> str:
+    return f"{StateName.ROLLBACK_COPIES}/{os.path.basename(copy)}"
 
 
 def _digest(content: bytes) -> str:

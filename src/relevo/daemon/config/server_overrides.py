@@ -15,19 +15,18 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from itertools import islice
-from pathlib import Path
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from relevo.api import schema
+from relevo.daemon.state_store import StateStore
 from relevo.errors import ControlError, UnknownName
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reporter, raise_or_clear
+from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reporter
 from relevo.fsm.server_health import MAX_WEIGHT
-from relevo.host.files.atomic_write import write_atomically
-from relevo.host.files.open_regular_file import nonblocking_opener
+from relevo.host.files.state_file import StateName
 from relevo.model import Configuration, Endpoint, ServerMode, ServerOverride, VirtualServer
 from relevo.model.cluster_commands import CommandStamp
 from relevo.model.problem_kinds import Kind
@@ -36,55 +35,35 @@ from relevo.observe.resolve import ServerIndex, declared_services, resolve_servi
 from relevo.observe.service_names import normalise, server_and_service, split_port
 from relevo.observe.snapshot import ServiceSnapshot
 from relevo.severity import Severity
+from relevo.wire.damaged_json import intact_objects
 
 MAX_LISTED: Final = 20
 """Maximum number of services or servers that an error message lists."""
-MAX_FILE: Final = 64 << 20
-"""Maximum file size in bytes: enough for a hundred thousand overrides with long reasons."""
-RETRY_S: Final = 5.0
 STAMP_LIFETIME_S: Final = 60.0
 """Seconds for which the last command for a server is remembered. The command of a peer is rejected as late much sooner."""
 
-CallLater = Callable[[float, Callable[[], None]], None]
-"""Schedules a function to be called after a delay in seconds."""
-
 
 class ServerOverrides:
-    """The active overrides. ``changed`` receives all of them after each change; those with ``keep`` are stored in ``file``."""
+    """The active overrides. ``changed`` receives all of them after each change; those with ``keep`` are stored in ``state``."""
 
-    def __init__(
-        self, file: Path, changed: Callable[[tuple[ServerOverride, ...]], None], report: Reporter, call_later: CallLater
-    ) -> None:
+    def __init__(self, state: StateStore, changed: Callable[[tuple[ServerOverride, ...]], None], report: Reporter) -> None:
         self.active: tuple[ServerOverride, ...] = ()
-        self._file = file
+        self._state = state
         self._changed = changed
         self._report = report
-        self._call_later = call_later
-        self._written: tuple[ServerOverride, ...] = ()  # the overrides that a restart would load
-        self._write_error = ""  # why the last write failed; empty after a success
-        self._retry_pending = False  # one timer is enough, however many writes fail
+        self._stored: tuple[ServerOverride, ...] = ()  # the overrides that were last passed to the state store
+        self._written: tuple[ServerOverride, ...] = ()  # the overrides in the file, while a write is pending
         self._unknown: list[msgspec.Raw] = []  # entries from a later release, preserved in case it runs here again
         self._stamps: dict[tuple[str, str], CommandStamp] = {}  # of the last command, by service and server
 
     def recover(self, configuration: Configuration) -> None:
         """Load the overrides that a previous run stored."""
-        try:
-            with open(self._file, "rb", opener=nonblocking_opener) as file:
-                entries = msgspec.json.decode(file.read(MAX_FILE), type=list[msgspec.Raw])
-        except FileNotFoundError:
-            return
-        except (OSError, ValueError, RecursionError) as error:  # a ValidationError is a ValueError
-            aside = self._file.with_suffix(".unread")  # move it aside, or the next override would overwrite it
-            try:
-                self._file.rename(aside)
-            except OSError:
-                aside = self._file
-            self._report(RaiseProblem(Kind.OVERRIDES_LOST, str(self._file), f"{error}; its contents are in {aside}"))
-            return
-        kept = tuple(filter(None, map(self._read, entries)))
+        entries = self._state.load(StateName.OVERRIDES, _decode_entries, _intact_entries, self._report_loss)
+        kept = tuple(filter(None, map(self._read, entries or ())))
         self.active = _still_valid(configuration, kept)
-        self._written = kept if configuration.virtual_servers else ()  # a VRRP-only daemon leaves the file unchanged
-        self.save()
+        self._stored = kept if configuration.virtual_servers else ()  # a VRRP-only daemon leaves the file unchanged
+        self._written = self._stored
+        self._save()
         for override in self.active:
             self._log(override, ", restored after the restart")
 
@@ -139,32 +118,21 @@ class ServerOverrides:
         """Return the last write error if the file is out of date for any of these overrides, otherwise an empty string."""
         servers = {(override.service, override.server) for override in overrides}
         differing = set(self._written).symmetric_difference(self._to_keep())
-        return self._write_error if any((override.service, override.server) in servers for override in differing) else ""
+        is_affected = any((override.service, override.server) in servers for override in differing)
+        return self._state.write_error(StateName.OVERRIDES) if is_affected else ""
 
-    def save(self) -> None:
-        kept, write_error = self._to_keep(), ""
-        try:
-            if kept != self._written:
-                self._write([*kept, *self._unknown])
-                self._written = kept
-        except OSError as error:
-            write_error = f"{self._file}: {error.strerror}"
-            if not self._retry_pending:
-                self._retry_pending = True
-                self._call_later(RETRY_S, self._retry)
-        if write_error != self._write_error:
-            self._write_error = write_error
-            self._report(raise_or_clear(Kind.STATE_NOT_SAVED, "state folder", write_error))
+    def _save(self) -> None:
+        if (kept := self._to_keep()) == self._stored:
+            return
+        if not self._state.write_error(StateName.OVERRIDES):
+            self._written = self._stored
+        self._stored, entries = kept, [*kept, *self._unknown]
+        # A file that only lacks new overrides is still correct for its servers.
+        invalidates = not set(self._written) <= set(kept)
+        self._state.write(StateName.OVERRIDES, msgspec.json.encode(entries) if entries else None, invalidates=invalidates)
 
-    def _retry(self) -> None:
-        self._retry_pending = False
-        self.save()
-
-    def _write(self, entries: list[ServerOverride | msgspec.Raw]) -> None:
-        if entries:
-            write_atomically(self._file, msgspec.json.encode(entries), 0o600)
-        else:
-            self._file.unlink(missing_ok=True)
+    def _report_loss(self, reason: str) -> None:
+        self._report(RaiseProblem(Kind.OVERRIDES_LOST, str(self._state.directory / StateName.OVERRIDES), reason))
 
     def _read(self, entry: msgspec.Raw) -> ServerOverride | None:
         """Decode one entry of the file. Return ``None`` if this release does not recognise it."""
@@ -172,8 +140,7 @@ class ServerOverrides:
             override = msgspec.json.decode(entry, type=ServerOverride)
         except msgspec.ValidationError as error:
             self._unknown.append(msgspec.Raw(bytes(entry)))
-            text = f"an unrecognised entry is ignored and left in the file: {error}"
-            self._report(RaiseProblem(Kind.OVERRIDES_LOST, str(self._file), text))
+            self._report_loss(f"an unrecognised entry is ignored and left in the file: {error}")
             return None
         return override if 0 <= override.weight <= MAX_WEIGHT else None
 
@@ -181,7 +148,7 @@ class ServerOverrides:
         if overrides != self.active:
             self.active = overrides
             self._changed(overrides)
-        self.save()
+        self._save()
 
     def _to_keep(self) -> tuple[ServerOverride, ...]:
         return tuple(override for override in self.active if override.keep)
@@ -190,6 +157,15 @@ class ServerOverrides:
         self._report(
             Log(f"relevo server: {override.server} of VS {override.service}: {override.describe()}{suffix}", Severity.NOTICE)
         )
+
+
+def _decode_entries(content: bytes) -> list[msgspec.Raw]:
+    content.decode()  # ``Raw`` accepts invalid UTF-8
+    return msgspec.json.decode(content, type=list[msgspec.Raw])
+
+
+def _intact_entries(content: bytes) -> list[msgspec.Raw]:
+    return [msgspec.Raw(msgspec.json.encode(override)) for _, override in intact_objects(content, ServerOverride)]
 
 
 def _merged(before: ServerOverride | None, override: ServerOverride) -> ServerOverride:

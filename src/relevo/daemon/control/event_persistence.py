@@ -3,18 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final
 
 import msgspec
 
 from relevo.daemon.component import Component, Daemon
 from relevo.daemon.control.event_files import EventFiles
-from relevo.fsm.reporting import ClearProblem, RaiseProblem
-from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason
-from relevo.observe.event_history import MAX_OTHER_EVENTS, Event, EventKind, EventState
-
-WRITE_RETRY_S: Final = 5.0
+from relevo.observe.event_history import Event, EventKind, EventState
 
 
 class Recovered(msgspec.Struct, frozen=True):
@@ -29,17 +24,18 @@ class EventPersistence(Component):
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self._files = EventFiles(daemon.options.state, daemon.history_store.started_at)
+        self._files = EventFiles(daemon.state, daemon.history_store.started_at)
         self._unwritten: list[Event] = []
-        self._write_failed = False
 
     def start(self) -> None:
         """Start writing only once the daemon runs, so that a failed start is not recorded as a crash."""
         store = self.daemon.history_store
         if store.files is not None:  # a reload
             return
-        crash_reason = self._files.crash_reason()
-        self.daemon.broadcast(Recovered(tuple(self._files.transitions()), crash_reason))
+        # If the last events are missing, the stored ones show neither the last states nor how the previous daemon ended.
+        is_complete = self._files.check()
+        crash_reason = self._files.crash_reason() if is_complete else None
+        self.daemon.broadcast(Recovered(tuple(self._files.transitions()) if is_complete else (), crash_reason))
         store.files, store.persist = self._files, self._enqueue
         for event in store.history.latest(store.history.last):
             self._enqueue(event)
@@ -57,15 +53,4 @@ class EventPersistence(Component):
 
     def _write(self) -> None:
         events, self._unwritten = self._unwritten, []
-        if not events:
-            return
-        try:
-            self._files.append(events)
-        except OSError as error:
-            self._write_failed, self._unwritten = True, events[-MAX_OTHER_EVENTS:]
-            asyncio.get_running_loop().call_later(WRITE_RETRY_S, self._write)
-            self.report(RaiseProblem(Kind.STATE_NOT_SAVED, "state folder", f"{self._files.directory}: {error.strerror}"))
-        else:
-            if self._write_failed:
-                self._write_failed = False
-                self.report(ClearProblem(Kind.STATE_NOT_SAVED))
+        self._files.append(events)

@@ -10,11 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import threading
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -38,9 +36,9 @@ from relevo.discovery.resolve_hosts import host_names_in
 from relevo.discovery.server_list import parse_server_list
 from relevo.errors import HostError
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Incident, raise_or_clear, set_problems
-from relevo.host.files.atomic_write import write_atomically
+from relevo.fsm.reporting import Incident, set_problems
 from relevo.host.files.secret_files import read_token
+from relevo.host.files.state_file import StateName
 from relevo.host.processes.resolve_script import prepare
 from relevo.host.processes.run_command import run_for_output
 from relevo.model import Configuration
@@ -50,13 +48,13 @@ from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.discovery.discovered_servers import DiscoveredServers
 from relevo.node.discovery.validate_servers import count_usable
 from relevo.observe.snapshot import SourceSnapshot
+from relevo.wire.damaged_json import intact_objects
 
 MIN_UPDATE_INTERVAL_S: Final = 1.0
 """Minimum seconds between two configuration updates. With ten thousand servers, each update takes 0.1 s."""
 COMMAND_TIMEOUT_S: Final = 30.0
 STARTUP_WAIT_S: Final = 5.0
 """Seconds that startup waits for a service's first servers, without which the service would refuse its clients."""
-WRITE_RETRY_S: Final = 5.0
 TOKEN_REFRESH_S: Final = 30.0
 
 StoredServers = dict[str, dict[str, tuple[FoundServer, ...]]]
@@ -73,11 +71,9 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self._file = daemon.options.state / "discovered.json"
         self._declared = Configuration()  # as in the file, without discovered servers
-        self._servers = _read(self._file)
+        self._servers = daemon.state.load(StateName.DISCOVERED, _decode_servers, _intact_services) or {}
         self._written = self._servers
-        self._lock = threading.Lock()  # guards the file, which a thread may be writing when the daemon stops
         self._writing: asyncio.Task[None] | None = None
         self._discovered = DiscoveredServers(self._servers)
         self._running: dict[Source, asyncio.Task[None]] = {}  # the loop of each command
@@ -149,7 +145,8 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
             for pending in (*self._running.values(), self._publish_timer, self._token_timer):
                 if pending is not None:
                     pending.cancel()
-            self._write()
+            if self._writing is not None:
+                await self._writing
 
     def entry_point(self) -> Callable[[socket.socket], None]:
         self._read_tokens()
@@ -207,21 +204,8 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
     async def _save(self) -> None:
         """Write the servers in a thread, as a disk may take seconds; repeat until the latest ones are written."""
         while self._servers is not self._written:
-            problem = await asyncio.to_thread(self._write)
-            self.report(raise_or_clear(Kind.STATE_NOT_SAVED, "state folder", problem))
-            if problem:
-                await asyncio.sleep(WRITE_RETRY_S)
-
-    def _write(self) -> str:
-        """Write the servers; return the error, or an empty string."""
-        with self._lock:
-            if (servers := self._servers) is not self._written:
-                try:
-                    write_atomically(self._file, msgspec.json.encode(servers), 0o600)
-                except OSError as error:
-                    return f"{self._file}: {error.strerror}"
-                self._written = servers
-        return ""
+            self._written = self._servers
+            await self.daemon.state.write_in_thread(StateName.DISCOVERED, msgspec.json.encode(self._written))
 
     # -- tokens ------------------------------------------------------------------------------------------------
 
@@ -276,9 +260,10 @@ def _servers_in(output: bytes) -> tuple[Answer, bool]:
     return answer, True
 
 
-def _read(file: Path) -> StoredServers:
-    """Return the servers that a previous daemon has stored; none if the file cannot be read."""
-    try:
-        return msgspec.json.decode(file.read_bytes(), type=StoredServers)
-    except (OSError, msgspec.MsgspecError):
-        return {}
+def _decode_servers(content: bytes) -> StoredServers:
+    return msgspec.json.decode(content, type=StoredServers)
+
+
+def _intact_services(content: bytes) -> StoredServers:
+    """Return the services whose lists are complete. With part of a list, a few servers would receive all connections."""
+    return dict(intact_objects(content, dict[str, tuple[FoundServer, ...]]))

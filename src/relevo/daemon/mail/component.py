@@ -27,7 +27,7 @@ class AlertsComponent(Component):
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self.pending_alerts = PendingAlerts(daemon.options.state / "mail", self.report)
+        self.pending_alerts = PendingAlerts(daemon.state, self.report)
         self._notifier = Notifier(self.report, lambda subject: self.dispatcher.owners_of(subject))  # noqa: PLW0108 - made below
         self._fifos = Fifos(self.report)
         self.dispatcher: Dispatcher = Dispatcher(self.pending_alerts, self._notifier, self._fifos, daemon.history_store.add)

@@ -14,11 +14,21 @@ SecretKind = Literal["password", "webhook"]
 """Secrets that are kept in files: the SMTP password and the webhook URL."""
 
 
+class UnsavedChanges(msgspec.Struct, frozen=True, tag=True):
+    """Entries of ``alerts.spool.Unsaved``; ``None`` removes one.
+
+    The supervisor sends all entries as its first message, and the process then sends each change. The supervisor of an earlier
+    release does not know this message, so it neither sends nor receives it.
+    """
+
+    entries: dict[str, str | None]
+
+
 # -- to the process ---------------------------------------------------------------------------------------------------
 
 
 class Settings(msgspec.Struct, frozen=True, tag=True):
-    """The mail server, the recipients, and the name of this router. The first message."""
+    """The mail server, the recipients, and the name of this router. The process reads its queue when these first arrive."""
 
     mail: Mail
     router_id: str
@@ -27,7 +37,7 @@ class Settings(msgspec.Struct, frozen=True, tag=True):
 class QueueAlert(msgspec.Struct, frozen=True, tag=True):
     """An alert raised at Unix time ``at``; only for the webhook if ``mail`` is false. ``Stored`` acknowledges its ``number``.
 
-    The tag and the field names are also the format of a state file (``pending_alerts.SAVED_NAME``).
+    The tag and the field names are also the format of a state file (``StateName.PENDING_ALERTS``).
     """
 
     number: int
@@ -51,14 +61,14 @@ class Finish(msgspec.Struct, frozen=True, tag=True):
     limit_s: float
 
 
-ToWorker = Settings | QueueAlert | SecretResponse | Finish
+ToWorker = UnsavedChanges | Settings | QueueAlert | SecretResponse | Finish
 
 
 # -- from the process -------------------------------------------------------------------------------------------------
 
 
 class Stored(msgspec.Struct, frozen=True, tag=True):
-    """All alerts up to this number are on disk, or queued in memory if the disk is not writable."""
+    """All alerts up to this number are on disk, or in an earlier ``UnsavedChanges`` if the disk is not writable."""
 
     number: int
 
@@ -76,4 +86,4 @@ class SecretRequest(msgspec.Struct, frozen=True, tag=True):
     kind: SecretKind
 
 
-FromWorker = Stored | QueueCounters | SecretRequest | Reportable
+FromWorker = UnsavedChanges | Stored | QueueCounters | SecretRequest | Reportable

@@ -7,6 +7,8 @@
 
 The process exits when its queues have been empty for a while. A new process receives every alert that is not stored yet. If
 the process fails, or the daemon stops first, the supervisor saves those alerts in a file of its own for the next daemon.
+
+The supervisor also keeps the changes to the queue that the process could not write, and passes them to the next process.
 """
 
 from __future__ import annotations
@@ -18,8 +20,6 @@ import socket
 import time
 from collections import deque
 from functools import partial
-from itertools import islice
-from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -39,39 +39,45 @@ from relevo.daemon.mail.ipc_messages import (
     Settings,
     Stored,
     ToWorker,
+    UnsavedChanges,
 )
+from relevo.daemon.state_store import StateStore
 from relevo.daemon.watchdog import Watchdog
 from relevo.errors import HostError
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, Reporter, internal_error
 from relevo.host.background_tasks import start_background_task
-from relevo.host.files.atomic_write import write_atomically
-from relevo.host.files.open_regular_file import open_regular
 from relevo.host.files.secret_files import read_password
+from relevo.host.files.state_file import StateName
 from relevo.host.processes.fork import describe_exit
 from relevo.model import Mail
 from relevo.model.configuration import is_url
 from relevo.model.problem_kinds import MAILS, WEBHOOK_ALERTS, IncidentKind, Kind, mails_to
 from relevo.observe.snapshot import MailSnapshot
 from relevo.severity import Severity
+from relevo.wire.damaged_json import intact_strings
 from relevo.wire.ipc_framing import decoder
 
 MAX_UNSTORED: Final = 25_000
 """Maximum number of alerts that wait for a mail process, which equals the size of its queue."""
 RESTART_S: Final = 5.0
-SAVED_NAME: Final = "pending-alerts.jsonl"
-"""The file of the alerts that no mail process has stored, one per line. It is next to the queue, which the mail user owns."""
+MAX_UNSAVED: Final = 4 * MAX_UNSTORED
+"""Maximum number of unsaved changes to the queue, which the unprivileged process must not increase without limit."""
+SAVE_DELAY_S: Final = 0.5
+"""Seconds for which unsaved changes to the queue are collected, so that a burst of alerts causes few writes."""
 
 
 class PendingAlerts:
-    """Starts the mail process on demand, and sends it the alerts. ``directory`` is the queue directory."""
+    """Starts the mail process on demand, and sends it the alerts."""
 
-    def __init__(self, directory: Path, report: Reporter) -> None:
+    def __init__(self, state: StateStore, report: Reporter) -> None:
         for kind in (FromWorker, ToWorker):
             decoder(kind)  # cached before the fork, so that the processes share its memory
-        self._directory = directory
-        self._saved_file = directory.with_name(SAVED_NAME)
-        self._saved_until = 0  # the number of the last alert in that file; 0 if there is no file
+        self._state = state
+        self._directory = state.directory / StateName.ALERT_QUEUE
+        self._saved_until = 0  # the number of the last alert in ``StateName.PENDING_ALERTS``; 0 if there is no file
+        self._unsaved: dict[str, str] = {}  # see ``alerts.spool.Unsaved``
+        self._save_timer: asyncio.TimerHandle | None = None
         self._report = report
         self._settings = Settings(Mail(), router_id="")
         self.router_id = ""  # from the settings, or the host name by default
@@ -99,10 +105,13 @@ class PendingAlerts:
 
     def recover(self) -> None:
         """Send the alerts that a previous run left in the queue, or in the supervisor's file."""
-        # Queue files (``alerts.spool``): .late- marks an email for one recipient, and .eml is the first release's format.
+        self._unsaved = self._state.load(StateName.UNSAVED_QUEUE, _decode_unsaved, intact_strings) or {}
+        suffixes: set[str] = set()
         with contextlib.suppress(OSError):
-            if any(name.endswith((".mail", ".webhook", ".eml")) or ".late-" in name for name in os.listdir(self._directory)):
-                self._start()
+            suffixes = {os.path.splitext(name)[1] for name in os.listdir(self._directory)}
+        # Queue files (``alerts.spool``): .late- marks an email for one recipient, and .eml is the first release's format.
+        if self._unsaved or any(suffix.startswith((".mail", ".webhook", ".eml", ".late-")) for suffix in suffixes):
+            self._start()
         self._load_saved()
 
     def send(self, alert: Alert, *, mail: bool = True) -> None:
@@ -141,6 +150,7 @@ class PendingAlerts:
             await asyncio.wait({self._running}, timeout=limit_s + 1.0)
             process.kill()
         self._save()
+        self._save_unsaved()
 
     def mail_snapshot(self) -> MailSnapshot:
         return self._with_unstored(self._exited_counters.mail, self._counters.mail)
@@ -159,39 +169,45 @@ class PendingAlerts:
     def _save(self) -> None:
         if not self._unstored or self._unstored[-1].number == self._saved_until:
             return
-        try:
-            write_atomically(self._saved_file, b"".join(msgspec.json.encode(alert) + b"\n" for alert in self._unstored), 0o600)
-        except OSError as error:
-            text = f"cannot save {len(self._unstored)} unsent alerts in {self._saved_file}: {error.strerror}"
-            self._report(Incident(text, severity=Severity.ERROR, kind=IncidentKind.NOT_WRITTEN))
-        else:
-            self._saved_until = self._unstored[-1].number
+        # Without this change, the next daemon would repeat some alerts, which is better than losing the others.
+        lines = b"".join(msgspec.json.encode(alert) + b"\n" for alert in self._unstored)
+        self._state.write(StateName.PENDING_ALERTS, lines, invalidates=False)
+        self._saved_until = self._unstored[-1].number
 
     def _load_saved(self) -> None:
-        try:
-            with open_regular(str(self._saved_file)) as file:
-                lines = list(islice(file, MAX_UNSTORED))
-        except FileNotFoundError:
-            return
-        except OSError as error:
-            self._report(Incident(f"cannot read {self._saved_file}: {error.strerror or error}", kind=IncidentKind.LOST))
-            return
+        lines = self._state.load_lines(StateName.PENDING_ALERTS)[:MAX_UNSTORED]
         alerts = []
-        for position, line in enumerate(lines, 1):
-            try:
+        for line in lines:
+            with contextlib.suppress(msgspec.ValidationError):
                 alerts.append(msgspec.json.decode(line, type=QueueAlert))
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-                self._report(Incident(f"{self._saved_file}:{position}: invalid alert: {error}", kind=IncidentKind.LOST))
+        if len(alerts) < len(lines):
+            intact = b"".join(msgspec.json.encode(alert) + b"\n" for alert in alerts) or None
+            self._state.replace_damaged(StateName.PENDING_ALERTS, intact, f"{len(lines) - len(alerts)} of its alerts are invalid")
         if alerts:
             self._enqueue(alerts)
             self._saved_until = self._number
-        else:
-            self._remove_saved()
 
     def _remove_saved(self) -> None:
         self._saved_until = 0
-        with contextlib.suppress(OSError):  # the next daemon would repeat the alerts, which is better than losing any
-            self._saved_file.unlink()
+        self._save_unsaved()  # first, because it may hold these alerts now
+        self._state.write(StateName.PENDING_ALERTS, None, invalidates=False)
+
+    # -- changes to the queue that the process could not write --------------------------------------------------------
+
+    def _update_unsaved(self, changes: dict[str, str | None]) -> None:
+        for key, alert in changes.items():
+            if alert is None:
+                self._unsaved.pop(key, None)
+            elif len(self._unsaved) < MAX_UNSAVED:
+                self._unsaved[key] = alert
+        if self._save_timer is None:
+            self._save_timer = asyncio.get_running_loop().call_later(SAVE_DELAY_S, self._save_unsaved)
+
+    def _save_unsaved(self) -> None:
+        if self._save_timer is not None:
+            self._save_timer.cancel()
+            self._save_timer = None
+            self._state.write(StateName.UNSAVED_QUEUE, msgspec.json.encode(self._unsaved) if self._unsaved else None)
 
     # -- the process --------------------------------------------------------------------------------------------------
 
@@ -204,6 +220,7 @@ class PendingAlerts:
         except OSError as error:
             self._start_later(f"failed to start ({error.strerror})")
             return
+        process.channel.send(UnsavedChanges(dict(self._unsaved)))
         process.channel.send(self._settings)
         for message in self._unstored:  # includes alerts that a previous process received but did not store
             process.channel.send(message)
@@ -238,6 +255,8 @@ class PendingAlerts:
                     self._unstored.popleft()
                 if 0 < self._saved_until <= last:
                     self._remove_saved()
+            case UnsavedChanges(entries=changes):
+                self._update_unsaved(changes)
             case QueueCounters():
                 self._counters = message
             case Log() | RaiseProblem() | ClearProblem():
@@ -267,6 +286,10 @@ class PendingAlerts:
         # The problem is renewed if the retry fails.
         self._report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, "process mail", text, expires_after_s=2 * RESTART_S))
         self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._start)
+
+
+def _decode_unsaved(content: bytes) -> dict[str, str]:
+    return msgspec.json.decode(content, type=dict[str, str])
 
 
 def _destinations(mail: Mail) -> frozenset[str]:

@@ -29,6 +29,7 @@ from relevo.daemon.mail.ipc_messages import (
     Settings,
     Stored,
     ToWorker,
+    UnsavedChanges,
 )
 from relevo.errors import ConfigurationError
 from relevo.fsm.reporting import Incident, process_limits_report
@@ -82,13 +83,16 @@ class Mailer:
     def __init__(self, channel: AsyncChannel[ToWorker], default_sender: DefaultSender) -> None:
         from relevo.alerts import legacy_queue
         from relevo.alerts.mail_outbox import MailOutbox
-        from relevo.alerts.spool import Spool
+        from relevo.alerts.spool import Spool, Unsaved
         from relevo.alerts.webhook import WebhookOutbox
 
         self.channel = channel
-        spool = Spool(Path(), legacy_format=(legacy_queue.SUFFIX, legacy_queue.convert_eml))
+        self._unsaved = Unsaved()
+        self._sends_unsaved = False
+        spool = Spool(Path(), legacy_format=(legacy_queue.SUFFIX, legacy_queue.convert_eml), unsaved=self._unsaved)
         self.mail = MailOutbox(spool, channel.send, partial(self._secret, "password"), self._report, default_sender)
-        self.webhook = WebhookOutbox(Spool(Path(), ".webhook"), channel.send, partial(self._secret, "webhook"), self._report)
+        spool = Spool(Path(), ".webhook", unsaved=self._unsaved)
+        self.webhook = WebhookOutbox(spool, channel.send, partial(self._secret, "webhook"), self._report)
         self._outboxes = (self.mail, self.webhook)
         self._secrets: dict[SecretKind, asyncio.Queue[SecretResponse]] = {"password": asyncio.Queue(), "webhook": asyncio.Queue()}
         self._used_at = 0.0
@@ -122,12 +126,16 @@ class Mailer:
                 continue
             self._store()  # before new settings apply: an alert goes to the destinations configured when it arrived
             match message:
+                case UnsavedChanges(entries=entries):
+                    self._unsaved.entries = {key: alert or "" for key, alert in entries.items()}
+                    self._sends_unsaved = True
                 case Settings(mail=mail, router_id=router_id):
                     self.mail.configure(mail, router_id)
                     self.webhook.configure(mail, router_id or socket.gethostname())
                     if not recovered:
                         for outbox in self._outboxes:
                             outbox.recover()
+                        self._send_unsaved()
                     recovered = True
                 case SecretResponse(kind=kind):
                     self._secrets[kind].put_nowait(message)
@@ -148,7 +156,13 @@ class Mailer:
         alerts, self._unstored = self._unstored, []
         self.mail.send([(Alert(alert.subject, alert.body), alert.at) for alert in alerts if alert.mail])
         self.webhook.send([(Alert(alert.subject, alert.body), alert.at) for alert in alerts])
+        self._send_unsaved()
         self.channel.send(Stored(alerts[-1].number))
+
+    def _send_unsaved(self) -> None:
+        changes, self._unsaved.changes = self._unsaved.changes, {}
+        if changes and self._sends_unsaved:
+            self.channel.send(UnsavedChanges(changes))
 
     def _report(self) -> None:
         """Schedule one report for a whole batch, which may contain ten thousand alerts."""
@@ -160,6 +174,7 @@ class Mailer:
             self._reporting.cancel()
             self._reporting = None
         self._store()
+        self._send_unsaved()
         webhook = msgspec.structs.replace(self._state(self.webhook), last_status=self.webhook.last_status)
         self.channel.send(QueueCounters(self._state(self.mail), webhook))
 

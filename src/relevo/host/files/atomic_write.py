@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -12,7 +13,15 @@ from relevo.errors import ConfigurationError, HostError
 PID_FILE_MODE: Final = 0o644
 
 
-def write_atomically(path: Path, content: bytes, mode: int, owner: tuple[int, int] | None = None) -> None:
+def write_atomically(
+    path: Path,
+    content: bytes,
+    mode: int,
+    owner: tuple[int, int] | None = None,
+    *,
+    sync: bool = True,
+    before_rename: Callable[[], None] = lambda: None,
+) -> None:
     """Replace ``path``, even if it is a symlink; ``owner`` is (UID, GID). Raises ``OSError`` on failure."""
     partial = path.with_name(f".{path.name}.{os.getpid()}")  # same directory: rename(2) cannot cross file systems
     partial.unlink(missing_ok=True)  # a killed process with the same PID may have left it
@@ -25,7 +34,9 @@ def write_atomically(path: Path, content: bytes, mode: int, owner: tuple[int, in
             if owner is not None:
                 os.fchown(descriptor, *owner)
             file.flush()
-            os.fsync(descriptor)  # otherwise a power failure may leave the new name without content
+            if sync:
+                os.fsync(descriptor)  # otherwise a power failure may leave the new name without content
+        before_rename()
         partial.replace(path)
     except BaseException:
         partial.unlink(missing_ok=True)

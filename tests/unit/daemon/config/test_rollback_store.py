@@ -13,7 +13,12 @@ from relevo.daemon.config.reader_process import load_in_child
 from relevo.daemon.config.rollback_store import RollbackStore
 from relevo.daemon.config.validate_candidate import load_async
 from relevo.daemon.options import Options
+from relevo.daemon.state_store import StateStore
 from relevo.errors import ControlError
+
+
+def open_store(directory: Path) -> RollbackStore:
+    return RollbackStore(StateStore(directory, directory, lambda _: None, lambda *_: None))
 
 
 class Node:
@@ -21,7 +26,7 @@ class Node:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.store = RollbackStore(directory)
+        self.store = open_store(directory)
         self.index = self.store.directory / "index.json"
         (directory / "d").mkdir()
         (directory / "main.conf").write_bytes(b"# B\xfcro\ninclude d/*.conf\ninclude nowhere.conf\n")
@@ -49,7 +54,7 @@ def test_previous_configuration_is_complete_after_its_files_change(node: Node) -
     (node.directory / "d" / "b.conf").write_text("vrrp_sync_group G {\n}\n")
     node.use("bad")
     (node.directory / "main.conf").unlink()
-    previous = RollbackStore(node.directory).previous()  # as after a restart
+    previous = open_store(node.directory).previous()  # as after a restart
     assert node.compiled(previous.texts) == good
     assert Path(previous.copy).read_bytes() == written
 
@@ -93,12 +98,23 @@ def test_index_of_a_later_release_is_left_unchanged(node: Node) -> None:
     assert [file.read_text() for file in node.store.directory.iterdir()] == [later]
 
 
-def test_corrupt_index_is_rewritten(node: Node) -> None:
+def test_index_that_is_damaged_while_running_is_restored(node: Node) -> None:
     node.use("one")
     node.index.write_text("{")
     node.use("two")
+    node.store = open_store(node.directory)
+    assert node.previous() == "one"
+    assert node.index.with_suffix(".json.damaged").read_text() == "{"
+
+
+def test_rollback_target_is_unknown_if_the_index_lost_the_present_configuration(node: Node) -> None:
+    node.use("one")
+    node.use("two")
+    node.index.write_bytes(node.index.read_bytes().replace(b"meaning", b"\0" * 7, 1))
+    node.store = open_store(node.directory)
     node.use("three")
-    assert node.previous() == "two"
+    with pytest.raises(ControlError, match=r"index\.json was damaged"):
+        node.store.previous()
 
 
 def test_corrupt_copy_is_rejected(node: Node) -> None:
@@ -109,16 +125,18 @@ def test_corrupt_copy_is_rejected(node: Node) -> None:
         node.store.previous()
 
 
-def test_rollback_is_rejected_after_a_failed_store(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    def full(*_: object) -> None:
+def test_rollback_target_is_correct_after_a_failed_write(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(*_: object, **_options: object) -> None:
         raise OSError(28, "No space left on device")
 
     node.use("old")
     node.use("good")
-    monkeypatch.setattr("relevo.daemon.config.rollback_store.write_atomically", full)
-    node.use("bad")
-    with pytest.raises(ControlError, match="No space left"):
-        node.store.previous()
+    with monkeypatch.context() as fault:
+        fault.setattr("relevo.host.files.state_file.write_atomically", full)
+        node.use("bad")
+        assert node.previous() == "good"
+    node.use("worse")
+    assert node.previous() == "bad"
 
 
 def test_missing_stored_include_rejects_the_configuration(node: Node) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -12,7 +13,8 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.daemon.config.server_overrides import ServerOverrides
+from relevo.daemon.config.server_overrides import ServerOverrides, _intact_entries
+from relevo.daemon.state_store import StateStore
 from relevo.errors import ControlError
 from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reportable
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
@@ -39,9 +41,8 @@ class Daemon:
         self.lines: list[str] = []
         self.problems: dict[Kind, str] = {}
         self.due: list[Callable[[], None]] = []
-        self.overrides = ServerOverrides(
-            directory / "orders.json", self._on_change, self._receive, lambda _, work: self.due.append(work)
-        )
+        state = StateStore(directory, Path(os.devnull), self._receive, lambda _, work: self.due.append(work))
+        self.overrides = ServerOverrides(state, self._on_change, self._receive)
         self.overrides.recover(self.configuration)
 
     def _receive(self, report: Reportable) -> None:
@@ -91,11 +92,20 @@ def test_unreadable_file_is_reported_and_moved_aside(tmp_path: Path, content: by
     (tmp_path / "orders.json").write_bytes(content)
     daemon = Daemon(tmp_path, 1)
     assert daemon.overrides.active == ()
-    assert "orders.unread" in daemon.problems[Kind.OVERRIDES_LOST]
+    assert "orders.json.damaged" in daemon.problems[Kind.OVERRIDES_LOST]
     daemon.report("10.0.0.1", "maint", keep=True)
     assert not daemon.problems
     assert len(Daemon(tmp_path, 1).overrides.active) == 1
-    assert (tmp_path / "orders.unread").read_bytes() == content, "the contents are preserved"
+    assert (tmp_path / "orders.json.damaged").read_bytes() == content, "the contents are preserved"
+
+
+def test_damage_at_any_position_affects_at_most_one_override(tmp_path: Path) -> None:
+    Daemon(tmp_path, 1, 2, 3).report("10.0.0.1,10.0.0.2,10.0.0.3", "maint", keep=True, reason='a "{b}" \\')
+    content = (tmp_path / "orders.json").read_bytes()
+    for position in range(len(content)):
+        for byte in b'\xff"{}':
+            assert len(_intact_entries(content[:position] + bytes([byte]) + content[position + 1 :])) >= 2, (position, byte)
+        assert len(_intact_entries(content[:position])) == content[:position].count(b'""}')
 
 
 def test_entry_of_a_later_release_is_skipped_and_preserved(tmp_path: Path) -> None:
@@ -156,7 +166,7 @@ def test_override_dropped_at_startup_does_not_return(tmp_path: Path) -> None:
 
 def test_daemon_without_virtual_servers_preserves_stored_overrides(tmp_path: Path) -> None:
     Daemon(tmp_path, 1).report("10.0.0.1", "maint", keep=True)
-    orders = ServerOverrides(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None)
+    orders = ServerOverrides(StateStore(tmp_path, tmp_path, lambda _: None), lambda _: None, lambda _: None)
     orders.recover(Configuration())
     orders.configure(Configuration())
     assert len(Daemon(tmp_path, 1).overrides.active) == 1

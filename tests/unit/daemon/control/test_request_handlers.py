@@ -12,6 +12,7 @@ import pytest
 from relevo.api import schema
 from relevo.daemon.config.server_overrides import ServerOverrides
 from relevo.daemon.control.request_handlers import _describe, dispatch, handle
+from relevo.daemon.state_store import StateStore
 from relevo.errors import ControlError, UnknownName
 from relevo.model import PlaneTimeouts, ServerMode
 from tests.unit.daemon.config.test_server_overrides import configuration
@@ -42,14 +43,14 @@ def test_rejected_request_is_logged(tmp_path: Path) -> None:
 )
 def test_unknown_name_raises_unknown_name(tmp_path: Path, request_: schema.Request) -> None:
     component = SimpleNamespace(
-        overrides=ServerOverrides(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None), process=None
+        overrides=ServerOverrides(StateStore(tmp_path, tmp_path, lambda _: None), lambda _: None, lambda _: None), process=None
     )
     with pytest.raises(UnknownName, match=r"unknown (vrrp_instance|virtual server)"):
         asyncio.run(handle(FakeDaemon(tmp_path, component), request_))
 
 
 def test_override_event_has_the_requester_and_reason(tmp_path: Path) -> None:
-    orders = ServerOverrides(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None)
+    orders = ServerOverrides(StateStore(tmp_path, tmp_path, lambda _: None), lambda _: None, lambda _: None)
     daemon = FakeDaemon(tmp_path, SimpleNamespace(overrides=orders))
     daemon.configuration = configuration(1)
     request = schema.Server("all", "10.0.0.1", ServerMode.DRAIN, reason="disk\nswap", by="uid 0, anna")

@@ -15,6 +15,7 @@ from relevo.daemon.discovery.worker import DiscoveryWorker, _directories
 from relevo.daemon.ipc_channel import AsyncChannel
 from relevo.daemon.ipc_messages import Stop
 from relevo.fsm.events import Log
+from relevo.host.files import state_file
 from relevo.model.discovery import FoundServer, Source, SourceKind
 from tests.unit.daemon.fake_daemon import FakeDaemon, until
 
@@ -133,14 +134,14 @@ def test_slow_disk_does_not_block_and_stores_the_latest_servers(monkeypatch, tmp
     monkeypatch.setattr(component, "MIN_UPDATE_INTERVAL_S", 0)
     released, writing, concurrency = threading.Event(), [], []
 
-    def write(*args, real=component.write_atomically):
+    def write(*args, real=state_file.write_atomically, **options):
         writing.append(1)
         concurrency.append(len(writing))
         assert released.wait(5), "the event loop waits for the disk"
-        real(*args)
+        real(*args, **options)
         writing.pop()
 
-    monkeypatch.setattr(component, "write_atomically", write)
+    monkeypatch.setattr(state_file, "write_atomically", write)
 
     async def scenario():
         harness = Harness(tmp_path, "http http://192.0.2.1/")

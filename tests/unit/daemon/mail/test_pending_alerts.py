@@ -22,7 +22,9 @@ from relevo.daemon.mail import ROLE
 from relevo.daemon.mail import pending_alerts as mailboxes
 from relevo.daemon.mail import worker as mailer
 from relevo.daemon.mail.pending_alerts import PendingAlerts
+from relevo.daemon.state_store import StateStore
 from relevo.fsm import mail_queue
+from relevo.host.files.state_file import StateName
 from relevo.model import Endpoint, Mail
 from relevo.observe.snapshot import MailSnapshot
 from tests.unit.alerts.smtp import Inbox, Log, authenticator, mail_server, server_tls, settings, until
@@ -41,7 +43,7 @@ def short_retries(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def mailbox(directory: Path, server: Endpoint, **mail: object) -> tuple[PendingAlerts, Log]:
     log = Log()
-    box = PendingAlerts(directory / "mail", log)
+    box = PendingAlerts(StateStore(directory, directory, log), log)
     box.configure(settings(server, **mail), "LVS_1")
     return box, log
 
@@ -289,7 +291,7 @@ async def test_webhook_url_is_read_from_a_private_file(tmp_path: Path) -> None:
         secret.write_text(f"{url}\n")
         secret.chmod(0o600)
         log = Log()
-        box = PendingAlerts(tmp_path / "mail", log)
+        box = PendingAlerts(StateStore(tmp_path, tmp_path, log), log)
         box.configure(Mail(webhook=f"file:{secret}"), "LVS_1")
         box.send(Alert("a", "body"))
         await until(lambda: box.webhook_snapshot().delivered == 1, "the alert")
@@ -304,7 +306,7 @@ async def test_alert_waits_until_the_webhook_file_is_valid_and_private(tmp_path:
     async with listening(receiver) as url:
         file.write_text(content)
         file.chmod(mode)
-        box = PendingAlerts(tmp_path / "mail", log)
+        box = PendingAlerts(StateStore(tmp_path, tmp_path, log), log)
         box.configure(Mail(webhook=f"file:{file}"), "LVS_1")
         box.send(Alert("a", "body"))
         await until(lambda: "Webhook alert not sent" in log.text, "a failure")
@@ -320,7 +322,7 @@ async def test_alerts_that_no_process_stored_are_sent_once_by_the_next_daemon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An upgrade of Python removes the standard library, without which no mail process starts."""
-    saved = tmp_path / mailboxes.SAVED_NAME
+    saved = tmp_path / StateName.PENDING_ALERTS
     inbox = Inbox()
     async with mail_server(inbox) as server:
         with monkeypatch.context() as broken:
@@ -335,5 +337,5 @@ async def test_alerts_that_no_process_stored_are_sent_once_by_the_next_daemon(
         box.recover()
         await until(lambda: inbox.subjects == ["[LVS_1] a", "[LVS_1] b"] and not saved.exists(), "both emails")
         await box.flush(1.0)
-        assert f"{saved}:3: invalid alert" in log.text
+        assert f"{saved} is damaged (1 of its 3 lines" in log.text
         assert not saved.exists()

@@ -1,0 +1,249 @@
+"""The supervisor's access to the state directory. It handles the faults of the disk in the same way for every file.
+
+    the disk is full or read-only   the change stays pending (``state_file``), is retried, and raises one problem
+    a file is damaged               it is kept as NAME.damaged, its intact parts are written back, and a problem names it
+    a file is known to be stale     its content is not used
+
+The mail process writes the alert queue itself, and passes the changes that it cannot write to the supervisor.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+
+from relevo.fsm.reporting import Incident, Reporter, raise_or_clear
+from relevo.host.files.state_dir import unreadable_reason
+from relevo.host.files.state_file import Change, StateFile, StateName, damaged_path, unsaved_names
+from relevo.host.files.state_format import FORMAT, StateMarker, decode_marker
+from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.wire.damaged_json import is_json
+
+RETRY_S: Final = 5.0
+MAX_LINES_BYTES: Final = 32 << 20
+"""Maximum number of bytes that are read from a file of lines. A larger file is foreign, and must not cost time or memory."""
+_SUBJECT: Final = "state folder"
+_RESOURCE_ERRORS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+"""Read errors that do not indicate a damaged file."""
+
+T = TypeVar("T")
+CallLater = Callable[[float, Callable[[], None]], object]
+"""Schedules a function to be called after a delay in seconds."""
+
+
+def _call_later(delay_s: float, work: Callable[[], None]) -> None:
+    asyncio.get_running_loop().call_later(delay_s, work)
+
+
+class StateStore:
+    """The files in ``directory``. ``runtime`` is the run directory. A name is a ``StateName``, or a path below one."""
+
+    def __init__(self, directory: Path, runtime: Path, report: Reporter, call_later: CallLater = _call_later) -> None:
+        self.directory = directory
+        self._runtime = runtime
+        self._report = report
+        self._call_later = call_later
+        self._files: dict[str, StateFile] = {}  # those that have a check or a pending change
+        self._checks: dict[str, Callable[[], object]] = {}  # each repairs its file if that is damaged
+        self._documents: dict[str, bytes | None] = {}  # the intact content of each loaded file, for a repair
+        self._retry_pending = False  # one timer is enough, however many writes fail
+        self._write_error = ""
+        self._unreadable = ""
+        self._damage: dict[Path, tuple[StateFile, str]] = {}  # by the path under which the damaged file is kept
+        self._read_error = ""
+
+    def open(self, daemon_name: str) -> None:
+        """Write the changes that the previous daemon could not write, and the marker. Call this before any other method."""
+        self._unreadable = unreadable_reason(self.directory)
+        for name in unsaved_names(self._runtime):
+            self._file(name).recover()
+        marker = StateMarker(FORMAT, daemon_name)
+        if self.load(StateName.MARKER, decode_marker) != marker:
+            self.write(StateName.MARKER, msgspec.json.encode(marker), invalidates=False)
+        self.flush()
+
+    def close(self) -> None:
+        """Leave the files intact and up to date for the next daemon, if the disk allows it."""
+        self.check()
+        self.flush()
+
+    # -- reading -----------------------------------------------------------------------------------------------
+
+    def read(self, name: str) -> bytes | None:
+        """Return the content of a file; ``None`` if it does not exist. Raise ``OSError`` if it cannot be read."""
+        return self._file(name).read()
+
+    def is_stale(self, name: StateName) -> bool:
+        """Whether a file lacks a change of a previous daemon, because the disk was full."""
+        return self._file(name).is_stale()
+
+    def load(
+        self,
+        name: StateName,
+        decode: Callable[[bytes], T],
+        salvage: Callable[[bytes], T | None] = lambda _: None,
+        report_loss: Callable[[str], None] | None = None,
+    ) -> T | None:
+        """Return a JSON document; ``None`` if it is missing or stale. From now on, ``check`` repairs the file.
+
+        ``decode`` raises ``ValueError`` for a damaged file, and ``salvage`` then returns its intact parts. ``report_loss``
+        replaces the usual report of a damaged or stale file.
+        """
+        file, content = self._file(name), None
+        self._checks[name], self._documents[name] = partial(self._check_document, name, decode), None
+        file.accept()
+        if file.is_stale():
+            cause = "the disk was full, so it lacks the last changes of the previous daemon"
+            self.replace_damaged(name, None, cause, report_loss or self._report_ignored)
+            return None
+        try:
+            content = file.read()
+            value = None if content is None else decode(content)
+        except (OSError, ValueError, RecursionError) as error:
+            value = salvage(content or b"")
+            self.replace_damaged(name, msgspec.json.encode(value) if value else None, _cause(error), report_loss)
+        else:
+            self._documents[name] = content
+        return value
+
+    def load_lines(self, name: StateName) -> list[bytes]:
+        """Return the intact lines of a file that has a JSON value in each line. From now on, ``check`` repairs the file."""
+        file = self._file(name)
+        self._checks[name] = partial(self.load_lines, name)
+        file.accept()
+        try:
+            lines = (file.read(MAX_LINES_BYTES) or b"").splitlines()
+        except OSError as error:
+            if error.errno not in _RESOURCE_ERRORS:
+                self.replace_damaged(name, None, _cause(error))
+            return []
+        intact = list(filter(is_json, lines))
+        if len(intact) < len(lines):
+            cause = f"{len(lines) - len(intact)} of its {len(lines)} lines are not valid JSON"
+            self.replace_damaged(name, b"".join(line + b"\n" for line in intact) or None, cause)
+        return intact
+
+    # -- writing -----------------------------------------------------------------------------------------------
+
+    def write(self, name: str, content: bytes | None, *, invalidates: bool = True, sync: bool = True) -> None:
+        """Replace a file, or remove it if ``content`` is ``None``. ``Change`` describes the options."""
+        self._stage(name, Change(content, invalidates=invalidates, sync=sync))
+        self._flush(name)
+
+    async def write_in_thread(self, name: StateName, content: bytes) -> None:
+        """Replace a file without blocking the event loop."""
+        await asyncio.to_thread(self._stage(name, Change(content)).flush)
+        self._update_problems()
+
+    def append(self, name: StateName, lines: bytes) -> None:
+        self._check(name)
+        self._file(name).add_lines(lines)
+        self._flush(name)
+
+    def rotate(self, name: StateName, older: StateName, limit: int) -> None:
+        """Rename a file to ``older`` if it has reached ``limit`` bytes. If that fails, the next call tries again."""
+        self._check(older)
+        current, previous = self._file(name), self._file(older)
+        if not current.is_pending and not previous.is_pending:
+            current.rotate(previous, limit)
+
+    def write_error(self, name: StateName) -> str:
+        """Return why a file lacks its last change; empty if it is up to date."""
+        return self._file(name).error
+
+    def flush(self) -> None:
+        """Try to write all pending changes."""
+        for name in list(self._files):
+            self._flush(name)
+        self._update_problems()
+
+    def _stage(self, name: str, change: Change) -> StateFile:
+        self._check(name)
+        if name in self._documents:
+            self._documents[name] = change.content
+        file = self._file(name)
+        file.change = change
+        return file
+
+    def _flush(self, name: str) -> None:
+        file = self._files[name]
+        file.flush()
+        if not file.is_pending and name not in self._checks:
+            del self._files[name]
+        self._update_problems()
+
+    def _retry(self) -> None:
+        self._retry_pending = False
+        self.flush()
+
+    def _file(self, name: str) -> StateFile:
+        if name not in self._files:
+            self._files[name] = StateFile(self.directory, self._runtime, name)
+        return self._files[name]
+
+    # -- damage ------------------------------------------------------------------------------------------------
+
+    def check(self) -> None:
+        """Repair the loaded files that were damaged since their last use. This costs one stat(2) for each."""
+        for name in list(self._checks):
+            self._check(name)
+        self._damage = {kept: each for kept, each in self._damage.items() if each[0].is_damaged or kept.exists()}
+        self._update_problems()
+
+    def replace_damaged(
+        self, name: str, content: bytes | None, cause: str, report_loss: Callable[[str], None] | None = None
+    ) -> None:
+        """Keep a damaged file under another name, write ``content`` in its place, and report it."""
+        file = self._file(name)
+        kept = damaged_path(file.path)
+        text = f"{file.path} is damaged ({cause}), and is kept as {kept.name}"
+        if report_loss is None:
+            self._damage[kept] = file, text
+            self._report_ignored(text)  # the problem names only the latest file
+        else:
+            report_loss(text)
+        file.is_damaged = True
+        self.write(name, content, invalidates=False)
+
+    def _check(self, name: str) -> None:
+        if name in self._checks and self._files[name].was_modified():
+            self._checks[name]()
+
+    def _check_document(self, name: StateName, decode: Callable[[bytes], object]) -> None:
+        """Restore a damaged document from memory. A valid one, such as a restored backup, is left for the next start."""
+        file = self._files[name]
+        try:
+            file.accept()
+            if (content := file.read_disk()) is not None:
+                decode(content)
+        except (OSError, ValueError, RecursionError) as error:
+            if getattr(error, "errno", None) not in _RESOURCE_ERRORS:
+                self.replace_damaged(name, self._documents[name], _cause(error))
+
+    # -- problems ----------------------------------------------------------------------------------------------
+
+    def _report_ignored(self, text: str) -> None:
+        self._report(Incident(text, kind=IncidentKind.IGNORED))
+
+    def _update_problems(self) -> None:
+        write_error = next((file.error for file in self._files.values() if file.error), "")
+        if write_error and not self._retry_pending:
+            self._retry_pending = True
+            self._call_later(RETRY_S, self._retry)
+        if write_error != self._write_error:
+            self._write_error = write_error
+            self._report(raise_or_clear(Kind.STATE_NOT_SAVED, _SUBJECT, write_error))
+        read_error = self._unreadable or next((text for _, text in reversed(self._damage.values())), "")
+        if read_error != self._read_error:
+            self._read_error = read_error
+            self._report(raise_or_clear(Kind.STATE_NOT_READ, _SUBJECT, read_error))
+
+
+def _cause(error: Exception) -> str:
+    return getattr(error, "strerror", None) or str(error)
