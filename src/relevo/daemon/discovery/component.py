@@ -251,7 +251,7 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
 
 def _servers_in(output: bytes) -> tuple[Answer, bool]:
     """Return a command's parsed output and whether it has host names, or raise ``ValueError``. This may take a second."""
-    answer = parse_server_list(output)
+    answer = parse_server_list(output, quote=False)  # the output may contain secrets
     usable = sanitise_result(answer)
     if isinstance(usable, str) or not host_names_in(answer):
         return usable, False

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.errors import ConfigurationError, HostError
+from relevo.host.files.path_security import guarded, open_file, remove_file
 
 PID_FILE_MODE: Final = 0o644
 
@@ -23,33 +24,37 @@ def write_atomically(
     before_rename: Callable[[], None] = lambda: None,
 ) -> None:
     """Replace ``path``, even if it is a symlink; ``owner`` is (UID, GID). Raises ``OSError`` on failure."""
-    partial = path.with_name(f".{path.name}.{os.getpid()}")  # same directory: rename(2) cannot cross file systems
-    partial.unlink(missing_ok=True)  # a killed process with the same PID may have left it
-    # The file stays private until its owner and mode are set.
-    descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(content)
-            os.fchmod(descriptor, mode)
-            if owner is not None:
-                os.fchown(descriptor, *owner)
-            file.flush()
-            if sync:
-                os.fsync(descriptor)  # otherwise a power failure may leave the new name without content
-        before_rename()
-        partial.replace(path)
-    except BaseException:
-        partial.unlink(missing_ok=True)
-        raise
+    with guarded(path) as name:
+        target = Path(name)
+        partial = target.with_name(f".{path.name}.{os.getpid()}")  # rename(2) cannot cross file systems
+        partial.unlink(missing_ok=True)  # a killed process with the same PID may have left it
+        # The file stays private until its owner and mode are set.
+        descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+        try:
+            with os.fdopen(descriptor, "wb") as file:
+                file.write(content)
+                os.fchmod(descriptor, mode)
+                if owner is not None:
+                    os.fchown(descriptor, *owner)
+                file.flush()
+                if sync:
+                    os.fsync(descriptor)  # otherwise a power failure may leave the new name without content
+            before_rename()
+            partial.replace(target)
+        except BaseException:
+            partial.unlink(missing_ok=True)
+            raise
 
 
 def replace_configuration(path: str, content: bytes) -> None:
     """Replace a configuration file atomically, keeping its owner and mode. Raises ``ConfigurationError`` on failure."""
-    target = Path(os.path.realpath(path))  # keep a symlink and replace its target
     try:
-        status = target.stat()
-        owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 else None
-        write_atomically(target, content, stat.S_IMODE(status.st_mode), owner)
+        with guarded(path, follow=True) as target:  # keep a symlink and replace its target
+            status = os.lstat(target)
+            if stat.S_ISLNK(status.st_mode):  # its mode is 0777
+                raise ConfigurationError(f"cannot write {path}: the file was replaced by a symbolic link")
+            owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 else None
+            write_atomically(Path(target), content, stat.S_IMODE(status.st_mode), owner)
     except OSError as error:
         raise ConfigurationError(f"cannot write {path}: {error.strerror}") from error
 
@@ -59,7 +64,8 @@ def write_pid_file(path: Path, pid: int) -> None:
     content = f"{pid}\n".encode()
     try:
         if path.exists() and not path.is_file():  # a device or a FIFO
-            path.write_bytes(content)
+            with open(open_file(path, os.O_WRONLY | os.O_NONBLOCK), "wb") as file:
+                file.write(content)
         else:
             write_atomically(path, content, PID_FILE_MODE)
     except OSError as error:
@@ -68,4 +74,4 @@ def write_pid_file(path: Path, pid: int) -> None:
 
 def remove_pid_file(path: Path) -> None:
     if path.is_file():
-        path.unlink(missing_ok=True)
+        remove_file(path)

@@ -170,7 +170,7 @@ async def test_invalid_command_output_can_be_encoded_in_the_snapshot(monkeypatch
         while not harness.daemon.lines:
             await asyncio.sleep(0.001)
     (shown,) = (await harness.component.snapshot())["sources"]
-    assert msgspec.json.decode(msgspec.json.encode(shown))["problem"] == "entry 1: invalid server '\\ud800'"
+    assert msgspec.json.decode(msgspec.json.encode(shown))["problem"] == "entry 1: invalid server"
     await harness.component.shutdown()
 
 
