@@ -82,9 +82,9 @@ class Kind(enum.StrEnum):
     STATE_NOT_READ = (
         "state_not_read",
         "contains files that the daemon cannot read",
-        "change their owner to the daemon's user and restart",
+        "delete a damaged file after you have inspected it; for a permission error, change the owner and restart",
     )
-    """Files in the state directory belong to another user, usually because the daemon once ran as that user."""
+    """A file in the state directory was damaged and is kept with the suffix ``.damaged``, or files belong to another user."""
     OVERRIDES_LOST = (
         "orders_lost",
         "contains unreadable drain/maint overrides; those servers may be receiving traffic",
