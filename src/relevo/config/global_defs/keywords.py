@@ -154,6 +154,7 @@ GLOBAL_DEFS: Final = Block(
         Keyword("router_id", text("a name"), "name of this node; also the prefix of email subjects", default_text="the hostname", role=Role.NODE_NAME),
         Keyword(
             "lvs_id", text("a name"), "old spelling of router_id", alias_of="router_id",
+            merge=lambda earlier, *_: earlier,  # keepalived ignores this keyword, so it must not replace a router_id
             note="'lvs_id' was replaced in keepalived 1.1.7; it is treated as 'router_id'",
         ),
         DEFAULT_INTERFACE,

@@ -107,7 +107,7 @@ def _auto_priority(cursor: Cursor) -> int:
 
 def _instance(cursor: Cursor) -> str:
     word = cursor.word("a name")
-    if not re.fullmatch(r"[\w.:@+-]{1,64}", word) or word.startswith("."):
+    if not re.fullmatch(r"[^./][^/]{0,63}", word) or not word.isprintable():
         raise cursor.reject(f"invalid instance name '{word}': it must be usable in a file name", "use letters, digits, - and _")
     return word
 

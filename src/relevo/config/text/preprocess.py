@@ -15,6 +15,7 @@ The slow path checks a line's characters, then passes it to ``macros`` and ``inc
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, Final
@@ -214,6 +215,8 @@ def text_of(parts: Iterable[LineRun | SplitLine]) -> str:
 
 
 _CURLY_QUOTES: Final = frozenset("\u201c\u201d\u201e\u2018\u2019\u201a")
+_BARE_CREDENTIAL: Final = r'(?:^|[ \t{])(?:auth_pass|password)[ \t]+([^ \t\r"#!{}\\$]+)(?=[ \t\r#!}]|$)'
+"""A password without quotes, escapes or macros. It ends only at ASCII whitespace, as in keepalived."""
 _REPLACEMENT: Final = "\N{REPLACEMENT CHARACTER}"
 
 
@@ -229,8 +232,9 @@ def without_boms(lines: list[str], file: str, chain: tuple[Step, ...], diagnosti
 
 
 def check_characters(line: Line, diagnostics: Diagnostics) -> Line:
-    """Report the suspicious characters of a line. Return the line itself, or a new one if it has control characters."""
+    """Report the suspicious characters of a line. Return the line itself, or a corrected one."""
     if not line.text.isascii():
+        line = _with_whole_password(line, diagnostics)
         _check_whitespace(line, diagnostics)
         _check_encoding(line, diagnostics)
         _check_curly_quotes(line, diagnostics)
@@ -241,6 +245,16 @@ def check_characters(line: Line, diagnostics: Diagnostics) -> Line:
     if '"' in line.text and (column := unterminated_quote(line.text)):
         diagnostics.add(Severity.WARNING, _at(line, column), "quote is never closed", 'add the closing "')
     return line
+
+
+def _with_whole_password(line: Line, diagnostics: Diagnostics) -> Line:
+    """Quote a password that contains an unusual space. If it ended there, peers with keepalived would reject the adverts."""
+    match = re.search(_BARE_CREDENTIAL, line.text)
+    if match is None or not any(match.start(1) < column <= match.end(1) for column, _ in unusual_whitespace(line.text)):
+        return line
+    message = "the password contains a non-ASCII space, which is part of it, as in keepalived"
+    diagnostics.add(Severity.WARNING, _at(line, match.start(1) + 1), message, "put the password in double quotes")
+    return Line(line.file, line.number, f'{line.text[: match.start(1)]}"{match[1]}"{line.text[match.end(1) :]}', line.chain)
 
 
 def _check_whitespace(line: Line, diagnostics: Diagnostics) -> None:

@@ -106,6 +106,16 @@ def test_invalid_value_keeps_default(body, reported):
     assert result.configuration.global_defs == GlobalDefs()
 
 
+@pytest.mark.parametrize("body", ["router_id new\nlvs_id old", "lvs_id old\nrouter_id new"])
+def test_router_id_takes_precedence_over_lvs_id(body):
+    assert with_globals(body).configuration.global_defs.router_id == "new"
+
+
+@pytest.mark.parametrize(("name", "used"), [("site a", True), ("a=b,c", True), ("a/b", False), ("..", False), ("a\tb", False)])
+def test_instance_name_is_used_if_a_file_name_can_contain_it(name, used):
+    assert compiled(f'instance "{name}"').configuration.global_defs.processes.instance == (name if used else "")
+
+
 D = SyncDaemon(interface="eth1")
 
 

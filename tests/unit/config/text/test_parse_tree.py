@@ -108,7 +108,14 @@ def test_unicode_space_is_whitespace_with_a_warning(text, column, code):
     assert diagnostics.items[0].position.column == column
 
 
-@pytest.mark.parametrize("text", ["a # \u00a0", 'a "b\u00a0c"', "a é"])
+@pytest.mark.parametrize("password", ["ab\u00a0cd", "ab\u00a0", "\u3000ab"])
+def test_unicode_space_is_part_of_a_password_as_in_keepalived(password):
+    tree, diagnostics = parsed(f"authentication {{\n auth_pass {password} # comment\n}}")
+    assert tree.statements[0].block[0].args == [password]
+    assert [found.message[:21] for found in diagnostics] == ["the password contains"]
+
+
+@pytest.mark.parametrize("text", ["a # password b\u00a0c", "a # \u00a0", 'a "b\u00a0c"', "a é"])
 def test_unicode_space_in_comment_or_quotes_is_not_reported(text):
     assert len(parsed(text)[1]) == 0
 
