@@ -65,6 +65,12 @@ class NoResponse(ControlError):
     kind = "no_answer"
 
 
+class PartialReload(ControlError):
+    """A reload failed after a part of the new configuration had taken effect."""
+
+    kind = "partial_reload"
+
+
 class DaemonInternalError(ControlError):
     """A request failed with an unexpected exception, which indicates a bug."""
 

@@ -38,7 +38,9 @@ def test_port_in_use_fails_the_reload_and_is_a_problem_until_it_is_free(tmp_path
             daemon.file.write_text(PROXY + others(3))
             reloaded = daemon.relevo("reload")
             error = f"cannot listen on {VIRTUAL}:9001: Address already in use"
-            assert (reloaded.status, reloaded.err.splitlines()[-1]) == (1, f"relevo: cannot apply TCP {VIRTUAL}:9001: {error}")
+            assert (reloaded.status, reloaded.err.splitlines()[-1]) == (7, f"relevo: cannot apply TCP {VIRTUAL}:9001: {error}")
+            again = daemon.relevo("reload")
+            assert (again.status, f"existing problem: cannot apply TCP {VIRTUAL}:9001" in again.err) == (0, True)
             assert f"CRITICAL TCP {VIRTUAL}:9001 is down: {error}" in daemon.relevo("status").out
             assert [reply_from(port) for port in (PORT, 9000, 9002)] == [FIRST] * 3
         wait_until_healthy(daemon)

@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, TypeVar, get_args
 
 import msgspec
 
-from relevo.errors import ControlError, DaemonInternalError, NoResponse, RelevoError, UnknownName
+from relevo.errors import ControlError, DaemonInternalError, NoResponse, PartialReload, RelevoError, UnknownName
 from relevo.model import Endpoint, PlaneTimeouts, ServerMode, ServerOverride, ServiceKey
 from relevo.model.access_lists import AccessListSummary
 from relevo.model.path_check import PathResult
@@ -35,7 +35,7 @@ from relevo.observe.snapshot import Snapshot
 A = TypeVar("A")
 
 
-_ERRORS: Final = {error.kind: error for error in (ControlError, UnknownName, NoResponse, DaemonInternalError)}
+_ERRORS: Final = {error.kind: error for error in (ControlError, UnknownName, NoResponse, PartialReload, DaemonInternalError)}
 
 
 class RequestRefusal(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -91,13 +91,15 @@ class Reloaded(msgspec.Struct, frozen=True):
     steps: list[Step] = []
     """Operations performed, in order."""
     problems: list[str] = []
-    """Errors that occurred while the configuration was applied."""
+    """Errors that this reload has caused. Its other changes are in effect."""
     changes: list[Difference] | None = None
     """Differences from the previous configuration. Older releases send neither this field nor ``findings``."""
     findings: list[str] = []
     """Errors, warnings and notes about the configuration file."""
     went_back: RollbackResult | None = None
     """Details of the restored configuration; set only after a rollback (``reloadformer``)."""
+    existing_problems: list[str] = []
+    """Failures that existed before the reload and continue, such as a service that cannot listen."""
 
 
 class Reload(_Request[Reloaded], frozen=True, tag="reload"):
@@ -128,6 +130,8 @@ class ReloadPlan(msgspec.Struct, frozen=True):
     """Predicted client impact of the changes. Older releases send neither this field nor ``findings``."""
     rejections: list[str] = []
     """Services that the data plane could not apply, with the causes. The reload would apply all other changes."""
+    existing_problems: list[str] = []
+    """The entries of ``rejections`` that also apply to the active configuration."""
 
 
 class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
+from typing import Final
 
 import click
 
@@ -17,6 +18,9 @@ from relevo.errors import ControlError
 from relevo.model.reload_plan import Impact, Step
 from relevo.observe.config_diff import Difference
 from relevo.observe.plan_text import HEADINGS, format_step, format_subjects, pluralise
+
+PARTLY_APPLIED: Final = 7
+"""Exit status of a reload that takes effect but causes a failure. Scripts rely on status 1 meaning that nothing has changed."""
 
 
 @click.command()
@@ -37,8 +41,8 @@ def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
     impact. It is followed by the file's errors and warnings, the changed settings (as in relevo diff), the operations in order,
     and the impact of each change. Nothing is changed. Each new or changed health check is run once, but no script is run.
 
-    Exit 0 if the reload would succeed. Exit 1 if it would be rejected, if the running data plane could not apply a service, or if
-    no daemon is running.
+    Exit 0 if the reload would succeed. Exit 1 if it would be rejected, or if no daemon is running. Exit 7 if it would take effect
+    but cause a failure, such as a service that the data plane cannot apply. A failure that already exists does not count.
     """
     if file and rollback:
         raise click.UsageError("FILE cannot be combined with --rollback")
@@ -50,7 +54,16 @@ def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
         echo(json_of(reload))
     else:
         _show(reload)
-    sys.exit(1 if reload.refused or reload.rejections else 0)
+    sys.exit(1 if reload.refused else PARTLY_APPLIED if _new_rejections(reload) else 0)
+
+
+def _new_rejections(reload: ReloadPlan) -> list[str]:
+    return [line for line in reload.rejections if line not in reload.existing_problems]
+
+
+def print_problems(new: Sequence[str], existing: Sequence[str]) -> None:
+    for problem in (*new, *(f"existing problem: {problem}" for problem in existing)):
+        echo(f"relevo: {problem}", err=True)
 
 
 def rollback_unsupported() -> ControlError:
@@ -90,14 +103,13 @@ def _show(reload: ReloadPlan) -> None:
         if lines := [f"  {format_subjects(each)}: {each.reason}" for each in consequences if each.impact is impact]:
             impacts.append([f"{heading}:", *lines])
     print_paragraphs(*change_paragraphs(reload.changes, reload.steps), *impacts)
-    for problem in (*reload.problems, *reload.rejections):
-        echo(f"relevo: {problem}", err=True)
+    print_problems([*reload.problems, *_new_rejections(reload)], reload.existing_problems)
 
 
 def _impact(reload: ReloadPlan) -> str:
     """Summarise the client impact. A reload is called harmless only if every change is known to be harmless."""
     consequences = reload.consequences or ()
-    if reload.rejections:
+    if _new_rejections(reload):
         return "Some services could not be applied"
     if any(each.impact is Impact.HAPPENS for each in consequences) or any(step.breaks for step in reload.steps):
         return "Clients would be affected"

@@ -11,8 +11,8 @@ from relevo.api import schema
 from relevo.api.client import request_daemon
 from relevo.cli.options import RenamedOption, run_dir_option
 from relevo.cli.output import echo, json_of
-from relevo.cli.plan import change_paragraphs, print_paragraphs, rollback_unsupported, summary
-from relevo.errors import ControlError
+from relevo.cli.plan import PARTLY_APPLIED, change_paragraphs, print_paragraphs, print_problems, rollback_unsupported, summary
+from relevo.errors import ControlError, PartialReload
 from relevo.observe.plan_text import pluralise
 
 
@@ -26,14 +26,17 @@ def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
     """Reload the configuration file, or roll back the last reload.
 
     Print a summary, the file's errors and warnings, the changed settings and the operations that were applied. If the file has a
-    fatal error, the daemon rejects it and changes nothing, and the command exits 1. It also exits 1 if a part of the file could
-    not be applied, such as a service that does not fit into the data plane; the other changes are then in effect. Use relevo plan
-    for a dry run.
+    fatal error, the daemon rejects it and changes nothing, and the command exits 1. It exits 7 if the reload took effect but
+    caused a failure, such as a new service that cannot listen, or if its result is not known yet. A failure that existed before
+    is printed, but does not change the exit status. Use relevo plan for a dry run.
 
     --rollback does not change the file. Fix the file before the next reload or restart, which reads it again.
     """
     try:
         reloaded = request_daemon(run_dir, schema.ReloadPrevious() if rollback else schema.Reload())
+    except PartialReload as error:
+        echo(f"relevo: {error}", err=True)
+        sys.exit(PARTLY_APPLIED)
     except ControlError as error:
         if rollback and str(error).startswith("unknown command"):  # older daemons have no error kind for this
             raise rollback_unsupported() from error
@@ -42,7 +45,7 @@ def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
         echo(json_of(reloaded))
     else:
         _show(reloaded)
-    sys.exit(1 if reloaded.problems else 0)
+    sys.exit(PARTLY_APPLIED if reloaded.problems else 0)
 
 
 def _show(reloaded: schema.Reloaded) -> None:
@@ -50,8 +53,7 @@ def _show(reloaded: schema.Reloaded) -> None:
     for diagnostic in reloaded.findings:
         echo(diagnostic, err=True)
     print_paragraphs(*change_paragraphs(reloaded.changes or (), reloaded.steps))
-    for problem in reloaded.problems:
-        echo(f"relevo: {problem}", err=True)
+    print_problems(reloaded.problems, reloaded.existing_problems)
     if (rollback := reloaded.went_back) is not None:
         since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(rollback.used_at))
         echo(f"Rolled back to the configuration of {since}; a copy is in {rollback.copy}", err=True)

@@ -31,7 +31,9 @@ class ReloadSteps(Response, frozen=True, tag=True):
     steps: tuple[Step, ...] = ()
     error: str = ""
     rejections: tuple[str, ...] = ()
-    """The services that the data plane cannot apply, with the causes."""
+    """The services that the data plane cannot apply because of this reload, with the causes."""
+    existing_problems: tuple[str, ...] = ()
+    """The failures that existed before the reload, and continue."""
 
 
 # -- to a worker ------------------------------------------------------------------------------------------------------

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from relevo.api import schema
 from relevo.cli import plan, reload
-from relevo.errors import ControlError
+from relevo.errors import ControlError, PartialReload
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload_plan import Consequence, Impact, Step, StepAction
 from relevo.observe.config_diff import Difference
@@ -79,6 +79,21 @@ def test_diagnostics_follow_the_result_even_if_the_file_is_rejected(monkeypatch)
 )
 def test_reload_prints_its_result_first(monkeypatch, reloaded, expected):
     assert run(monkeypatch, reload, reloaded).output == f"{expected}\n"
+
+
+@pytest.mark.parametrize(
+    ("module", "answer", "status", "last_line"),
+    [
+        (reload, schema.Reloaded(changes=[], problems=["new"]), 7, "relevo: new"),
+        (reload, schema.Reloaded(changes=[], existing_problems=["old"]), 0, "relevo: existing problem: old"),
+        (reload, schema.RequestRefusal.of(PartialReload("half")).as_error(), 7, "relevo: half"),
+        (plan, plan_with(rejections=["new", "old"], existing_problems=["old"]), 7, "relevo: existing problem: old"),
+        (plan, plan_with(rejections=["old"], existing_problems=["old"]), 0, "relevo: existing problem: old"),
+    ],
+)
+def test_only_a_new_failure_changes_the_exit_status_and_never_to_1(monkeypatch, module, answer, status, last_line):
+    result = run(monkeypatch, module, answer)
+    assert (result.exit_code, result.output.splitlines()[-1]) == (status, last_line)
 
 
 @pytest.mark.parametrize(("count", "more"), [(3, []), (4, ["and 1 more"])])

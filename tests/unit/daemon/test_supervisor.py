@@ -25,6 +25,7 @@ from relevo.daemon.supervisor import Supervisor
 from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.worker_component import ProcessStarted
+from relevo.errors import PartialReload
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
 from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess, until
 
@@ -127,7 +128,7 @@ async def test_worker_is_replaced_only_after_the_reload(tmp_path: Path, monkeypa
     ("stopped", "expected"),
     [(True, "the daemon is stopping"), (False, "the new configuration was only partially applied: OSError: no process")],
 )
-async def test_reload_interrupted_by_a_stop_or_an_error_returns_the_cause(
+async def test_reload_interrupted_by_a_stop_or_an_error_reports_the_cause(
     stopped: bool, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     supervisor = supervisor_in(tmp_path)
@@ -138,7 +139,11 @@ async def test_reload_interrupted_by_a_stop_or_an_error_returns_the_cause(
 
     monkeypatch.setattr(supervisors, "read_candidate", read)
     monkeypatch.setattr(supervisor, "_apply", fail)
-    assert str(await supervisor.reload()) == expected
+    if stopped:
+        assert await supervisor.reload() == expected
+    else:
+        with pytest.raises(PartialReload, match=expected):
+            await supervisor.reload()
 
 
 def test_exception_in_one_component_does_not_block_a_broadcast(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

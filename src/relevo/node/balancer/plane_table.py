@@ -110,7 +110,7 @@ class PlaneTable:
             self._refused = refusals
             command = "relevo status --listing"
             effects.append(raise_or_clear(Kind.PLANE_LIMITED, "data plane", refusals, suggested_command=command))
-        problems = dict.fromkeys(describe_listen_errors(reconciled.observed), Kind.SERVICE_DOWN)
+        problems = dict.fromkeys(describe_rejections(listen_errors(reconciled.observed)), Kind.SERVICE_DOWN)
         if reconciled.problem:
             problems[f"connection sync failed: {reconciled.problem}"] = Kind.SYNC_FAILS
         effects += [ProblemLog(text, kind=kind) for text, kind in sorted(problems.items()) if text not in self._problems]
@@ -267,9 +267,9 @@ def describe_rejections(causes: Mapping[ServiceKey, str]) -> list[str]:
     return lines
 
 
-def describe_listen_errors(observed: Iterable[ServiceState]) -> list[str]:
-    """Return a line for each cause for which services in the data plane cannot accept connections."""
-    return describe_rejections({state.service.key: state.listen_error for state in observed if state.cannot_listen})
+def listen_errors(observed: Iterable[ServiceState]) -> dict[ServiceKey, str]:
+    """Return the services in the data plane that cannot accept connections, with the causes."""
+    return {state.service.key: state.listen_error for state in observed if state.cannot_listen}
 
 
 def _interfaces_of(instance: VrrpInstance, *, adverts: bool = True) -> set[str]:

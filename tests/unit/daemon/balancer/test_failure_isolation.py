@@ -180,6 +180,30 @@ async def test_unsupported_service_fails_plan_and_reload_with_its_first_cause() 
         assert rejections == ("cannot apply SCTP 192.0.2.2:1: SCTP services require the ipvs data plane",)
 
 
+async def test_failure_that_existed_before_is_not_an_error_of_a_plan_or_a_reload() -> None:
+    async def outcomes(number: int, new: Configuration) -> list[tuple[int, int]]:
+        responses = [await supervisor.response(request(number, new)) for request in (DryRun, Reload)]
+        return [(len(response.rejections), len(response.existing_problems)) for response in responses]
+
+    async with running(LimitedPlane(size=4)) as supervisor:
+        assert await outcomes(1, configuration(8)) == [(1, 0)] * 2
+        assert await outcomes(2, configuration(8)) == [(0, 1)] * 2
+        assert await outcomes(3, configuration(9)) == [(1, 1)] * 2
+        assert await outcomes(4, configuration(1, protocol=Protocol.SCTP)) == [(1, 0)] * 2
+        assert await outcomes(5, configuration(1, protocol=Protocol.SCTP)) == [(0, 1)] * 2
+
+
+async def test_failed_data_plane_is_an_error_only_of_the_reload_during_which_it_fails() -> None:
+    def fail(number: int) -> None:
+        raise OSError("no table")
+
+    async with running(plane := LimitedPlane()) as supervisor:
+        plane.before_apply, error = fail, "cannot update the data plane: no table"
+        assert await supervisor.response(Reload(1, configuration(1))) == ReloadSteps(1, error=error)
+        assert await supervisor.response(Reload(2, configuration(1))) == ReloadSteps(2, existing_problems=(error,))
+        plane.before_apply = lambda number: None
+
+
 async def test_server_is_removed_while_a_reload_waits_for_a_resize() -> None:
     async with running(plane := LimitedPlane(size=4, max_size=100)) as supervisor:
         assert (await supervisor.response(DryRun(1, configuration(8)))).rejections == ()
