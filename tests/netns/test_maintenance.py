@@ -24,7 +24,7 @@ from relevo.wire import hello
 from relevo.wire.cluster_command import is_command_message
 from tests.netns.conftest import wait_until
 from tests.netns.maintenance_rig import DIRECTORS, DOWNLOAD, REQUEST, TIMEOUT_S, Rig
-from tests.netns.test_port_ranges import release_9807ef2  # noqa: F401 - a fixture
+from tests.releases.builds import built_release
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -188,10 +188,10 @@ def test_wait_fails_when_a_peer_stops(rig: Rig) -> None:
         ("9807ef2e", "the node runs an older release"),
     ],
 )
-def test_peer_that_cannot_apply_a_command_is_reported(rig: Rig, peer: str, error: str, request: pytest.FixtureRequest) -> None:
+def test_peer_that_cannot_apply_a_command_is_reported(rig: Rig, peer: str, error: str) -> None:
     rig.start("lb1", "proxy")
     if peer == "9807ef2e":
-        rig.start("lb2", "proxy", source=request.getfixturevalue("release_9807ef2"))
+        rig.start("lb2", "proxy", source=built_release("9807ef2"))
     elif peer == "without a key":
         rig.start("lb2", "proxy", edit=lambda text: re.sub("directors_key .*", "", text))
     elif peer == "without the server":

@@ -20,6 +20,7 @@ from relevo.planes.ebpf.pins import remove_pins
 from relevo.planes.registry import pin_directory
 from tests.ebpf.rig import Network, Servers
 from tests.netns.conftest import daemon_command, wait_until
+from tests.releases.builds import built_release
 
 pytestmark = pytest.mark.slow
 
@@ -56,13 +57,13 @@ class Node:
     """The director of a test network, with servers on each of ``PORTS``."""
 
     def __init__(self, directory: Path, network: Network) -> None:
-        self._directory, self._network = directory, network
+        self._directory, self.network = directory, network
         self._process: subprocess.Popen[bytes] | None = None
         self.run_dir, self.file, self.log = directory / "run", directory / "conf", directory / "log"
 
     def start(self, source: Path = SOURCE) -> None:
         self.stop()
-        with self._network.inside("director"), self.log.open("w") as log:
+        with self.network.inside("director"), self.log.open("w") as log:
             self._process = subprocess.Popen(daemon_command(self._directory), cwd=source, stdout=log, stderr=log)
         wait_until(lambda: "Entering MASTER" in self.log.read_text(), TIMEOUT_S, "the node is master")
 
@@ -74,7 +75,7 @@ class Node:
     def run(self, *words: str, status: int = 0) -> str:
         """Run a command of this release, and return its standard output."""
         environment = os.environ | {"RELEVO_RUN_DIR": str(self.run_dir)}
-        with self._network.inside("director"):
+        with self.network.inside("director"):
             done = subprocess.run(
                 [sys.executable, "-m", "relevo", *words],
                 capture_output=True,
@@ -92,7 +93,7 @@ class Node:
 
     def connect(self, port: int, address: str = VIP) -> tuple[socket.socket, str]:
         """Open a connection, and return it with the name of its server."""
-        client = self._network.socket("client")
+        client = self.network.socket("client")
         client.settimeout(TIMEOUT_S)
         try:
             client.connect((address, port))
@@ -170,6 +171,33 @@ def test_reloads_that_add_resize_and_remove_ranges_drop_no_connection(node: Node
             node.reload(small)
 
 
+@pytest.mark.full
+def test_separate_ports_gives_each_port_its_own_threshold_and_keeps_connections(node: Node) -> None:
+    def admits_connections() -> list[bool]:
+        """Try two connections to each of two ports, which the two servers of one service cannot all accept."""
+        with contextlib.ExitStack() as stack:
+            admitted = []
+            for port in [*PORTS[:2]] * 2:
+                client = stack.enter_context(node.network.socket("client"))
+                admitted.append(client.connect_ex((SECOND_VIP, port)) == 0)
+            return admitted
+
+    def services(setting: str) -> str:
+        limited = port_range("limited", SECOND_VIP, "50000-50009", f"lb_algo rr\n{setting}")
+        return port_range("media", VIP, "50000-50009", setting) + limited.replace("TCP_CHECK", "uthreshold 1\nTCP_CHECK")
+
+    node.file.write_text(HEAD + services(""))
+    node.start()
+    assert admits_connections() == [True, True, False, False]
+    with connections_survive(node, opens_new=True):
+        node.reload(services("separate_ports"))
+        assert node.run("ipvsadm", "-L", "-n").count("TCP") == 2 * len(PORTS)
+        node.run("connections", "--virtual", "limited", "--drop")
+        assert admits_connections() == [True] * 4
+        node.reload(services(""))
+        assert node.run("ipvsadm", "-L", "-n").count("TCP") == 2
+
+
 def test_commands_accept_any_port_of_a_range(node: Node) -> None:
     node.file.write_text(HEAD + port_range("media", VIP, "10000-65535"))
     node.start()
@@ -192,23 +220,11 @@ def test_commands_accept_any_port_of_a_range(node: Node) -> None:
         wait_until(lambda: "from VS [media]:tcp:10000-65535" in node.log.read_text(), TIMEOUT_S, "the log names the range")
 
 
-@pytest.fixture(scope="module")
-def release_9807ef2(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The source of the last release that has a service for each port, with its eBPF programs."""
-    archive = subprocess.run(["git", "-C", SOURCE.parent, "archive", "9807ef2e:src"], capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip("commit 9807ef2e is not in this clone")
-    source = tmp_path_factory.mktemp("release")
-    subprocess.run(["tar", "-x", "-C", source], input=archive.stdout, check=True)
-    subprocess.run([sys.executable, "-m", "relevo.planes.ebpf.build"], cwd=source, check=True)
-    return source
-
-
 @pytest.mark.full
 @pytest.mark.parametrize(
     "settings", ["lb_algo mh", "lb_algo rr\nalpha", "lb_algo rr\nalpha\nwait_for_checks"], ids=["mh", "alpha", "wait"]
 )
-def test_upgrade_from_a_service_per_port_keeps_every_connection(node: Node, release_9807ef2: Path, settings: str) -> None:
+def test_upgrade_from_a_service_per_port_keeps_every_connection(node: Node, settings: str) -> None:
     def listed_ports() -> list[int]:
         return [service["port"] for service in json.loads(node.run("status", "-j"))["balancer"]["services"]]
 
@@ -216,14 +232,14 @@ def test_upgrade_from_a_service_per_port_keeps_every_connection(node: Node, rele
         return node.run("ipvsadm", "-L", "-n").count("Masq") == 2
 
     node.file.write_text(HEAD + port_range("media", VIP, "50000-50009", settings))
-    node.start(release_9807ef2)
+    node.start(built_release("9807ef2"))
     wait_until(lambda: node.run("ipvsadm", "-L", "-n").count("Masq") == 2 * len(PORTS), TIMEOUT_S, "every port has both servers")
     assert listed_ports() == list(PORTS)
     with connections_survive(node, opens_new=False):
         node.run("stop", "--keep-plane")
         node.start()
         wait_until(has_two_servers, TIMEOUT_S, "the range has both servers")
-        assert listed_ports() == [PORTS[0]]
+        assert listed_ports() == list(PORTS)
         assert node.run("connections", "--state", "ESTABLISHED", "--count") == "100\n"
         node.run("stop", "--keep-plane")  # the next daemon adopts the inherited server slots
         node.start()
@@ -232,10 +248,10 @@ def test_upgrade_from_a_service_per_port_keeps_every_connection(node: Node, rele
 
 
 @pytest.mark.full
-def test_upgrade_with_sigterm_keeps_idle_connections(node: Node, release_9807ef2: Path) -> None:
+def test_upgrade_with_sigterm_keeps_idle_connections(node: Node) -> None:
     """Between the two daemons, no program translates a server's reply, so the client would reset a busy connection."""
     node.file.write_text(HEAD + port_range("media", VIP, "50000-50009"))
-    node.start(release_9807ef2)
+    node.start(built_release("9807ef2"))
     with contextlib.ExitStack() as stack:
         held = [stack.enter_context(node.connect(port)[0]) for port in [*PORTS] * 10]
         node.stop()

@@ -17,6 +17,7 @@ from relevo.config.tools.lint import (
     keepalived_differences,
     likely_mistakes,
     port_range_limits,
+    settings_shared_by_ports,
     sorry_servers_without_proxy_header,
 )
 from relevo.config.tools.lint_connection_sync import lost_connections
@@ -83,6 +84,7 @@ def check(
     notices += [*lost_connections(compiled.configuration, plane), *keepalived_differences(compiled.configuration)]
     notices += sorry_servers_without_proxy_header(compiled.configuration)
     notices += port_range_limits(compiled.configuration, plane, Severity.NOTE)
+    notices += settings_shared_by_ports(compiled.configuration, plane)
     for model_diagnostic in notices:  # added after the status is computed, so they never fail --strict
         model_diagnostic.add_to(compiled.diagnostics, positions, file)
     diagnostics = compiled.diagnostics.in_order()

@@ -85,14 +85,15 @@ def equivalent_endpoints(server: Endpoint, old: ServiceKey, new: ServiceKey) -> 
         yield Endpoint(server.address, new.endpoint.port)
 
 
-def expand_ranges(configuration: Configuration) -> Configuration:
-    """Return the configuration with a key for each port of its ranges.
+def expand_ranges(configuration: Configuration, *, only_separate: bool = False) -> Configuration:
+    """Return the configuration with a key for each port of its ranges, or only of those with ``separate_ports``.
 
-    A range that would exceed ``MAX_EXPANDED_PORTS`` stays a range, which the data plane then rejects.
+    A range that would exceed ``MAX_EXPANDED_PORTS`` stays a range, which a data plane without ranges then rejects.
     """
     services = configuration.virtual_servers
     declared = {key for service in services for key in service.keys}
-    return replace(configuration, virtual_servers=tuple(_expanded(service, declared) for service in services))
+    expanded = (_expanded(service, declared) if service.separate_ports or not only_separate else service for service in services)
+    return replace(configuration, virtual_servers=tuple(expanded))
 
 
 def _expanded(service: VirtualServer, declared: set[ServiceKey]) -> VirtualServer:

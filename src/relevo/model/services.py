@@ -232,6 +232,8 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The addresses, port ranges and marks of the ``group``, which all share this pool."""
     port_ranges: str = ""
     """The port ranges of the ``group`` as text, for ``label``; also on a data plane that has a member for each port."""
+    separate_ports: bool = False
+    """Whether each port of a range is a service of its own, also on a data plane that supports ranges."""
     namesakes: int = 0
     """Number of earlier services in the file that have the same group or mark but another protocol or IP version."""
     scheduler: str = "wlc"

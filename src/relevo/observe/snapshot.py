@@ -420,9 +420,11 @@ class ServiceSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     port: int
     """Port of the service. For a port range: the first port, or the port by which the request has selected the range."""
     first_port: int = 0
-    """First port of a port range; 0 if the service is not a range. Only the ``ebpf`` data plane lists a range as one service."""
+    """First port of a port range; 0 if the service is not a range. Only the ``ebpf`` data plane has one service for a range."""
     last_port: int = 0
     """Last port of a port range; 0 if the service is not a range."""
+    port_range: str = ""
+    """For one port of a range that is one service: the name of the range, whose entry has the counters; else empty."""
     mark: int = 0
     """Firewall mark that selects the service's packets; 0 if there is none."""
     group: str = ""

@@ -116,7 +116,7 @@ def make(name: str, runtime: Path, configuration: Configuration) -> Plane:
 
             return EbpfPlane(
                 pin_directory(runtime),
-                sizes_for(configuration),
+                sizes_for(adapt(name, configuration)),
                 hooks=settings.ebpf_hooks,
                 maglev_size=settings.mh_table_size,
                 timeouts=settings.lvs_timeouts,
@@ -144,13 +144,13 @@ def capabilities(name: str) -> Capabilities:
 
 
 def adapt(name: str, configuration: Configuration) -> Configuration:
-    """Return the configuration as the balancer applies it: with a service for each port, if the data plane has no ranges."""
+    """Return the configuration as the balancer applies it: with a service for each port of a range, where that is needed."""
     if is_kernel_table(name) and configuration.global_defs.mark_chain is not None:
         from relevo.planes.ipvs.groups import with_mark_chain
 
         configuration = with_mark_chain(configuration)
     has_ranges = any(service.has_ranges for service in configuration.virtual_servers)
-    return expand_ranges(configuration) if has_ranges and not capabilities(name).port_ranges else configuration
+    return expand_ranges(configuration, only_separate=capabilities(name).port_ranges) if has_ranges else configuration
 
 
 def needs_process(name: str) -> bool:

@@ -11,6 +11,7 @@ both allowed and forbidden values. Every validation in Python therefore needs an
 
 from __future__ import annotations
 
+import enum
 import time
 from collections.abc import Mapping
 from ipaddress import ip_address, ip_network
@@ -26,7 +27,7 @@ from relevo.model.service_table import ConnectionFilter, Flow
 from relevo.observe.event_history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, EventKind
 from relevo.observe.health import NodeHealth
 from relevo.observe.parse_time import Period, period
-from relevo.observe.states import ServerStatus, ServiceStatus
+from relevo.observe.states import ServerStatus
 
 MAX_EVENTS: Final = MAX_SERVER_EVENTS + MAX_OTHER_EVENTS
 """The number of events that the daemon keeps."""
@@ -152,6 +153,18 @@ class PageArguments(SummaryArguments, frozen=True):
     """The ``next`` value of the previous page. If empty, the first page is returned."""
     limit: Annotated[int, Meta(ge=1, le=10_000)] = 100
     """Maximum number of entries per page."""
+
+
+class ServiceStatus(enum.StrEnum):
+    """State of a virtual server."""
+
+    # Clients are generated from this list and reject other values, so the state CRITICAL of the other views is DOWN here.
+    UP = "UP"
+    """The virtual server has quorum and no critical problem."""
+    SORRY = "SORRY"
+    """The virtual server has no quorum, and its sorry server receives the traffic."""
+    DOWN = "DOWN"
+    """The virtual server has no quorum and uses no sorry server, or a critical problem affects its clients."""
 
 
 class ServiceListArguments(PageArguments, frozen=True):

@@ -19,6 +19,7 @@ from relevo.errors import UnknownName
 from relevo.model.access_lists import AccessListSummary
 from relevo.observe.event_history import Event
 from relevo.observe.health import NodeHealth, health_of
+from relevo.observe.range_ports import with_range_ports
 from relevo.observe.snapshot import Snapshot
 from relevo.observe.snapshot_filter import select
 from relevo.web.api_arguments import (
@@ -64,7 +65,9 @@ class Operation(NamedTuple):
 
 
 def _state(cached: CachedSnapshot, query: NameArguments) -> Snapshot | bytes:
-    return _selected(cached, query.name) if query.name else cached.raw  # passed through undecoded: it can be megabytes
+    if query.name:
+        return with_range_ports(_selected(cached, query.name), cached.snapshot, query.name)
+    return cached.status_json
 
 
 def _health(cached: CachedSnapshot, query: HealthArguments) -> NodeHealth:

@@ -8,10 +8,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from relevo.observe.range_ports import RangePorts, with_range_ports
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 _NUMBER: Final = re.compile("([0-9]+)")
+_HAS_RANGE: Final = re.compile(rb'"last_port":[1-9]')
 
 
 def natural_key(name: str) -> list[str | int]:
@@ -46,8 +48,16 @@ class CachedSnapshot:
         return msgspec.json.decode(self.raw, type=Snapshot)
 
     @cached_property
+    def status_json(self) -> bytes:
+        """The JSON of ``relevo status -j``. Without port ranges it is passed through undecoded, because it can be megabytes."""
+        return msgspec.json.encode(with_range_ports(self.snapshot, self.snapshot)) if _HAS_RANGE.search(self.raw) else self.raw
+
+    @cached_property
     def services(self) -> list[Service]:
-        services = [Service(title(virtual), virtual) for virtual in self.snapshot.balancer.services]
+        """All virtual servers, and the ports of their ranges."""
+        virtuals = self.snapshot.balancer.services
+        ranges = RangePorts(virtuals)
+        services = [Service(title(each), each) for virtual in virtuals for each in (virtual, *ranges.entries(virtual))]
         return sorted(services, key=lambda service: natural_key(service.name))
 
     @cached_property

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from relevo.config.text.position import PositionIndex
+from relevo.config.tools.lint import likely_mistakes, settings_shared_by_ports
 from relevo.model import Configuration
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.planes import registry
@@ -67,3 +69,34 @@ def test_range_beyond_the_limit_is_reported_and_not_expanded(plane: str) -> None
     assert ports_of(registry.adapt(plane, configuration)) == ["10 11 1000-65535"]
     (limitation,) = registry.general_limitations(plane, configuration)
     assert f"at most {MAX_EXPANDED_PORTS} ports per virtual server, not 64538" in limitation
+
+
+def with_settings(text: str, settings: str) -> str:
+    return text.replace("protocol TCP", f"protocol TCP\n{settings}")
+
+
+def test_separate_ports_expands_only_its_own_ranges_on_ebpf() -> None:
+    configuration = compiled(with_settings(group("A", "10-12"), "separate_ports") + group("B", "20-22")).configuration
+    assert ports_of(registry.adapt("ebpf", configuration)) == ["10 11 12", "20-22"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "shared"),
+    [
+        ("real_server 10.0.0.2 {\nuthreshold 5\n}", ["uthreshold"]),
+        ("src_conn_cur 5\npersistence_timeout 60", ["per-source limits, persistence"]),
+        ("persistence_timeout 60\nseparate_ports", []),
+        ("", []),
+    ],
+)
+def test_check_names_separate_ports_if_the_ports_of_a_range_share_a_setting(settings: str, shared: list[str]) -> None:
+    configuration = compiled(with_settings(group("A", "10-12") + single(80), settings)).configuration
+    notes = list(settings_shared_by_ports(configuration, "ebpf"))
+    assert [note.message.partition(" share ")[2] for note in notes if "separate_ports" in note.hint] == shared
+    assert list(settings_shared_by_ports(configuration, "ipvs")) == []
+
+
+@pytest.mark.parametrize(("count", "warnings"), [(MAX_EXPANDED_PORTS, 0), (MAX_EXPANDED_PORTS + 1, 1)])
+def test_separate_ports_on_too_many_ports_is_a_warning(count: int, warnings: int) -> None:
+    configuration = compiled(with_settings(group("A", f"1-{count}"), "separate_ports")).configuration
+    assert len(list(likely_mistakes(configuration, PositionIndex(), "ebpf"))) == warnings

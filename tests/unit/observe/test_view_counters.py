@@ -192,7 +192,7 @@ def test_every_field_of_the_api_lists_has_the_value_of_its_source():
     counters = "connections bytes_in bytes_out rates usage"
     of_server = f"{counters} active share expected_share handshakes check_duration_s failed_checks state_changes downtime_s"
     assert get_json("/services?counters=true", BUSY)["services"] == [
-        fields_of(virtual, "display_name group since_at")
+        fields_of(virtual, "display_name group since_at critical_problem port_range")
         | {"name": f"TCP 192.0.2.80:{virtual.port}", "state": "UP", "servers": count, "servers_up": count}
         | {"counters": fields_of(virtual, counters) | {"active": total("active", virtual.servers)}}
         for virtual, count in ((SHOP, 2), (BLOG, 1))

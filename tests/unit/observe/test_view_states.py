@@ -156,13 +156,14 @@ def test_every_view_shows_the_state(state):
 
 def assert_views_agree(row):
     """The expected table cannot record a disagreement. SNMP and the dumps are left out, because they follow keepalived."""
-    state, up, total = row["API"].split("/")
+    shown = row["status"].replace("SORRY SERVER", "SORRY")
+    state, up, total = shown.split("/")
     is_up = str(int(state == "UP"))
     assert (state == "UP") == ("critical" not in row["health"] and "starting" not in row["health"])
     assert row["-j up/problem"].partition("/")[2] == "".join(re.findall(r"critical:(\w+)", row["health"]))
     assert row["explain"] == state
-    assert row["status"].replace("SORRY SERVER", "SORRY") == row["API"]
-    assert row["dashboard"].replace("DEGRADED", "UP").replace("STARTING", "DOWN") == row["API"]
+    assert row["API"] == shown.replace("CRITICAL", "DOWN")  # the released API has no other value for it
+    assert row["dashboard"].replace("DEGRADED", "UP").replace("STARTING", "DOWN") == shown
     assert row["summary"] == row["plugin"].partition("/")[2] == row["available/servers"] == f"{is_up}/{up}/{total}"
     assert row["tile"] == f"{up}/{total}/{is_up}"
     assert row["servers: status"] == row["API rows"]

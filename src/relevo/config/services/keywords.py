@@ -386,6 +386,7 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     DISCOVER,
     MAX_LEAVING,
     Keyword("wait_for_checks", flag(), "accept no connections for a new service until each of its health checks has a result", since=RELEVO_ONLY),
+    Keyword("separate_ports", flag(), "make each port of a port range a separate service on the ebpf data plane, with its own scheduling, persistence, limits and counters", since=RELEVO_ONLY),
     SNMP_NAME,
     REAL_SERVERS,
     *SERVICE_KEYWORDS,

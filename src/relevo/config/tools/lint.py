@@ -40,6 +40,7 @@ def likely_mistakes(configuration: Configuration, positions: PositionIndex, plan
     yield from _unsupported_persistence_engines(configuration, plane)
     yield from _hidden_client_addresses(configuration, plane)
     yield from port_range_limits(configuration, plane, Severity.WARNING)
+    yield from _too_many_separate_ports(configuration, plane)
 
 
 def port_range_limits(configuration: Configuration, plane: str, severity: Severity) -> Iterator[ModelDiagnostic]:
@@ -56,6 +57,33 @@ def port_range_limits(configuration: Configuration, plane: str, severity: Severi
         )
         hint = "with data_plane ebpf, a port range of any size is one service"
         yield ModelDiagnostic(severity, message, hint, ("virtual_server", service.name), "virtual_server")
+
+
+def settings_shared_by_ports(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
+    """Yield a note for each port range on ``ebpf`` with settings that apply per port on the other data planes."""
+    for service in configuration.virtual_servers if plane == "ebpf" else ():
+        limits = service.flood_protection
+        settings = {
+            "uthreshold": any(server.upper_threshold for server in service.possible_servers),
+            "per-source limits": limits.src_conn_rate or limits.src_conn_cur,
+            "persistence": service.persistence_timeout_s,
+        }
+        shared = ", ".join(name for name, is_set in settings.items() if is_set)
+        if shared and service.has_ranges and not service.separate_ports and service.port_count <= MAX_EXPANDED_PORTS:
+            message = f"{service.label}: a port range is one service on data plane 'ebpf', so its ports share {shared}"
+            hint = "add separate_ports to make each port a separate service"
+            yield ModelDiagnostic(Severity.NOTE, message, hint, ("virtual_server", service.name), "virtual_server")
+
+
+def _too_many_separate_ports(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
+    for service in configuration.virtual_servers if plane not in ("ipvs", "proxy") else ():
+        if service.separate_ports and service.has_ranges and service.port_count > MAX_EXPANDED_PORTS:
+            message = (
+                f"{service.label}: separate_ports supports at most {MAX_EXPANDED_PORTS} ports, not {service.port_count}: "
+                "a range that exceeds this limit stays one service"
+            )
+            hint = "use fewer ports, or remove separate_ports"
+            yield ModelDiagnostic(Severity.WARNING, message, hint, ("virtual_server", service.name, "separate_ports"))
 
 
 def sorry_servers_without_proxy_header(configuration: Configuration) -> Iterator[ModelDiagnostic]:

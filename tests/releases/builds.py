@@ -1,0 +1,44 @@
+"""Builds the released commits from git. They run with the Python and the dependencies of the working tree."""
+
+from __future__ import annotations
+
+import fcntl
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+ROOT: Final = Path(__file__).parents[2]
+WORKING_TREE: Final = ROOT / "src"
+RELEASES: Final = ("18a66b7", "1c3d622", "7799f04", "9807ef2", "95aab33")
+"""The released commits, oldest first."""
+BUILD_TIMEOUT_S: Final = 600
+
+
+def built_release(commit: str) -> Path:
+    """Return the directory in which ``python -m relevo`` runs a release. A commit never changes, so its build is kept."""
+    source = ROOT / "build" / "releases" / commit
+    source.parent.mkdir(parents=True, exist_ok=True)
+    with source.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # test processes run in parallel
+        if not (source / "built").exists():
+            _build(commit, source)
+            (source / "built").touch()
+    return source
+
+
+def _build(commit: str, source: Path) -> None:
+    archive = subprocess.run(["git", "-C", ROOT, "archive", f"{commit}:src"], capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip(f"commit {commit} is not in this clone")
+    shutil.rmtree(source, ignore_errors=True)
+    source.mkdir()
+    subprocess.run(["tar", "-x", "-C", source], input=archive.stdout, check=True)
+    for plane in ("ebpf", "proxy"):
+        if (source / "relevo" / "planes" / plane / "build.py").exists():
+            subprocess.run(
+                [sys.executable, "-m", f"relevo.planes.{plane}.build"], cwd=source, check=True, timeout=BUILD_TIMEOUT_S
+            )
