@@ -163,8 +163,18 @@ def _merged(first: VirtualServer, second: VirtualServer, fields: Fields) -> Virt
     if same_settings:
         fields.report(Severity.NOTE, "", message)
     else:
-        message += ", but only the first block's scheduler, persistence, quorum, sorry server and discovery sources apply"
+        message += (
+            ", but only the first block's scheduler, persistence, quorum and discovery sources apply, and the first sorry server"
+        )
         fields.report(Severity.WARNING, "", message, "put all its real servers in one block")
+    if first.sorry_server is None and second.sorry_server is not None:
+        first = msgspec.structs.replace(
+            first,
+            sorry_server=second.sorry_server,
+            sorry_server_inhibit=second.sorry_server_inhibit,
+            sorry_forwarding=second.sorry_forwarding or second.forwarding,
+            sorry_tunnel=second.sorry_tunnel if second.sorry_forwarding else second.tunnel,
+        )
     listed = {server.endpoint for server in first.real_servers}
     added = (server for server in second.real_servers if server.endpoint not in listed)
     return msgspec.structs.replace(first, real_servers=(*first.real_servers, *added))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from relevo.model import Protocol, VirtualServer
+from relevo.model import Endpoint, Forwarding, Protocol, VirtualServer
 from tests.unit.config.compile_shortcuts import compiled, messages
 
 GROUP = "virtual_server_group DNS {\n192.0.2.1 53\n192.0.2.2 53\n}\n"
@@ -49,6 +49,12 @@ def test_duplicate_service_merges_servers_and_keeps_first_settings(head: str, se
     assert [(server.endpoint.address, server.weight) for server in service.real_servers] == [("10.0.0.1", 1), ("10.0.0.2", 7)]
     assert service.scheduler == "wlc"
     assert [message.partition(":")[0] for message in messages(compiled(text))] == [severity]
+
+
+def test_duplicate_service_has_the_first_sorry_server_of_any_block() -> None:
+    settings = ("", "lb_kind DR\nsorry_server 10.0.0.8 53", "sorry_server 10.0.0.9 53")
+    (service,) = services(*(block("192.0.2.1 53", f"protocol TCP\n{lines}", "10.0.0.1") for lines in settings))
+    assert (service.sorry_server, service.sorry_forwarding) == (Endpoint("10.0.0.8", 53), Forwarding.DR)
 
 
 @pytest.mark.parametrize(
