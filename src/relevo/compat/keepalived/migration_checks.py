@@ -21,9 +21,10 @@ from relevo.config import Severity
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.config import list_references
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
-from relevo.model import Configuration
+from relevo.model import Configuration, Protocol
 from relevo.model.checks import MiscCheck
 from relevo.model.routes import Route
+from relevo.model.sysctls import EXPIRE_QUIESCENT
 
 UNIT_PIDS_FILE: Final = Path("/sys/fs/cgroup/system.slice/keepalived.service/cgroup.procs")
 """The PIDs of keepalived.service. Its PID file may be anywhere, and other keepalived processes may belong to containers."""
@@ -130,6 +131,7 @@ def _visible_differences(configuration: Configuration, *, has_umask: bool) -> It
         )
         if any(isinstance(check, MiscCheck) for check, _ in list_references.checks(configuration)):
             yield "the first success of a MISC_CHECK will not send an email, because its server is already up"
+    yield from _service_differences(configuration)
     if configuration.sync_groups and (settings.fifos.everything.path or settings.fifos.vrrp.path):
         yield (
             "a notify FIFO may list the members of a sync group in a different order; the group's line follows theirs, "
@@ -149,6 +151,22 @@ def _visible_differences(configuration: Configuration, *, has_umask: bool) -> It
                     f"vrrp_script '{tracker.name}' will attempt its connection; under keepalived it always fails, because "
                     "/bin/sh is not bash on this host"
                 )
+
+
+def _service_differences(configuration: Configuration) -> Iterator[str]:
+    """Yield the differences that change which real server receives a client, each with its remedy."""
+    services = configuration.virtual_servers
+    if services:
+        yield "a change with ipvsadm to a configured service will be reverted within 5 s; drain a server with 'relevo server'"
+    passive = (service for service in services if service.passive_check and service.protocol is Protocol.TCP)
+    if any(server.checks for service in passive for server in service.real_servers):
+        yield "failed handshakes of clients will run the checks of their server early, unless the service has passive_check off"
+    is_declared = any(sysctl.name == EXPIRE_QUIESCENT.name for sysctl in configuration.global_defs.lvs_sysctls)
+    if not is_declared and any(service.persistence_timeout_s for service in services):
+        yield (
+            "persistent clients will leave a real server with weight 0, unless global_defs has "
+            f"lvs_sysctls {{ {EXPIRE_QUIESCENT.name} 0 }}"
+        )
 
 
 def _gets_link_scope(route: Route) -> bool:

@@ -7,7 +7,7 @@
         certificate /etc/relevo/checks.pem
     }
 
-Unlike in keepalived, ``ca`` enables the verification of server certificates. Without it, a note reports the unverified checks.
+Unlike in keepalived, ``ca`` enables the verification of server certificates. A note reports whether the checks verify them.
 """
 
 from __future__ import annotations
@@ -56,8 +56,7 @@ def tls_client(root: Fields) -> TlsClient:
     """Build the TLS client settings. A key without a certificate is ignored."""
     fields: Fields | None = root.given(SSL)
     client = TlsClient() if fields is None else fields.into(TlsClient)
-    if not client.authorities:
-        _note_unverified(root)
+    _note_default_verification(root, has_ca=bool(client.authorities))
     if fields is None or client.certificate or not (client.key or client.password):
         return client
     keyword_def = KEY if client.key else PASSWORD
@@ -66,17 +65,22 @@ def tls_client(root: Fields) -> TlsClient:
     return TlsClient(client.authorities)
 
 
-def _note_unverified(root: Fields) -> None:
-    """Report once that certificates are not verified, at the first check that has no ``verify`` line."""
-    unverified = [
+def _note_default_verification(root: Fields, *, has_ca: bool) -> None:
+    """Report once whether certificates are verified, at the first check that has no ``verify`` line."""
+    checks = [
         check
         for service in root.given(SERVICES, ())
         for server in service.given(REAL_SERVERS, ())
         for check in server.get(CHECKS, ())
         if check.block.name == "SSL_GET" and URLS.key in check and VERIFY.key not in check
     ]
-    if not unverified:
+    if not checks:
         return
-    others = f" (and in {len(unverified) - 1} more)" if len(unverified) > 1 else ""
-    message = f"SSL_GET accepts any certificate in this check{others}, as in keepalived"
-    unverified[0].report(Severity.NOTE, "", message, "configure a CA with SSL { ca FILE }, or set verify on or verify off")
+    others = f" (and in {len(checks) - 1} more)" if len(checks) > 1 else ""
+    if has_ca:
+        message = f"SSL_GET verifies the certificate against the CA in this check{others}; keepalived accepts any certificate"
+        hint = "set verify off if a server's certificate may be expired, self-signed or for another name; otherwise set verify on"
+    else:
+        message = f"SSL_GET accepts any certificate in this check{others}, as in keepalived"
+        hint = "configure a CA with SSL { ca FILE }, or set verify on or verify off"
+    checks[0].report(Severity.NOTE, "", message, hint)

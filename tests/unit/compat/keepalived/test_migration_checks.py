@@ -98,6 +98,17 @@ def test_behaviour_difference_is_reported_only_if_the_feature_is_configured(
     assert said not in checked("-n", {})[1]
 
 
+def test_differences_in_server_selection_are_reported_until_their_setting_is_present(checked: Checked) -> None:
+    service = SERVICE.replace("real_server", "persistence_timeout 9\nreal_server", 1)
+    restored = "global_defs {\nlvs_sysctls {\nexpire_quiescent_template 0\n}\n}\n" + service.replace(
+        "real_server", "passive_check off\nreal_server", 1
+    )
+    notes = ("will be reverted", "will run the checks of their server early", "will leave a real server with weight 0")
+    for text, expected in ((service, [True, True, True]), (restored, [True, False, False])):
+        diagnostics = checked("-n", {"usual.conf": text})[1]
+        assert [note in diagnostics for note in notes] == expected
+
+
 def test_source_build_config_path_must_be_passed_explicitly(checked: Checked, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migration_checks, "LOCAL_CONFIGURATION", "local.conf")
     assert '-f local.conf" in that file' in checked("-n", {}, file="local.conf")[1]
