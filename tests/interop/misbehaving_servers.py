@@ -45,7 +45,14 @@ class Drip:
     pause_s: float
 
 
-Step = bytes | Drip | Action
+@dataclass(frozen=True)
+class RequireHeader:
+    """Read the request, and close the connection unless it has this line."""
+
+    line: bytes
+
+
+Step = bytes | Drip | RequireHeader | Action
 
 
 @dataclass(frozen=True)
@@ -58,6 +65,8 @@ class Behaviour:
     digest: str = ""
     """Expected MD5 digest of the body. If it is empty, only the status is checked."""
     status_code: str = ""
+    regex: str = ""
+    regex_no_match: bool = False
     tls: bool = False
 
 
@@ -76,6 +85,7 @@ _NULS: Final = b"\0\0hello\0\0"
 _LENGTH: Final = b"Content-Length: 19\r\n"
 _OK: Final = b"HTTP/1.1 200 OK\r\n"
 _RESPONSE: Final = _OK + _LENGTH + b"\r\n" + _BODY
+_LONG_PAGE: Final = _OK + b"\r\n" + b"0123456789abcde\n" * 70_000 + b"last line\n"
 _LARGE_HEADERS: Final = b"".join(b"X-Filler-%d: %s\r\n" % (n, b"x" * 1000) for n in range(60))
 
 BEHAVIOURS: Final = (
@@ -85,6 +95,16 @@ BEHAVIOURS: Final = (
     Behaviour("bare-lf-headers", True, _respond(_RESPONSE.replace(b"\r\n", b"\n"))),
     Behaviour("bare-lf-headers-with-digest", True, _respond(_RESPONSE.replace(b"\r\n", b"\n")), _md5(_BODY)),
     Behaviour("chunked-with-digest", True, _respond(_OK + b"Transfer-Encoding: chunked\r\n\r\n" + _CHUNKED), _md5(_BODY)),
+    Behaviour(
+        "chunked-with-genhash-digest", True, _respond(_OK + b"Transfer-Encoding: chunked\r\n\r\n" + _CHUNKED), _md5(_CHUNKED)
+    ),
+    Behaviour("error-page-with-its-digest", False, _respond(_RESPONSE.replace(b"200 OK", b"503 Busy")), _md5(_BODY)),
+    Behaviour("regex-after-1-mib", True, _respond(_LONG_PAGE), regex="last.line"),
+    Behaviour("forbidden-regex-after-1-mib", False, _respond(_LONG_PAGE), regex="last.line", regex_no_match=True),
+    Behaviour("regex-with-500-000-steps", True, _respond(_OK + b"\r\nstatus ok" + b"a" * 1000 + b"\n"), regex="status.*.*ok"),
+    Behaviour("only-for-keepalived", True, (RequireHeader(b"User-Agent: KeepAliveClient"), _RESPONSE)),
+    Behaviour("hangs-after-the-headers", False, _respond(_OK + _LENGTH + b"\r\n", Action.HOLD)),
+    Behaviour("reset-after-the-headers", False, _respond(_OK + _LENGTH + b"\r\n", Action.RESET)),
     Behaviour("100-before-200", True, _respond(b"HTTP/1.1 100 Continue\r\n\r\n", _RESPONSE)),
     Behaviour("status-without-reason", True, _respond(b"HTTP/1.1 200\r\n" + _LENGTH + b"\r\n" + _BODY)),
     Behaviour("60-kb-of-headers", True, _respond(_OK + _LARGE_HEADERS + _LENGTH + b"\r\n" + _BODY)),
@@ -92,7 +112,7 @@ BEHAVIOURS: Final = (
     Behaviour("http-0.9", False, _respond(_BODY)),
     Behaviour("empty-response", False, _respond()),
     Behaviour("slow-drip", True, _respond(Drip(_OK, 0.02), _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("drip-exceeds-timeout", False, _respond(Drip(b"HTTP/1.1", TIMEOUT_S / 5), _RESPONSE[8:])),
+    Behaviour("drip-exceeds-timeout", True, _respond(Drip(b"HTTP/1.1", TIMEOUT_S / 5), _RESPONSE[8:])),
     Behaviour("redirect", False, _respond(b"HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n")),
     Behaviour(
         "expected-redirect", True, _respond(b"HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n"), status_code="302"
@@ -100,9 +120,7 @@ BEHAVIOURS: Final = (
     Behaviour("204", True, _respond(b"HTTP/1.1 204 No Content\r\n\r\n")),
     Behaviour("204-instead-of-200", False, _respond(b"HTTP/1.1 204 No Content\r\n\r\n"), status_code="200"),
     Behaviour("content-length-too-large", True, _respond(_OK + b"Content-Length: 1000\r\n\r\n" + _BODY)),
-    Behaviour(
-        "content-length-too-large-with-digest", False, _respond(_OK + b"Content-Length: 1000\r\n\r\n" + _BODY), _md5(_BODY)
-    ),
+    Behaviour("content-length-too-large-with-digest", True, _respond(_OK + b"Content-Length: 1000\r\n\r\n" + _BODY), _md5(_BODY)),
     Behaviour(
         "content-length-too-small-with-digest", True, _respond(_OK + b"Content-Length: 6\r\n\r\n" + _BODY), _md5(b"<html>")
     ),
@@ -113,12 +131,12 @@ BEHAVIOURS: Final = (
         "lower-case-names-and-held-open", True, _respond(_OK + _LENGTH.lower() + b"\r\n" + _BODY, Action.HOLD), _md5(_BODY)
     ),
     Behaviour("held-open-with-a-length", True, _respond(_RESPONSE, Action.HOLD), _md5(_BODY)),
-    Behaviour("held-open-without-length", True, _respond(_OK + b"Connection: keep-alive\r\n\r\n" + _BODY, Action.HOLD)),
+    Behaviour("held-open-without-length", False, _respond(_OK + b"Connection: keep-alive\r\n\r\n" + _BODY, Action.HOLD)),
     Behaviour("gzip-bytes", True, _respond(_OK + b"Content-Encoding: gzip\r\n\r\n" + _ZIPPED), _md5(_ZIPPED)),
     Behaviour("leading-blank-lines", False, _respond(b"\r\n\r\n" + _RESPONSE)),
     Behaviour("nuls-in-the-body", True, _respond(_OK + b"\r\n" + _NULS), _md5(_NULS)),
     Behaviour("nul-in-a-header", True, _respond(_OK + b"X-Nul: a\0b\r\n" + _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("nuls-before-the-status", False, _respond(b"\0\0\0" + _RESPONSE)),
+    Behaviour("nuls-before-the-status", True, _respond(b"\0\0\0" + _RESPONSE)),
     Behaviour("long-status-line", True, _respond(b"HTTP/1.1 200 " + b"O" * 8000 + b"K\r\n" + _LENGTH + b"\r\n" + _BODY)),
     Behaviour("status-of-four-digits", False, _respond(b"HTTP/1.1 2000 OK\r\n\r\n" + _BODY)),
     Behaviour("two-spaces-before-the-status", True, _respond(b"HTTP/1.1  200 OK\r\n\r\n" + _BODY)),
@@ -183,6 +201,9 @@ def run_behaviour(connection: socket.socket, behaviour: Behaviour) -> None:
                     for value in step.data:
                         connection.sendall(bytes([value]))
                         time.sleep(step.pause_s)
+                case RequireHeader():
+                    if step.line not in _read_request(connection).split(b"\r\n"):
+                        return
                 case Action.READ_REQUEST:
                     _read_request(connection)
                 case Action.RESET:
@@ -194,13 +215,14 @@ def run_behaviour(connection: socket.socket, behaviour: Behaviour) -> None:
                     _wait_for_close(connection)
 
 
-def _read_request(connection: socket.socket) -> None:
+def _read_request(connection: socket.socket) -> bytes:
     received = b""
     while b"\r\n\r\n" not in received:
         data = connection.recv(4096)
         if not data:
             raise ConnectionError("the client closed the connection before sending a request")
         received += data
+    return received
 
 
 def _wait_for_close(connection: socket.socket) -> None:

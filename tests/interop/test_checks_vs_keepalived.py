@@ -25,9 +25,8 @@ pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 _CRLF = "keepalived recognises only CR LF CR LF as the end of the headers"
 _REASON = "keepalived requires a space after the status code"
 _BUFFER = "keepalived's buffer for the status line and headers is 4 kB"
-_CLOSE = "keepalived waits for the connection to close, even with a length; Relevo stops once it has the status or the body"
+_CLOSE = "keepalived waits for the connection to close, even with a length; Relevo stops once it has the body"
 DIFFERENCES = {
-    # These pass in Relevo and fail in keepalived 2.2.7.
     "bare-lf-headers": _CRLF,
     "bare-lf-headers-with-digest": _CRLF,
     "unterminated-headers": _CRLF,
@@ -38,16 +37,11 @@ DIFFERENCES = {
     "two-spaces-before-the-status": "keepalived reads the status code directly after the first space",
     "60-kb-of-headers": _BUFFER,
     "long-status-line": _BUFFER,
-    "200-then-reset": "keepalived continues to read after the status and gets the reset",
+    "200-then-reset": "keepalived continues to read after the body and gets the reset",
     "lower-case-names-and-held-open": _CLOSE,
     "held-open-with-a-length": _CLOSE,
-    "held-open-without-length": _CLOSE,
-    # These fail in Relevo and pass in keepalived 2.2.7.
-    "drip-exceeds-timeout": "keepalived restarts its timeout with every byte; Relevo's timeout covers the whole response",
-    "content-length-too-large-with-digest": "keepalived warns about the truncated body and hashes the part received",
-    "nuls-before-the-status": "keepalived reads the status code after the first space and ignores what precedes it",
 }
-"""Behaviours for which keepalived has the opposite result, with the reason."""
+"""Behaviours that pass in Relevo and fail in keepalived 2.2.7, with the reason."""
 
 REAL_SERVER = """
 real_server {address} {port} {{
@@ -65,6 +59,8 @@ real_server {address} {port} {{
 def real_server(behaviour: Behaviour, port: int) -> str:
     expected = f"digest {behaviour.digest}" if behaviour.digest else ""
     expected += f"\nstatus_code {behaviour.status_code}" if behaviour.status_code else ""
+    expected += f'\nregex "{behaviour.regex}"' if behaviour.regex else ""
+    expected += "\nregex_no_match" if behaviour.regex_no_match else ""
     kind = "SSL_GET" if behaviour.tls else "HTTP_GET"
     return REAL_SERVER.format(port=port, address=ADDRESS, kind=kind, wanted=expected, timeout=TIMEOUT_S)
 
@@ -115,5 +111,5 @@ def test_keepalived_results_differ_only_for_known_behaviours(spaces: NetworkName
     assert differing == set(DIFFERENCES)
 
 
-def test_every_known_difference_names_a_behaviour() -> None:
-    assert set(DIFFERENCES) <= {behaviour.name for behaviour in BEHAVIOURS}
+def test_every_known_difference_names_a_behaviour_that_passes_in_relevo() -> None:
+    assert set(DIFFERENCES) <= {behaviour.name for behaviour in BEHAVIOURS if behaviour.passes}

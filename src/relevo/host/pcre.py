@@ -13,13 +13,14 @@ from typing import Final
 from relevo.errors import HostError
 from relevo.model.checks import REGEX_OPTIONS
 
-MATCH_LIMIT: Final = 200_000
-"""Maximum steps per search, which take a few milliseconds."""
+MATCH_LIMIT: Final = 2_000_000
+"""Maximum steps from one start position. They take about 35 ms, during which no other check runs."""
 HEAP_LIMIT_KB: Final = 4096
 JIT_FRAME_BYTES: Final = 8
 """The least stack that keepalived's JIT-compiled search needs to backtrack once. The interpreter needs a larger heap frame."""
 LIBRARY: Final = "libpcre2-8.so.0"
 _NO_MATCH: Final = -1
+_MATCH_INVALID_UTF: Final = 0x0400_0000
 _INFO_FRAME_SIZE: Final = 24
 _CACHE_SIZE: Final = 1024
 
@@ -69,6 +70,8 @@ class Pattern:
     def __init__(self, text: str, options: tuple[str, ...]) -> None:
         library, encoded = _library(), text.encode("utf-8", "surrogateescape")
         bits = sum(1 << REGEX_OPTIONS.index(option) for option in options)  # the list is in the order of the bits
+        if "utf" in options:  # keepalived also searches a page that is not valid UTF-8
+            bits |= _MATCH_INVALID_UTF
         number, offset = ctypes.c_int(), ctypes.c_size_t()
         self._code = library.pcre2_compile_8(encoded, len(encoded), bits, ctypes.byref(number), ctypes.byref(offset), None)
         if not self._code:

@@ -81,7 +81,7 @@ class NetworkCheck(AnyCheck, frozen=True, kw_only=True, gc=False):
 
     A check connects to ``connect``, optionally from ``bind`` and through the interface ``device``, with the firewall mark
     ``fwmark`` (0: none). It first sends a header of version ``proxy_protocol`` (0: none). ``connect_timeout_s`` limits the
-    connection and the whole exchange.
+    time to connect, and each wait for the server after that.
     """
 
     transport: ClassVar[Protocol | None] = Protocol.TCP

@@ -5,14 +5,14 @@
 
 A probe has no task and no stream of its own, which would double the CPU time: ten thousand checks every few seconds are
 thousands of connections a second. Beyond ``MAX_PROBES`` at once, probes wait in a queue. A check with several URLs runs one
-``ProbeSocket`` after the other, each on its own connection.
+``ProbeSocket`` after the other, each on its own connection. As in keepalived, the timeout restarts when a probe makes progress.
 """
 
 from __future__ import annotations
 
 import asyncio
 import select
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Any, Final, Generic, TypeVar
 
@@ -33,6 +33,8 @@ BUSY_EVENTS: Final = 8
 """This many events in one poll mean about a thousand checks a second."""
 MAX_EVENTS: Final = 256
 """Maximum number of events handled before yielding to the event loop."""
+MAX_TIMEOUTS: Final = 10
+"""A probe that still makes progress after this many times its timeout is interrupted. keepalived has no such limit."""
 STALLED_S: Final = 0.1
 """A timeout that fires this late means that the process was stalled, and may have missed replies that came in time."""
 
@@ -53,8 +55,8 @@ class Engine(Generic[K]):
         self._waiting: dict[K, NetworkCheck] = {}
         self._running: dict[K, ProbeSocket[K]] = {}
         self._by_descriptor: dict[int, ProbeSocket[K]] = {}
-        # One timer is enough: there is one queue per timeout value, and its probes expire in the order in which they started.
-        self._by_timeout: dict[float, deque[ProbeSocket[K]]] = {}
+        # One timer is enough: there is one queue per timeout value, and its probes expire in the order of their last progress.
+        self._by_timeout: dict[float, OrderedDict[ProbeSocket[K], None]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._results: dict[K, Result] = {}
         self._reporting: asyncio.Handle | None = None  # the scheduled call that reports the results
@@ -89,7 +91,7 @@ class Engine(Generic[K]):
     def run(self, key: K, exchange: Exchange[Any], certificate: Certificate | None = None) -> None:
         """Run an exchange now. ``certificate`` is carried over from the check's previous exchange."""
         timeout_s = exchange.check.connect_timeout_s
-        probe = self._running[key] = ProbeSocket(key, exchange, self._loop.time() + timeout_s, self.tls, certificate)
+        probe = self._running[key] = ProbeSocket(key, exchange, self._loop.time(), self.tls, certificate)
         try:
             probe.open()
             self._epoll.register(probe.descriptor, probe.interest)
@@ -98,8 +100,8 @@ class Engine(Generic[K]):
             return
         self._by_descriptor[probe.descriptor] = probe
         if timeout_s not in self._by_timeout:
-            self._by_timeout[timeout_s] = deque()
-        self._by_timeout[timeout_s].append(probe)
+            self._by_timeout[timeout_s] = OrderedDict()
+        self._by_timeout[timeout_s][probe] = None
         if self._timer is None or self._timer.when() > probe.deadline:
             self._set_timer(probe.deadline)
 
@@ -133,6 +135,8 @@ class Engine(Generic[K]):
             outcome = connection_error_result(error)
         except Exception as error:  # a bug in one checker must not stop the polling, and with it all checks
             outcome = Result(Failure.LOCAL, f"{type(error).__name__}: {error}")
+        if outcome is None and probe.has_progressed:
+            outcome = self._restart_timeout(probe)
         if outcome is not None:
             self._conclude(probe, outcome)
         elif probe.interest != interest:
@@ -157,10 +161,8 @@ class Engine(Generic[K]):
     def _release(self, probe: ProbeSocket[K]) -> None:
         self._by_descriptor.pop(probe.descriptor, None)
         probe.close()  # this also removes it from the epoll set
-        # Only the head of the queue is cleaned up: finished entries behind a running one stay, as searching would cost more.
-        queue = self._by_timeout.get(probe.exchange.check.connect_timeout_s)
-        while queue and queue[0].ended:
-            queue.popleft()
+        if queue := self._by_timeout.get(probe.exchange.check.connect_timeout_s):
+            queue.pop(probe, None)
 
     def _report(self) -> None:
         """Start queued probes in the free slots, and report the results."""
@@ -176,6 +178,15 @@ class Engine(Generic[K]):
 
     # -- timeouts ----------------------------------------------------------------------------------------------
 
+    def _restart_timeout(self, probe: ProbeSocket[K]) -> Outcome:
+        """Restart the timeout of a probe that has made progress; return its outcome if it has run for too long."""
+        now, timeout_s = self._loop.time(), probe.exchange.check.connect_timeout_s
+        if probe.deadline - probe.started_at > MAX_TIMEOUTS * timeout_s:  # not ``now``, which a stall of this process advances
+            return probe.interrupted()
+        probe.deadline, probe.has_progressed = now + timeout_s, False
+        self._by_timeout[timeout_s].move_to_end(probe)
+        return None
+
     def _set_timer(self, at: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
@@ -188,12 +199,12 @@ class Engine(Generic[K]):
         if now - due >= STALLED_S:
             self._extend_timeouts(now)
         for timeout_s, queue in list(self._by_timeout.items()):
-            while queue and queue[0].deadline <= now:
-                self._conclude(queue[0], queue[0].expired())  # this removes it from the queue
+            while queue and (first := next(iter(queue))).deadline <= now:
+                self._conclude(first, first.expired())  # this removes it from the queue
             if not queue:
                 del self._by_timeout[timeout_s]
         if self._by_timeout:
-            self._set_timer(min(queue[0].deadline for queue in self._by_timeout.values()))
+            self._set_timer(min(next(iter(queue)).deadline for queue in self._by_timeout.values()))
         self._report()
 
     def _extend_timeouts(self, now: float) -> None:
@@ -201,7 +212,7 @@ class Engine(Generic[K]):
         for timeout_s, queue in self._by_timeout.items():
             for probe in queue:
                 if not probe.timeout_extended:  # only once: even an overloaded process must detect a dead server
-                    probe.deadline, probe.timeout_extended = now + timeout_s, True
+                    probe.started_at, probe.deadline, probe.timeout_extended = now, now + timeout_s, True
 
 
 async def run_probe(check: NetworkCheck, tls: TlsContexts | None = None) -> Result:

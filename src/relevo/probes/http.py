@@ -1,7 +1,8 @@
 """The checks HTTP_GET and SSL_GET: fetch each ``url``, and compare its status, MD5 digest or text with the configuration.
 
 If only the status is checked, ``_LenientReader`` parses the response, as tolerantly as keepalived. Otherwise
-``_StrictReader`` decodes it with h11, and the lenient reader takes over when h11 rejects the headers.
+``_StrictReader`` decodes it with h11, and the lenient reader takes over when h11 rejects the headers. Both wait for the body,
+because a server that hangs after its headers must fail.
 
     ─▶ GET /alive HTTP/1.0
        Host: www.example.com
@@ -16,40 +17,45 @@ from __future__ import annotations
 
 import hashlib
 import re
-from typing import Final
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 import h11
 import msgspec
 
-from relevo import __version__
-from relevo.errors import HostError
 from relevo.fsm.check import Failure, Result
-from relevo.host import pcre
-from relevo.model import Endpoint, HttpCheck, Url
+from relevo.model import HttpCheck, Url
 from relevo.model.checks import SUCCESS
 from relevo.non_utf8 import encode_lossless
 from relevo.probes.probe_protocol import READ_SIZE, Exchange, SocketOptions, Step, exchange_for
+from relevo.probes.regex_search import RegexSearch
 
 MAX_HEADERS: Final = 65_536
 """Maximum size of the status line and headers in bytes: eight times Apache's limit."""
 MAX_BODY: Final = 64 << 20
 """Maximum size in bytes of a body that is hashed. Health check pages are small."""
-MAX_SEARCHED: Final = 1 << 20
-"""Bytes at the beginning of a body that are kept for ``regex``."""
-_STATUS_LINE = re.compile(rb"\A(?:HTTP/\d(?:\.\d)?|ICY) +(\d{3})(?!\d)")
-"""SHOUTcast servers send ``ICY``. keepalived accepts that, as it ignores everything before the first space."""
+MAX_DISCARDED: Final = 1 << 18
+"""Bytes of a body after which a check of only the status stops reading."""
+USER_AGENT: Final = "KeepAliveClient"
+"""keepalived's value, by which servers exempt checks from authentication, redirects and logging."""
+_STATUS_LINE = re.compile(rb"\A[^ \r\n]* +(\d{3})(?!\d)")
+"""As in keepalived, the text before the first space is ignored. SHOUTcast servers send ``ICY``."""
 _INTERIM = re.compile(rb"\AHTTP/\d\.\d 1(?!01)\d\d(?!\d)")
 """A 1xx status, which the final response follows. 101 is final: the server switches to another protocol."""
 _END_OF_HEAD = re.compile(rb"\r?\n\r?\n")
+_CONTENT_LENGTH = re.compile(rb"\ncontent-length:[ \t]*(\d{1,18})[ \t]*\r?\n", re.IGNORECASE)
+_WITHOUT_BODY: Final = (101, 204, 304)
+_LAST_CHUNK: Final = b"\r\n0\r\n\r\n"
 
 
 class ProbeResponse(msgspec.Struct):
-    """A response: its status and, if the body was read, the body's MD5 digest and its first ``MAX_SEARCHED`` bytes."""
+    """A response: its status and, if the body was read, the body's MD5 digest and why it fails ``regex``."""
 
     status: int
     digest: str = ""
-    body_prefix: bytes = b""
+    regex_problem: str = ""
+    chunked_digest: str = ""
+    """The digest of a chunked body with its chunk sizes, which keepalived and its genhash calculate."""
 
 
 class BadResponse(Exception):
@@ -73,7 +79,7 @@ class HttpExchange(Exchange[HttpCheck]):
         """The response, once it is complete."""
         self._reader: _StrictReader | _LenientReader = _LenientReader(None)
         if self._url.digest or self._url.regex:
-            self._reader = _StrictReader(_Body(keep_prefix=bool(self._url.regex)))
+            self._reader = _StrictReader(_Body(self._url))
 
     @property
     def socket_options(self) -> SocketOptions:
@@ -96,13 +102,28 @@ class HttpExchange(Exchange[HttpCheck]):
             return error.result
         if self.response is None:
             return b""
-        result = check_response(self._url, self.response)
-        if result.passed and self._number + 1 < len(self.check.urls):
-            return HttpExchange(self.check, self._number + 1)
-        return result
+        return self._conclude(self.response)
 
     def closed(self) -> Step:
         return self.received(b"")
+
+    def reset(self) -> Step:
+        """Accept a reset as the end of a body that has no length. With TLS, keepalived accepts it for any body."""
+        reader = self._reader
+        has_no_length = isinstance(reader, _LenientReader) and reader.remaining is None
+        return self.closed() if reader.status and (self.check.tls or has_no_length) else super().reset()
+
+    def interrupted(self) -> Result | Exchange[Any]:
+        """Evaluate the status of an endless stream, unless the check needs the whole body."""
+        if self._reader.status and not (self._url.digest or self._url.regex):
+            return self._conclude(ProbeResponse(self._reader.status))
+        return super().interrupted()
+
+    def _conclude(self, response: ProbeResponse) -> Result | HttpExchange:
+        result = check_response(self._url, response)
+        if result.passed and self._number + 1 < len(self.check.urls):
+            return HttpExchange(self.check, self._number + 1)
+        return result
 
     def _read(self, data: bytes) -> ProbeResponse | None:
         response = self._reader.feed(data)
@@ -118,44 +139,27 @@ class HttpExchange(Exchange[HttpCheck]):
 
 
 def check_response(url: Url, response: ProbeResponse) -> Result:
-    """Compare a response with its ``url`` block. If that has neither status codes nor a digest, ``SUCCESS`` is expected."""
-    ranges = url.status_codes or (() if url.digest else (SUCCESS,))
-    if ranges and not any(low <= response.status <= high for low, high in ranges):
+    """Compare a response with its ``url`` block. If that has no status codes, ``SUCCESS`` is expected."""
+    ranges = url.status_codes or (SUCCESS,)
+    if not any(low <= response.status <= high for low, high in ranges):
         declared = " ".join(str(low) if low == high else f"{low}-{high}" for low, high in ranges)
         return Result(Failure.STATUS, f"{response.status} for {url.path}, expected {declared}")
-    if url.digest and response.digest != url.digest:
+    if url.digest and url.digest not in (response.digest, response.chunked_digest):
         return Result(Failure.DIGEST, f"{response.digest} for {url.path}, expected {url.digest}")
-    if url.regex and (problem := _search(url, response.body_prefix)):
-        return Result(Failure.REGEX, f"{url.path} {problem}")
+    if response.regex_problem:
+        return Result(Failure.REGEX, f"{url.path} {response.regex_problem}")
     return Result(detail=f"status {response.status}")
-
-
-def _search(url: Url, body_prefix: bytes) -> str:
-    """Apply ``regex`` to a body; return why the check fails, or an empty string."""
-    try:
-        offset = pcre.pattern(url.regex, url.regex_options).search(body_prefix, url.regex_min_offset, url.regex_stack)
-    except HostError as error:
-        return str(error)
-    matches = offset is not None and (not url.regex_max_offset or offset < url.regex_max_offset)
-    if matches is not url.regex_no_match:
-        return ""
-    return f"matches '{url.regex}'" if matches else f"does not match '{url.regex}'"
 
 
 def _request(check: HttpCheck, url: Url, host: str) -> bytes:
     lines = [
         f"GET {url.path} HTTP/{'1.1' if check.http_protocol == '1.1' else '1.0'}",
-        f"User-Agent: Relevo/{__version__}",
-        f"Host: {host or _host_header(check.connect, check.tls)}",
+        f"User-Agent: {USER_AGENT}",
+        f"Host: {host or check.connect}",
     ]
     if check.http_protocol != "1.0":  # 1.0C is keepalived's name for 1.0 with this line
         lines.append("Connection: close")
     return encode_lossless("\r\n".join(lines) + "\r\n\r\n")
-
-
-def _host_header(target: Endpoint, tls: bool) -> str:
-    host = f"[{target.address}]" if ":" in target.address else target.address
-    return host if target.port == (443 if tls else 80) else f"{host}:{target.port}"
 
 
 def _name_of(host: str) -> str:
@@ -167,12 +171,12 @@ def _name_of(host: str) -> str:
 
 
 class _Body:
-    """Hashes a body piece by piece, up to ``MAX_BODY``. With ``keep_prefix``, it also stores the beginning."""
+    """Hashes and searches a body piece by piece, up to ``MAX_BODY``."""
 
-    def __init__(self, *, keep_prefix: bool) -> None:
+    def __init__(self, url: Url) -> None:
         self._md5 = hashlib.md5(usedforsecurity=False)  # else a system in FIPS mode refuses it
         self._size = 0
-        self._kept = bytearray() if keep_prefix else None
+        self._search = RegexSearch(url) if url.regex else None
 
     def add(self, data: bytes | bytearray) -> None:
         """Add bytes; ``BadResponse`` if there are too many."""
@@ -180,11 +184,11 @@ class _Body:
         if self._size > MAX_BODY:
             raise BadResponse(Failure.TOO_LARGE, f"more than {MAX_BODY} bytes")
         self._md5.update(data)
-        if self._kept is not None and len(self._kept) < MAX_SEARCHED:
-            self._kept += data[: MAX_SEARCHED - len(self._kept)]
+        if self._search is not None:
+            self._search.add(data)
 
-    def complete(self, status: int) -> ProbeResponse:
-        return ProbeResponse(status, self._md5.hexdigest(), bytes(self._kept or b""))
+    def complete(self, status: int, chunked_digest: str = "") -> ProbeResponse:
+        return ProbeResponse(status, self._md5.hexdigest(), self._search.finish() if self._search else "", chunked_digest)
 
 
 _REQUEST: Final = h11.Request(method="GET", target="/", headers=[("Host", "probe")])
@@ -198,17 +202,20 @@ class _StrictReader:
         self.body = body
         self.invalid = False
         self.received = bytearray()
-        self._status = 0
+        self.status = 0
+        self._chunked_md5: hashlib._Hash | None = None
         self._connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_HEADERS)
         self._connection.send(_REQUEST)
         self._connection.send(h11.EndOfMessage())
 
     def feed(self, data: bytes) -> ProbeResponse | None:
         """Process the next bytes, empty at the end; return the response once it is complete, or raise ``BadResponse``."""
-        if not self._status:
+        if not self.status:
             self.received += data
             if len(self.received) > MAX_HEADERS + READ_SIZE:  # h11 limits the size of each interim response, but not their number
                 raise BadResponse(Failure.TOO_LARGE, f"more than {MAX_HEADERS} bytes of headers")
+        elif self._chunked_md5 is not None:
+            self._chunked_md5.update(data)
         try:
             self._connection.receive_data(data)
             while (event := self._connection.next_event()) is not h11.NEED_DATA:
@@ -216,48 +223,64 @@ class _StrictReader:
                 if response is not None:
                     return response
         except h11.RemoteProtocolError:
-            if self._status:
+            if self.status and not data:  # as in keepalived, the digest or regex decides whether a short body passes
+                return self.body.complete(self.status)
+            if self.status:
                 raise BadResponse(Failure.PROTOCOL, "invalid body framing") from None
             self.invalid = True
         return None
 
     def _handle_event(self, event: object) -> ProbeResponse | None:
         match event:  # an InformationalResponse is skipped: the final response follows
-            case h11.Response(status_code=status):
-                self._status = status
+            case h11.Response(status_code=status, headers=headers):
+                self.status = status
+                if any(name == b"transfer-encoding" for name, _ in headers):
+                    self._chunked_md5 = hashlib.md5(self._connection.trailing_data[0], usedforsecurity=False)
             case h11.Data(data=data):
                 self.body.add(data)
             case h11.EndOfMessage():
-                return self.body.complete(self._status)
+                return self.body.complete(self.status, self._chunked_md5.hexdigest() if self._chunked_md5 else "")
         return None
 
 
 class _LenientReader:
-    """Accepts any response with a status line; the body follows the first empty line. Without ``body`` it stops at that line."""
+    """Accepts any response with a status line; the body follows the first empty line. Without ``body`` it is discarded."""
 
     def __init__(self, body: _Body | None) -> None:
         self._body = body
         self._head = bytearray()
+        self._head_size = 0  # including the interim responses, which are dropped from ``_head``
         self._searched = 0
-        self._status = 0
+        self._discarded = 0
+        self.status = 0
+        self.remaining: int | None = None  # the missing bytes of a body whose length is known
 
     def feed(self, data: bytes) -> ProbeResponse | None:
         """Process the next bytes, empty at the end; return the response once it is complete, or raise ``BadResponse``."""
-        if not self._status:
+        if not self.status:
             self._head += data
+            self._head_size += len(data)
             end = self._find_end()
-            if end is None and data and len(self._head) <= MAX_HEADERS:
+            if end is None and data and self._head_size <= MAX_HEADERS:
                 return None
-            self._status = self._read_status()
-            if end is None and len(self._head) > MAX_HEADERS:
+            status = self._read_status()
+            if end is None and self._head_size > MAX_HEADERS:
                 raise BadResponse(Failure.TOO_LARGE, f"more than {MAX_HEADERS} bytes of headers")
-            part = self._head[end.end() :] if end is not None else b""
+            self.status, body_start = status, len(self._head) if end is None else end.end()
+            length = _CONTENT_LENGTH.search(self._head, 0, body_start)
+            self.remaining = 0 if self.status in _WITHOUT_BODY else int(length[1]) if length else None
+            part = bytes(self._head[body_start:])
         else:
             part = data
-        if self._body is None:
-            return ProbeResponse(self._status)
-        self._body.add(part)
-        return None if data else self._body.complete(self._status)
+        if self.remaining is not None:
+            part = part[: self.remaining]
+            self.remaining -= len(part)
+        has_ended = not data or self.remaining == 0
+        if self._body is not None:
+            self._body.add(part)
+            return self._body.complete(self.status) if has_ended else None
+        self._discarded += len(part)
+        return ProbeResponse(self.status) if has_ended or self._discarded >= MAX_DISCARDED or data.endswith(_LAST_CHUNK) else None
 
     def _read_status(self) -> int:
         match = _STATUS_LINE.match(self._head)

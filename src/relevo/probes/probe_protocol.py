@@ -1,8 +1,8 @@
 """The protocol side of a probe, without I/O: an ``Exchange`` receives socket events and returns the next step.
 
-A ``ProbeSocket`` opens the socket that ``socket_options`` describes, and calls ``opened``, ``received``, ``closed`` or
-``expired``. Each returns bytes to send (empty to keep waiting), a ``Result``, or the next exchange, which has its own connection
-and timeout. For example, with a mail server:
+A ``ProbeSocket`` opens the socket that ``socket_options`` describes, and calls ``opened``, ``received``, ``closed``, ``reset``,
+``expired`` or ``interrupted``. Each returns bytes to send (empty to keep waiting), a ``Result``, or the next exchange, which has
+its own connection and timeout. For example, with a mail server:
 
     opened()                      ─▶  b""
     received(b"220 mail\\r\\n")     ─▶  b"HELO director\\r\\n"
@@ -78,9 +78,17 @@ class Exchange(Generic[C]):
         """Handle the end of the stream."""
         return Result(Failure.RESET, "the server closed the connection")
 
+    def reset(self) -> Step:
+        """Handle a TCP reset."""
+        return Result(Failure.RESET)
+
     def expired(self) -> Result:
         """Handle the timeout."""
         return Result(Failure.TIMEOUT, Reason(ReasonKind.NO_ANSWER, (f"{self.check.connect_timeout_s:g} s",)))
+
+    def interrupted(self) -> Result | Exchange[Any]:
+        """Handle a response that has not ended after many times the timeout."""
+        return Result(Failure.TIMEOUT, "the response does not end")
 
 
 Step = Union[bytes, Result, "Exchange[Any]"]

@@ -49,34 +49,38 @@ class ProbeSocket(Generic[K]):
         "_connecting",
         "_contexts",
         "_outcome",
+        "_responding",
         "_sock",
         "_tls",
         "_unsent",
         "certificate",
         "deadline",
         "descriptor",
-        "ended",
         "exchange",
         "has_more",
+        "has_progressed",
         "interest",
         "key",
+        "started_at",
         "timeout_extended",
     )  # fmt: skip
 
     def __init__(
-        self, key: K, exchange: Exchange[Any], deadline: float, contexts: TlsContexts, certificate: Certificate | None
+        self, key: K, exchange: Exchange[Any], now: float, contexts: TlsContexts, certificate: Certificate | None
     ) -> None:
         self._contexts = contexts
         self.certificate = certificate  # the server certificate that expires first among those seen so far
         self.key = key
         self.exchange = exchange
-        self.deadline = deadline  # the time at which the probe times out
+        self.started_at = now
+        self.deadline: float = now + exchange.check.connect_timeout_s  # the time at which the probe times out
+        self.has_progressed = False  # the timeout is to restart
         self.descriptor = -1
         self.interest = _OUT  # the epoll events to wait for: a socket becomes writable when it is connected
-        self.ended = False
         self.has_more = False  # the last read has filled the buffer, so more may be waiting
         self.timeout_extended = False  # the engine has already extended the timeout once
         self._connecting = True
+        self._responding = False  # the first bytes of a TLS response have arrived
         self._sock: socket.SocketType | None = None
         self._unsent = b""
         self._tls: TlsConnection | None = None
@@ -120,9 +124,13 @@ class ProbeSocket(Generic[K]):
         """Return the outcome at the deadline. A server that has replied does not fail because it keeps the connection open."""
         return self.exchange.expired() if self._outcome is None else self._outcome
 
+    def interrupted(self) -> Result | Exchange[Any]:
+        """Return the outcome of a probe whose server keeps sending."""
+        return self.exchange.interrupted() if self._outcome is None else self._outcome
+
     def close(self) -> None:
         """Close the socket. The kernel sends a FIN, or a reset if unread data is left."""
-        self.ended, self.has_more = True, False
+        self.has_more = False
         if self._sock is not None:
             self._sock.close()
             self._sock = None
@@ -142,6 +150,7 @@ class ProbeSocket(Generic[K]):
             context = self._contexts.context(verify=options.verify, check_name=bool(options.server_name))
             self._tls = TlsConnection(context, options.server_name)
             return self._handshake()
+        self.has_progressed = options.transport is Transport.STREAM
         return self._advance(self.exchange.opened())
 
     def _send_proxy_header(self, *, stream: bool) -> None:
@@ -165,6 +174,8 @@ class ProbeSocket(Generic[K]):
         except BlockingIOError:
             self.has_more = False
             return None
+        except ConnectionResetError:
+            return self._advance(self.exchange.reset())
         self.has_more = len(data) == READ_SIZE
         if self._tls is not None:
             outcome = self._receive_encrypted(data)
@@ -173,6 +184,7 @@ class ProbeSocket(Generic[K]):
             return outcome
         if not data and stream:  # an empty datagram is a reply, not the end
             return self._advance(self.exchange.closed())
+        self.has_progressed = stream
         return self._advance(self.exchange.received(data))
 
     def _receive_encrypted(self, data: bytes) -> Outcome:
@@ -181,6 +193,8 @@ class ProbeSocket(Generic[K]):
         if not self._tls.ready:
             return self._handshake()
         while plaintext := self._tls.read():  # read everything: epoll does not see the bytes that TLS has buffered
+            if not self._responding:  # with TLS, keepalived allows one timeout for the rest of the response
+                self._responding = self.has_progressed = True
             outcome = self._advance(self.exchange.received(plaintext))
             if outcome is not None:
                 return outcome
@@ -224,6 +238,7 @@ class ProbeSocket(Generic[K]):
         certificate = self._tls.certificate
         if self.certificate is None or (certificate is not None and certificate.ends_at < self.certificate.ends_at):
             self.certificate = certificate
+        self.has_progressed = True
         return self._advance(self.exchange.opened())
 
     def _advance(self, step: Step) -> Outcome:

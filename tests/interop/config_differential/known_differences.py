@@ -133,12 +133,6 @@ KNOWN_DIFFERENCES: Final = (
         edit.remove_block, _RARE, "^virtual_server/virtual_server ",
     ),
     KnownDifference(
-        "`path` that contains a space",
-        _server('HTTP_GET {; url {; path "/a b"; }; url {; path /; }; }'),
-        "the path contains spaces or control characters",
-        remove_line, (1.2, 1.2), r"/url/path .*\S \S",
-    ),
-    KnownDifference(
         "`url` without `path`",
         _server("HTTP_GET {; url {; regex a; }; url {; path /; }; }"),
         "the url block has no path: ignored",

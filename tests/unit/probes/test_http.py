@@ -19,8 +19,10 @@ from hypothesis import strategies as st
 from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint, HttpCheck, Url
 from relevo.probes import Engine, run_probe
-from relevo.probes.http import MAX_BODY, ProbeResponse, check_response
+from relevo.probes.engine import MAX_TIMEOUTS
+from relevo.probes.http import MAX_BODY, HttpExchange, ProbeResponse, check_response
 from relevo.probes.probe_protocol import READ_SIZE
+from relevo.probes.regex_search import OVERLAP, WINDOW, RegexSearch
 from tests.forked import in_child
 from tests.unit.probes.misbehaving_servers import ADDRESS, forever, http, read_request, responding, server
 from tests.unit.reasons import because
@@ -98,10 +100,10 @@ def test_wrong_status_reports_expected_codes() -> None:
     assert str(probe_response(b"HTTP/1.0 503 Busy\r\n\r\n", url).reason) == "status: 503 for /p, expected 200-299 404"
 
 
-def test_digest_alone_accepts_any_status_unless_status_code_is_set() -> None:
+def test_digest_alone_requires_a_successful_status() -> None:
     missing = b"HTTP/1.0 404 Not Found\r\n\r\nhello"
-    assert probe_response(missing, Url(path="/", digest=HELLO)).passed
-    assert probe_response(missing, Url(path="/", digest=HELLO, status_codes=((200, 200),))).failure is Failure.STATUS
+    assert probe_response(missing, Url(path="/", digest=HELLO)).failure is Failure.STATUS
+    assert probe_response(missing, Url(path="/", digest=HELLO, status_codes=((404, 404),))).passed
 
 
 @given(st.integers(100, 999), st.lists(st.tuples(st.integers(100, 999), st.integers(100, 999)), min_size=1, max_size=4))
@@ -155,11 +157,15 @@ def request_of(*urls: Url, **more: object) -> tuple[str, Endpoint]:
 
 def test_request_has_host_header_and_configured_http_version() -> None:
     request, target = request_of()
-    assert request.startswith("GET / HTTP/1.0\r\nUser-Agent: Relevo/")
+    assert request.startswith("GET / HTTP/1.0\r\nUser-Agent: KeepAliveClient\r\n")
     assert request.endswith(f"\r\nHost: {target}\r\n\r\n")
     request, target = request_of(http_protocol="1.1")
     assert request.startswith("GET / HTTP/1.1\r\n")
     assert request.endswith(f"\r\nHost: {target}\r\nConnection: close\r\n\r\n")
+
+
+def test_host_header_has_the_default_port_as_in_keepalived() -> None:
+    assert b"\r\nHost: [2001:db8::1]:80\r\n" in HttpExchange(http(Endpoint("2001:db8::1", 80))).opened()
 
 
 def test_virtualhost_is_sent_and_url_setting_wins() -> None:
@@ -252,16 +258,21 @@ def test_non_http_response_fails_and_is_quoted(raw: bytes, detail: str) -> None:
 @pytest.mark.parametrize(
     "raw",
     [
-        b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhello",
-        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhel",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nnonsense\r\nhello\r\n",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"f" * 100_000,
     ],
-    ids=["short", "truncated chunk", "invalid chunk size", "endless chunk size"],
+    ids=["invalid chunk size", "endless chunk size"],
 )
 def test_invalid_body_framing_fails_digest_check(raw: bytes) -> None:
     assert probe_response(raw, Url(path="/", digest=HELLO)) == Result(Failure.PROTOCOL, "invalid body framing")
     assert probe_response(raw).passed  # the check has no digest
+
+
+def test_digest_decides_whether_a_short_body_passes() -> None:
+    page = Url(path="/", digest=HELLO)
+    assert probe_response(OK.replace(b"5", b"10"), page).passed
+    assert probe_response(OK[:-2], page).failure is Failure.DIGEST
+    assert probe_response(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhel", page).failure is Failure.DIGEST
 
 
 @settings(max_examples=60)
@@ -292,12 +303,12 @@ def test_a_server_that_resets_fails_with_reset() -> None:
     [
         lambda sock: sock.recv(0) or time.sleep(1.0),
         lambda sock: read_request(sock) and time.sleep(1.0),
-        forever(b"HTTP/1.1 200 OK\r\n", b"X", pause_s=0.02),
-        forever(b"", b"H", pause_s=0.02),
+        forever(OK[:-5], b"h", pause_s=1.0),
+        forever(b"HTTP/1.0 200 OK\r\n\r\n", b"h", pause_s=1.0),
     ],
-    ids=["does not read", "does not answer", "drips headers", "drips nonsense"],
+    ids=["does not read", "does not answer", "hangs in the body", "hangs in a body without a length"],
 )
-def test_timeout_covers_whole_probe(handle: Callable[[socket.socket], None]) -> None:
+def test_server_that_sends_nothing_for_the_timeout_fails(handle: Callable[[socket.socket], None]) -> None:
     with server(handle) as target:
         started = time.monotonic()
         result = asyncio.run(run_probe(http(target, timeout_s=0.3)))
@@ -305,11 +316,72 @@ def test_timeout_covers_whole_probe(handle: Callable[[socket.socket], None]) -> 
     assert result == Result(Failure.TIMEOUT, because("no response within 0.3 s"))
 
 
-def test_slow_body_times_out_only_if_it_is_read() -> None:
-    with server(forever(b"HTTP/1.1 200 OK\r\n\r\n", b"x", pause_s=0.02)) as target:
-        assert probe(http(target, timeout_s=0.3)).passed
-        result = probe(http(target, Url(path="/", digest=HELLO), timeout_s=0.3))
-    assert result.failure is Failure.TIMEOUT
+def test_timeout_restarts_with_each_read_until_the_probe_is_interrupted() -> None:
+    """The status of an endless stream is evaluated; endless headers, and an endless body that is needed, fail."""
+    timeout_s = 0.4
+
+    async def probe_all(*checks: HttpCheck) -> list[Result]:
+        return await asyncio.gather(*map(run_probe, checks))
+
+    with (
+        server(forever(b"HTTP/1.1 200 OK\r\n\r\n", b"x", pause_s=0.01)) as stream,
+        server(forever(b"HTTP/1.1 200 OK\r\n", b"X", pause_s=0.01)) as headers,
+    ):
+        checks = (
+            http(stream, timeout_s=timeout_s),
+            http(stream, DIGESTED, timeout_s=timeout_s),
+            http(headers, timeout_s=timeout_s),
+        )
+        started = time.monotonic()
+        results = asyncio.run(probe_all(*checks))
+        took_s = time.monotonic() - started
+    endless = Result(Failure.TIMEOUT, "the response does not end")
+    assert results == [Result(detail="status 200"), endless, endless]
+    assert (MAX_TIMEOUTS - 1) * timeout_s < took_s < 2 * MAX_TIMEOUTS * timeout_s
+
+
+@pytest.mark.parametrize(
+    ("raw", "tls", "passes"),
+    [(b"", True, False), (OK[:-2], False, False), (OK[:-2], True, True), (b"HTTP/1.0 200 OK\r\n\r\nhello", False, True)],
+    ids=["before the response", "in a body with a length", "with TLS", "after a body without a length"],
+)
+def test_reset_fails_unless_it_may_be_the_end_of_the_body(raw: bytes, tls: bool, passes: bool) -> None:
+    exchange = HttpExchange(http(Endpoint(ADDRESS, 80), tls=tls))
+    assert not raw or exchange.received(raw) == b""
+    assert exchange.reset() == (Result(detail="status 200") if passes else Result(Failure.RESET))
+
+
+@pytest.mark.parametrize(
+    "raw", [OK, b"HTTP/1.1 204 No Content\r\n\r\n", b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n"]
+)
+def test_complete_response_passes_while_the_connection_is_open(raw: bytes) -> None:
+    assert HttpExchange(http(Endpoint(ADDRESS, 80))).received(raw).passed
+
+
+@pytest.mark.parametrize("offset", [0, WINDOW - OVERLAP - 2, WINDOW - OVERLAP, WINDOW - 5, WINDOW - 2, 2 * WINDOW + 7])
+def test_regex_applies_to_the_whole_of_a_long_body(offset: int) -> None:
+    body = b"." * offset + b"hello" + b"." * OVERLAP
+
+    def passes(regex: str, **more: object) -> bool:
+        search = RegexSearch(Url(path="/", regex=regex, **more))
+        for start in range(0, len(body), READ_SIZE):
+            search.add(body[start : start + READ_SIZE])
+        return not search.finish()
+
+    assert passes("hello", regex_min_offset=offset, regex_max_offset=offset + 1)
+    assert not passes("hello", regex_no_match=True)
+    assert not passes("hello", regex_min_offset=offset + 1)
+    assert not passes("hello$")
+    assert passes("^hello") is (offset == 0)
+
+
+@pytest.mark.parametrize(
+    ("body", "regex", "options"),
+    [(b"status ok" + b"x" * 300_000, "status.*ok", ()), (b"caf\xe9 ok", "ok", ("utf",))],
+    ids=["300 000 steps", "invalid UTF-8"],
+)
+def test_regex_search_is_not_aborted_for_an_ordinary_page(body: bytes, regex: str, options: tuple[str, ...]) -> None:
+    assert probe_response(b"HTTP/1.0 200 OK\r\n\r\n" + body, Url(path="/", regex=regex, regex_options=options)).passed
 
 
 # -- endless responses ----------------------------------------------------------------------------------------------------
@@ -387,12 +459,12 @@ def test_body_in_one_byte_chunks_does_not_starve_other_probes() -> None:
     assert asyncio.run(work()) == ["quick", "endless"]
 
 
-@pytest.mark.parametrize(("page", "failure"), [(Url(path="/"), Failure.TIMEOUT), (DIGESTED, Failure.TOO_LARGE)])
-def test_endless_interim_responses_use_little_memory(page: Url, failure: Failure) -> None:
+@pytest.mark.parametrize("page", [Url(path="/"), DIGESTED])
+def test_endless_interim_responses_use_little_memory(page: Url) -> None:
     interim = b"HTTP/1.1 103 Early Hints\r\n" + b"Link: %s\r\n" % (b"x" * 30_000) + b"\r\n"
     with server(forever(b"", interim)) as target:
         result, grown = probe_with_memory(http(target, page, timeout_s=1.0))
-    assert result.failure is failure
+    assert result.failure is Failure.TOO_LARGE
     assert grown < 16 << 20
 
 

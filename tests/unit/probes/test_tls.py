@@ -111,7 +111,7 @@ def test_server_may_renegotiate_before_responding(files: tuple[str, str]) -> Non
                 await apache.stdout.readuntil(b"\r\n\r\n")
                 apache.stdin.write(b"R\n")  # requests a renegotiation with a client certificate
                 await apache.stdout.readuntil(b"ClientHello")
-                apache.stdin.write(b"HTTP/1.0 200 OK\r\n\r\n")
+                apache.stdin.write(b"HTTP/1.0 204 No Content\r\n\r\n")
                 return await probing
         finally:
             apache.kill()

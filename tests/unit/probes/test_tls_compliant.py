@@ -13,7 +13,7 @@ import pytest
 from relevo.config import compile_text
 from relevo.probes import run_probe
 
-HEAD = b"HTTP/1.0 200 OK\r\n\r\n"
+HEAD = b"HTTP/1.0 200 OK\r\nContent-Length: %d\r\n\r\n"
 
 
 def check_ends(
@@ -30,7 +30,7 @@ def check_ends(
         with context.wrap_socket(listener.accept()[0], server_side=True, suppress_ragged_eofs=False) as client:
             try:
                 client.recv(4096)
-                client.sendall(HEAD + bytes(body))
+                client.sendall(HEAD % body + bytes(body))
                 return client.recv(1) == b"" and (closes or checked.wait(5))
             except OSError:
                 return False

@@ -184,14 +184,19 @@ def test_quoted_and_unquoted_regex_are_parsed_independently():
     [
         ("status_code 200", "error: the url block has no path: ignored"),
         ("path", "missing: 'path' needs a path"),
-        ('path "/a b"', "error: the path contains spaces or control characters"),
-        ('path "/a\tb"', "error: the path contains spaces or control characters"),
+        ('path "/a\tb"', "error: the path contains control characters"),
     ],
 )
 def test_url_without_valid_path_is_ignored(body, reported):
     result = with_server(f"HTTP_GET {{\nurl {{\n{body}\n}}\nurl {{\npath /sound\n}}\n}}")
     assert reported in messages(result)
     assert result.configuration.virtual_servers[0].real_servers[0].checks[0].urls == (Url(path="/sound"),)
+
+
+def test_path_with_a_space_is_sent_unchanged_with_a_warning():
+    result = with_server('HTTP_GET {\nurl {\npath "/a b"\n}\n}')
+    assert "warning: the path contains a space" in messages(result)[0]
+    assert result.configuration.virtual_servers[0].real_servers[0].checks[0].urls == (Url(path="/a b"),)
 
 
 @pytest.mark.parametrize("code", ["99", "600", "1000", "500-600", "2xx", "300-200", "200-", "-299", "200-2x", "20²"])
@@ -272,7 +277,8 @@ def test_nb_get_retry_has_range_of_retry(value, wrong):
 def test_certificates_are_verified_with_ca_or_verify_on(body, outside, verifies, noted):
     result = with_server(checker("SSL_GET", body), outside=outside)
     assert result.configuration.virtual_servers[0].real_servers[0].checks[0].verify is verifies
-    assert any("accepts any certificate" in message for message in messages(result)) is noted
+    assert any("SSL_GET accepts any certificate" in message for message in messages(result)) is noted
+    assert any("keepalived accepts any" in message for message in messages(result)) is (verifies and not body)
 
 
 def test_client_key_and_password_require_certificate_and_are_not_leaked():

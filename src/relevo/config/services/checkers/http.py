@@ -68,8 +68,10 @@ def _status_codes(cursor: Cursor) -> tuple[Range, ...]:
 
 def _path(cursor: Cursor) -> str:
     value = cursor.word("a path")
-    if not value.isprintable() or " " in value:
-        raise cursor.reject("the path contains spaces or control characters", "percent-encode them, for example as %20")
+    if not value.isprintable():
+        raise cursor.reject("the path contains control characters", "percent-encode them, for example as %09")
+    if " " in value:
+        cursor.warn("the path contains a space: it is sent unchanged, as in keepalived, but most servers reject it", "write %20")
     if value.lower().startswith(("/", "http://", "https://")):  # servers must accept an absolute URL (RFC 9112 §3.2.2)
         return value
     message = f"the path has no leading '/': Relevo requests /{value}, whereas keepalived sends it unchanged"
@@ -93,7 +95,7 @@ def _fast_recovery(cursor: Cursor) -> bool:
 PATH: Final = Keyword("path", Argument(_path, "PATH"), "path of the HTTP request", default_text="none (required)")
 STATUS_CODE: Final = Keyword(
     "status_code", Argument(_status_codes, "N[-N] …", "", "100..599"), "HTTP status codes or ranges with which the check passes",
-    target="status_codes", default_text="{}-{}; any with `digest`".format(*SUCCESS), repeat=Repeat.JOIN,
+    target="status_codes", default_text="{}-{}".format(*SUCCESS), repeat=Repeat.JOIN,
 )  # fmt: skip
 
 
