@@ -46,7 +46,7 @@ def main() -> None:
                 host.start_snmpd()
                 host.start_daemon(name, text)
                 host.wait_for(f"{CHECK}.4.1.6.{services}.{SERVERS_PER_SERVICE}", "INTEGER: 1")  # the last server is alive
-        lines = set()
+        lines: dict[str, int] = {}
         for number in range(options.rounds):
             for name in round_order(series, number):
                 with namespaces.inside(name):
@@ -54,10 +54,12 @@ def main() -> None:
                     walk = hosts[name].client(options.client, f"{CHECK}.4")
                     series[name].values.append(time.monotonic() - started)
                 walk.check_returncode()
-                lines.add(walk.stdout.count("\n"))
+                lines[name] = walk.stdout.count("\n")
                 print(f"    {name}: {series[name].values[-1]:.2f} s", file=sys.stderr)
-    assert len(lines) == 1, f"the walks returned different numbers of variables: {lines}"
-    print_table(f"SNMP walk of {lines.pop()} variables", [comparison.row()], HEADER)
+    assert lines["relevo"] >= lines["keepalived"], f"Relevo returned fewer variables than keepalived: {lines}"
+    # An older keepalived has fewer columns, so the times are compared for the same number of variables.
+    comparison.ours.values[:] = [seconds * lines["keepalived"] / lines["relevo"] for seconds in comparison.ours.values]
+    print_table(f"SNMP walk of {lines['keepalived']} variables", [comparison.row()], HEADER)
 
 
 if __name__ == "__main__":

@@ -113,6 +113,36 @@ def test_number_of_tracked_processes_follows_changes_that_keep_the_quorum(host: 
         host.wait_for(f"{VRRP}.21.1.13.1", "INTEGER: 1")
 
 
+def test_script_paths_are_the_files_that_run_also_after_a_reload(host: SnmpHost) -> None:
+    columns = {
+        "script": f"{VRRP}.9.1.10.1",
+        "quorum_up": f"{CHECK}.3.1.72.1",
+        "quorum_down": f"{CHECK}.3.1.73.1",
+        "notify_up": f"{CHECK}.4.1.56.1.1",
+        "notify_down": f"{CHECK}.4.1.57.1.1",
+    }
+    (links := host.directory / "links").mkdir()
+    for keyword in columns:
+        (target := host.directory / f"{keyword}.sh").write_text("#!/bin/sh\n")
+        target.chmod(0o755)
+        (links / keyword).symlink_to(target)
+    script, *notify = (f'{keyword} "{links}/{keyword} argument"\n' for keyword in columns)
+    parts = (
+        f"vrrp_script check {{\n{script}}}\n",
+        INSTANCE.replace("version 3", "version 3\ntrack_script {\ncheck\n}"),
+        many_servers(1, 1).replace("NAT\n", "NAT\n" + "".join(notify[:2])).replace("{\n}", "{\n" + "".join(notify[2:]) + "}"),
+    )
+    settings = f"{SNMP}\ndata_plane memory\nscript_user root\nsnmp_vs_stats_update_interval 0.1"
+    host.start_snmpd()
+    host.start_daemon("relevo", configuration(*parts, settings=settings))
+    for keyword, oid in columns.items():
+        host.wait_for(oid, f'STRING: "{host.directory}/{keyword}.sh"')
+    host.write(configuration(*parts, settings=f"{settings}\nuse_symlink_paths"))
+    host.processes["daemon"].send_signal(signal.SIGHUP)
+    for keyword, oid in columns.items():
+        host.wait_for(oid, f'STRING: "{links}/{keyword}"')
+
+
 @pytest.mark.full
 def test_subagent_survives_an_absent_and_a_restarted_snmpd(host: SnmpHost) -> None:
     host.start_daemon("relevo", configuration(INSTANCE))
@@ -214,6 +244,6 @@ def test_walk_of_ten_thousand_servers_completes_during_failovers(host: SnmpHost)
         assert walker.is_alive(), "the walk ended before the failovers"
     finally:
         walker.join()
-    assert (walks[0].returncode, walks[0].stdout.count("\n")) == (0, 45 * 10_000), walks[0].stderr
+    assert (walks[0].returncode, walks[0].stdout.count("\n")) == (0, 51 * 10_000), walks[0].stderr
     assert [worker["restarts"] for worker in status(host)["workers"]] == [0, 0, 0]
     assert host.log().count("SNMP: connected") == 1

@@ -1,6 +1,7 @@
 """The objects that KEEPALIVED-MIB gained between 2.2.7 and 2.4.3, read through snmpd by the numbers in that MIB.
 
-The subagent runs in the test's process, so that each object can have its own value, and rates can exceed 32 bits.
+The subagent runs in the test's process, so that each object can have its own value, and rates can exceed 32 bits. The paths
+of scripts come from the supervisor, so ``test_snmp`` checks them with a daemon.
 """
 
 from __future__ import annotations

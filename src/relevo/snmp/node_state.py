@@ -86,6 +86,8 @@ class NodeState:
         self.balancer = balancer
         self.find_link = find_link
         self.started_at = time.time()
+        self.program_files: dict[str, str | None] = {}
+        """The file that runs for the first word of each script."""
 
     @property
     def snmp(self) -> Snmp:

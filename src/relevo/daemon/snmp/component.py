@@ -7,7 +7,7 @@ without reading from it. The worker itself cannot connect to anything.
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
@@ -21,8 +21,9 @@ from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.errors import HostError
 from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.host.processes.resolve_script import program_file
 from relevo.host.sockets import agentx_socket
-from relevo.model import Configuration
+from relevo.model import Configuration, Script
 from relevo.model.problem_kinds import Level
 from relevo.model.process import PlaneAtStop, process_label
 from relevo.node.balancer.effects import ServerFound
@@ -76,12 +77,13 @@ class SnmpComponent(WorkerComponent[ToWorker]):
     async def _reply(self, process: Process, request: Request) -> None:
         """Reply to the worker that sent the request."""
         fields: dict[str, Any] = {}
+        configuration = self.daemon.configuration
         try:
             match request.resource:
                 case Resource.VRRP_SNAPSHOT:
-                    fields = await self._vrrp.get()
+                    fields = await self._vrrp.get() | _program_files(each.script for each in configuration.trackers.scripts)
                 case Resource.BALANCER_SNAPSHOT:
-                    fields = await self._balancer.get()
+                    fields = await self._balancer.get() | _program_files(_service_scripts(configuration))
                 case Resource.CONNECTION:
                     fields["error"] = await self._pass_connection(self._pair[0])
         finally:  # the worker waits for every reply
@@ -113,6 +115,19 @@ class SnmpComponent(WorkerComponent[ToWorker]):
         if self.daemon.at_stop is not PlaneAtStop.KEEP:
             self.send(ServicesStopped())
         await super().shutdown()
+
+
+def _service_scripts(configuration: Configuration) -> Iterator[Script | None]:
+    for service in configuration.virtual_servers:
+        yield from (service.quorum_up, service.quorum_down)
+        for server in service.real_servers:
+            yield from (server.notify_up, server.notify_down)
+
+
+def _program_files(scripts: Iterable[Script | None]) -> dict[str, Any]:
+    """Return the field of a ``Reply`` with the files that scripts run. Only the supervisor knows how it resolved their links."""
+    programs = {script.argv[0] for script in scripts if script is not None}
+    return {"program_files": {program: program_file(program) for program in programs}}
 
 
 async def _section(component: WorkerComponent[Any], field: str) -> dict[str, Any]:

@@ -35,6 +35,8 @@ class Reply(msgspec.Struct, frozen=True, tag=True):
     number: int
     vrrp: VrrpSnapshot = VrrpSnapshot()
     balancer: BalancerSnapshot = BalancerSnapshot()
+    program_files: dict[str, str | None] = {}
+    """The entries of ``NodeState.program_files`` for the tables of that snapshot."""
     error: str = ""
 
 

@@ -68,6 +68,7 @@ class _Worker:
         async for message in self._channel.messages():
             match message:
                 case Reply(number=number):
+                    node.program_files |= message.program_files
                     self._requests.resolve(number, message)
                 case UseConfiguration(configuration=configuration):
                     subagent.configure(configuration)

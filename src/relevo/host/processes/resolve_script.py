@@ -84,6 +84,12 @@ def use_scripts(scripts: Iterable[Script], defaults: GlobalDefs) -> None:
     resolve_links(filter(None, map(_find_program, programs)))
 
 
+def program_file(program: str) -> str | None:
+    """Return the file that runs for the first word of a script, without any check; ``None`` if it is not in PATH."""
+    path = _find_program(program)
+    return None if path is None else target_of(path, secure=False)
+
+
 def _runs_as_root(identity: Identity | None) -> bool:
     """Whether a script runs as the user root or the group root."""
     return os.geteuid() == 0 and (identity is None or 0 in (identity.uid, identity.gid))

@@ -7,7 +7,7 @@ sums. As in keepalived, a server counts as up if it passes its checks, whatever 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
@@ -32,6 +32,7 @@ from relevo.snmp.mibs.values import (
     microseconds,
     numbered,
     packed,
+    script_path,
     truth,
 )
 from relevo.snmp.node_state import NodeState
@@ -63,9 +64,10 @@ _COUNTERS: Final = {
 
 
 class TrafficRow(msgspec.Struct, kw_only=True, gc=False):
-    """The snapshots of a virtual or real server."""
+    """The snapshots of a virtual or real server, and the files that its scripts run."""
 
     snapshots: Sequence[Any] = ()
+    program_files: Mapping[str, str | None] = {}
 
     def total(self, counter: str) -> int:
         return sum(map(attrgetter(counter), self.snapshots))
@@ -123,6 +125,7 @@ def _service_rows(node: NodeState) -> dict[Oid, ServiceRow]:
             service=service,
             settings=settings[service.name],
             snapshots=snapshots[service.name],
+            program_files=node.program_files,
             plane_works=not balancer.plane_error,
         )
         for index, service in numbered(node.configuration.virtual_servers).items()
@@ -146,7 +149,14 @@ def _servers_of(parent: ServiceRow, settings: dict[str, ServerSettings]) -> Iter
 
     def row(server: RealServer, written: ServerSettings, *, is_sorry: bool = False) -> ServerRow:
         states = snapshots.get((server.endpoint.address, server.endpoint.port), ())
-        return ServerRow(server=server, settings=written, snapshots=states, is_sorry=is_sorry, is_replaced=is_replaced)
+        return ServerRow(
+            server=server,
+            settings=written,
+            snapshots=states,
+            is_sorry=is_sorry,
+            is_replaced=is_replaced,
+            program_files=parent.program_files,
+        )
 
     if service.sorry_server is not None:
         forwarding, tunnel = (service.sorry_forwarding, service.sorry_tunnel) if service.sorry_forwarding else parent.forwarding
@@ -324,6 +334,8 @@ SERVICES: Final = Table[ServiceRow]((*CHECK, 3, 1), Source.VIRTUAL_SERVERS, _ser
     Column(67, "virtualServerConnTimeoutUsec", GAUGE, lambda row: microseconds(row.settings.connect_timeout_s)),
     *_tunnel_columns("virtualServer", 68),
     Column(71, "virtualServerName", STRING, lambda row: row.settings.snmp_name or None),
+    Column(72, "virtualServerQuorumUpPath", STRING, lambda row: script_path(row.service.quorum_up, row.program_files)),
+    Column(73, "virtualServerQuorumDownPath", STRING, lambda row: script_path(row.service.quorum_down, row.program_files)),
 ))  # fmt: skip
 SERVERS: Final = Table[ServerRow]((*CHECK, 4, 1), Source.REAL_SERVERS, _server_rows, (
     Column(2, "realServerType", INTEGER, lambda row: truth(not row.is_sorry)),
@@ -356,6 +368,8 @@ SERVERS: Final = Table[ServerRow]((*CHECK, 4, 1), Source.REAL_SERVERS, _server_r
     Column(51, "realServerConnTimeoutUsec", GAUGE, lambda row: microseconds(row.settings.connect_timeout_s)),
     *_tunnel_columns("realServer", 52),
     Column(55, "realServerName", STRING, lambda row: row.settings.snmp_name or None),
+    Column(56, "realServerNotifyUpPath", STRING, lambda row: script_path(row.server.notify_up, row.program_files)),
+    Column(57, "realServerNotifyDownPath", STRING, lambda row: script_path(row.server.notify_down, row.program_files)),
     Column(63, "realServerNotRunCheckers", GAUGE, _checks_not_run),
 ))  # fmt: skip
 TABLES: Final[tuple[Table[Any], ...]] = (

@@ -11,7 +11,7 @@ from relevo.model.bfd import BfdSession
 from relevo.model.snmp import TrackLists
 from relevo.model.trackers import MAX_QUORUM
 from relevo.snmp.mibs.keepalived_vrrp import VRRP
-from relevo.snmp.mibs.values import GAUGE, INTEGER, STRING, command, microseconds, numbered, truth
+from relevo.snmp.mibs.values import GAUGE, INTEGER, STRING, command, microseconds, numbered, script_path, truth
 from relevo.snmp.node_state import NodeState
 from relevo.snmp.tables import Column, Source, Table
 from relevo.wire.agentx import Oid
@@ -117,6 +117,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
         Column(7, "vrrpScriptRise", GAUGE, lambda row: row.tracker.rise),
         Column(8, "vrrpScriptFall", GAUGE, lambda row: row.tracker.fall),
         Column(9, "vrrpScriptWgtRev", INTEGER, lambda row: truth(row.default.reverse)),
+        Column(10, "vrrpScriptPath", STRING, lambda row: script_path(row.tracker.script, row.node.program_files)),
         Column(11, "vrrpScriptIntervalUsec", GAUGE, lambda row: microseconds(row.tracker.interval_s)),
         Column(12, "vrrpScriptTimeoutUsec", GAUGE, lambda row: microseconds(row.tracker.timeout_s)),
     )),

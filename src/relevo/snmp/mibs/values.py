@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final, TypeVar
 
 from relevo.model import Script
@@ -62,6 +62,10 @@ def scope_type(scope: str | int) -> int:
 def command(script: Script | None) -> str | None:
     """Return a command line as keepalived reports it, with each word in single quotes."""
     return None if script is None else " ".join(f"'{word}'" for word in script.argv)
+
+
+def script_path(script: Script | None, program_files: Mapping[str, str | None]) -> str | None:
+    return None if script is None else program_files.get(script.argv[0])
 
 
 def microseconds(seconds: float) -> int:
