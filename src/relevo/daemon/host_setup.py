@@ -91,9 +91,11 @@ class Paths(Component):
 
     async def open(self) -> None:
         self.configure(self.daemon.configuration)  # for ``startup_script``
+        if os.geteuid() != 0 or os.stat("/").st_uid != 0:  # in the user namespace of the lab, the host's root is another user
+            return
         for name, directory in (("run", self.daemon.options.runtime), ("state", self.daemon.options.state)):
             with contextlib.suppress(OSError):  # the components that use the directory report this
-                if os.geteuid() == 0 and (reason := insecure_reason(str(directory))):
+                if reason := insecure_reason(str(directory)):
                     text = f"other users can replace the {name} directory {directory} and take control of the daemon: {reason}"
                     self.report(Incident(text, kind=IncidentKind.CONTINUED))
 
