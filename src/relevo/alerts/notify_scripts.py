@@ -69,6 +69,7 @@ class Notifier:
         self._globals = GlobalDefs()
         self._queues: dict[str, deque[_Job]] = {}  # by subject
         self._queue_tasks: set[asyncio.Task[None]] = set()  # one for each queue; it removes the queue when that is empty
+        self._is_stopping = False
         self._waiting = 0  # entries in all queues
         self._running: dict[str, dict[_Job, asyncio.Task[None]]] = {}  # by subject, oldest first
         self._starting_slots = asyncio.Semaphore(MAX_STARTING)
@@ -128,7 +129,7 @@ class Notifier:
         self._queues[subject].append(job)
 
     async def flush(self, limit_s: float) -> None:
-        """When the daemon stops, wait up to ``limit_s`` for the scripts. Then terminate the remaining ones, as keepalived does.
+        """When the daemon stops, wait up to ``limit_s`` for the scripts. Then send SIGTERM to the rest, as keepalived does.
 
         A script of an outdated state, or one that has already run for ``limit_s``, may never end and does not delay the stop.
         """
@@ -138,6 +139,7 @@ class Notifier:
                     await asyncio.wait(self._queue_tasks)
                 for job, task in self._running_jobs().items():
                     await _wait_until(task, job.started_at + (MAX_DELAY_S if job.outdated else limit_s))
+        self._is_stopping = True
         for task in self._queue_tasks:
             task.cancel()
         running = self._running_jobs()
@@ -229,7 +231,8 @@ class Notifier:
         else:
             timer, timeout_s = asyncio.get_running_loop().call_later(timeout_s, self._report_timeout, job, timeout_s), math.inf
         try:
-            failure = await run_for_error(replace(command, argv=(*command.argv, *job.arguments)), timeout_s, self._report)
+            command = replace(command, argv=(*command.argv, *job.arguments))
+            failure = await run_for_error(command, timeout_s, self._report, lambda: self._is_stopping and timeout_s == math.inf)
         finally:
             if timer is not None:
                 timer.cancel()

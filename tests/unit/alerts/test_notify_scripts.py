@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import time
@@ -272,6 +273,24 @@ async def test_stop_runs_its_script_and_does_not_wait_for_an_outdated_one(tmp_pa
     assert rig.calls() == ["STOP"]
     assert rig.reports == [f"script {tmp_path}/endless: terminated: still running when the daemon stopped"]
     assert_exit(*rig.pids())
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # the process is left running on purpose
+def test_script_may_take_any_time_to_exit_after_the_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(run_command, "KILL_AFTER_S", 0.05)
+    ready, end, ended = tmp_path / "ready", tmp_path / "end", tmp_path / "ended"
+    shut_down = f"until [ -e {end} ]; do sleep 0.02; done; touch {ended}; exit"
+
+    async def stop_daemon() -> None:
+        rig = Endless(tmp_path)
+        rig.enter_state("VI_1", shell(f"trap '{shut_down}' TERM; touch {ready}; while :; do sleep 0.02; done"))
+        await until(ready.exists)
+        await rig.notifier.flush(0.0)
+
+    asyncio.run(stop_daemon())
+    gc.collect()
+    end.touch()
+    asyncio.run(until(ended.exists))
 
 
 async def test_long_script_is_a_problem_until_it_ends_and_is_not_terminated(tmp_path: Path) -> None:

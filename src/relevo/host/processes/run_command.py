@@ -21,8 +21,8 @@ import re
 import signal
 import socket
 import sys
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -31,6 +31,8 @@ from relevo.fsm.events import Log
 from relevo.fsm.reporting import Reporter
 from relevo.host import libc
 from relevo.host.processes import privileges
+from relevo.host.processes.independent_process import IndependentProcess
+from relevo.host.processes.process_tree import ProcessTree
 from relevo.host.processes.resolve_script import FILE_REDIRECTION, SOCKET_REDIRECTION, Command, Identity, needs_shell
 from relevo.non_utf8 import decode_lossless, encode_lossless, escape_line
 
@@ -40,6 +42,9 @@ EXIT_GRACE_S: Final = 0.05
 """Grace period in which the event loop can detect that a command has already exited."""
 MAX_OUTPUT_BYTES: Final = 4 << 20
 SHELL: Final = "/bin/sh"
+
+Child = asyncio.subprocess.Process | IndependentProcess
+_Started = TypeVar("_Started")
 
 
 class Outcome(enum.StrEnum):
@@ -73,23 +78,37 @@ async def run_command(
     starting: asyncio.Semaphore | None = None,
     stdout: int = asyncio.subprocess.DEVNULL,
     stderr: int = asyncio.subprocess.DEVNULL,
+    may_outlive: Callable[[], bool] | None = None,
 ) -> CommandResult:
     """Run ``argv`` to completion; ``argv[0]`` is the path of the program, unless ``file`` is set. Arguments are passed unchanged.
 
     Input and output are /dev/null. After ``timeout_s`` seconds, or when the caller is cancelled, the session receives SIGTERM and
     then SIGKILL. If the command exits in time, its background processes keep running. ``starting`` limits concurrent starts.
+    If ``may_outlive`` returns true at a cancellation, the command receives only SIGTERM, and may outlive the daemon.
     """
     if target := re.fullmatch(SOCKET_REDIRECTION, argv[0]):
         protocol, host, port = target.groups()
         return await _connect_once(protocol, host, port, timeout_s)
     if argv[0].startswith(FILE_REDIRECTION):
         return _open_once(argv[0].removeprefix(FILE_REDIRECTION).strip())
+    process: Child
     try:
         async with starting or contextlib.nullcontext():
-            process = await start(argv, identity, file=file, stdout=stdout, stderr=stderr)
+            if may_outlive is None:
+                process = await start(argv, identity, file=file, stdout=stdout, stderr=stderr)
+            else:
+                process = await _start(IndependentProcess.spawn, argv, identity, file, stdout, stderr)
     except HostError as error:
         return not_started(str(error), getattr(error.__cause__, "errno", None) or 0)
-    return await _wait(process, timeout_s)
+    try:
+        status = await _status(process, timeout_s)
+    except asyncio.CancelledError:
+        if isinstance(process, IndependentProcess) and may_outlive is not None and may_outlive():
+            await _request_exit(process)
+        else:
+            await asyncio.shield(terminate_session(process))  # a second cancellation must not shorten the grace period
+        raise
+    return await _result(process, status, timeout_s)
 
 
 async def run_with_last_line(command: Command, timeout_s: float, starting: asyncio.Semaphore) -> tuple[CommandResult, str]:
@@ -114,7 +133,9 @@ async def run_with_last_line(command: Command, timeout_s: float, starting: async
     return result, line
 
 
-async def run_for_error(command: Command, timeout_s: float, report: Reporter) -> str:
+async def run_for_error(
+    command: Command, timeout_s: float, report: Reporter, may_outlive: Callable[[], bool] | None = None
+) -> str:
     """Run a command; return the failure reason, or an empty string on success. A failure logs the last line of standard error."""
     try:
         stderr_tail = OutputTail()
@@ -122,7 +143,12 @@ async def run_for_error(command: Command, timeout_s: float, report: Reporter) ->
         return not_started(error.strerror or str(error)).reason
     try:
         result = await run_command(
-            command.argv, timeout_s=timeout_s, identity=command.identity, file=command.file, stderr=stderr_tail.write_end
+            command.argv,
+            timeout_s=timeout_s,
+            identity=command.identity,
+            file=command.file,
+            stderr=stderr_tail.write_end,
+            may_outlive=may_outlive,
         )
     finally:
         line = await stderr_tail.close()
@@ -187,22 +213,28 @@ async def start(
     stderr: int = asyncio.subprocess.DEVNULL,
 ) -> asyncio.subprocess.Process:
     """Start a command. Raises ``HostError`` on failure."""
+    return await _start(asyncio.create_subprocess_exec, argv, identity, file, stdout, stderr)
+
+
+async def _start(
+    spawn: Callable[..., Awaitable[_Started]], argv: Sequence[str], identity: Identity | None, file: str, stdout: int, stderr: int
+) -> _Started:
     program = file or argv[0]
     try:
-        return await asyncio.create_subprocess_exec(
+        return await spawn(
             *map(encode_lossless, argv),
             executable=encode_lossless(program),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=stdout,
             stderr=stderr,
-            start_new_session=True,  # also a new process group, through which ``terminate_session`` reaches its children
+            start_new_session=True,  # ``terminate_session`` finds its children by the session
             **credentials(identity),
         )
     except (OSError, ValueError) as error:  # ValueError: an argument has a NUL byte
         number = getattr(error, "errno", 0)
         # Try execve(2) first: the kernel checks the permissions, and may have an interpreter for the file.
         if number == errno.ENOEXEC and program != SHELL and needs_shell(program):
-            return await start((SHELL, "--", program, *argv[1:]), identity, stdout=stdout, stderr=stderr)
+            return await _start(spawn, (SHELL, "--", program, *argv[1:]), identity, "", stdout, stderr)
         if identity is not None and number == errno.EPERM and not _may_change_groups():
             reason = f"cannot switch to user {identity.uid}: the daemon needs CAP_SETGID and CAP_SETUID"
             raise HostError(reason) from error
@@ -224,12 +256,8 @@ def _may_change_groups() -> bool:
     return bool(libc.effective_capabilities() >> privileges.CAP_SETGID & 1)
 
 
-async def _wait(process: asyncio.subprocess.Process, timeout_s: float) -> CommandResult:
-    try:
-        status = await _status(process, timeout_s)
-    except asyncio.CancelledError:
-        await asyncio.shield(terminate_session(process))  # a second cancellation must not leave the command running
-        raise
+async def _result(process: Child, status: int | None, timeout_s: float) -> CommandResult:
+    """Return the result for an exit status. Without a status, the command has timed out and is terminated."""
     if status is None:
         kill_result = "and was killed" if await terminate_session(process) else "but was not killed: the daemon needs CAP_KILL"
         return CommandResult(Outcome.TIMED_OUT, reason=f"timed out after {timeout_s:g} s {kill_result}")
@@ -238,7 +266,7 @@ async def _wait(process: asyncio.subprocess.Process, timeout_s: float) -> Comman
     return CommandResult(Outcome.EXITED, status, f"exited with status {status}" if status else "")
 
 
-async def _status(process: asyncio.subprocess.Process, timeout_s: float) -> int | None:
+async def _status(process: Child, timeout_s: float) -> int | None:
     """Return the exit status of a command, or ``None`` if it is still running after the timeout."""
     # Wait twice: if this process was stalled, the timeout fires before the loop has seen that the command exited.
     for wait_s in (timeout_s, EXIT_GRACE_S):
@@ -248,21 +276,30 @@ async def _status(process: asyncio.subprocess.Process, timeout_s: float) -> int 
     return None
 
 
-async def terminate_session(process: asyncio.subprocess.Process) -> bool:
-    """Send SIGTERM, then SIGKILL, to a command's process group, even if it has exited; return ``False`` if not permitted."""
-    for number in (signal.SIGTERM, signal.SIGKILL):
-        try:
-            os.killpg(process.pid, number)  # the PID is not reused while the group has members
-        except ProcessLookupError:
-            break
-        except PermissionError:  # the processes belong to another user
-            return False
-        try:
-            async with asyncio.timeout(KILL_AFTER_S):
-                await process.wait()
-        except TimeoutError:
-            continue
-    return True
+async def terminate_session(process: Child) -> bool:
+    """Send SIGTERM, then SIGKILL, to all processes of a command, even if it has exited; return ``False`` if not permitted."""
+    tree = ProcessTree(process.pid)
+    try:
+        if tree.send(signal.SIGTERM):
+            await _wait_briefly(process)
+    finally:  # also if the caller is cancelled, or a process that ignores SIGTERM would remain
+        permitted = tree.send(signal.SIGKILL)
+    if permitted:
+        await _wait_briefly(process)
+    return permitted
+
+
+async def _request_exit(process: IndependentProcess) -> None:
+    """Send SIGTERM to a command's own process, as keepalived does when it stops. The command may take any time to exit."""
+    with contextlib.suppress(PermissionError):
+        process.terminate()
+        await _wait_briefly(process)
+
+
+async def _wait_briefly(process: Child) -> None:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(KILL_AFTER_S):
+            await process.wait()
 
 
 # -- scripts without a program: <FILE and </dev/tcp/HOST/PORT -------------------------------------------------------
@@ -323,13 +360,18 @@ class OutputTail:
         os.fchmod(self.write_end, 0o666)  # "> /dev/stderr" reopens it as the script's user
         os.set_blocking(self._read_end, False)
         self._kept = b""
-        asyncio.get_running_loop().add_reader(self._read_end, self._read)
+        self._total = 0
+        self._discarding: asyncio.Task[None] | None = None
+        asyncio.get_running_loop().add_reader(self._read_end, self._on_readable)
 
     async def close(self) -> str:
         """Return the last line, after the command has ended."""
         asyncio.get_running_loop().remove_reader(self._read_end)
         os.close(self.write_end)
         try:
+            if self._discarding is not None:
+                await self._discarding
+                return f"(the output exceeded {MAX_OUTPUT_BYTES >> 20} MB and was discarded)"
             self._read()  # takes the output that is still in the pipe
             writers_are_gone = self._read()  # the emptied pipe reports its end only if no process has it open for writing
             if not writers_are_gone:
@@ -338,12 +380,19 @@ class OutputTail:
             os.close(self._read_end)
         return escape_line(decode_lossless(self._kept).strip().rpartition("\n")[2])
 
+    def _on_readable(self) -> None:
+        self._read()
+        if self._total > MAX_OUTPUT_BYTES:  # a script that prints without end must not occupy the supervisor
+            asyncio.get_running_loop().remove_reader(self._read_end)
+            self._discarding = asyncio.create_task(self._drain_in_background(), name="discard the output of a script")
+
     def _read(self) -> bool:
         """Read the available data; return whether all writers have closed the pipe."""
         try:
             data = os.read(self._read_end, _PIPE_SIZE)
         except BlockingIOError:
             return False
+        self._total += len(data)
         self._kept = (self._kept + data)[-TAIL_BYTES:]
         return not data
 

@@ -20,7 +20,14 @@ from relevo.host import libc
 from relevo.host.processes import privileges
 from relevo.host.processes import run_command as module
 from relevo.host.processes.resolve_script import Command, Identity, find_identity, prepare, start_error
-from relevo.host.processes.run_command import CommandResult, Outcome, run_command, run_for_output, use_pidfd_watcher
+from relevo.host.processes.run_command import (
+    CommandResult,
+    Outcome,
+    run_command,
+    run_for_error,
+    run_for_output,
+    use_pidfd_watcher,
+)
 from relevo.model import GlobalDefs, Script
 from relevo.non_utf8 import decode_lossless
 from tests.forked import in_child
@@ -177,6 +184,47 @@ def test_child_that_ignores_sigterm_is_killed_after_its_parent_exits(tmp_path: P
     child = write_script(tmp_path / "child", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
     assert run_until_timeout(pid, write_script(tmp_path / "parent", f"{child} & wait")).outcome is Outcome.TIMED_OUT
     assert_exit(int(pid.read_text()))
+
+
+@pytest.mark.parametrize("launcher", ["timeout 100 {} & wait", "(timeout 100 {} &); sleep 60", "setsid {} & wait"])
+def test_timeout_kills_child_that_left_the_process_group_and_ignores_sigterm(tmp_path: Path, launcher: str) -> None:
+    pid = tmp_path / "pid"
+    child = write_script(tmp_path / "child", f"trap '' TERM; echo $$ > {pid}; exec sleep 60")
+    assert run_until_timeout(pid, write_script(tmp_path / "parent", launcher.format(child))).outcome is Outcome.TIMED_OUT
+    assert_exit(int(pid.read_text()))
+
+
+def test_daemon_that_the_command_started_survives_its_timeout(tmp_path: Path) -> None:
+    pid, ready = tmp_path / "pid", tmp_path / "ready"
+    service = write_script(tmp_path / "service", f"echo $$ > {pid}; exec sleep 60")
+    body = f"setsid --fork {service}; until [ -s {pid} ]; do sleep 0.01; done; echo > {ready}; sleep 60"
+    assert run_until_timeout(ready, write_script(tmp_path / "check", body)).outcome is Outcome.TIMED_OUT
+    assert alive(int(pid.read_text()))
+    os.kill(int(pid.read_text()), signal.SIGKILL)
+
+
+async def test_cancellation_after_the_timeout_still_kills_the_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "KILL_AFTER_S", 2 * TIMEOUT_S)
+    pid, signalled = tmp_path / "pid", tmp_path / "signalled"
+    stubborn = write_script(
+        tmp_path / "stubborn", f"trap 'echo > {signalled}' TERM; echo $$ > {pid}; while :; do sleep 0.05; done"
+    )
+    task = asyncio.create_task(run_command((stubborn,), timeout_s=TIMEOUT_S))
+    while not (pid.exists() and pid.read_text()):
+        await asyncio.sleep(0.01)
+    advance_clock(TIMEOUT_S)
+    while not signalled.exists():
+        await asyncio.sleep(0.01)
+    task.cancel()
+    await asyncio.wait((task,))
+    await asyncio.to_thread(assert_exit, int(pid.read_text()))
+
+
+def test_excessive_output_is_discarded_with_a_message() -> None:
+    command = Command(["/bin/sh", "-c", "head -c 9000000 /dev/zero >&2 && exit 3"], None)
+    lines: list[Any] = []
+    assert asyncio.run(run_for_error(command, 30.0, lines.append)) == "exited with status 3"
+    assert [line.text for line in lines] == ["Last output of script /bin/sh: (the output exceeded 4 MB and was discarded)"]
 
 
 def test_background_child_survives_normal_exit(tmp_path: Path) -> None:
