@@ -61,9 +61,10 @@ def _reference(line: Cursor, expected: str, max_weight: int, read_name: Callable
             weight = _weight(line, max_weight)
             continue
         reverse = option == "reverse"
-        if weight is None and reverse:
-            message = "'reverse' has no weight before it: keepalived ignores the line"
-            line.warn(message, f"write {name} weight N reverse")
+        if "weight" not in line.statement.args[: line.position] and read_name is not _service:  # keepalived lacks that list
+            message = f"'{option}' has no weight before it: the line is ignored, as in keepalived"
+            with line.diagnostics.advisory():
+                raise line.reject(message, f"write {name} weight N {option}")
     return Reference(name, weight, reverse)
 
 

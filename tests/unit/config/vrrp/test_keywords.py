@@ -455,9 +455,9 @@ def test_very_long_prefix_length_raises_no_exception():
         ),
         (
             "track_interface {\neth1 reverse\n}",
-            "warning: 'reverse' has no weight before it: keepalived ignores the line",
+            "error: 'reverse' has no weight before it: the line is ignored, as in keepalived",
             "tracked",
-            (link("eth1", 0, True),),
+            (),
         ),
         ("track_interface eth1", "error: 'track_interface' needs a block", "tracked", ()),
         (
