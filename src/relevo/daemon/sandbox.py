@@ -22,7 +22,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.host import libc
+from relevo.host import libc, visibility
 from relevo.host.files import release_archive
 from relevo.host.processes import landlock, privileges, seccomp
 from relevo.host.processes.landlock import READ, Access
@@ -243,6 +243,8 @@ def drop_startup_capabilities(kept: frozenset[int]) -> None:
     not root keeps the capabilities from its service manager, and its scripts inherit them.
     """
     if os.geteuid() == 0:
+        if visibility.proc_has_hidepid():  # to count tracked processes, and to find the children of a timed-out script
+            kept |= {privileges.CAP_SYS_PTRACE}
         libc.keep_capabilities(kept)  # without ``no_new_privileges``, which would break sudo in scripts
 
 

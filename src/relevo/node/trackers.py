@@ -18,12 +18,13 @@ import msgspec
 
 from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import ClearProblem, Incident, ProblemLog, RaiseProblem, Reportable
+from relevo.fsm.reporting import ClearProblem, Incident, ProblemLog, RaiseProblem, Reportable, raise_or_clear
 from relevo.fsm.track_process import ProcessMachine
 from relevo.fsm.track_script import ScriptMachine
-from relevo.model import Configuration, Script, TrackerKind, TrackFile, TrackProcess, VrrpScript
+from relevo.model import Configuration, Script, Tracked, TrackerKind, TrackFile, TrackProcess, VrrpInstance, VrrpScript
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.subject import Subject, SubjectKind
+from relevo.model.trackers import DECLARED_BY
 from relevo.node.vrrp.inputs import Observation
 from relevo.node.vrrp.tracker_values import SourceKey, declared_trackers, tracked_services
 
@@ -73,6 +74,8 @@ class Trackers:
         self._files: tuple[TrackFile, ...] = ()
         self._unusable: set[str] = set()
         self._ignored: set[str] = set()  # the subjects of the problems about ignored lines
+        self._hidden: dict[SourceKey, str] = {}  # why the daemon cannot see a file or process
+        self._instances: tuple[VrrpInstance, ...] = ()
         # Scripts by run, and runs by script. The result of a stopped run matches no script and is ignored.
         self._runs: dict[int, str] = {}
         self._run_of: dict[str, int] = {}
@@ -89,6 +92,9 @@ class Trackers:
         self._services = tracked_services(configuration)
         sources = declared_trackers(configuration)
         self.observed = {key: value for key, value in self.observed.items() if key in sources}
+        self._instances = configuration.vrrp_instances
+        effects += [self._hidden_problem(key, reason if key in sources else "") for key, reason in self._hidden.items()]
+        self._hidden = {key: reason for key, reason in self._hidden.items() if key in sources}
         return effects
 
     def _report_ignored(self, configuration: Configuration) -> list[Effect]:
@@ -158,11 +164,42 @@ class Trackers:
 
     # -- files, processes and services -------------------------------------------------------------------------
 
-    def file_read(self, name: str, number: int) -> list[Effect]:
-        """Process the number in a file. A missing file is treated as 0."""
+    def file_read(self, name: str, number: int, doubt: str = "") -> list[Effect]:
+        """Process the number in a file. A missing file is treated as 0; ``doubt`` is a reason why it may exist nevertheless."""
+        effects = self._set_hidden((TrackerKind.FILE, name), doubt)
         if not MIN_NUMBER <= number <= MAX_NUMBER:
-            return [Incident(f"track_file {name}: ignoring a value that is out of range", kind=IncidentKind.IGNORED)]
-        return self._observe(TrackerKind.FILE, name, number)
+            return [*effects, Incident(f"track_file {name}: ignoring a value that is out of range", kind=IncidentKind.IGNORED)]
+        return effects + self._observe(TrackerKind.FILE, name, number)
+
+    def cannot_observe(self, kind: TrackerKind, name: str, reason: str) -> list[Effect]:
+        """Raise a problem for a file or process that the daemon cannot see. It is ignored, like a script that cannot run."""
+        if kind is TrackerKind.PROCESS and name in self.processes:  # cancels a pending change; the next count applies at once
+            self.processes[name] = ProcessMachine(self.processes[name].process)
+        return self._set_hidden((kind, name), reason) + self._observe(kind, name, None)
+
+    def needs_directory(self, name: str) -> bool:
+        """Whether a file has no value yet, and 0 would cause FAULT. keepalived ignores a file whose directory is missing."""
+        faults_at_zero = Tracked(TrackerKind.FILE, name, weight=0, reverse=True)
+        has_value = self.observed.get((TrackerKind.FILE, name)) is not None
+        return not has_value and any(faults_at_zero in instance.tracked for instance in self._instances)
+
+    def is_hidden(self, kind: TrackerKind, name: str) -> bool:
+        return (kind, name) in self._hidden
+
+    def _set_hidden(self, key: SourceKey, reason: str) -> list[Effect]:
+        previous = self._hidden.pop(key, "")
+        if reason:
+            self._hidden[key] = reason
+        return [] if reason == previous else [self._hidden_problem(key, reason)]
+
+    def _hidden_problem(self, key: SourceKey, reason: str) -> Effect:
+        kind, name = key
+        owners = tuple(
+            Subject(SubjectKind.INSTANCE, instance.name)
+            for instance in self._instances
+            if any((tracked.kind, tracked.name) == key for tracked in instance.tracked)
+        )
+        return raise_or_clear(Kind.CHECK_NOT_RUN, f"{DECLARED_BY[kind]} {name}", reason, owners=owners)
 
     def _configure_processes(self, declared: tuple[TrackProcess, ...]) -> list[Effect]:
         previous = {name: machine.process for name, machine in self.processes.items()}
@@ -178,7 +215,8 @@ class Trackers:
 
     def processes_counted(self, name: str, count: int, now: float) -> list[Effect]:
         machine = self.processes.get(name)
-        return self._report_processes(machine) if machine is not None and machine.receive(count, now) else []
+        effects = self._set_hidden((TrackerKind.PROCESS, name), "")
+        return effects + (self._report_processes(machine) if machine is not None and machine.receive(count, now) else [])
 
     def _report_processes(self, machine: ProcessMachine) -> list[Effect]:
         name, up = machine.process.name, bool(machine.up)

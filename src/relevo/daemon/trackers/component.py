@@ -9,6 +9,7 @@ watched through kernel events where available, and polled otherwise.
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +17,7 @@ from relevo.daemon.component import Component, Daemon
 from relevo.errors import HostError
 from relevo.fsm.events import Log, QuorumChanged
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
+from relevo.host import visibility
 from relevo.host.files import track_files
 from relevo.host.files.track_files import read_number
 from relevo.host.files.watched_files import FileWatcher
@@ -57,6 +59,7 @@ class TrackersComponent(Component):
         self._files: FileWatcher | None = None
         self._watched: tuple[TrackFile, ...] = ()
         self._dirty: set[str] = set()  # paths that have changed, and are read in a moment
+        self._denied: set[str] = set()  # paths that cannot be read; they are polled, because chmod causes no watched event
         self._processes: ProcessWatcher | None = None
         self._sweeping: asyncio.TimerHandle | None = None
 
@@ -201,7 +204,19 @@ class TrackersComponent(Component):
     def _read(self, paths: set[str]) -> None:
         for file in self._watched:
             if file.path in paths:
-                self._execute(self.trackers.file_read(file.name, read_number(file.path)))
+                self._execute(self._read_file(file))
+
+    def _read_file(self, file: TrackFile) -> list[Effect]:
+        if visibility.is_access_denied(file.path):
+            self._denied.add(file.path)
+            return self.trackers.cannot_observe(TrackerKind.FILE, file.name, f"cannot read {file.path}: Permission denied")
+        self._denied.discard(file.path)
+        doubt = ""
+        if not os.path.exists(file.path) and (directory := visibility.private_directory_of(file.path)):
+            doubt = f"{file.path} is treated as missing, but PrivateTmp hides the host's {directory}; move the file to /run"
+        if self.trackers.needs_directory(file.name) and not os.path.isdir(os.path.dirname(file.path) or os.curdir):
+            return self.trackers.cannot_observe(TrackerKind.FILE, file.name, f"the directory of {file.path} does not exist")
+        return self.trackers.file_read(file.name, read_number(file.path), doubt)
 
     def _watch_processes(self, effect: WatchProcesses) -> None:
         if not effect.processes:
@@ -236,8 +251,12 @@ class TrackersComponent(Component):
 
     def _count(self) -> None:
         assert self._processes is not None
+        hidden = self._processes.hidden_trackers()
         for name, count in self._processes.counts().items():
-            self._execute(self.trackers.processes_counted(name, count, time.monotonic()))
+            if name not in hidden:
+                self._execute(self.trackers.processes_counted(name, count, time.monotonic()))
+            elif not self.trackers.is_hidden(TrackerKind.PROCESS, name):
+                self._execute(self.trackers.cannot_observe(TrackerKind.PROCESS, name, visibility.hidden_processes_reason()))
 
     def _begin_sweeping(self) -> None:
         if self._sweeping is None:
@@ -247,8 +266,8 @@ class TrackersComponent(Component):
         """Poll files in directories that cannot be watched, and processes if the kernel does not report them."""
         self._sweeping = None
         if self._files is not None:
-            self._read(set(self._files.sweep()))
-        if self._processes is not None and not self._processes.uses_events:
+            self._read({*self._files.sweep(), *self._denied})
+        if self._processes is not None and self._processes.needs_sweep():
             self._processes.sweep()
             self._count()
         if self._files is not None or self._processes is not None:

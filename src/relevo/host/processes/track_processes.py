@@ -11,6 +11,7 @@ import socket
 from collections.abc import Iterable
 from typing import Final
 
+from relevo.host import visibility
 from relevo.model import ParameterMatch, TrackProcess
 from relevo.wire import proc_connector
 from relevo.wire.proc_connector import Kind
@@ -49,6 +50,8 @@ class ProcessWatcher:
         self._names: dict[int, frozenset[str]] = {}  # names of the matching trackers, by PID
         self._socket: socket.socket | None = None
         self._has_received_event = False
+        self._are_hidden = False  # the processes of other users
+        self._visible: set[TrackProcess] = set()  # the trackers that have matched a process nevertheless
 
     @property
     def uses_events(self) -> bool:
@@ -83,6 +86,7 @@ class ProcessWatcher:
     def watch(self, trackers: Iterable[TrackProcess]) -> None:
         """Replace the trackers and recount."""
         self._trackers = tuple(trackers)
+        self._visible.intersection_update(self._trackers)
         self.sweep()
 
     def counts(self) -> dict[str, int]:
@@ -93,8 +97,17 @@ class ProcessWatcher:
                 counts[name] += 1
         return counts
 
+    def hidden_trackers(self) -> set[str]:
+        """Return the trackers whose count is unknown, because their processes may belong to another user and be hidden."""
+        return {tracker.name for tracker in self._trackers if self._are_hidden and tracker not in self._visible}
+
+    def needs_sweep(self) -> bool:
+        """Whether events do not keep the counts current: there are none, or /proc was remounted with another ``hidepid``."""
+        return not self.uses_events or self._are_hidden != visibility.processes_are_hidden()
+
     def sweep(self) -> None:
         """Scan all processes in /proc."""
+        self._are_hidden = visibility.processes_are_hidden()
         self._names = {}
         for entry in os.listdir("/proc"):
             if entry.isdecimal():
@@ -130,6 +143,8 @@ class ProcessWatcher:
         )
         if names:
             self._names[pid] = names
+            if self._are_hidden:
+                self._visible.update(tracker for tracker in self._trackers if tracker.name in names)
         else:
             self._names.pop(pid, None)
 
