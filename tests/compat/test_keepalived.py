@@ -127,6 +127,7 @@ def test_daemonises_writes_pid_files_reloads_and_stops(place: Path) -> None:
     pids = [int((place / name).read_text()) for name in ("main", "vrrp", "check")]
     try:
         assert all(map(alive, pids))
+        assert "Umask:\t0077" in Path(f"/proc/{pids[0]}/status").read_text()  # scripts inherit it
         again = run(OURS, "-n", *files(place))
         assert (again.returncode, again.stderr.splitlines()[-1]) == (1, f"daemon is already running with PID {pids[0]}")
         os.kill(pids[0], signal.SIGHUP)

@@ -239,10 +239,10 @@ KNOWN_DIFFERENCES: Final = (
     ),
     KnownDifference(
         "Weight that is out of range or not a number",
-        _script("weight 300"),
+        "track_file f {; file /f; weight 300; }; " + _instance("track_file {; f; }"),
         r"-?\d+ is out of range|'.*' is not a weight",
         remove_line, (4.1, 3.6),
-        r"^(vrrp_script|track_file|vrrp_track_process)/weight -?(25[4-9]|2[6-9]\d|[3-9]\d\d|\d{4})|/FILE_CHECK/weight +[^-+\d ]",
+        r"^(track_file|vrrp_track_process)/weight -?(25[4-9]|2[6-9]\d|[3-9]\d\d|\d{4})|/FILE_CHECK/weight +[^-+\d ]",
     ),
     KnownDifference(
         "Same tracker in an instance and its sync group, with `reverse` in only one",
@@ -415,11 +415,5 @@ KNOWN_DIFFERENCES: Final = (
         "virtual_server_group G {; 10.0.0.1 80; }; " + _server("", "lb_kind DR", "group G"),
         ".*: logs, emails and notify FIFOs show DR and TUN servers with port 0; keepalived shows the configured port",
         edit.correct(edit.clear_direct_ports), (18, 17),
-    ),
-    KnownDifference(
-        "`track_script`, `track_file` or `track_process` with a name that is declared later",
-        _instance("track_script {; s; }") + "; vrrp_script s {; script /bin/true; }",
-        r"track_\w+ '.*' is declared after this line: Relevo tracks it, but keepalived ignores this line",
-        edit.move_to_end, _RARE,
     ),
 )  # fmt: skip

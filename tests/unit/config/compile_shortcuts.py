@@ -31,14 +31,14 @@ SECURED = "global_defs {\nenable_script_security\n}\n"
 INSTANCE = "vrrp_instance VI {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n192.0.2.1\n}\n}\n"
 
 
-def with_instance(body: str, outside: str = "") -> Compiled:
-    """``body`` in an instance that is complete without it."""
+def with_instance(body: str, outside: str = "", *, above: str = "") -> Compiled:
+    """``body`` in an instance that is complete without it. A tracker must be declared ``above`` the instance."""
     head = "vrrp_instance VI {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n192.0.2.1\n}\n"
-    return compiled(f"{head}{body}\n}}\n{outside}")
+    return compiled(f"{above}{head}{body}\n}}\n{outside}")
 
 
-def instance(body: str, outside: str = "") -> VrrpInstance:
-    (found,) = with_instance(body, outside).configuration.vrrp_instances
+def instance(body: str, outside: str = "", *, above: str = "") -> VrrpInstance:
+    (found,) = with_instance(body, outside, above=above).configuration.vrrp_instances
     return found
 
 

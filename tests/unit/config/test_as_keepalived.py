@@ -49,7 +49,9 @@ def test_an_owner_starts_as_master_unless_it_is_declared_backup(state: str, as_m
 
 def test_reverse_persists_after_a_second_weight() -> None:
     script = "vrrp_script s {\nscript /bin/true\nweight 1 reverse\nweight 2\n}\n"
-    assert [(tracked.weight, tracked.reverse) for tracked in instance("track_script {\ns\n}", script).tracked] == [(2, True)]
+    assert [(tracked.weight, tracked.reverse) for tracked in instance("track_script {\ns\n}", above=script).tracked] == [
+        (2, True)
+    ]
 
 
 def test_server_uses_the_preceding_lb_kind_or_else_the_last() -> None:
@@ -62,7 +64,7 @@ def test_server_uses_the_preceding_lb_kind_or_else_the_last() -> None:
 
 def test_weight_applies_despite_an_invalid_word_after_it() -> None:
     script = "vrrp_script s {\nscript /bin/true\nweight 5 noreverse\n}\n"
-    assert [tracked.weight for tracked in instance("track_script {\ns\n}", script).tracked] == [5]
+    assert [tracked.weight for tracked in instance("track_script {\ns\n}", above=script).tracked] == [5]
 
 
 def test_strict_mode_forces_backup_and_keeps_nopreempt() -> None:

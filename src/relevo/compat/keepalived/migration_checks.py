@@ -70,7 +70,7 @@ def migration_diagnostics(configuration: Configuration, file: str, config_id: st
             "keepalived is running with a different config ID, so it uses other @ID lines than this check did",
             f"add -i {keepalived_id}",
         )
-    for message in _visible_differences(configuration, has_umask=running.has("umask")):
+    for message in _visible_differences(configuration):
         yield _diagnostic(Severity.NOTE, message)
 
 
@@ -117,7 +117,7 @@ def _effective(arguments: Arguments) -> dict[str, str]:
     return {name: value for name, value in options.items() if name not in ALWAYS_ON and not OPTIONS[name].no_effect_reason}
 
 
-def _visible_differences(configuration: Configuration, *, has_umask: bool) -> Iterator[str]:
+def _visible_differences(configuration: Configuration) -> Iterator[str]:
     """Yield the differences in behaviour from keepalived for this file; see ``docs/reference/keepalived-differences.md``."""
     yield (
         "keepalived is running with this file. After migration to Relevo, worker processes will run as separate users, "
@@ -139,8 +139,6 @@ def _visible_differences(configuration: Configuration, *, has_umask: bool) -> It
         )
     if configuration.trackers.scripts:
         yield "an instance added by a reload will wait for the first result of its track_script, as it does at startup"
-    if not has_umask and settings.processes.umask is None and any(list_references.scripts(configuration)):
-        yield "scripts will have the umask 0022, not 0177: others can read what they create, unless global_defs has umask 0177"
     routes = chain(configuration.static.routes, *(instance.routes for instance in configuration.vrrp_instances))
     if any(_gets_link_scope(route) for route in routes):
         yield "routes without a gateway will have scope link, as with ip route; keepalived gives them scope global"

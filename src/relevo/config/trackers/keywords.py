@@ -54,11 +54,14 @@ def weight_help(good: str, bad: str) -> str:
     )
 
 
-def weight(low: int, high: int) -> Argument[Weight]:
-    """``N [reverse]``."""
+def weight(low: int, high: int, *, enforced: bool = True) -> Argument[Weight]:
+    """``N [reverse]``. Unless the range is ``enforced``, a weight outside it is reported and used."""
 
     def read(cursor: Cursor) -> Weight:
-        value = cursor.integer(low, high, "a weight", non_numeric_as_zero=True)
+        value = cursor.integer(*((low, high) if enforced else (-(2**31), 2**31 - 1)), "a weight", non_numeric_as_zero=True)
+        if not low <= value <= high:  # without its weight, a failed script would cause FAULT
+            message = f"weight {value} is outside {low}..{high}, but is used, as in keepalived"
+            cursor.report(Severity.ERROR, message, f"write weight {max(low, min(high, value))}")
         option = cursor.word() if cursor.has_more() else None
         if option not in (None, "reverse"):  # the weight still applies, as in keepalived
             cursor.report(Severity.ERROR, f"unknown weight option '{option}': ignored", "the only option is reverse")
@@ -112,7 +115,7 @@ VRRP_SCRIPT: Final = Block(
         TIMEOUT,
         Keyword(
             "weight",
-            weight(-MAX_WEIGHT, MAX_WEIGHT),
+            weight(-MAX_WEIGHT, MAX_WEIGHT, enforced=False),
             f"effect on a tracking instance; {weight_help('the script succeeds', 'it fails')}",
             default=Weight(0),
             merge=lambda previous, latter, _: Weight(latter.value, previous.reverse or latter.reverse),  # as in keepalived

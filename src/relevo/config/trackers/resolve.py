@@ -87,8 +87,10 @@ class TrackerResolver:
                 fields.diagnostics.add(Severity.WARNING, position, message, "add 'vrrp' to the bfd_instance", keyword)
             return None
         elif self._declared.is_declared_after(kind, name, fields.cursor.statement):
-            message = f"{keyword} '{name}' is declared after this line: Relevo tracks it, but keepalived ignores this line"
-            fields.diagnostics.add(Severity.WARNING, position, message, "move the declaration before this block", keyword)
+            message = f"{keyword} '{name}' is declared after this line: ignored, as in keepalived"
+            with fields.diagnostics.advisory():
+                fields.diagnostics.add(Severity.ERROR, position, message, "move the declaration before this block", keyword)
+            return None
         return weight
 
     @cached_property

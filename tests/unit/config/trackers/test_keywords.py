@@ -74,7 +74,6 @@ def test_words_after_unquoted_command_are_ignored_as_in_keepalived():
         (chk() + chk(), "error: duplicate vrrp_script 'chk': ignored"),
         (chk() + 'vrrp_script other {\nscript "/bin/other"\n}', "warning: vrrp_script 'other' is not used: it does not run"),
         (chk("interval 2.5"), "note: keepalived before 2.3 reads 2.5 as 2 s"),
-        (chk("weight 254"), "error: 254 is out of range"),
     ],
 )
 def test_vrrp_script_problems_are_reported(text, message):
@@ -240,14 +239,14 @@ def test_group_weights_are_0_if_member_is_address_owner():
         ("vrrp_track_process late {\nprocess x\n}", "track_process {\nlate\n}"),
     ],
 )
-def test_tracker_declared_after_use_applies_with_warning(block, line):
+def test_tracker_declared_after_use_is_ignored_with_an_error(block, line):
     found = {}
     for where in ("above", "below"):
         instance = f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {{\n10.0.0.1\n}}\n{line}\n}}"
         result = compiled("\n".join((block, instance) if where == "above" else (instance, block)))
         found[where] = result.configuration.vrrp_instances[0].tracked
         assert any("is declared after this line" in message for message in messages(result)) == (where == "below")
-    assert found["above"] == found["below"] != ()
+    assert (len(found["above"]), found["below"]) == (1, ())
 
 
 def test_file_check_is_ignored_if_track_file_has_no_file():
@@ -267,3 +266,9 @@ def test_bfd_session_with_duplicate_addresses_is_ignored(line, names):
     result = tracking("", f"bfd_instance a {{\nneighbor_ip 10.0.0.1\n}}\nbfd_instance b {{\nneighbor_ip 10.0.0.1\n{line}\n}}\n")
     assert [session.name for session in result.configuration.bfd_sessions] == names
     assert ("error: bfd_instance 'b' has the same addresses as 'a': ignored" in messages(result)) is ("b" not in names)
+
+
+def test_script_weight_out_of_range_is_reported_and_used():
+    result = compiled(chk("weight -300") + "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\ntrack_script {\nchk\n}\n}")
+    assert any("weight -300 is outside -253..253" in message for message in messages(result))
+    assert result.configuration.vrrp_instances[0].tracked == (Tracked(SCRIPT, "chk", -300),)

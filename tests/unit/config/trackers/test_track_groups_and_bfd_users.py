@@ -43,6 +43,9 @@ def test_unknown_group_and_member_are_warnings_that_allow_a_strict_start():
 def test_bfd_session_reports_only_to_the_named_users(keywords, is_tracked, is_checked):
     session = f"bfd_instance B {{\nneighbor_ip 192.0.2.9\n{keywords}\n}}\n"
     tracker, check = "track_bfd {\nB\n}", "BFD_CHECK {\nname B\n}"
-    assert (bool(instance(tracker, session).tracked), bool(server(check, outside=session).checks)) == (is_tracked, is_checked)
-    assert any("without 'vrrp'" in message for message in messages(with_instance(tracker, session))) is not is_tracked
+    assert (bool(instance(tracker, above=session).tracked), bool(server(check, outside=session).checks)) == (
+        is_tracked,
+        is_checked,
+    )
+    assert any("without 'vrrp'" in message for message in messages(with_instance(tracker, above=session))) is not is_tracked
     assert any("without 'checker'" in message for message in messages(with_server(check, outside=session))) is not is_checked
