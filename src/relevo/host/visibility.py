@@ -6,6 +6,8 @@ import os
 from pathlib import Path
 from typing import Final
 
+from relevo.host.files.path_security import open_file
+
 TEMPORARY_DIRECTORIES: Final = ("/tmp", "/var/tmp")  # noqa: S108 - no file is created
 """The directories that systemd replaces for a unit with ``PrivateTmp``."""
 
@@ -40,7 +42,7 @@ def hidden_processes_reason() -> str:
 def is_access_denied(path: str) -> bool:
     """Whether the permissions of a file or of its directories prevent this process from reading it."""
     try:
-        os.stat(path)
+        os.close(open_file(path, os.O_PATH))  # also fails for a link of another user that root does not follow
     except (OSError, ValueError) as error:
         return isinstance(error, PermissionError)
     return not os.access(path, os.R_OK, effective_ids=True)

@@ -17,7 +17,9 @@ import pytest
 from relevo.config import compile_text
 from relevo.daemon.vrrp.component import fence
 from relevo.host.processes.fork import fork
+from relevo.host.processes.resolve_script import use_scripts
 from tests.conftest import free_ports
+from tests.forked import in_child
 from tests.processes import write_script
 from tests.unit.host.processes.test_run_command import ROOT_ONLY
 from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, RunningDaemon, instance, until
@@ -96,7 +98,7 @@ def directory(tmp_path: Path) -> Path:
     """Create a script of root and one of another user, and a link to the former for each use. Both scripts record their runs."""
     for owner, uid in (("root", 0), ("other", NOBODY)):
         (tmp_path / owner).mkdir()
-        script = write_script(tmp_path / owner / "script", f"echo {owner} $1 >>{tmp_path}/runs; echo {FIRST}:81")
+        script = write_script(tmp_path / owner / "script", f"echo $0 $1 >>{tmp_path}/runs; echo {FIRST}:81")
         os.chown(script, uid, uid)
     (tmp_path / "runs").touch()
     for use in USES:
@@ -138,19 +140,35 @@ def run_fence_script(directory: Path) -> str:
             fence_script "{directory}/fence_script/link fence_script"
         }}
     """
-    return repr(asyncio.run(fence(compile_text(text + instance(1), "fence.conf").configuration, "127.0.41.2")))
+    compiled = compile_text(text + instance(1), "fence.conf").configuration
+
+    def run() -> str:
+        use_scripts([compiled.directors.fence], compiled.global_defs)
+        return repr(asyncio.run(fence(compiled, "127.0.41.2")))
+
+    return in_child(run)
 
 
 def runs(directory: Path) -> set[str]:
     return set((directory / "runs").read_text().splitlines())
 
 
-def test_every_use_runs_a_script_through_a_link_of_root(directory: Path) -> None:
-    expected = {f"root {use}" for use in USES}
+def test_every_use_runs_a_script_through_a_link_of_root_by_its_resolved_path(directory: Path) -> None:
+    expected = {f"{directory}/root/script {use}" for use in USES if use != "interpreter"}
+    expected.add(f"{directory}/interpreter/link interpreter")  # arguments are never changed
     with RunningDaemon(directory / "daemon", configuration(directory)):
         run_fence_script(directory)
-        until(lambda: runs(directory) == expected - {"root shutdown_script"}, "all scripts have run")
+        until(lambda: len(runs(directory)) >= len(USES) - 1, "all scripts but shutdown_script have run")
     assert runs(directory) == expected
+
+
+def test_replaceable_run_and_state_directories_are_reported(tmp_path: Path) -> None:
+    (tmp_path / "daemon").mkdir()
+    os.chown(tmp_path / "daemon", NOBODY, NOBODY)
+    with RunningDaemon(tmp_path / "daemon", "") as daemon:
+        until(lambda: "Nothing to run yet" in daemon.log(), "the daemon has started")
+    assert "other users can replace the state directory" in daemon.log()
+    assert f"the run directory {daemon.run_dir} and take control of the daemon: {tmp_path}/daemon is writable" in daemon.log()
 
 
 @pytest.mark.parametrize("writable", ["owner", "mode", "sticky"])

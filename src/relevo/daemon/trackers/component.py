@@ -151,7 +151,7 @@ class TrackersComponent(Component):
         try:
             command = await self._wait_until_permitted(script)
             result = await run_command(
-                command.argv, timeout_s=script.timeout_s, identity=command.identity, starting=self._starting
+                command.argv, timeout_s=script.timeout_s, identity=command.identity, file=command.file, starting=self._starting
             )
         finally:  # also when it is cancelled; such a run has no result
             del self._running[script.run]

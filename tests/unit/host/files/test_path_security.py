@@ -30,6 +30,7 @@ from relevo.host.files.track_files import write_initial_value
 from relevo.host.files.watched_files import read_head
 from relevo.host.processes.fork import fork
 from relevo.host.sockets.unix_socket import private_listener
+from relevo.host.visibility import is_access_denied
 from relevo.model import GlobalDefs, TrackFile
 from relevo.model.process import NotifyFifo
 from relevo.planes.ebpf.pins import chown_pins
@@ -124,6 +125,12 @@ def test_link_of_another_user_cannot_disclose_a_file(tree: Path, read: Callable)
 def test_rejected_link_is_named_in_the_error(tree: Path) -> None:
     with pytest.raises(RelevoError, match=f"the symbolic link 'key' belongs to user {NOBODY}, who has no access to its target"):
         read_key(link(tree / "user/key", tree / "root/file", NOBODY))
+
+
+def test_tracked_file_behind_a_rejected_link_is_unreadable_instead_of_missing(tree: Path) -> None:
+    assert is_access_denied(link(tree / "user/a", tree / "root/file", NOBODY))
+    assert not is_access_denied(link(tree / "user/b", "own/file", NOBODY))
+    assert not is_access_denied(str(tree / "user/missing"))
 
 
 def test_link_in_the_last_component_cannot_redirect_the_configuration_or_pid_file(tree: Path) -> None:
