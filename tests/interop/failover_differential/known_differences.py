@@ -10,14 +10,11 @@ import enum
 from collections.abc import Callable, Collection
 from functools import partial
 
-from msgspec.structs import replace
-
-from relevo.fsm.base import ignored
-from relevo.fsm.vrrp import GroupCommand, Reconfigure, Restart, State, Symbol, VrrpMachine
+from relevo.fsm.base import Rule, ignored
+from relevo.fsm.vrrp import GroupCommand, Reconfigure, Restart, SendAdvert, State, Symbol, VrrpMachine
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.node.vrrp.router import Router
-from relevo.sim.build_cluster import build_cluster
 from relevo.sim.cluster_description import Cluster
 from relevo.sim.fault_events import Event, Fault
 from relevo.sim.fault_injection import SimulatedCluster
@@ -34,7 +31,6 @@ RESOLUTION_S = 3.0
 class Known(enum.StrEnum):
     """What keepalived does instead of the simulated behaviour."""
 
-    STATE_MASTER = "state MASTER with a priority below 255 waits like state BACKUP"
     GRACEFUL_STOP = "a stopping master removes its VIPs immediately"
     RELOAD = "a reload restarts the timers"
     PAUSED_BACKUP = "a backup takes over when its paused host resumes"
@@ -42,12 +38,11 @@ class Known(enum.StrEnum):
     SPLIT_BRAIN = "a master that steps down sends no final advert"
     ADDRESS_CONFLICT = "a master does not defend a VIP that another host announces"
     VIP_REMOVED = "a master whose VIP is removed resigns, and waits for the skew time"
-    QUEUED_ADVERT = "priority 0 reaches unicast peers after a short carrier loss"
+    QUEUED_ADVERT = "after a short carrier loss, priority 0 reaches unicast peers only with the next ARP request"
     OWNER_GROUP = "a sync group runs no scripts when it starts with priority 255"
 
 
 LIMITS = dict.fromkeys(Known, 0.06) | {
-    Known.STATE_MASTER: 0.25,
     Known.GRACEFUL_STOP: 0.3,
     Known.ADDRESS_CONFLICT: 0.35,
     Known.VIP_REMOVED: 0.15,
@@ -55,7 +50,13 @@ LIMITS = dict.fromkeys(Known, 0.06) | {
 }
 """The highest share of the random scenarios to which each may apply."""
 
-_IGNORED_INPUTS = {
+
+def _recover_without_advert(machine: VrrpMachine, event: object, now: float) -> list[object]:
+    return [effect for effect in machine.recover(event, now) if not isinstance(effect, SendAdvert)]
+
+
+_RULES = {
+    Known.QUEUED_ADVERT: {(State.FAULT, Symbol.RECOVER): Rule(_recover_without_advert, (State.BACKUP,))},
     Known.PAUSED_BACKUP: ignored(State.BACKUP, Symbol.STALL),
     Known.PAUSED_MASTER: ignored(State.MASTER, Symbol.STALL),
     Known.SPLIT_BRAIN: ignored(State.BACKUP, Symbol.FINAL_ADVERT_TIMER),
@@ -67,7 +68,7 @@ class ClusterWithDifferences(SimulatedCluster):
     """A simulated cluster whose daemons behave like keepalived in the ``known`` differences, and otherwise like Relevo."""
 
     def __init__(self, cluster: Cluster, seed: int, known: Collection[Known]) -> None:
-        super().__init__(_only_owners_start_as_master(cluster) if Known.STATE_MASTER in known else cluster, seed)
+        super().__init__(cluster, seed)
         self._known = known
         self.runs_group_scripts = True
         """Whether a change of state that a sync group makes now starts its notify script."""
@@ -85,7 +86,7 @@ class ClusterWithDifferences(SimulatedCluster):
         self.runs_group_scripts = Known.OWNER_GROUP not in self._known or all(i.priority != PRIORITY_OWNER for i in instances)
         super().start(host, booted=booted)
         self.runs_group_scripts = True
-        rules = {pair: rule for known in self._known for pair, rule in _IGNORED_INPUTS.get(known, {}).items()}
+        rules = {pair: rule for known in self._known for pair, rule in _RULES.get(known, {}).items()}
         for router in _routers(host):
             router.machine.TRANSITIONS = VrrpMachine.TRANSITIONS | rules
 
@@ -135,14 +136,6 @@ class ClusterWithDifferences(SimulatedCluster):
 
 def _routers(host: Host) -> list[Router]:
     return [] if host.engine is None else list(host.engine.routers.values())
-
-
-def _only_owners_start_as_master(cluster: Cluster) -> Cluster:
-    files = {}
-    for name, node in cluster.nodes.items():
-        instances = (replace(i, starts_as_master=i.priority == PRIORITY_OWNER) for i in node.configuration.vrrp_instances)
-        files[name] = replace(node.configuration, vrrp_instances=tuple(instances))
-    return build_cluster(files)
 
 
 def _restart_timers(host: Host) -> None:

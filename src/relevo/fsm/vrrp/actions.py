@@ -22,7 +22,7 @@ from typing import Final
 
 from relevo.fsm.base import Timers
 from relevo.fsm.events import Log
-from relevo.fsm.faults import Fault
+from relevo.fsm.faults import Fault, FaultKind
 from relevo.fsm.preemption import Preemption, PreemptionWait
 from relevo.fsm.reporting import Incident, ProblemLog
 from relevo.fsm.vrrp import timers
@@ -126,6 +126,9 @@ class Actions:
         self._unreported_claim = ""  # the conflicting host and VIP; reported when the defend timer fires
         self._grace_until = 0.0  # see ``GRACE_S``
 
+        # In FAULT.
+        self._resend_resignation_until = 0.0  # priority 0 was lost with the carrier, and the backups still wait until then
+
         # While stopping, or during a planned failover.
         self._earliest_takeover_at = 0.0  # an earlier advert cannot be from the new master
         self._suspended_garp_at: float | None = None  # the GARP timer, which is restored if the planned failover fails
@@ -218,11 +221,17 @@ class Actions:
 
     def fail(self, _: object, now: float) -> list[Effect]:
         effects = self._resign() if self.state is State.MASTER else []  # a planned failover has already sent priority 0
+        instance = self.instance
+        # Only with unicast, where keepalived's advert waits for the neighbour's MAC address and so survives a short loss.
+        if effects and instance.unicast_peers and Fault(FaultKind.INTERFACE_DOWN, instance.interface) in self.faults:
+            self._resend_resignation_until = now + (instance.down_timer_adverts - 1) * instance.advert_interval_s
         before = State.MASTER if self.has_addresses else self.state  # HANDING_OVER is reported as MASTER
         return [*effects, *self._enter(State.FAULT, now, self._fault_reason(), before=before)]
 
     def recover(self, _: object, now: float) -> list[Effect]:
-        effects = self._enter(State.BACKUP, now, Reason(ReasonKind.RECOVERED))
+        effects = self._send_advert(PRIORITY_STOP) if now < self._resend_resignation_until else []
+        self._resend_resignation_until = 0.0
+        effects += self._enter(State.BACKUP, now, Reason(ReasonKind.RECOVERED))
         self._await_master(now)
         return effects
 

@@ -43,6 +43,7 @@ class InstanceEvaluator:
             backing_off = router.socket_backoff.fault is not None and router.socket_backoff.retry_at is not None
             too_late = context.stopping and router.spec is None  # a stopping node opens no new socket
             effects += router.reconcile_socket(None if backing_off or too_late else router.desired_socket(network, virtual))
+            effects += router.send_delayed()
         return effects
 
     def evaluate(self, now: float) -> list[Effect]:

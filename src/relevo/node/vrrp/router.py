@@ -20,7 +20,7 @@ from relevo.fsm.base import earliest
 from relevo.fsm.faults import Fault, FaultKind
 from relevo.fsm.reporting import Incident
 from relevo.fsm.tracker import TrackingResult, evaluate
-from relevo.fsm.vrrp import VrrpMachine
+from relevo.fsm.vrrp import State, VrrpMachine
 from relevo.model import VrrpInstance
 from relevo.model.problem_kinds import IncidentKind
 from relevo.model.reason import Reason, ReasonKind
@@ -32,7 +32,7 @@ from relevo.node.vrrp.inputs import NetworkState, is_loopback_address
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.node.vrrp.reconcile_virtual_links import VirtualLinks
 from relevo.node.vrrp.tracker_values import TrackerValues
-from relevo.wire.vrrp import AdvertDropReason
+from relevo.wire.vrrp import PRIORITY_STOP, AdvertDropReason
 
 MAX_DROP_INTERVAL_S: Final = 60.0
 """Rejected adverts that are more than this many seconds apart are stray packets, not the adverts of one master."""
@@ -96,6 +96,7 @@ class Router:
         self._failed_adverts = 0  # in a row
         self.send_backoff = Backoff(FaultKind.SENDING)
         self.sending_trial = False  # whether a trial advert is in flight, to test whether sending works again
+        self._delays_priority_zero = False  # whether that advert waits for the socket
         # Receiving:
         self.last_adverts: dict[str, tuple[float, int]] = {}  # time and priority, by source
         self.highest_received_priority = 0  # the highest priority in the adverts of other routers
@@ -301,6 +302,8 @@ class Router:
 
     def send(self, priority: int) -> list[SendPacket]:
         """Return the packets of one advert, one for each destination."""
+        # The socket is reopened when the carrier returns, which is also when a previous master repeats its priority 0.
+        self._delays_priority_zero = not self.opened and priority == PRIORITY_STOP and self.machine.state is State.BACKUP
         if not self.opened:
             return []
         if self._reached_any():
@@ -312,6 +315,10 @@ class Router:
             SendPacket(self.instance.name, self.adverts.packet(priority, destination), destination)
             for destination in self.adverts.destinations
         ]
+
+    def send_delayed(self) -> list[SendPacket]:
+        """Return the advert that has waited for the socket, if the socket is open now."""
+        return self.send(PRIORITY_STOP) if self._delays_priority_zero and self.machine.state is State.BACKUP else []
 
     def record_send_failure(self, destination: str, reason: str, now: float) -> None:
         """Record a packet that could not be sent, which may make sending a fault."""

@@ -32,10 +32,11 @@ MAX_WARNED: Final = 4096
 OWN_ADDRESS_WAIT_S: Final = 0.05
 """Seconds for which a removed VIP waits for the interface's own address to return. Clients get no response meanwhile."""
 RESTORE_PAUSE_S: Final = 0.5
-"""The minimum seconds between two restorations of an address, so that a program that reconfigures its interface can finish.
+"""An address is restored at most twice in this many seconds, so that a program that reconfigures its interface can finish.
 
 ``ip address flush`` repeats until the interface has no address, and fails after ten rounds within milliseconds.
 """
+_NEVER: Final = (-math.inf, -math.inf)
 
 
 class VrrpContext:
@@ -107,7 +108,7 @@ class OwnedAddresses:
     becoming the primary address of its subnet, which the host would use as the source of its own connections:
 
         the interface has lost its own addresses too   restored when one returns, or after ``OWN_ADDRESS_WAIT_S``
-        the address has only just been restored        restored ``RESTORE_PAUSE_S`` after the previous time
+        the address has only just been restored        restored after a pause, twice in ``RESTORE_PAUSE_S``
         an own address returns as a secondary one      the VIPs are removed and added again, after it
     """
 
@@ -115,7 +116,7 @@ class OwnedAddresses:
         self.placed: set[AddressKey] = set(placed)
         self.lost: dict[AddressKey, float] = {}  # with the time until which it waits for an own address
         self.restore_at: float | None = None  # when the next postponed address is due
-        self._restored_at: dict[AddressKey, float] = {}
+        self._restored_at: dict[AddressKey, tuple[float, float]] = {}  # the last two times
         self._demoted_at: dict[AddressKey, float] = {}
         self._were_secondary: set[AddressKey] = set()
         self.failures: FailedOperations[InterfaceAddress] = FailedOperations()
@@ -142,17 +143,19 @@ class OwnedAddresses:
         existing = {observed.set.key for observed in network.addresses}
         self.placed |= {key for key in existing & wanted.keys() if key[:2] in declared} | added_for_owners(instances, network)
         self.lost = {key: at for key, at in self.lost.items() if key in wanted}
-        self._restored_at = {key: at for key, at in self._restored_at.items() if now < at + RESTORE_PAUSE_S}
+        self._restored_at = {key: times for key, times in self._restored_at.items() if now < times[1] + RESTORE_PAUSE_S}
         postponed = {key: at for key in self.lost if (at := self._restore_time(key, network)) > now}
         self.restore_at = min(postponed.values(), default=None)
-        self._restored_at |= dict.fromkeys(self.lost.keys() - postponed.keys(), now)
+        for key in self.lost.keys() - postponed.keys():
+            self._restored_at[key] = self._restored_at.get(key, _NEVER)[1], now
         operations = reconcile({key: wanted[key] for key in wanted if key not in postponed}, network, self.placed, declared)
         operations = [operation for operation in operations if operation.address not in self.failures]
         return operations or self._restore_order(network, wanted.keys(), now)
 
     def _restore_time(self, key: AddressKey, network: NetworkState) -> float:
         """Return the earliest time at which a lost address is added again."""
-        after_previous = self._restored_at.get(key, -math.inf) + RESTORE_PAUSE_S
+        before_last, last = self._restored_at.get(key, _NEVER)
+        after_previous = max(before_last + RESTORE_PAUSE_S, last + OWN_ADDRESS_WAIT_S)
         return after_previous if self._has_own_address(key, network) else max(after_previous, self.lost[key])
 
     def _has_own_address(self, key: AddressKey, network: NetworkState) -> bool:

@@ -143,6 +143,18 @@ def test_master_that_loses_its_only_address_sends_priority_zero_from_it():
     assert [machine(host).state for host in hosts] == [State.FAULT, State.MASTER]
 
 
+def test_unicast_master_repeats_priority_zero_after_a_short_carrier_loss():
+    hosts = on_one_segment(2)
+    for host, priority, peer in zip(hosts, (150, 100), (PEER, "10.0.0.1"), strict=True):
+        host.start(configuration_of(instance(priority=priority, unicast_peers=(peer,))))
+    wait(hosts[0], 5.0)
+    for up, seconds in ((False, 0.5), (True, 0.62)):  # the second wait is the skew time
+        hosts[0].kernel.set_up("eth0", up)
+        hosts[0].observe()
+        wait(hosts[0], seconds)
+    assert [machine(host).state for host in hosts] == [State.BACKUP, State.MASTER]
+
+
 def test_promote_secondaries_follows_the_configuration():
     other = instance("W", interface="eth1", addresses=(VirtualAddress(address="10.0.1.9", prefix_length=24),))
     host = started(instance(promote_secondaries=True), other)

@@ -10,7 +10,7 @@ from relevo.model import VirtualAddress
 from relevo.model.link import Link
 from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, NetworkState, ObservedAddress
 from relevo.node.vrrp.reconcile_addresses import VIRTUAL_LINK_METRIC, addition
-from relevo.node.vrrp.shared_context import RESTORE_PAUSE_S
+from relevo.node.vrrp.shared_context import OWN_ADDRESS_WAIT_S, RESTORE_PAUSE_S
 from relevo.wire.rtnetlink import NO_PREFIX_ROUTE
 from tests.unit.node.vrrp.test_engine import PEER, instance, machine, receive_advert, started, wait
 
@@ -58,7 +58,13 @@ def test_vip_that_is_removed_again_is_restored_after_a_pause():
         host.kernel.remove(replace(OWN, address="10.0.1.8"))
         host.observe()
         assert on_eth1(host) == expected
-    wait(host, RESTORE_PAUSE_S + 0.01)
+    wait(host, OWN_ADDRESS_WAIT_S + 0.01)
+    assert on_eth1(host) == ["10.0.1.1", "10.0.1.8"]
+    host.kernel.remove(replace(OWN, address="10.0.1.8"))
+    host.observe()
+    wait(host, RESTORE_PAUSE_S - OWN_ADDRESS_WAIT_S - 0.02)
+    assert on_eth1(host) == ["10.0.1.1"]
+    wait(host, 0.02)
     assert on_eth1(host) == ["10.0.1.1", "10.0.1.8"]
 
 
