@@ -2,26 +2,21 @@
 
 from __future__ import annotations
 
+import math
 import os
+from dataclasses import replace
 
 import pytest
 
 from relevo.sim.fault_events import Event, Fault
 from tests.conftest import program
-from tests.difference_usage import DifferenceUsage
 from tests.interop.failover_differential.compare import UNCERTAINTY_S, compare_run
 from tests.interop.failover_differential.known_differences import Known
+from tests.interop.failover_differential.pair_scenarios import FIRST, SECOND, Action, Scenario, Tracker, scenario_of
 from tests.interop.failover_differential.real_cluster import Edge, Record
+from tests.interop.failover_differential.real_pair import Outcome
 from tests.interop.failover_differential.run_seeds import Trial, run_trials, trial_of, usage_of
-from tests.interop.failover_differential.side_by_side import (
-    LIMITS,
-    Action,
-    Outcome,
-    Scenario,
-    compare_outcomes,
-    compare_scenarios,
-    scenario_of,
-)
+from tests.interop.failover_differential.side_by_side import compare_outcomes, compare_scenarios
 from tests.interop.failover_differential.switch import TUN
 from tests.scale import seeds
 from tests.sim.random_clusters import random_cluster
@@ -39,7 +34,6 @@ FAST_PAIR, VIP = 11, "2001:db8:1::100"
 AFTER_ANNOUNCEMENTS = Event(-5.0, Fault.DUPLICATES, "lb1", subject="eth0")
 """A fault without effect, which delays the others until the first master has repeated its announcements."""
 EXAMPLES = {
-    Known.STATE_MASTER: (18, ()),
     Known.GRACEFUL_STOP: (FAST_PAIR, (Event(0.0, Fault.STOP, "lb1", 2.5),)),
     Known.RELOAD: (FAST_PAIR, (Event(0.0, Fault.CRASH, "lb1", 3.5), Event(0.8, Fault.RELOAD, "lb2"))),
     Known.PAUSED_BACKUP: (FAST_PAIR, (Event(0.0, Fault.PAUSE, "lb2", 2.5),)),
@@ -87,18 +81,27 @@ def test_known_difference_accepts_only_its_own_result(monkeypatch) -> None:
     assert compare(1.3) == ([f"lb1 holds {vip}"], [])
     assert compare(1.0, last_reply_at=2.0) == ([f"{vip} does not reply"], [])
     assert compare(1.0, is_keepalived=False) == ([f"lb1 does not hold {vip}"], [])
-    flush, theirs = Scenario(Action.FLUSH), Outcome(takeovers=["lb1"])
-    for takeovers, master, is_known in (("lb2 lb1", "lb1", True), ("lb2 lb1", "lb2", False), ("lb1 lb2 lb1", "lb1", False)):
-        _, regressions, applied = compare_outcomes(flush, Outcome({}, takeovers.split(), [master]), theirs)
-        assert (bool(regressions), bool(applied)) == (not is_known, is_known)
 
 
-def assert_no_worse(scenarios: list[Scenario]) -> DifferenceUsage:
-    compared, usage = list(compare_scenarios(scenarios, program("keepalived"))), DifferenceUsage("failover actions", LIMITS)
-    assert {scenario: regressions for scenario, regressions, _ in compared if regressions} == {}
-    for comparison in compared:
-        usage.add_case(comparison.applied)
-    return usage
+@pytest.mark.parametrize(
+    ("changes", "regression"),
+    [
+        ({"outages_s": [0.3, 0.5]}, "the client gets no reply for 0.80 s instead of 0.60 s"),
+        ({"two_masters_s": 0.2}, "both nodes hold the VIP for 0.20 s instead of 0.00 s"),
+        ({"takeovers": [SECOND, SECOND]}, "takeovers by ['lb2', 'lb2'] instead of ['lb2']"),
+        ({"scripts": {(FIRST, "VI_1"): ["STOP"]}}, "lb1 has run the script of VI_1 for ['STOP'] instead of ['MASTER', 'STOP']"),
+        ({"scripts": {(FIRST, "VI_1"): ["MASTER"]}}, "lb1 has run the script of VI_1 for ['MASTER'], but ['lb2'] hold the VIP"),
+    ],
+)
+def test_direct_comparison_reports_each_worse_outcome(changes, regression) -> None:
+    theirs = Outcome(takeovers=[SECOND], masters=[SECOND], scripts={(FIRST, "VI_1"): ["MASTER", "STOP"]}, outages_s=[0.6])
+    assert compare_outcomes(Scenario(Action.STOP), theirs, theirs).regressions == []
+    assert compare_outcomes(Scenario(Action.STOP), replace(theirs, **changes), theirs).regressions[0] == regression
+
+
+def assert_no_worse(scenarios: list[Scenario]) -> None:
+    compared = compare_scenarios(scenarios, program("keepalived"))
+    assert {scenario: regressions for scenario, regressions in compared if regressions} == {}
 
 
 def test_script_timing_expired_arp_entry_and_address_flush_are_no_worse_than_with_keepalived() -> None:
@@ -112,10 +115,27 @@ def test_script_timing_expired_arp_entry_and_address_flush_are_no_worse_than_wit
 
 
 @pytest.mark.full
+@pytest.mark.alone
+def test_slow_trackers_endless_scripts_late_ports_and_rejected_addresses_are_no_worse_than_with_keepalived() -> None:
+    assert_no_worse(
+        [
+            Scenario(Action.START_FIRST, 0.5, state="MASTER", tracker=Tracker(-60, 1.0, fails=True)),
+            Scenario(Action.START_ALONE, 0.5, tracker=Tracker(-60, 4.0, fails=True)),
+            Scenario(Action.START_SECOND, 0.5, state="MASTER", port_delay_s=0.75),
+            Scenario(Action.START_SECOND, 0.5, rejecting=(FIRST, SECOND)),
+            Scenario(Action.START_FIRST, 0.5, script_s=math.inf),
+            Scenario(Action.STOP, 0.5, script_s=math.inf),
+            Scenario(Action.RENUMBER, unicast=True, pause_s=0.5),
+            Scenario(Action.FLUSH, pause_s=0.5),
+        ]
+    )
+
+
+@pytest.mark.full
 @pytest.mark.alone  # its parallel clusters use both CPUs, which makes other tests time out
 @pytest.mark.parametrize("part", range(PARTS))
-def test_random_actions_are_no_worse_than_with_keepalived(part, check_usage) -> None:
-    check_usage(assert_no_worse([scenario_of(seed) for seed in seeds(0, 40)[part::PARTS]]))
+def test_random_actions_are_no_worse_than_with_keepalived(part) -> None:
+    assert_no_worse([scenario_of(seed) for seed in seeds(0, 40)[part::PARTS]])
 
 
 @pytest.mark.full

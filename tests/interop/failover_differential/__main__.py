@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from tests.conftest import PATH
 from tests.interop.config_differential.__main__ import seeds
 from tests.interop.failover_differential import side_by_side
+from tests.interop.failover_differential.pair_scenarios import scenario_of
 from tests.interop.failover_differential.run_seeds import Trial, run_trials, shrink_trial, trial_of, usage_of
 
 
@@ -28,8 +29,8 @@ def main() -> int:
         parser.error("root and keepalived are required")
     if options.side_by_side:
         worse = 0
-        scenarios = map(side_by_side.scenario_of, options.seeds)
-        for scenario, regressions, _ in side_by_side.compare_scenarios(scenarios, keepalived, options.relevo, options.at_once):
+        scenarios = map(scenario_of, options.seeds)
+        for scenario, regressions in side_by_side.compare_scenarios(scenarios, keepalived, options.relevo, options.at_once):
             worse += bool(regressions)
             if regressions:
                 print(f"{scenario}: {'; '.join(regressions)}", flush=True)  # noqa: T201

@@ -127,6 +127,8 @@ class RealCluster:
     """``files_in`` returns the configuration of each node, given the directory for the files that it tracks."""
 
     relevo: Sequence[str] = (sys.executable, "-m", "relevo")
+    after_notifying = ""
+    """Shell commands that each notify script runs after it has reported its state."""
 
     def __init__(
         self, files_in: Callable[[str], dict[str, str]], seed: int, keepalived: str, stack: contextlib.ExitStack
@@ -143,6 +145,7 @@ class RealCluster:
         self._tables: dict[str, AddressTable] = {}
         self._daemons: dict[str, subprocess.Popen[bytes]] = {}
         self._notified_at: dict[str, float] = {}  # time of each node's last notify script
+        self._opened_at: dict[str, float] = {}  # when each node's last daemon opened its socket
         self._script_pids: dict[tuple[str, str], list[int]] = defaultdict(list)
         self._started = time.monotonic()
         stack.callback(lambda: [self._kill(node) for node in list(self._daemons)])
@@ -153,8 +156,7 @@ class RealCluster:
 
     async def run_events(self, events: Sequence[Event]) -> Record:
         await self._build_nodes()
-        clients = await self._client()
-        self._stack.callback(asyncio.create_task(self._ping(clients)).cancel)
+        await self._start_client()
         await asyncio.gather(*(self._run_event(Event(0.0, Fault.CRASH, node), begins=False) for node in self._files))
         limits = limits_of(self._cluster)
         await asyncio.sleep(limits.no_master_s)
@@ -188,11 +190,12 @@ class RealCluster:
             lines += (f"address add {address}/{length} dev {link}" for address, length in addresses)
         await self._ip(node, *lines)
 
-    async def _client(self) -> list[socket.socket]:
+    async def _start_client(self, segment: str = "") -> None:
+        """Ping every VIP from now on. ``segment`` is that of the VIPs, if adverts use another one."""
         links = {}
         for router in self._cluster.routers:
             own = re.sub(r"\d+$", "200", router.address)
-            links[router.segment] = (router.segment, [(own, 64 if ":" in own else 24)])
+            links[segment or router.segment] = (segment or router.segment, [(own, 64 if ":" in own else 24)])
         await self._build(CLIENT, links)
         clients = []
         for router in self._cluster.routers:
@@ -202,7 +205,7 @@ class RealCluster:
             client.setblocking(False)
             client.connect((router.address, 0))
             self._when_readable(client.fileno(), partial(self._receive_reply, client, router.address))
-        return clients
+        self._stack.callback(asyncio.create_task(self._ping(clients)).cancel)
 
     async def _ping(self, clients: list[socket.socket]) -> None:
         requests = {socket.AF_INET: b"\x08\0\xf7\xff\0\0\0\0", socket.AF_INET6: b"\x80\0\0\0\0\0\0\0"}
@@ -228,7 +231,7 @@ class RealCluster:
         os.mkfifo(fifo)
         self._stack.callback(os.close, descriptor := os.open(fifo, os.O_RDWR | os.O_CLOEXEC))
         self._when_readable(descriptor, partial(self._read_notifications, node, descriptor))
-        script.write_text(f'#!/bin/sh\necho "$2 $3 $$" >{fifo}\n')
+        script.write_text(f'#!/bin/sh\necho "$2 $3 $$" >{fifo}\n{self.after_notifying}\n')
         script.chmod(0o755)
 
     def _record_vips(self, node: str, netlink_socket: socket.socket) -> None:
@@ -294,7 +297,7 @@ class RealCluster:
 
         # An instance in FAULT may have no socket.
         await self._wait_until(node, lambda: has_notified() or any(f":{VRRP:04X} " in table.read_text() for table in tables))
-        opened_at = self.now
+        self._opened_at[node] = self.now
         with contextlib.suppress(PermissionError):
             os.setpriority(os.PRIO_PGRP, self._daemons[node].pid, NICENESS)
             if (session := Path(f"/proc/{self._daemons[node].pid}/autogroup")).exists():  # sched(7): it has its own niceness
@@ -302,7 +305,7 @@ class RealCluster:
             if self._keepalived:  # Relevo does this by default
                 os.sched_setscheduler(int(Path(f"{own}.{spawned_at}.vrrp").read_text()), *REAL_TIME)
         await self._wait_until(node, has_notified)
-        return opened_at
+        return self._opened_at[node]
 
     async def _reload(self, node: str, priority: int = 0) -> None:
         line = ": Reloading\n" if self._keepalived else "Reloaded the configuration"
