@@ -29,6 +29,7 @@ GROUPS: Final = (
     Group("configurations", ("tests/interop/test_config_vs_keepalived.py",), processes=2),
     Group("failover", ("tests/interop/test_failover_vs_keepalived.py",)),
     Group("heartbeats", ("tests/interop/test_heartbeats_vs_vrrp.py",)),
+    Group("releases", ("tests/releases",), processes=3),
     Group("outages", ("tests/outages", "tests/uml/test_outages.py")),
     Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2, parts=2),
     Group("ipvs", ("tests/uml",)),

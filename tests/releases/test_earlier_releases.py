@@ -1,6 +1,7 @@
 """Programs written against an earlier release keep working: its documented examples give the same statuses and JSON.
 
-After a release, record its results with ``python -m tests.releases.record COMMIT``, and add it to ``COMMITS``.
+After a release, record its results with ``python -m tests.releases.record COMMIT``, and add it to ``COMMITS`` and to
+``builds.RELEASES``.
 """
 
 from __future__ import annotations
