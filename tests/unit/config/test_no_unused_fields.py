@@ -51,8 +51,11 @@ READ_THROUGH_PROPERTIES = {
     ("VirtualServer", "namesakes"),
     ("Directors", "heartbeat_timeout_s"),
     ("ConnectionFilter", "virtual_last_port"),
+    ("GlobalDefs", "fence_timeout_s"),
+    ("VirtualServer", "separate_ports"),
 }
-"""Fields that are read through a property or method of the model: ``name``, ``detection_s`` and ``predicate``."""
+"""Fields that are read through the model: by ``name``, ``detection_s``, ``predicate``, ``effective_fence_timeout_s`` and
+the module ``port_ranges``."""
 FIELDS = sorted(
     {(struct.__name__, name) for struct in structs() for name in struct.__struct_fields__}
     - READ_BY_CLIENTS
