@@ -20,7 +20,8 @@ HEAD = """global_defs {
 }
 virtual_server 127.0.0.1 9999 {
     protocol TCP
-    delay_loop 1
+    delay_loop 600
+    warmup 1
 """
 SERVER = "    real_server 127.0.{}.{} 9 {{\n        TCP_CHECK {{\n            retry 0\n        }}\n    }}\n"
 
