@@ -21,9 +21,11 @@ KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
 SERVER = Endpoint("10.0.0.11", 8080)
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def path(ebpf: None) -> Iterator[Path]:
+    """An instance with one connection. Each test converts it to an earlier layout and back."""
     directory = ROOT / "relevo" / f"legacy-{os.getpid()}"
+    with_a_connection(directory)
     yield directory
     remove_pins(directory)
 
@@ -44,7 +46,6 @@ def with_a_connection(path: Path) -> None:
 
 @pytest.mark.parametrize("version", RENAMED)
 def test_previous_layout_keeps_services_and_connections(path: Path, version: int) -> None:
-    with_a_connection(path)
     plane = EbpfPlane(path, SMALL, attach=False)
     instance, _ = plane.open()
     instance.settings.version = version
@@ -56,4 +57,4 @@ def test_previous_layout_keeps_services_and_connections(path: Path, version: int
     (found,) = asyncio.run(restarted.connections())
     assert (state.service.key, state.servers[0].server.endpoint) == (KEY, SERVER)
     assert (str(found.client), found.server) == ("198.51.100.7:40000", SERVER)
-    asyncio.run(restarted.remove())
+    asyncio.run(restarted.close())

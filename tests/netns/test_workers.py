@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from relevo.lab.client import Client, Prober
+from relevo.lab.client import Client, Prober, ProbeResults
 from relevo.lab.cluster import Cluster
 from relevo.model import Endpoint
 from tests.netns.conftest import state_of, wait_until
@@ -21,27 +21,31 @@ def web(cluster: Cluster) -> Endpoint:
     return Endpoint(changes.address("192.168.6.240"), changes.port(80))
 
 
-@pytest.mark.parametrize("role", ["director", "balancer", "proxy"])
-def test_killed_worker_is_restarted_within_a_second(cluster: Cluster, role: str) -> None:
+def test_killed_worker_is_restarted_within_a_second_without_an_alert(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
-    if role == "proxy" and cluster.snapshot(master).balancer.plane != "proxy":
-        pytest.skip("this data plane has no process")
+    wait_until(lambda: len(cluster.inbox(master)) >= 2, 5.0, "the startup emails are delivered")
+    emails = len(cluster.inbox(master))
+    for role in ("director", "balancer", *(["proxy"] if cluster.snapshot(master).balancer.plane == "proxy" else [])):
+        watch = kill_under_load(cluster, role)
+        assert (state_of(cluster, master), state_of(cluster, backup)) == ("MASTER", "BACKUP"), role
+        assert cluster.snapshot(backup).vrrp.instances[0].became_master == 0, f"{role}: the backup took over"
+        assert watch.longest_gap_s() < 1.0, f"{role}: no response for {watch.longest_gap_s():.2f} s"
+        assert watch.failed == 0 or role == "proxy", f"{role}: {watch.failed} of {watch.sent} requests failed"
+        assert len(cluster.inbox(master)) == emails or role != "director"
+    assert "Traceback" not in cluster.log_text(master)
+
+
+def kill_under_load(cluster: Cluster, role: str) -> ProbeResults:
+    """Kill a worker of the master, wait for its successor, and return the results of a client."""
+    master = cluster.topology.directors[0]
     previous = cluster.worker_pid(master, role)
-    prober = Prober(Client(cluster.backend, cluster.topology.client), web(cluster), 0.01)
-    with prober.running() as watch:
+    with Prober(Client(cluster.backend, cluster.topology.client), web(cluster), 0.01).running() as watch:
         wait_until(lambda: len(watch.responses) > 0, 5.0, "the service responds")
         os.kill(previous, signal.SIGKILL)
-        took = wait_until(lambda: cluster.worker_pid(master, role) != previous, 1.0, f"a new {role} worker")
+        assert wait_until(lambda: cluster.worker_pid(master, role) != previous, 1.0, f"a new {role} worker") < 1.0
         wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "all workers respond")
-        time.sleep(1.5)  # an unanswered request has timed out by then
-    assert state_of(cluster, master) == "MASTER"
-    assert state_of(cluster, backup) == "BACKUP"
-    assert cluster.snapshot(backup).vrrp.instances[0].became_master == 0, "the backup took over"
-    assert watch.longest_gap_s() < 1.0, f"{role}: no response for {watch.longest_gap_s():.2f} s"
-    if role != "proxy":
-        assert watch.failed == 0, f"{role}: {watch.failed} of {watch.sent} requests failed"
-    assert "Traceback" not in cluster.log_text(master)
-    assert took < 1.0
+        time.sleep(1.5)  # an unanswered request has timed out by then, and an email would have arrived
+    return watch
 
 
 @pytest.mark.parametrize("stage_name", ["namespaces"], indirect=True)  # the loopback backend does not add or remove VIPs
@@ -74,16 +78,3 @@ def test_workers_exit_with_a_killed_supervisor_and_the_peer_takes_over(cluster: 
     wait_until(lambda: state_of(cluster, backup) == "MASTER", 6.0, "the backup takes over")
     workers = [w.pid for w in snapshot.workers]
     wait_until(lambda: not any(os.path.exists(f"/proc/{pid}") for pid in workers), 3.0, "the workers exit")
-
-
-def test_worker_restart_sends_no_alert(cluster: Cluster) -> None:
-    master = cluster.topology.directors[0]
-    wait_until(lambda: len(cluster.inbox(master)) >= 2, 5.0, "the startup emails are delivered")
-    before = len(cluster.inbox(master))
-    previous = cluster.worker_pid(master, "director")
-    os.kill(previous, signal.SIGKILL)
-    wait_until(lambda: cluster.worker_pid(master, "director") != previous, 1.0, "a new worker")
-    wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "all workers respond")
-    wait_until(lambda: state_of(cluster, master) == "MASTER", 1.0, "master again")
-    time.sleep(1.0)  # allow time for an unexpected email
-    assert len(cluster.inbox(master)) == before

@@ -22,8 +22,8 @@ from tests.unit.observe.test_health import PROBLEMS, node, server, service
 
 RULES = Path(__file__).parents[3] / "packaging" / "monitoring" / "alerts.yml"
 USED_METRICS = set(re.findall(r"\brelevo_\w+", RULES.read_text()))
-MINUTES = 30
-"""Duration of the healthy phase and of the test phase. It exceeds the ``for`` of every rule."""
+HEALTHY_MINUTES, TEST_MINUTES = 2, 20
+"""The durations of the two phases. The second exceeds the ``for`` and the range of every rule."""
 HEALTHY = node(service(server(1), server(2)))
 
 
@@ -42,8 +42,9 @@ def series(snapshot: Snapshot) -> dict[str, float]:
 def assert_firing(snapshot: Snapshot, directory: Path, expected: dict[str, int]) -> None:
     """Check with promtool how many alerts of each severity fire after a healthy node changes to this snapshot."""
     before, after = series(HEALTHY), series(snapshot)
+    phases = (before, HEALTHY_MINUTES), (after, TEST_MINUTES)
     values = {
-        name: " ".join(f"{state[name]:g}x{MINUTES}" if name in state else f"stale _x{MINUTES - 1}" for state in (before, after))
+        name: " ".join(f"{state[name]:g}x{minutes}" if name in state else f"stale _x{minutes - 1}" for state, minutes in phases)
         for name in {**before, **after}
     }
     test = {
@@ -52,7 +53,7 @@ def assert_firing(snapshot: Snapshot, directory: Path, expected: dict[str, int])
         "promql_expr_test": [
             {
                 "expr": 'count by (severity) (ALERTS{alertstate="firing"})',
-                "eval_time": f"{2 * MINUTES}m",
+                "eval_time": f"{HEALTHY_MINUTES + TEST_MINUTES}m",
                 "exp_samples": [{"labels": f'{{severity="{level}"}}', "value": count} for level, count in expected.items()],
             }
         ],
