@@ -43,6 +43,7 @@ class Stop(msgspec.Struct, frozen=True, tag=True):
     """Stop gracefully and end."""
 
     plane: PlaneAtStop = PlaneAtStop.KEEP_CONNECTIONS
+    keep_vips: bool = False
 
 
 class TakeSnapshot(msgspec.Struct, frozen=True, tag=True):

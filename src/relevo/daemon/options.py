@@ -52,6 +52,8 @@ class Options(msgspec.Struct, frozen=True):
     """The PID file of each process that has one: main, director, balancer."""
     at_stop: PlaneAtStop = PlaneAtStop.KEEP_CONNECTIONS
     """Which data plane state is kept after SIGTERM, which a service manager also sends for a restart."""
+    keep_vips: bool = False
+    """Whether a master leaves its VIPs, routes and rules in place after SIGTERM."""
     respawn: bool = True
     """Whether a dead worker is restarted. Otherwise its death stops the daemon."""
     net_namespace: str = ""

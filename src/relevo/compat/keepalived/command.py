@@ -183,6 +183,7 @@ def _options(arguments: Arguments, file: str, config_id: str | None, loaded: Loa
         scope=_scope(arguments),
         pid_files=pid_files,
         at_stop=PlaneAtStop.KEEP if arguments.has("dont-release-ipvs") else PlaneAtStop.KEEP_CONNECTIONS,
+        keep_vips=arguments.has("dont-release-vrrp"),
         respawn=not arguments.has("dont-respawn"),
         net_namespace=arguments.value("namespace"),
         umask=umask,

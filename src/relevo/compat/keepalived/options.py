@@ -64,8 +64,8 @@ OPTIONS: Final = {
     "no_bfd": Option("B", no_effect_reason="there is no BFD process"),
     "bfd_pid": Option("b", Value.REQUIRED, no_effect_reason="there is no BFD process"),
     "all": Option(no_effect_reason="processes are started as the configuration requires"),
-    "release-vips": Option("X", no_effect_reason="addresses are always removed"),
-    "dont-release-vrrp": Option("V", no_effect_reason="addresses and routes are removed at every stop"),
+    "release-vips": Option("X", no_effect_reason="the VIPs of an instance that is not master are always removed"),
+    "dont-release-vrrp": Option("V"),
     "core-dump-pattern": Option("M", Value.OPTIONAL, no_effect_reason="the system's core dump pattern is always used"),
     "flush-log-file": Option(no_effect_reason="every log line is written immediately"),
     "no-mem-check": Option(no_effect_reason="there is no memory checker"),
@@ -99,6 +99,7 @@ HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in pla
   -g, --log-file[=FILE]        Also log to FILE (default /tmp/keepalived.log)
   -G, --no-syslog              Don't log via syslog
   -u, --umask=MASK             umask for file creation
+  -V, --dont-release-vrrp      Leave VIPs and virtual routes in place on daemon stop
   -I, --dont-release-ipvs      Leave the data plane running on daemon stop
   -R, --dont-respawn           Stop when a child process dies
   -n, --dont-fork              Don't fork the daemon process

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.control.event_persistence import Recovered
-from relevo.daemon.ipc_messages import DryRun, Reload
+from relevo.daemon.ipc_messages import DryRun, Reload, Stop
 from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp import ENTRY, worker
 from relevo.daemon.vrrp.auth_hmac_keys import key_files
@@ -39,6 +39,7 @@ from relevo.host.sockets.peer_sockets import PortKeeper
 from relevo.model import Configuration
 from relevo.model.cluster_commands import PeerOperation, PeerOutcome
 from relevo.model.problem_kinds import Kind
+from relevo.model.process import PlaneAtStop
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.command_exchange import SendCommand
@@ -210,11 +211,13 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         self.daemon.broadcast(LocalAddresses(frozenset(), frozenset()))
 
     async def shutdown(self) -> None:
-        """Stop the worker, and ensure that no VIP remains."""
+        """Stop the worker, and ensure that no VIP remains, unless the daemon was started with ``--dont-release-vrrp``."""
+        daemon = self.daemon
+        keep_vips = daemon.options.keep_vips and daemon.at_stop is not PlaneAtStop.REMOVE and not daemon.has_failed
         try:
-            await super().shutdown()
+            await self.stop(Stop(daemon.at_stop, keep_vips))
         finally:
-            if self._placed:  # it was killed
+            if self._placed and not keep_vips:  # it was killed
                 self.on_give_up()
             self._port_keeper.close()
 

@@ -260,8 +260,8 @@ class VrrpWorker:
                 self.peers.handle_command(message, time.monotonic())
             case DryRun():
                 self.channel.send(self._dry_run(message))
-            case Stop():
-                self._feed(inputs.StopRequested())
+            case Stop(keep_vips=keep_vips):
+                self._feed(inputs.StopRequested(keep_vips))
             case _:
                 self._feed(message)
 

@@ -143,8 +143,8 @@ class VrrpEngine:
                     self._dispatch(observation.NetworkObserved(network), now)
                     if not self.context.stopping:  # a reload must not start routers again
                         self._configure(configuration, now)
-                case observation.StopRequested():
-                    self._stop(now)
+                case observation.StopRequested(keep_vips=keep_vips):
+                    self._stop(now, keep_vips=keep_vips)
                 case observation.Confirmed():
                     self._effects.confirmed = True
                     self.context.needs_reconcile |= self.virtual_routers.confirm()
@@ -181,10 +181,10 @@ class VrrpEngine:
         self._effects.add(self.heartbeat_failover.configure(now))
         self.context.needs_reconcile = True
 
-    def _stop(self, now: float) -> None:
+    def _stop(self, now: float, *, keep_vips: bool) -> None:
         self.context.stopping = True
         self._effects.add(self.sessions.stop(now))
-        self._effects.add(self.virtual_routers.stop(now))
+        self._effects.add(self.virtual_routers.stop(now, keep_vips=keep_vips))
         self.context.needs_reconcile = True
 
     # -- reconciliation ----------------------------------------------------------------------------------------

@@ -128,7 +128,9 @@ class AnnouncementRequested(msgspec.Struct, frozen=True, tag="AnnouncementReques
 
 
 class StopRequested(msgspec.Struct, frozen=True, tag="StopRequested"):
-    """Stop gracefully; a second request stops immediately."""
+    """Stop gracefully; a second request stops immediately. With ``keep_vips``, the masters do not remove their addresses."""
+
+    keep_vips: bool = False
 
 
 class Observation(msgspec.Struct, frozen=True, tag="Observation"):

@@ -172,7 +172,8 @@ class NetworkReconciler:
         context = self._context
         routers = list(context.routers.values())
         if context.stopping:
-            routers = [router for router in routers if router.machine.state is not State.INIT]
+            kept = self._routers.kept
+            routers = [router for router in routers if router.machine.state is not State.INIT or router.instance.name in kept]
         # A link is also up during its router's ``sending_trial``: the trial advert is sent through that link.
         wanted = wanted_links(
             (router.instance, router.sending_trial or self._routers.has_addresses(router)) for router in routers

@@ -83,6 +83,8 @@ class VirtualRouters:
         self._announcements = announcements
         self.resume = state.masters
         """The instances that were master before a crash, and have not started again yet."""
+        self.kept: frozenset[str] = frozenset()
+        """The instances whose addresses, routes and links remain after the stop (``--dont-release-vrrp``)."""
         self._handed_over = state.handed_over
         self._plane_ready = state.plane_ready
         self._synced = state.synced
@@ -92,7 +94,7 @@ class VirtualRouters:
 
     def has_addresses(self, router: Router) -> bool:
         """Whether a router must hold its addresses now. A resuming master keeps them while its socket is being opened."""
-        return router.machine.has_addresses or router.instance.name in self.resume
+        return router.machine.has_addresses or router.instance.name in self.resume or router.instance.name in self.kept
 
     def is_master(self, change: InstanceChanged | GroupChanged) -> bool:
         """Whether the router or group of a change is master now."""
@@ -170,8 +172,10 @@ class VirtualRouters:
             self._context.routers[name].confirm()
         return bool(tried)
 
-    def stop(self, now: float) -> list[Effect]:
+    def stop(self, now: float, *, keep_vips: bool) -> list[Effect]:
         """Stop every router: the first time gracefully, the second time immediately."""
+        if keep_vips:
+            self.kept = frozenset(name for name, router in self._context.routers.items() if self.has_addresses(router))
         self.resume = frozenset()  # their state machines have not started, so only their addresses must be removed
         running = [router for router in self._context.routers.values() if router.machine.state is not State.INIT]
         effects = [effect for router in running for effect in self.feed(router, vrrp.Stop(), now)]

@@ -61,7 +61,7 @@ def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Captu
         ("-n --log-facility=3", {"defaults": '#DAEMON_ARGS=\nDAEMON_ARGS="-S 3"\n'}, 0, "will print 'alias'"),
         ("-n -i high", {"defaults": 'DAEMON_ARGS="-i high"\n'}, 0, "add -i high"),
         ("-n --snmp", {}, 5, '--snmp" in that file'),
-        ("-n -V", {}, 0, "option 'V', which has no effect in Relevo"),
+        ("-n -X", {}, 0, "option 'X', which has no effect in Relevo"),
         ("-n -i high", {"defaults": 'DAEMON_ARGS=""\n'}, 5, '-i high" in that file'),
         ("-n", {"defaults": "DAEMON_ARGS=--vrrp\n"}, 5, "options that differ"),
         ("-n -S 3 -P", {"defaults": "DAEMON_ARGS=-P\n", "sysconfig": 'KEEPALIVED_OPTIONS="-D -S 3"\n'}, 0, "will print 'alias'"),
