@@ -10,7 +10,8 @@ Every ten seconds a trial checks whether the kernel now accepts one of them.
 
 A master that has any of its VIPs keeps its state and priority, as in keepalived, and so does a member of a sync group. The other
 nodes may reject the same address, and adverts cannot show that. A fault would interrupt the working VIPs, and the lowest priority
-on every node would disable the weights of trackers.
+on every node would disable the weights of trackers. The exception is a VIP that the master has had until now, which indicates a
+local fault. The router then has the lowest priority but no fault, so that it serves the other VIPs until a backup preempts it.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ class AddressFailures:
     """The rejected addresses of one virtual router, and whether it may be master without them."""
 
     def __init__(self) -> None:
-        self.rejected: tuple[InterfaceAddress, ...] = ()  # all VIPs, or none
+        self.rejected: tuple[InterfaceAddress, ...] = ()  # all VIPs, a lost one, or none
+        self.is_partial = False  # whether it is a lost one
         self._reason = ""
         self.in_trial = False
         self._trial_at: float | None = None
@@ -51,13 +53,21 @@ class AddressFailures:
 
     def record_failure(self, vips: Iterable[InterfaceAddress], reason: str, instance: VrrpInstance, now: float) -> None:
         """Record that the kernel has rejected all ``vips``, the last of them for ``reason``."""
+        if self.is_partial:
+            self.reset()
         self.rejected, self._reason = tuple(vips), reason
         self.in_trial, self._trial_at = False, now + TRIAL_INTERVAL_S
         if not self._tolerated and self._tolerate_at is None:
             self._wait(instance, now)
 
+    def record_loss(self, vip: InterfaceAddress, now: float) -> None:
+        """Record that the kernel rejects one of several VIPs, which it has accepted before."""
+        self.reset()
+        self.rejected, self._trial_at = (vip,), now + TRIAL_INTERVAL_S
+        self.is_partial = self._tolerated = True
+
     def record_other_master(self, instance: VrrpInstance, now: float) -> None:
-        if self.rejected:
+        if self.rejected and not self.is_partial:
             self._tolerated = False
             self._wait(instance, now)
 
@@ -93,7 +103,7 @@ class AddressFailures:
 
     def reset(self) -> None:
         self.rejected = ()
-        self.in_trial = self._tolerated = False
+        self.in_trial = self.is_partial = self._tolerated = False
         self._trial_at = self._tolerate_at = None
 
     def _wait(self, instance: VrrpInstance, now: float) -> None:

@@ -135,16 +135,22 @@ class NetworkReconciler:
         return self._context.raise_throttled(problem, now)
 
     def _notify_routers(self, refused: InterfaceAddress, reason: str, now: float) -> None:
-        """Pass the failure to the routers that requested the address, if it leaves them without any VIP."""
+        """Pass the failure to the routers that requested the address, if it was their last VIP or one that they had."""
         context = self._context
         for router in context.routers.values():
             has_requested = self._routers.has_addresses(router) or router.address_failures.in_trial
             if not has_requested or router.machine.grouped or not any(vip.tracked for vip in virtual_addresses(router.instance)):
                 continue
             vips = desired_addresses((router.instance,), context.network)
-            if refused.key in vips and all(vip in context.addresses.failures for vip in vips.values()):
-                router.address_failures.record_failure(vips.values(), reason, router.instance, now)
-                self._routers.arm(router)
+            if refused.key not in vips:
+                continue
+            failures = router.address_failures
+            was_lost = context.addresses.was_just_restored(refused.key) or (failures.is_partial and refused in failures.rejected)
+            if all(vip in context.addresses.failures for vip in vips.values()):
+                failures.record_failure(vips.values(), reason, router.instance, now)
+            elif was_lost and any(vip.tracked and vip.address == refused.address for vip in virtual_addresses(router.instance)):
+                failures.record_loss(refused, now)
+            self._routers.arm(router)
 
     # -- time --------------------------------------------------------------------------------------------------
 

@@ -152,6 +152,10 @@ class OwnedAddresses:
         operations = [operation for operation in operations if operation.address not in self.failures]
         return operations or self._restore_order(network, wanted.keys(), now)
 
+    def was_just_restored(self, key: AddressKey) -> bool:
+        """Whether the last request for an address was to restore it after another program had removed it."""
+        return key in self._restored_at
+
     def _restore_time(self, key: AddressKey, network: NetworkState) -> float:
         """Return the earliest time at which a lost address is added again."""
         before_last, last = self._restored_at.get(key, _NEVER)

@@ -1024,6 +1024,23 @@ def test_rejected_address_changes_no_state_and_no_priority_while_another_vip_wor
     assert ("eth0", "10.0.0.9") in addresses(hosts[1])
 
 
+def test_master_that_cannot_restore_one_vip_serves_the_others_until_it_is_preempted():
+    hosts, extra = on_one_segment(2), VirtualAddress(address="10.0.0.8")
+    for host, priority in zip(hosts, (150, 100), strict=True):
+        host.start(configuration_of(instance(priority=priority, excluded_addresses=(extra,))))
+    wait(hosts[0], 10.0)
+    add = reject_address(hosts[0], extra.address)
+    hosts[0].kernel.remove(next(each.set for each in hosts[0].kernel.addresses if each.set.address == extra.address))
+    hosts[0].observe()
+    for _ in range(400):
+        assert sum(host.has(VIP.address) for host in hosts) == 1
+        wait(hosts[0], 0.1)
+    assert [[event.state for event in host.events[1:]] for host in hosts] == [["MASTER", "BACKUP"], ["MASTER"]]
+    hosts[0].kernel.add = add
+    wait(hosts[0], 15.0)
+    assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
+
+
 def test_one_node_becomes_master_if_all_reject_every_vip():
     hosts = on_one_segment(2)
     for host, priority in zip(hosts, (150, 100), strict=True):
