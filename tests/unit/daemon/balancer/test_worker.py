@@ -50,14 +50,18 @@ class FakeChannel:
         return [each for each in self.sent if isinstance(each, ReloadSteps)]
 
 
+def pending_reload(number: int, before: BalancerBefore, effects: list[Any]) -> PendingReload:
+    """Return a reload of a balancer that had no services."""
+    return PendingReload(number, before, effects, Configuration(), {})
+
+
 async def reload(plane: MemoryPlane) -> ReloadSteps:
     """Reload a balancer with its first service, and return its response."""
     channel = FakeChannel()
     worker = BalancerWorker(Start(Configuration()), cast(Any, channel), plane, bytearray(SIZE))
     before = BalancerBefore(worker.balancer)
-    worker._reload = PendingReload(
-        7, before, worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
-    )
+    effects = worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
+    worker._reload = pending_reload(7, before, effects)
     reconciler = asyncio.create_task(worker._reconcile_loop())
     async with asyncio.timeout(10):
         while not channel.answers():
@@ -192,7 +196,7 @@ async def test_routes_are_not_evaluated_while_a_reload_is_pending(reloads: bool,
     async def change_meanwhile(operations: Any, retained: Any = None) -> Any:
         before = BalancerBefore(worker.balancer)
         effects = worker.balancer.receive(UseConfiguration(new), 0.0)
-        worker._reload = PendingReload(7, before, effects) if reloads else None
+        worker._reload = pending_reload(7, before, effects) if reloads else None
         return await apply(operations, retained)
 
     monkeypatch.setattr(plane, "apply", change_meanwhile)
@@ -217,7 +221,7 @@ async def test_reload_that_arrives_during_another_stays_pending(monkeypatch: pyt
     worker = BalancerWorker(Start(Configuration()), cast(Any, channel := FakeChannel()), plane := MemoryPlane(), bytearray(SIZE))
     before, apply = BalancerBefore(worker.balancer), plane.apply
     effects = worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
-    worker._reload, second = PendingReload(7, before, effects), PendingReload(8, before, [])
+    worker._reload, second = pending_reload(7, before, effects), pending_reload(8, before, [])
 
     async def reload_meanwhile(operations: Any, retained: Any = None) -> Any:
         worker._reload = second
