@@ -105,6 +105,18 @@ def test_full_table_evicts_by_class_then_by_idle_time_and_counts_spilled_entries
         director.delete_all()
 
 
+def test_new_entry_replaces_one_in_its_first_bucket_if_both_buckets_rank_equally(director: Director) -> None:
+    key, home = director.serve(), {}
+    for port in range(1, 41):
+        home[port] = director.insert(key, client_port=port) // BUCKET_SLOTS
+        director.delete_all()
+    for port, bucket in home.items():
+        for other in range(100, 100 + SLOTS):
+            director.insert(key, client_port=other, flags=Flag.FOREIGN, packets=1)
+        assert director.insert(key, client_port=port) // BUCKET_SLOTS == bucket
+        director.delete_all()
+
+
 @pytest.mark.parametrize(
     ("protocol", "yielding"),
     [(Protocol.TCP, CLOSED), (Protocol.UDP, [kind for kind in EVICTED if kind not in IN_HANDSHAKE])],
