@@ -18,8 +18,9 @@ from relevo.daemon.component import Component, Daemon
 from relevo.daemon.control.request_handlers import reload_for
 from relevo.fsm.reporting import ClearProblem, Incident, raise_or_clear
 from relevo.host.files.decode_bom_and_newlines import as_utf_8
+from relevo.host.files.open_regular_file import open_regular
 from relevo.host.files.path_security import remove_file
-from relevo.host.files.watched_files import FileWatcher, read_head
+from relevo.host.files.watched_files import FileWatcher
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.process import ReloadSettings
@@ -99,12 +100,12 @@ class ScheduledReload(Component):
             self.daemon.log(f"Reload time updated from {_format_time(previous)} to {_format_time(self.at)}", Severity.NOTICE)
 
     def _read(self) -> float | None:
-        """Return the time in the file. An invalid time is a problem until it is fixed, because the operator expects a reload."""
-        line = _first_line(self._settings.time_file)
-        if line is None:  # a missing file is normal, and cancels a scheduled reload
-            self.report(ClearProblem(Kind.NOT_IN_EFFECT))
-            return None
-        at = reload_time(line, self._clock())
+        """Return the time in the file. An invalid or unreadable time is a problem, because the operator expects a reload."""
+        try:
+            line = _first_line(self._settings.time_file)
+            at = reload_time(line, self._clock()) if line is not None else None  # a missing file cancels a scheduled reload
+        except PermissionError as error:
+            at = f"cannot read the file: {error.strerror}"
         problem = f"{self._settings.time_file}: {at}" if isinstance(at, str) else ""
         self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "reload_time_file", problem))
         return None if isinstance(at, str) else at
@@ -112,12 +113,11 @@ class ScheduledReload(Component):
     def _fire(self) -> None:
         """Reload, and remove the file unless the reload repeats daily."""
         path, self.at = self._settings.time_file, None
-        line = _first_line(path)
-        if not self._settings.repeat or (line is not None and "-" in line):  # a time with a date cannot repeat
-            try:
+        try:
+            if not self._settings.repeat or "-" in (_first_line(path) or ""):  # a time with a date cannot repeat
                 remove_file(path)
-            except OSError as error:
-                self.report(Incident(f"cannot remove reload_time_file {path}: {error.strerror}", kind=IncidentKind.NOT_WRITTEN))
+        except OSError as error:
+            self.report(Incident(f"cannot remove reload_time_file {path}: {error.strerror}", kind=IncidentKind.NOT_WRITTEN))
         self.daemon.log("Starting the reload scheduled by reload_time_file", Severity.NOTICE)
         self.daemon.start_task(reload_for(self.daemon, "reload_time_file"), "reload")
 
@@ -149,8 +149,14 @@ def _full_year(digits: str) -> int:
 
 
 def _first_line(path: str) -> str | None:
-    """Return the first line of a regular file, ``None`` if there is none or if it is empty."""
-    data = read_head(path, MAX_LINE)
+    """Return the first line of a regular file, ``None`` if there is none or if it is empty. Raises ``PermissionError``."""
+    try:
+        with open_regular(path) as file:
+            data = file.read(MAX_LINE)
+    except PermissionError:  # also for a link of another user that root does not follow
+        raise
+    except (OSError, ValueError):
+        return None
     return as_utf_8(data).decode("ascii", "replace").partition("\n")[0] if data else None
 
 

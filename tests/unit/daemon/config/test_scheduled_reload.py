@@ -14,6 +14,8 @@ from relevo.daemon.config.scheduled_reload import ScheduledReload, reload_time
 from relevo.model import Configuration, GlobalDefs
 from relevo.model.process import ReloadSettings
 from tests.unit.daemon.fake_daemon import FakeDaemon, until
+from tests.unit.host.processes.test_resolve_script import NOBODY, link
+from tests.unit.host.processes.test_run_command import ROOT_ONLY
 
 NOW = datetime(2026, 3, 10, 12, 0, 0, tzinfo=UTC).timestamp()
 
@@ -193,3 +195,20 @@ async def test_invalid_time_is_a_problem_until_the_keyword_is_removed(tmp_path):
             yield [condition.subject for condition in daemon.problems.active()]
 
     assert [subjects async for subjects in raised_subjects()] == [["reload_time_file"], []]
+
+
+@ROOT_ONLY
+async def test_file_behind_a_rejected_link_is_a_problem_until_root_owns_the_link(tmp_path):
+    for name in ("private", "public"):
+        (tmp_path / name).mkdir(0o700)
+    (tmp_path / "public").chmod(0o777)
+    (tmp_path / "private/at").write_text(at(500))
+    path = tmp_path / "public/at"
+    link(path, tmp_path / "private/at", NOBODY)
+    harness = Harness(path)
+    (problem,) = harness.daemon.problems.active()
+    assert (harness.scheduled.at, f"the symbolic link 'at' belongs to user {NOBODY}" in str(problem.reason)) == (None, True)
+    os.lchown(path, 0, 0)
+    harness.configure(time_file=str(path))
+    assert (harness.scheduled.at, list(harness.daemon.problems.active())) == (NOW + 500, [])
+    await harness.scheduled.shutdown()
