@@ -30,7 +30,7 @@ STATUSES = (
     (4, "The configuration is unusable or unreadable. relevo status: a critical problem affects traffic."),
     (5, "The configuration has warnings or errors."),
     (6, "The configuration has security errors. relevo run: the configuration cannot be read."),
-    (7, "relevo reload: the reload took effect, but caused a failure. relevo plan: it would do so."),
+    (7, "relevo reload: the reload caused a failure, or its result is not known yet. relevo plan: it would cause a failure."),
 )
 SUPPORT_LABELS = {SupportLevel.NO_EFFECT: "accepted without effect", SupportLevel.NOT_IMPLEMENTED: "not supported"}
 

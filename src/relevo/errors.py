@@ -65,6 +65,10 @@ class NoResponse(ControlError):
     kind = "no_answer"
 
 
+class OutcomeUnknown(NoResponse):
+    """A request was sent, but no response arrived. The daemon may have executed it, or may still do so."""
+
+
 class PartialReload(ControlError):
     """A reload failed after a part of the new configuration had taken effect."""
 

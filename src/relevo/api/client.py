@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from relevo.api.schema import RESPONSE_TYPES, RequestRefusal, _Request, changes, response_timeout_s
-from relevo.errors import ControlError, NoResponse
+from relevo.errors import ControlError, NoResponse, OutcomeUnknown
 from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon, is_locked
 
 A = TypeVar("A")
@@ -51,17 +51,19 @@ def send_raw(path: Path, request: _Request[A], timeout_s: float | None = None) -
 
         request = msgspec.structs.replace(request, by=calling_user().encode(errors="replace").decode())  # may not be UTF-8
     limit = max(MIN_TIMEOUT_S, response_timeout_s(request) if timeout_s is None else timeout_s)
+    is_sent = False
     with socket.socket(socket.AF_UNIX) as sock:
         try:
             deadline = _connect_when_open(sock, path, limit) + limit
             sock.settimeout(_time_left(deadline))
             sock.sendall(msgspec.json.encode(request) + b"\n")
+            is_sent = True
             return _read_line(sock, path, deadline)
         except FileNotFoundError as error:
             raise NoResponse(f"no daemon is running: {path} does not exist", hint="start it with relevo run") from error
         except OSError as error:
             cause = error.strerror or "timed out"  # Python's TimeoutError has no errno
-            raise NoResponse(f"no response from the daemon at {path}: {cause}") from error
+            raise (OutcomeUnknown if is_sent else NoResponse)(f"no response from the daemon at {path}: {cause}") from error
 
 
 def _read_line(sock: socket.socket, path: Path, deadline: float) -> bytes:
@@ -71,7 +73,7 @@ def _read_line(sock: socket.socket, path: Path, deadline: float) -> bytes:
         sock.settimeout(_time_left(deadline))
         data = sock.recv(READ_BYTES)
         if not data:
-            raise NoResponse(f"the daemon at {path} closed the connection before the response was complete")
+            raise OutcomeUnknown(f"the daemon at {path} closed the connection before the response was complete")
         received += data
     return bytes(received)
 

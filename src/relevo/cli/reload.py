@@ -12,7 +12,7 @@ from relevo.api.client import request_daemon
 from relevo.cli.options import RenamedOption, run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.cli.plan import PARTLY_APPLIED, change_paragraphs, print_paragraphs, print_problems, rollback_unsupported, summary
-from relevo.errors import ControlError, PartialReload
+from relevo.errors import ControlError, OutcomeUnknown, PartialReload
 from relevo.observe.plan_text import pluralise
 
 
@@ -36,6 +36,9 @@ def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
         reloaded = request_daemon(run_dir, schema.ReloadPrevious() if rollback else schema.Reload())
     except PartialReload as error:
         echo(f"relevo: {error}", err=True)
+        sys.exit(PARTLY_APPLIED)
+    except OutcomeUnknown as error:
+        echo(f"relevo: {error}; the reload may still take effect, and relevo status shows its result", err=True)
         sys.exit(PARTLY_APPLIED)
     except ControlError as error:
         if rollback and str(error).startswith("unknown command"):  # older daemons have no error kind for this

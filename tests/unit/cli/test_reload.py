@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import json
+import threading
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from relevo.api import schema
 from relevo.cli import events, plan, reload, status
+from relevo.host.files.run_dir import SOCKET_NAME
+from relevo.host.sockets.unix_socket import private_listener
 from relevo.model.problem_kinds import Kind
 from relevo.web.i18n import translate_message
-from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, following, service, until
+from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, following, relevo, service, until
 
 __all__ = ["events", "plan", "reload", "status"]  # they run in forks
 
@@ -101,3 +105,22 @@ def test_plan_that_ends_an_outage_reports_client_impact(running: RunningDaemon, 
     assert plans(good, "quorum is regained")
     running.reload(good.replace("retry 0", "retry 0\nconnect_port 1", 1))
     assert plans(good, "currently down and may return to service")
+
+
+def test_reload_that_times_out_exits_7_but_one_that_is_not_sent_exits_1(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(schema, "LONG_TIMEOUT_S", 0.05)
+    with private_listener(tmp_path / SOCKET_NAME):
+        timed_out = relevo("reload", "--run-dir", tmp_path)
+    assert (timed_out.status, "timed out; the reload may still take effect" in timed_out.err) == (7, True)
+    assert relevo("reload", "--run-dir", tmp_path).status == 1
+
+
+def test_reload_exits_7_if_the_daemon_closes_the_connection_after_the_request(tmp_path: Path) -> None:
+    def read_request() -> None:
+        with listener.accept()[0] as connection, connection.makefile() as requests:
+            requests.readline()
+
+    with private_listener(tmp_path / SOCKET_NAME) as listener:
+        listener.setblocking(True)
+        threading.Thread(target=read_request, daemon=True).start()
+        assert CliRunner().invoke(reload.reload, ["--run-dir", str(tmp_path)]).exit_code == 7
