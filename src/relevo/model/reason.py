@@ -162,6 +162,7 @@ class ReasonKind(enum.StrEnum):
     AWAITS_CHECKS = "awaits_checks", "waiting for the first health check results"
     SORRY_INSTEAD = "sorry_instead", "no quorum (weight {}, minimum {}), so the sorry server receives the traffic"
     NOT_IN_PLANE = "not_in_plane", "it is not installed in the data plane"
+    WITHOUT_WEIGHT_IN_PLANE = "without_weight_in_plane", "another program has set its weight to 0"
     OVERLOADED = "overloaded", "its connections (active + inactive) have reached uthreshold {}"
     OUTWEIGHED = "outweighed", "lb_algo {} prefers {}, which has a higher weight"
     STANDS_BY = "stands_by", "it is the sorry server, and the virtual server has quorum"

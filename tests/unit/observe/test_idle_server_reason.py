@@ -7,6 +7,7 @@ from relevo.fsm.check import Weight
 from relevo.fsm.pool import CheckWeight
 from relevo.model import ServerMode, ServerOverride
 from relevo.model.reload_diff import CheckName
+from relevo.model.service_table import ServerEntry
 from relevo.node.balancer.inputs import UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
 from tests.unit.node.balancer.test_balancer import Scenario, at, server, service
@@ -50,6 +51,11 @@ def test_zero_weight_reason_names_its_source():
         "administrative override: drain by anna",
         "it is not installed in the data plane",
     ]
+
+
+def test_server_drained_with_ipvsadm_names_another_program():
+    virtual = with_first(Scenario(service(server(1), server(2))).wait(12.0), server=ServerEntry(endpoint=at(1), weight=0))
+    assert reasons(virtual) == ["another program has set its weight to 0", ""]
 
 
 def test_servers_of_waiting_service_report_pending_checks():

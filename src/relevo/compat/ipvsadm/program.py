@@ -35,6 +35,7 @@ from relevo.model import ServiceKey
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServiceSnapshot
 from relevo.planes.ipvs.convert import FULLNAT, key_of
+from relevo.planes.registry import is_kernel_table
 from relevo.wire.ipvs_netlink import Command, Service, ServiceId
 
 VERSION = "ipvsadm v1.31 2019/12/24 (compiled with popt and IPVS v1.2.1)"
@@ -76,7 +77,7 @@ def main(words: list[str] | None = None) -> int:
         status = program.run(words[1:] if as_json else words)
         if sys.stdout is not None:  # the caller may have closed it
             sys.stdout.flush()
-        notice = revert_warning(program.changed, flushed=program.flushed)
+        notice = revert_warning(program.changed, program.removed, flushed=program.flushed)
         if notice:
             sys.stderr.write(f"{notice}\n")
         return status
@@ -105,6 +106,7 @@ class Program:
         self._json = as_json
         self.changed: set[ServiceId] = set()
         """The services that this run has changed or removed."""
+        self.removed: set[ServiceId] = set()
         self.flushed = False
         """Whether this run has removed all services."""
 
@@ -180,6 +182,8 @@ class Program:
                 self._report(error_message(request.command, error_number))
             else:
                 self.changed.add(change.service.identity)
+                if change.command is Command.DEL_SERVICE:
+                    self.removed.add(change.service.identity)
         return REFUSED if errors[-1] else 0
 
     def _save(self, services: listing.Services, request: Request) -> None:
@@ -351,14 +355,17 @@ def error_message(command: str, error_number: int) -> str:
 FULLNAT_SAVED: Final = "relevo: ipvsadm has no option for FULLNAT: such servers are saved with -m, and would be restored as NAT"
 
 
-def revert_warning(changed: Collection[ServiceId], *, flushed: bool) -> str:
+def revert_warning(changed: Collection[ServiceId], removed: Collection[ServiceId], *, flushed: bool) -> str:
     """Return a warning if the daemon will revert these changes to services in its configuration; else an empty string."""
     if not (changed or flushed):
         return ""
     try:
-        services = send_request(directory_of_daemon(None), schema.Status()).balancer.services
+        balancer = send_request(directory_of_daemon(None), schema.Status()).balancer
     except (HostError, ControlError, msgspec.MsgspecError):  # no daemon is running, or it belongs to another user
         return ""
+    services = balancer.services
+    if is_kernel_table(balancer.plane):  # there the daemon only restores a missing service
+        changed = removed
     names = {_name_of_key(key) for key in map(key_of, changed) if key is not None}
     in_ranges = names - {_name(virtual) for virtual in services}
     reverted = [title(virtual) for virtual in services if flushed or _name(virtual) in names or _has_port(virtual, in_ranges)]

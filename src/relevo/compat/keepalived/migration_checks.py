@@ -155,7 +155,7 @@ def _service_differences(configuration: Configuration) -> Iterator[str]:
     """Yield the differences that change which real server receives a client, each with its remedy."""
     services = configuration.virtual_servers
     if services:
-        yield "a change with ipvsadm to a configured service will be reverted within 5 s; drain a server with 'relevo server'"
+        yield "a configured service that ipvsadm deletes will be restored within 5 s; remove it from the file instead"
     passive = (service for service in services if service.passive_check and service.protocol is Protocol.TCP)
     if any(server.checks for service in passive for server in service.real_servers):
         yield "failed handshakes of clients will run the checks of their server early, unless the service has passive_check off"

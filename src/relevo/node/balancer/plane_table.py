@@ -125,6 +125,11 @@ class PlaneTable:
     def desired(self) -> list[Desired]:
         return [item for pool in self._services.pools.values() for item in pool.desired()]
 
+    def desired_now(self) -> list[Desired]:
+        """Return the desired entries, except those of services that wait for their first checks."""
+        awaited = self._services.initial_checks.pending
+        return [item for name, pool in self._services.pools.items() if name not in awaited for item in pool.desired()]
+
     def error_of(self, key: ServiceKey, state: ServiceState | None) -> str:
         """Return why a service, whose ``state`` in the data plane is given, cannot serve any client; empty if it can."""
         if state is not None and state.servers:
@@ -142,7 +147,7 @@ class PlaneTable:
         # A service that waits for its first checks keeps its state from the previous run: exclude it from the comparison.
         if awaited := self._services.initial_checks.pending:
             waiting = {key for name in awaited for key in self._services.pools[name].service.keys}
-            desired = [item for item in desired if item.service.key not in waiting]
+            desired = self.desired_now()
             declared, index = {item.service.key for item in desired}, KeyIndex(waiting)
             # That includes the services that it will replace, if its port range has changed.
             waiting |= {key for state in owned if (key := state.service.key) not in declared and index.overlapping(key)}

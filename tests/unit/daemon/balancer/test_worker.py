@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 from collections.abc import AsyncIterator
@@ -25,12 +26,23 @@ from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServiceK
 from relevo.model.bgp import Bgp, BgpRoute
 from relevo.model.process import PlaneAtStop
 from relevo.model.reload_plan import StepAction
-from relevo.model.service_table import AddService, EditService, Operation, ServiceEntry
+from relevo.model.service_table import (
+    AddServer,
+    AddService,
+    DeleteServer,
+    DeleteService,
+    EditServer,
+    EditService,
+    Operation,
+    ServerEntry,
+    ServiceEntry,
+)
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.balancer.select_bgp_routes import BgpRoutes
 from relevo.node.plan.balancer import BalancerBefore
 from relevo.node.recorder.ring_buffer import SIZE
-from relevo.planes.errors import Kind
+from relevo.planes.errors import Kind, Refusal
+from relevo.planes.interface import Capabilities, Refused
 from relevo.planes.memory import MemoryPlane
 from relevo.speakers.base import SpeakerState
 
@@ -279,3 +291,76 @@ def test_without_vrrp_no_address_is_marked_as_remote(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(plane, "set_local", set_local)
     asyncio.run(reload(plane))
     assert set(elsewhere) == {frozenset()}
+
+
+class SharedPlane(MemoryPlane):
+    """A table that other programs change too, like the kernel's."""
+
+    def capabilities(self) -> Capabilities:
+        return msgspec.structs.replace(super().capabilities(), shared=True)
+
+    def weights(self) -> dict[str, int]:
+        return {each.server.endpoint.address: each.server.weight for state in self.table.observe() for each in state.servers}
+
+
+class SharedTable:
+    """A balancer whose service has one real server with weight 1 in a ``SharedPlane``."""
+
+    KEY = SERVICE.keys[0]
+    SERVER = SERVICE.real_servers[0].endpoint
+
+    def __init__(self) -> None:
+        self.plane, self.channel = SharedPlane(), FakeChannel()
+        self.worker = BalancerWorker(Start(Configuration()), cast(Any, self.channel), self.plane, bytearray(SIZE))
+
+    async def configure(self, weight: int) -> dict[str, int]:
+        service = msgspec.structs.replace(SERVICE, real_servers=(RealServer(endpoint=self.SERVER, weight=weight),))
+        self.worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(service,))), 0.0)
+        return await self.change()
+
+    async def change(self, *operations: Operation) -> dict[str, int]:
+        """Apply the operations of another program, reconcile the table, and return its weights."""
+        assert not self.plane.table.apply(operations, None)
+        await self.worker._reconcile()
+        return self.plane.weights()
+
+
+@pytest.mark.parametrize(
+    ("operation", "weights"),
+    [
+        (EditServer(SharedTable.KEY, ServerEntry(endpoint=SharedTable.SERVER, weight=0)), {"10.0.0.1": 0}),
+        (DeleteServer(SharedTable.KEY, SharedTable.SERVER), {}),
+        (AddServer(SharedTable.KEY, ServerEntry(endpoint=Endpoint("10.0.0.2", 80))), {"10.0.0.1": 1, "10.0.0.2": 1}),
+    ],
+    ids=["drained", "removed", "added"],
+)
+async def test_external_change_of_ipvs_is_kept_until_the_balancer_changes_that_server(
+    operation: Operation, weights: dict[str, int]
+) -> None:
+    table = SharedTable()
+    await table.configure(1)
+    assert await table.change(operation) == await table.change() == await table.configure(1) == weights
+    assert sum("changed externally" in getattr(message, "text", "") for message in table.channel.sent) == 1
+    assert await table.configure(2) == weights | {"10.0.0.1": 2}
+
+
+async def test_service_that_is_deleted_from_ipvs_is_restored() -> None:
+    table = SharedTable()
+    await table.configure(1)
+    assert await table.change(DeleteService(table.KEY)) == {"10.0.0.1": 1}
+
+
+@pytest.mark.parametrize("fails", [False, True], ids=["rejected", "failed"])
+async def test_unapplied_change_is_not_mistaken_for_an_external_one(monkeypatch: pytest.MonkeyPatch, fails: bool) -> None:
+    async def reject(operations: list[Operation], _: object) -> list[Refused]:
+        if fails:
+            raise PlaneError("no response")
+        return [Refused(operation, Refusal(Kind.NO_SCHEDULER)) for operation in operations]
+
+    table = SharedTable()
+    await table.configure(1)
+    with monkeypatch.context() as patch, contextlib.suppress(PlaneError):
+        patch.setattr(table.plane, "apply", reject)
+        await table.configure(2)
+    assert table.plane.weights() == {"10.0.0.1": 1}
+    assert await table.change() == {"10.0.0.1": 2}
