@@ -6,6 +6,7 @@ Python's ``re`` has a different syntax and no match limit. Here, excessive backt
 from __future__ import annotations
 
 import ctypes
+import time
 import weakref
 from functools import lru_cache
 from typing import Final
@@ -15,14 +16,27 @@ from relevo.model.checks import REGEX_OPTIONS
 
 MATCH_LIMIT: Final = 2_000_000
 """Maximum steps from one start position. They take about 35 ms, during which no other check runs."""
+JIT_MATCH_LIMIT: Final = 10_000_000
+JIT_BUFFER: Final = 4095
+"""keepalived's limit, and the bytes that it searches at a time. JIT-compiled code counts up to a thousand times fewer steps."""
+JIT_TIME_S: Final = 0.2
+"""CPU time after which the JIT-compiled search starts no further buffer."""
 HEAP_LIMIT_KB: Final = 4096
 JIT_FRAME_BYTES: Final = 8
 """The least stack that keepalived's JIT-compiled search needs to backtrack once. The interpreter needs a larger heap frame."""
 LIBRARY: Final = "libpcre2-8.so.0"
 _NO_MATCH: Final = -1
+_PARTIAL: Final = -2
+_PARTIAL_HARD: Final = 0x20
+_NO_JIT: Final = 0x2000
+_JIT_COMPLETE_AND_PARTIAL_HARD: Final = 0x5
 _MATCH_INVALID_UTF: Final = 0x0400_0000
 _INFO_FRAME_SIZE: Final = 24
 _CACHE_SIZE: Final = 1024
+
+
+class SearchAborted(HostError):
+    """A search has reached a limit."""
 
 
 @lru_cache(maxsize=1)
@@ -34,6 +48,7 @@ def _library() -> ctypes.CDLL:
     pointer, size, number = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_uint32
     for name, result, arguments in (
         ("compile", pointer, (ctypes.c_char_p, size, number, pointer, pointer, pointer)),
+        ("jit_compile", ctypes.c_int, (pointer, number)),
         ("pattern_info", ctypes.c_int, (pointer, number, pointer)),
         ("code_free", None, (pointer,)),
         ("match_data_create_from_pattern", pointer, (pointer, pointer)),
@@ -53,9 +68,7 @@ def _library() -> ctypes.CDLL:
 @lru_cache(maxsize=1)
 def _limits() -> int:
     """Return the match context shared by all searches; it is never freed."""
-    library = _library()
-    context: int = library.pcre2_match_context_create_8(None)
-    library.pcre2_set_match_limit_8(context, MATCH_LIMIT)
+    context: int = _library().pcre2_match_context_create_8(None)
     return context
 
 
@@ -84,7 +97,7 @@ class Pattern:
         weakref.finalize(self, library.pcre2_match_data_free_8, self._data)
 
     def search(self, subject: bytes, start: int = 0, stack_bytes: int = 0) -> int | None:
-        """Return the offset of the first match at or after ``start``, or ``None``. Raises ``HostError`` if a limit is hit.
+        """Return the offset of the first match at or after ``start``, or ``None``. Raises ``SearchAborted`` at a limit.
 
         ``stack_bytes`` raises the heap limit, so that the search can backtrack as deeply as with a JIT stack of that size.
         """
@@ -93,12 +106,31 @@ class Pattern:
         library = _library()
         frames = min(stack_bytes // JIT_FRAME_BYTES, MATCH_LIMIT)  # each frame takes a step
         library.pcre2_set_heap_limit_8(_limits(), max(HEAP_LIMIT_KB, frames * self._frame_bytes // 1024))
-        result = library.pcre2_match_8(self._code, subject, len(subject), start, 0, self._data, _limits())
+        library.pcre2_set_match_limit_8(_limits(), MATCH_LIMIT)
+        result = library.pcre2_match_8(self._code, subject, len(subject), start, _NO_JIT, self._data, _limits())
         if result == _NO_MATCH:
             return None
-        if result < 0:
-            raise HostError(f"regex search aborted: {_message(result)}")
-        return int(library.pcre2_get_ovector_pointer_8(self._data)[0])
+        if result < 0 and not self._matches_with_jit(subject, start):
+            raise SearchAborted(f"regex search aborted: {_message(result)}")
+        return self._offset()
+
+    def _matches_with_jit(self, subject: bytes, start: int) -> bool:
+        """Search as keepalived does. Its small buffer bounds the work that the JIT-compiled code does not count as steps."""
+        library, deadline = _library(), time.thread_time() + JIT_TIME_S
+        if library.pcre2_jit_compile_8(self._code, _JIT_COMPLETE_AND_PARTIAL_HARD):
+            return False
+        library.pcre2_set_match_limit_8(_limits(), JIT_MATCH_LIMIT)
+        while start < len(subject) and time.thread_time() < deadline:
+            end = min(start + JIT_BUFFER, len(subject))
+            options = _PARTIAL_HARD if end < len(subject) else 0
+            result = library.pcre2_match_8(self._code, subject, end, start, options, self._data, _limits())
+            if result >= 0:
+                return True
+            start = self._offset() if result == _PARTIAL and self._offset() > start else end
+        return False
+
+    def _offset(self) -> int:
+        return int(_library().pcre2_get_ovector_pointer_8(self._data)[0])
 
 
 @lru_cache(maxsize=_CACHE_SIZE)

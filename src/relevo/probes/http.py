@@ -28,12 +28,10 @@ from relevo.model import HttpCheck, Url
 from relevo.model.checks import SUCCESS
 from relevo.non_utf8 import encode_lossless
 from relevo.probes.probe_protocol import READ_SIZE, Exchange, SocketOptions, Step, exchange_for
-from relevo.probes.regex_search import RegexSearch
+from relevo.probes.regex_search import RegexSearch, matches_status_line
 
 MAX_HEADERS: Final = 65_536
 """Maximum size of the status line and headers in bytes: eight times Apache's limit."""
-MAX_BODY: Final = 64 << 20
-"""Maximum size in bytes of a body that is hashed. Health check pages are small."""
 MAX_DISCARDED: Final = 1 << 18
 """Bytes of a body after which a check of only the status stops reading."""
 USER_AGENT: Final = "KeepAliveClient"
@@ -78,8 +76,9 @@ class HttpExchange(Exchange[HttpCheck]):
         self.response: ProbeResponse | None = None
         """The response, once it is complete."""
         self._reader: _StrictReader | _LenientReader = _LenientReader(None)
-        if self._url.digest or self._url.regex:
-            self._reader = _StrictReader(_Body(self._url))
+        self._body = _Body(self._url) if self._url.digest or self._url.regex else None
+        if self._body is not None:
+            self._reader = _StrictReader(self._body)
 
     @property
     def socket_options(self) -> SocketOptions:
@@ -126,6 +125,8 @@ class HttpExchange(Exchange[HttpCheck]):
         return result
 
     def _read(self, data: bytes) -> ProbeResponse | None:
+        if self._body is not None and self._url.regex:
+            self._body.add_raw(data)
         response = self._reader.feed(data)
         if isinstance(self._reader, _LenientReader) or not self._reader.invalid:
             return response
@@ -171,24 +172,37 @@ def _name_of(host: str) -> str:
 
 
 class _Body:
-    """Hashes and searches a body piece by piece, up to ``MAX_BODY``."""
+    """Hashes and searches a body piece by piece."""
 
     def __init__(self, url: Url) -> None:
         self._md5 = hashlib.md5(usedforsecurity=False)  # else a system in FIPS mode refuses it
-        self._size = 0
+        self._url = url
         self._search = RegexSearch(url) if url.regex else None
+        self._head: bytes | None = b""  # ``None`` after the headers
+        self._raw_search: RegexSearch | None = None
+
+    def add_raw(self, data: bytes) -> None:
+        """Add the bytes of one read. keepalived also searches the headers if the start of the body arrives with their end."""
+        if self._head is not None:
+            self._head += data
+            end = _END_OF_HEAD.search(self._head, max(0, len(self._head) - len(data) - 3))
+            if end is None:
+                return
+            data, self._head = self._head, None
+            if end.end() < len(data) and not matches_status_line(self._url):  # else ``regex OK`` would accept any body
+                self._raw_search = RegexSearch(self._url)
+        if self._raw_search is not None:
+            self._raw_search.add(data)
 
     def add(self, data: bytes | bytearray) -> None:
-        """Add bytes; ``BadResponse`` if there are too many."""
-        self._size += len(data)
-        if self._size > MAX_BODY:
-            raise BadResponse(Failure.TOO_LARGE, f"more than {MAX_BODY} bytes")
         self._md5.update(data)
         if self._search is not None:
             self._search.add(data)
 
     def complete(self, status: int, chunked_digest: str = "") -> ProbeResponse:
-        return ProbeResponse(status, self._md5.hexdigest(), self._search.finish() if self._search else "", chunked_digest)
+        with_headers = self._raw_search is not None and self._raw_search.matches()
+        problem = self._search.finish(matches_elsewhere=with_headers) if self._search else ""
+        return ProbeResponse(status, self._md5.hexdigest(), problem, chunked_digest)
 
 
 _REQUEST: Final = h11.Request(method="GET", target="/", headers=[("Host", "probe")])

@@ -1,4 +1,4 @@
-"""Applies the ``regex`` of a URL to a response body of any size, in overlapping windows."""
+"""Applies the ``regex`` of a URL to a response of any size, in overlapping windows."""
 
 from __future__ import annotations
 
@@ -14,8 +14,15 @@ OVERLAP: Final = 65_536
 """The length of a match, and of the text before it, that is certain to be in one window. keepalived's buffer has 4 kB."""
 
 
+def matches_status_line(url: Url) -> bool:
+    """Whether the ``regex`` of a URL, such as ``OK``, matches the status line of every healthy response."""
+    search = RegexSearch(url)
+    search.add(b"HTTP/1.1 200 OK\r\n")
+    return search.matches()
+
+
 class RegexSearch:
-    """The search of one body: ``add`` each part, and then call ``finish``."""
+    """The search of one body or response: ``add`` each part, and then call ``finish``."""
 
     def __init__(self, url: Url) -> None:
         self._url = url
@@ -38,13 +45,17 @@ class RegexSearch:
         del self._window[: -2 * OVERLAP]
         self._dropped, self._start = end - OVERLAP, max(self._start, end)
 
-    def finish(self) -> str:
+    def matches(self) -> bool:
+        """Return whether there is a match. Call this after the last part."""
+        match = self._search() if self._match is None and not self._error else self._match
+        return match is not None and (not self._url.regex_max_offset or match < self._url.regex_max_offset)
+
+    def finish(self, *, matches_elsewhere: bool = False) -> str:
         """Return why the body fails the check, or an empty string."""
         url = self._url
-        match = self._search() if self._match is None and not self._error else self._match
-        if self._error:
+        matches = matches_elsewhere or self.matches()
+        if self._error and not matches:
             return self._error
-        matches = match is not None and (not url.regex_max_offset or match < url.regex_max_offset)
         if matches is not url.regex_no_match:
             return ""
         return f"matches '{url.regex}'" if matches else f"does not match '{url.regex}'"
@@ -56,6 +67,7 @@ class RegexSearch:
             pattern = pcre.pattern(url.regex, url.regex_options)
             offset = pattern.search(bytes(self._window), self._start - self._dropped, url.regex_stack)
         except HostError as error:
-            self._error = str(error)
+            # As in keepalived, an aborted search is no reason to fail with ``regex_no_match``.
+            self._error = "" if url.regex_no_match and isinstance(error, pcre.SearchAborted) else str(error)
             return None
         return None if offset is None else self._dropped + offset

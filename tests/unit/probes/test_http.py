@@ -20,7 +20,7 @@ from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint, HttpCheck, Url
 from relevo.probes import Engine, run_probe
 from relevo.probes.engine import MAX_TIMEOUTS
-from relevo.probes.http import MAX_BODY, HttpExchange, ProbeResponse, check_response
+from relevo.probes.http import HttpExchange, ProbeResponse, check_response
 from relevo.probes.probe_protocol import READ_SIZE
 from relevo.probes.regex_search import OVERLAP, WINDOW, RegexSearch
 from tests.forked import in_child
@@ -384,10 +384,27 @@ def test_regex_search_is_not_aborted_for_an_ordinary_page(body: bytes, regex: st
     assert probe_response(b"HTTP/1.0 200 OK\r\n\r\n" + body, Url(path="/", regex=regex, regex_options=options)).passed
 
 
+@pytest.mark.parametrize(
+    ("more", "together", "apart"),
+    [
+        ({"regex": "Length: 5"}, True, False),
+        ({"regex": "Length: 5", "regex_no_match": True}, False, True),
+        ({"regex": "hello", "regex_min_offset": len(OK) - 5}, True, False),
+        ({"regex": "^hello"}, True, True),
+        ({"regex": "OK"}, False, False),
+    ],
+)
+def test_regex_includes_headers_that_arrive_with_the_body(more: dict[str, object], together: bool, apart: bool) -> None:
+    for pieces, passes in (((OK,), together), ((OK[:9], OK[9:-2], OK[-2:]), together), ((OK[:-5], OK[-5:]), apart)):
+        exchange = HttpExchange(http(Endpoint(ADDRESS, 80), Url(path="/", **more)))
+        assert [exchange.received(piece) for piece in pieces][-1].passed is passes
+
+
 # -- endless responses ----------------------------------------------------------------------------------------------------
 
 DIGESTED = Url(path="/", digest=HELLO)
 BIG = b"x" * (1 << 20)
+DIGEST_OF_65_MIB = "aaa42555fca93539c240c3600b8c9d09"
 
 
 @pytest.mark.parametrize(
@@ -421,19 +438,24 @@ def test_a_body_of_a_gigabyte_is_not_read_without_a_digest() -> None:
 
 
 @pytest.mark.parametrize(
-    ("front", "again"),
+    ("front", "again", "end"),
     [
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 1073741824\r\n\r\n", BIG),
-        (b"HTTP/1.1 200 OK\r\n\r\n", BIG),
-        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n", b"100000\r\n" + BIG + b"\r\n"),
-        (b"HTTP/1.1 200 OK\nodd\n\n", BIG),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % (65 << 20), BIG, b""),
+        (b"HTTP/1.1 200 OK\r\n\r\n", BIG, b""),
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n", b"100000\r\n" + BIG + b"\r\n", b"0\r\n\r\n"),
+        (b"HTTP/1.1 200 OK\nodd\n\n", BIG, b""),
     ],
     ids=["with a length", "to the end", "chunked", "odd"],
 )
-def test_gigabyte_body_with_digest_fails_as_too_large_in_bounded_memory(front: bytes, again: bytes) -> None:
-    with server(forever(front, again)) as target:
-        result, grown = probe_with_memory(http(target, DIGESTED, timeout_s=60.0))
-    assert result == Result(Failure.TOO_LARGE, f"more than {MAX_BODY} bytes")
+def test_large_body_is_hashed_in_bounded_memory(front: bytes, again: bytes, end: bytes) -> None:
+    def respond(sock: socket.socket) -> None:
+        read_request(sock)
+        for part in (front, *[again] * 65, end):
+            sock.sendall(part)
+
+    with server(respond) as target:
+        result, grown = probe_with_memory(http(target, Url(path="/", digest=DIGEST_OF_65_MIB), timeout_s=60.0))
+    assert result == Result(detail="status 200")
     assert grown < 16 << 20
 
 

@@ -288,7 +288,7 @@ def test_echo_reply_to_another_request_is_ignored() -> None:
         ({"regex": "Hello.*you"}, None),
         ({"regex": "world", "regex_no_match": True}, "/ matches 'world'"),
         ({"regex": "moon", "regex_no_match": True}, None),
-        ({"regex": "Hello", "regex_min_offset": 1}, "/ does not match 'Hello'"),
+        ({"regex": "^Hello", "regex_min_offset": 1}, "/ does not match '^Hello'"),
         ({"regex": "world", "regex_max_offset": 7}, "/ does not match 'world'"),
         ({"regex": "world", "regex_max_offset": 8}, None),
         ({"regex": "x", "regex_min_offset": 10_000}, "/ does not match 'x'"),

@@ -22,7 +22,7 @@ from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.config import list_references
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.model import Configuration, Protocol
-from relevo.model.checks import MiscCheck
+from relevo.model.checks import HttpCheck, MiscCheck
 from relevo.model.routes import Route
 from relevo.model.sysctls import EXPIRE_QUIESCENT
 
@@ -44,6 +44,7 @@ BASH_ONLY: Final = ("</dev/tcp/", "</dev/udp/")
 
 def migration_diagnostics(configuration: Configuration, file: str, config_id: str | None) -> Iterator[ModelDiagnostic]:
     """Yield warnings for obstacles to replacing keepalived, and notes for visible changes in behaviour."""
+    yield from _regexes_that_match_the_status_line(configuration)
     words = _options_of_keepalived()
     if words is None or (running := _parsed(words)) is None:
         return
@@ -72,6 +73,21 @@ def migration_diagnostics(configuration: Configuration, file: str, config_id: st
         )
     for message in _visible_differences(configuration):
         yield _diagnostic(Severity.NOTE, message)
+
+
+def _regexes_that_match_the_status_line(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    """Yield a note for each such ``regex``, also without a running keepalived: every server may fail after the migration."""
+    checks = ((check, path) for check, path in list_references.checks(configuration) if isinstance(check, HttpCheck))
+    reported = set()
+    for url, path in ((url, path) for check, path in checks for url in check.urls if url.regex and not url.regex_no_match):
+        from relevo.probes.regex_search import matches_status_line  # importing the probes is slow
+
+        if url.regex not in reported and matches_status_line(url):
+            reported.add(url.regex)
+            message = (
+                f"regex '{url.regex}' must match the body; in keepalived it also matches the status line, so any body passes"
+            )
+            yield ModelDiagnostic(Severity.NOTE, message, "remove the regex if the status is sufficient", path, "regex")
 
 
 def _options_of_keepalived() -> list[str] | None:
@@ -159,6 +175,11 @@ def _service_differences(configuration: Configuration) -> Iterator[str]:
     passive = (service for service in services if service.passive_check and service.protocol is Protocol.TCP)
     if any(server.checks for service in passive for server in service.real_servers):
         yield "failed handshakes of clients will run the checks of their server early, unless the service has passive_check off"
+    if any(isinstance(check, HttpCheck) for check, _ in list_references.checks(configuration)):
+        yield (
+            "an HTTP check will end after ten times its connect_timeout, and will read only 256 KiB of the body unless it has "
+            "a digest or regex"
+        )
     is_declared = any(sysctl.name == EXPIRE_QUIESCENT.name for sysctl in configuration.global_defs.lvs_sysctls)
     if not is_declared and any(service.persistence_timeout_s for service in services):
         yield (

@@ -108,6 +108,12 @@ def test_differences_in_server_selection_are_reported_until_their_setting_is_pre
         assert [note in diagnostics for note in notes] == expected
 
 
+@pytest.mark.parametrize(("regex", "is_reported"), [("OK", True), ("^OK", False), ("(", False)])
+def test_regex_that_matches_the_status_line_is_always_reported(checked: Checked, regex: str, is_reported: bool) -> None:
+    text = SERVICE.replace("TCP_CHECK {", f'HTTP_GET {{\nurl {{\npath /\nregex "{regex}"\n}}')
+    assert ("matches the status line" in checked("-n", {"usual.conf": text}, program="python3")[1]) is is_reported
+
+
 def test_source_build_config_path_must_be_passed_explicitly(checked: Checked, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migration_checks, "LOCAL_CONFIGURATION", "local.conf")
     assert '-f local.conf" in that file' in checked("-n", {}, file="local.conf")[1]

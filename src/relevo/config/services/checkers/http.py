@@ -135,7 +135,11 @@ def _regex_stack(cursor: Cursor) -> int:
     return sizes[1]
 
 
-REGEX: Final = Keyword("regex", Argument(_regex, "EXPRESSION"), "PCRE2 regular expression that the response body must match")
+REGEX: Final = Keyword(
+    "regex",
+    Argument(_regex, "EXPRESSION"),
+    "PCRE2 regular expression that the response body, or headers that arrive with it, must match",
+)
 MIN_OFFSET: Final = Keyword(
     "regex_min_offset", integer(0, MAX_UINT, "an offset"), "byte offset in the response body at which the `regex` search starts"
 )
@@ -145,7 +149,7 @@ MAX_OFFSET: Final = Keyword(
     "byte offset in the response body before which a `regex` match must start",
     default_text="none",
 )
-NO_MATCH: Final = Keyword("regex_no_match", flag(), "invert `regex`: the check passes only if the response body does not match")
+NO_MATCH: Final = Keyword("regex_no_match", flag(), "invert `regex`: the check passes only if the response does not match")
 OPTIONS: Final = Keyword(
     "regex_options",
     Argument(_regex_options, "OPTION …", "", "see pcre2api(3)"),
