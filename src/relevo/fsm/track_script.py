@@ -65,11 +65,12 @@ class ScriptMachine:
     def reconfigure(self, script: VrrpScript, now: float) -> None:
         """Apply a reload. As in keepalived, the command is due immediately, because what it checks may have changed too.
 
-        The status is kept until the next result. If the command has changed, that result applies without ``rise`` or ``fall``.
+        The status is kept until the next result. If the command has changed, its first success applies without ``rise``.
+        ``fall`` still applies, because a reload often coincides with a restart of the checked service.
         """
         previous, self.script, self.due = self.script, script, now
         if previous.script != script.script:  # the caller terminates the previous command
-            self.running, self._use_thresholds = False, False
+            self.running, self._use_thresholds, self._streak = False, self.state is UP, 0
 
     def deadline(self) -> float | None:
         """Return when the next run starts; ``None`` while one is in progress."""

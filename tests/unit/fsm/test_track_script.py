@@ -89,9 +89,15 @@ def test_reload_runs_command_immediately():
     assert machine.deadline() == 10.0
 
 
-def test_changed_command_runs_immediately_and_first_result_applies():
-    machine = after(GOOD, interval_s=60.0)
+def test_changed_command_runs_immediately_and_first_success_applies():
+    machine = after(BAD, interval_s=60.0)
     machine.start(0.0)
     machine.reconfigure(script(interval_s=60.0, script=Script(("/bin/other",))), 10.0)
-    assert (machine.deadline(), machine.up) == (10.0, True)
-    assert machine.receive(BAD, 10.1) == ScriptStatus(False, BAD)
+    assert (machine.deadline(), machine.up) == (10.0, False)
+    assert machine.receive(GOOD, 10.1) == ScriptStatus(True, "")
+
+
+def test_changed_command_needs_fall_failures_of_its_own():
+    machine = after(GOOD, BAD, fall=2)
+    machine.reconfigure(script(fall=2, script=Script(("/bin/other",))), 10.0)
+    assert [machine.receive(BAD, 10.1), machine.receive(BAD, 11.1)] == [None, ScriptStatus(False, BAD)]
