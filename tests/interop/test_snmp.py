@@ -9,6 +9,7 @@ import re
 import signal
 import socket
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -247,3 +248,19 @@ def test_walk_of_ten_thousand_servers_completes_during_failovers(host: SnmpHost)
     assert (walks[0].returncode, walks[0].stdout.count("\n")) == (0, 51 * 10_000), walks[0].stderr
     assert [worker["restarts"] for worker in status(host)["workers"]] == [0, 0, 0]
     assert host.log().count("SNMP: connected") == 1
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("daemon", ["keepalived", "relevo"])
+def test_router_id_and_sender_default_to_the_fully_qualified_host_name(host: SnmpHost, daemon: str) -> None:
+    (hosts := host.directory / "hosts").write_text(f"127.0.1.1 lb1.example.com {socket.gethostname()}\n")
+    host.start_snmpd()
+    host.write(f"global_defs {{\nsmtp_server 127.0.0.1\n{SNMP}\n}}\n{INSTANCE}")
+    command = program("keepalived") if daemon == "keepalived" else str(Path(sys.executable).with_name("relevo-keepalived"))
+    options = f"-nlG -f {host.file} -p {host.directory}/p.pid -r {host.directory}/r.pid"
+    host.start(
+        "daemon", program("unshare"), "--mount", "sh", "-c", f"mount --bind {hosts} /etc/hosts && exec {command} {options}"
+    )
+    host.wait_for(STATE, MASTER)
+    assert host.get(f"{KEEPALIVED_MIB}.1.2.0") == 'STRING: "lb1.example.com"'
+    assert host.get(f"{KEEPALIVED_MIB}.1.3.4.0") == 'STRING: "root@lb1.example.com"'

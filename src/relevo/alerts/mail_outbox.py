@@ -13,8 +13,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import pwd
-import socket
 import time
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
@@ -34,7 +32,7 @@ from relevo.alerts.smtp import Delivery, deliver
 from relevo.alerts.spool import Spool
 from relevo.fsm.mail_queue import Failed, Input, Sent
 from relevo.fsm.reporting import Incident, Reporter, raise_or_clear
-from relevo.host.processes.hostname import canonical_name
+from relevo.host.processes.hostname import DefaultSender
 from relevo.model import Mail
 from relevo.model.problem_kinds import MAILS, IncidentKind, Kind, mails_to
 
@@ -46,24 +44,6 @@ MAX_BACKOFF_S: Final = 900.0
 """Maximum backoff for one recipient, in seconds: greylisting ends in minutes, but a mailbox may stay full for weeks."""
 _POLICY: Final = SMTP.clone(max_line_length=998)
 """CRLF, and headers unfolded as far as RFC 5322 allows: existing mail filters match whole subjects."""
-RESOLVE_TIMEOUT_S: Final = 2.0
-"""Timeout in seconds for resolving this host's fully qualified name."""
-
-
-class DefaultSender:
-    """The default sender. As in keepalived, it is this process's user at the host's fully qualified name."""
-
-    def __init__(self) -> None:
-        try:
-            self.user = pwd.getpwuid(os.getuid()).pw_name
-        except KeyError:  # a container may run with an arbitrary UID
-            self.user = "relevo"
-        self._full_name = ""
-
-    async def host(self) -> str:
-        """Return the fully qualified host name, or the short name until the resolver has answered."""
-        self._full_name = self._full_name or await asyncio.to_thread(canonical_name, RESOLVE_TIMEOUT_S)
-        return self._full_name or socket.gethostname() or "localhost"
 
 
 def compose(alert: Alert, mail: Mail, router_id: str, sender: str, when: datetime, message_id: str) -> bytes:

@@ -88,6 +88,8 @@ class NodeState:
         self.started_at = time.time()
         self.program_files: dict[str, str | None] = {}
         """The file that runs for the first word of each script."""
+        self.default_sender = ""
+        """``USER@HOST`` with the fully qualified host name; empty if the configuration needs neither it nor the host name."""
 
     @property
     def snmp(self) -> Snmp:
@@ -96,7 +98,7 @@ class NodeState:
 
     @property
     def router_id(self) -> str:
-        return self.configuration.global_defs.router_id or socket.gethostname()
+        return self.configuration.global_defs.router_id or self.default_sender.rpartition("@")[2] or socket.gethostname()
 
     def interface_index(self, name: str) -> int | None:
         link = self.find_link(name) if name else None

@@ -33,12 +33,12 @@ from relevo.daemon.mail.ipc_messages import (
 )
 from relevo.errors import ConfigurationError
 from relevo.fsm.reporting import Incident, process_limits_report
+from relevo.host.processes.hostname import DefaultSender
 from relevo.host.processes.landlock import OWN
 from relevo.model.problem_kinds import IncidentKind
 from relevo.observe.snapshot import MailSnapshot
 
 if TYPE_CHECKING:  # the supervisor imports this module, and needs nothing of the queues
-    from relevo.alerts.mail_outbox import DefaultSender
     from relevo.alerts.outbox import Outbox
 
 IDLE_S: Final = 5.0
@@ -50,8 +50,6 @@ def serve(directory: Path, sock: socket.socket) -> None:
 
 
 def serve_channel(directory: Path, channel: AsyncChannel[ToWorker]) -> None:
-    from relevo.alerts.mail_outbox import DefaultSender
-
     default_sender = DefaultSender()  # while this process has the daemon's user
     queue_errors = _enter_queue_directory(directory)
     errors = sandbox.confine(ROLE, ((directory, OWN), *sandbox.extra_resolver_paths()))

@@ -21,9 +21,10 @@ from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.errors import HostError
 from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.host.processes.hostname import DefaultSender
 from relevo.host.processes.resolve_script import program_file
 from relevo.host.sockets import agentx_socket
-from relevo.model import Configuration, Script
+from relevo.model import Configuration, GlobalDefs, Script
 from relevo.model.problem_kinds import Level
 from relevo.model.process import PlaneAtStop, process_label
 from relevo.node.balancer.effects import ServerFound
@@ -43,6 +44,7 @@ class SnmpComponent(WorkerComponent[ToWorker]):
         super().__init__(daemon)
         self._pair: tuple[socket.socket, ...] = ()  # passes connections to the current worker, which has the second socket
         self._pending: set[tuple[int, Resource]] = set()  # by the worker's PID
+        self._default_sender = ""
         # The caches limit the time that the other processes spend on snapshots, however often the worker requests them.
         self._vrrp = SnapshotCache(lambda: _section(daemon.find(VrrpComponent), "vrrp"))
         self._balancer = SnapshotCache(lambda: _section(daemon.find(BalancerComponent), "balancer"))
@@ -79,6 +81,7 @@ class SnmpComponent(WorkerComponent[ToWorker]):
         fields: dict[str, Any] = {}
         configuration = self.daemon.configuration
         try:
+            await self._resolve_default_sender(configuration.global_defs)
             match request.resource:
                 case Resource.VRRP_SNAPSHOT:
                     fields = await self._vrrp.get() | _program_files(each.script for each in configuration.trackers.scripts)
@@ -88,7 +91,13 @@ class SnmpComponent(WorkerComponent[ToWorker]):
                     fields["error"] = await self._pass_connection(self._pair[0])
         finally:  # the worker waits for every reply
             self._pending.discard((process.pid, request.resource))
-            process.channel.send(Reply(request.number, **fields))
+            process.channel.send(Reply(request.number, default_sender=self._default_sender, **fields))
+
+    async def _resolve_default_sender(self, settings: GlobalDefs) -> None:
+        """Look up the host name if a variable needs it, but only once: a slow resolver must not delay every query."""
+        if not self._default_sender and (not settings.router_id or (settings.mail.server and not settings.mail.sender)):
+            sender = DefaultSender()
+            self._default_sender = f"{sender.user}@{await sender.host()}"
 
     async def _pass_connection(self, to_worker: socket.socket) -> str:
         """Return why no connection was passed, or an empty string."""

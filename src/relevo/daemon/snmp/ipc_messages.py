@@ -37,6 +37,8 @@ class Reply(msgspec.Struct, frozen=True, tag=True):
     balancer: BalancerSnapshot = BalancerSnapshot()
     program_files: dict[str, str | None] = {}
     """The entries of ``NodeState.program_files`` for the tables of that snapshot."""
+    default_sender: str = ""
+    """The value of ``NodeState.default_sender``."""
     error: str = ""
 
 

@@ -69,6 +69,7 @@ class _Worker:
             match message:
                 case Reply(number=number):
                     node.program_files |= message.program_files
+                    node.default_sender = message.default_sender
                     self._requests.resolve(number, message)
                 case UseConfiguration(configuration=configuration):
                     subagent.configure(configuration)

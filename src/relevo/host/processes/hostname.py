@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import os
+import pwd
 import socket
 import threading
 from ipaddress import ip_address
+from typing import Final
+
+RESOLVE_TIMEOUT_S: Final = 2.0
+"""Timeout in seconds for resolving this host's fully qualified name."""
 
 
 def resolution_error(name: str, timeout_s: float) -> str:
@@ -44,3 +51,19 @@ def canonical_name(timeout_s: float) -> str:
     thread.start()
     thread.join(timeout_s)
     return names[0] if names else ""
+
+
+class DefaultSender:
+    """The default sender. As in keepalived, it is this process's user at the host's fully qualified name."""
+
+    def __init__(self) -> None:
+        try:
+            self.user = pwd.getpwuid(os.getuid()).pw_name
+        except KeyError:  # a container may run with an arbitrary UID
+            self.user = "relevo"
+        self._full_name = ""
+
+    async def host(self) -> str:
+        """Return the fully qualified host name, or the short name until the resolver has answered."""
+        self._full_name = self._full_name or await asyncio.to_thread(canonical_name, RESOLVE_TIMEOUT_S)
+        return self._full_name or socket.gethostname() or "localhost"

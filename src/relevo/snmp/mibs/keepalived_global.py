@@ -38,6 +38,10 @@ def _server_type(state: NodeState) -> int | None:
     return _NO_SERVER_TYPE if server is None else address_type(server.address) if packed(server.address) else _HOST_NAME_TYPE
 
 
+def _sender(state: NodeState) -> str | None:
+    return _mail(state).sender or (state.default_sender if _mail(state).server else "") or None
+
+
 def _timeout(state: NodeState) -> int:
     return 0 if _mail(state).server is None else int(_mail(state).connect_timeout_s)
 
@@ -69,7 +73,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
         Column(1, "smtpServerAddressType", INTEGER, _server_type),
         Column(2, "smtpServerAddress", STRING, lambda state: packed(_server(state).address) or _server(state).address),
         Column(3, "smtpServerTimeout", GAUGE, _timeout),
-        Column(4, "emailFrom", STRING, lambda state: _mail(state).sender or None),
+        Column(4, "emailFrom", STRING, _sender),
         Column(6, "smtpServerPort", GAUGE, lambda state: _server(state).port),
         Column(7, "smtpEmailFaults", INTEGER, lambda state: truth(not state.configuration.global_defs.no_email_faults)),
         Column(8, "smtpEmailSmtpAlert", INTEGER, lambda state: _switch(state.snmp.smtp_alert)),

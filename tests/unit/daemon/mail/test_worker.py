@@ -13,9 +13,9 @@ import msgspec
 import pytest
 
 from relevo.alerts.alert_texts import StoredAlert
-from relevo.alerts.mail_outbox import DefaultSender
 from relevo.daemon.mail.ipc_messages import Finish, QueueAlert, QueueCounters, Settings, Stored
 from relevo.daemon.mail.worker import Mailer
+from relevo.host.processes.hostname import DefaultSender
 from relevo.model import Endpoint, Mail
 from tests.unit.alerts.smtp import ADDRESS, settings
 
