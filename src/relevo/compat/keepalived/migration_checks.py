@@ -155,6 +155,10 @@ def _visible_differences(configuration: Configuration) -> Iterator[str]:
         )
     if configuration.trackers.scripts:
         yield "an instance added by a reload will wait for the first result of its track_script, as it does at startup"
+    if any(list_references.scripts(configuration)):
+        yield "a script that times out will be killed with all its descendants; start a service with 'setsid --fork' or systemctl"
+        yield "scripts will have a higher limit of open files; set 'ulimit -n' in a script that closes every possible descriptor"
+        yield "processes that scripts leave behind will get SIGTERM when the unit stops, unless a drop-in sets KillMode=process"
     routes = chain(configuration.static.routes, *(instance.routes for instance in configuration.vrrp_instances))
     if any(_gets_link_scope(route) for route in routes):
         yield "routes without a gateway will have scope link, as with ip route; keepalived gives them scope global"

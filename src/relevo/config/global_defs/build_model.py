@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import takewhile
 
 import msgspec
 
@@ -32,12 +33,14 @@ from relevo.config.vrrp.keywords import INSTANCES, PREEMPT_WHEN_SYNCED
 from relevo.config.vrrp.sync_groups import SYNC_GROUPS
 from relevo.model import GlobalDefs, Mail, Script, SyncDaemon
 from relevo.model.configuration import Directors, DumpFiles, Firewall, TimeoutAction
-from relevo.model.process import ReloadSettings
+from relevo.model.process import NotifyFifo, ReloadSettings
 
 
 def global_defs(root: Fields, defaults: Fields, daemon: SyncDaemon | None, instances: Sequence[Fields]) -> GlobalDefs:
     """Build the model's ``global_defs``. ``daemon`` is the connection sync, from ``global_defs`` or from an instance."""
     identity = defaults.given(SCRIPT_USER)
+    if identity is not None:
+        _check_script_user_order(defaults)
     key_file = defaults.given(SYNC_KEY, "")
     if daemon is None or not key_file:
         _check_preempt_when_synced(instances)
@@ -57,6 +60,15 @@ def global_defs(root: Fields, defaults: Fields, daemon: SyncDaemon | None, insta
         **_script_timeout(defaults.given(SCRIPT_TIMEOUT)),
         **({} if identity is None else {"script_user": identity[0], "script_group": identity[1]}),
     )
+
+
+def _check_script_user_order(defaults: Fields) -> None:
+    """Report each script and FIFO above ``script_user`` that has no user of its own."""
+    for key in takewhile(lambda key: key != SCRIPT_USER.key, defaults.origin):
+        value = defaults.get(key)
+        if isinstance(value, Script | NotifyFifo) and not value.user and key != FENCE_SCRIPT.key:
+            message = f"script_user also applies to {key}; keepalived applies it only to later lines"
+            defaults.report(Severity.NOTE, key, message, "add the intended user to this line, or move script_user above it")
 
 
 def _script_timeout(timeout_s: float | None) -> dict[str, object]:

@@ -17,7 +17,7 @@ from relevo.config.text.diagnostics import Severity
 from relevo.config.text.position import PositionIndex
 from relevo.config.tools.lint_weights import weights_with_nopreempt
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
-from relevo.model import Configuration, Forwarding, VirtualServer, VrrpInstance
+from relevo.model import Configuration, Forwarding, GlobalDefs, VirtualServer, VrrpInstance
 from relevo.model.checks import BANNING_PORTS
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 
@@ -103,10 +103,12 @@ def keepalived_differences(configuration: Configuration) -> Iterator[ModelDiagno
             f"{host.address} is resolved for each email; keepalived resolves it only once, and sends no emails if that fails"
         )
         yield ModelDiagnostic(Severity.NOTE, message, "", ("global_defs", "smtp_server"))
+    yield from _interface_differences(configuration)
     for script in configuration.trackers.scripts:
         if script.init_fail:
             message = f"'{script.name}' is treated as failed until its first success; in keepalived, init_fail has no effect"
-            yield ModelDiagnostic(Severity.NOTE, message, "", ("vrrp_script", script.name, "init_fail"))
+            hint = "remove init_fail to start as early as keepalived does"
+            yield ModelDiagnostic(Severity.NOTE, message, hint, ("vrrp_script", script.name, "init_fail"))
     for instance in configuration.vrrp_instances:
         if instance.version == 3 and instance.excluded_addresses and not instance.addresses:
             message = f"'{instance.name}' has only excluded addresses; with VRRPv3, keepalived 2.2.7 requires a virtual_ipaddress"
@@ -114,6 +116,23 @@ def keepalived_differences(configuration: Configuration) -> Iterator[ModelDiagno
     for service in configuration.virtual_servers:
         for message in _service_differences(service):
             yield ModelDiagnostic(Severity.NOTE, message, "", ("virtual_server", service.name), "virtual_server")
+
+
+def _interface_differences(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    """Yield the notes about SNMP and D-Bus."""
+    snmp, settings = configuration.snmp, configuration.global_defs
+    if snmp is not None and snmp.vrrp_mib:
+        message = "SNMP is read-only; in keepalived, a SET can change the priority, preemption and accept mode of an instance"
+        hint = "edit the file and reload, or use relevo failover"
+        yield ModelDiagnostic(Severity.NOTE, message, hint, ("global_defs", "enable_snmp_vrrp"))
+    if snmp is not None and snmp.checker_mib:
+        message = "SNMP is read-only; in keepalived, a SET can change the weight of a real server"
+        hint = "use relevo server SERVICE SERVER weight N"
+        yield ModelDiagnostic(Severity.NOTE, message, hint, ("global_defs", "enable_snmp_checker"))
+    if settings.enable_dbus and settings.dbus_service_name != GlobalDefs().dbus_service_name:
+        message = f"Relevo requests the name {settings.dbus_service_name} as the user relevo-dbus; keepalived does so as root"
+        hint = "allow that user to own the name in your bus policy"
+        yield ModelDiagnostic(Severity.NOTE, message, hint, ("global_defs", "dbus_service_name"))
 
 
 def _service_differences(service: VirtualServer) -> Iterator[str]:

@@ -131,7 +131,8 @@ class HostChecks:
             message = (
                 f"user '{DEFAULT_USER}' does not exist on this host: scripts run as the daemon's user; keepalived ignores them"
             )
-            self._add(Severity.WARNING, message, "specify their user with script_user", "global_defs", "enable_script_security")
+            hint = "specify their user with script_user, or remove the scripts that must not run"
+            self._add(Severity.WARNING, message, hint, "global_defs", "enable_script_security")
 
     def _check_script(self, script: Script, keyword: str, path: list_references.KeywordPath) -> bool:
         """Report a script that cannot run or has no ``#!`` line. Return whether it can run."""
@@ -144,7 +145,8 @@ class HostChecks:
         if needs_shell(program):
             # A keepalived built without libmagic, such as Debian's, fails to start it and treats that as a success.
             message = f"{keyword} of {owner} has no #! line: Relevo runs it with sh, but some keepalived builds do not run it"
-            self._add_at(path, Severity.NOTE, message, "test it with sh, and add #!/bin/sh as its first line", keyword)
+            hint = "test it with sh and add #!/bin/sh as its first line, or remove the script if it must not run"
+            self._add_at(path, Severity.NOTE, message, hint, keyword)
         return True
 
     # -- health checks -----------------------------------------------------------------------------------------

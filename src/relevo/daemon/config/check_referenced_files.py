@@ -18,6 +18,7 @@ from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.config.list_references import KeywordPath
 from relevo.errors import HostError
 from relevo.host.files import run_dir
+from relevo.host.files.path_security import ForeignLink, guarded, open_file
 from relevo.host.files.secret_files import read_key, read_password, read_token
 from relevo.host.sockets.unix_socket import MAX_PATH
 from relevo.model import Configuration, Endpoint
@@ -33,6 +34,7 @@ def check_files(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     yield from _check_keys(configuration)
     yield from _check_alerts(configuration)
     yield from _check_sources(configuration)
+    yield from _check_links(configuration)
     if configuration.web is not None:
         yield from _check_web(configuration.web)
 
@@ -122,6 +124,31 @@ def _check_sources(configuration: Configuration) -> Iterator[ModelDiagnostic]:
             files.setdefault(("the server list", source.at if source.kind is SourceKind.FILE else "", _require_file), path)
     for (purpose, file, read), keyword_path in files.items():
         yield from _check_file(purpose, file, read, keyword_path)
+
+
+def _check_links(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    """Yield a note for each FIFO, dump file or watched file behind a link of another user that root does not follow."""
+    settings = configuration.global_defs
+    written: dict[KeywordPath, str] = {
+        ("global_defs", "notify_fifo"): settings.fifos.everything.path,
+        ("global_defs", "vrrp_notify_fifo"): settings.fifos.vrrp.path,
+        ("global_defs", "lvs_notify_fifo"): settings.fifos.services.path,
+        **{("global_defs", f"{name}_dump_file"): getattr(settings.dumps, name) for name in ("state", "stats", "json")},
+    }
+    watched: dict[KeywordPath, str] = {("track_file", each.name, "file"): each.path for each in configuration.trackers.files}
+    watched["global_defs", "reload_time_file"] = settings.reload.time_file
+    for path, file in (written | watched).items():
+        try:
+            if file and path in watched:
+                os.close(open_file(file, os.O_PATH))
+            elif file:
+                with guarded(file, follow=True):
+                    pass
+        except ForeignLink as error:
+            message = f"cannot use {file}: {error.strerror}; keepalived follows the link"
+            yield ModelDiagnostic(Severity.NOTE, message, "run chown -h root on the link", path)
+        except (OSError, ValueError):
+            pass  # the daemon reports other errors when it uses the file
 
 
 def _check_web(web: Web) -> Iterator[ModelDiagnostic]:

@@ -86,6 +86,9 @@ def test_option_and_unit_conflicts_are_reported(
         ("static_routes {\n10.1.0.0/16 dev lo\n}\n", "scope link"),
         (TRACKED, "'web' will attempt its connection"),
         (TRACKED, "added by a reload"),
+        (TRACKED, "setsid --fork"),
+        (TRACKED, "ulimit -n"),
+        (TRACKED, "KillMode=process"),
         (TRACKED + "global_defs {\nnotify_fifo /run/fifo\n}\nvrrp_sync_group G {\ngroup {\nA\n}\n}\n", "in a different order"),
     ],
 )

@@ -187,3 +187,22 @@ def test_data_planes_without_ranges_state_their_limit(tmp_path: Path, plane: str
     diagnostics = run_check(tmp_path, text, "--offline")
     stated = [(diagnostic["severity"], "at most 16384" in diagnostic["message"]) for diagnostic in diagnostics]
     assert stated == ([] if plane == "ebpf" else [(severity, True)])
+
+
+@pytest.mark.parametrize(
+    ("lines", "word", "remedy"),
+    [
+        ("enable_snmp_vrrp", "enable_snmp_vrrp", "reload"),
+        ("enable_snmp_checker", "enable_snmp_checker", "relevo server"),
+        ("enable_snmp_rfc", "", ""),
+        ("enable_dbus\ndbus_service_name org.example.Vrrp", "dbus_service_name", "bus policy"),
+        ("enable_dbus", "", ""),
+        ("startup_script /bin/true\nscript_user nobody", "startup_script", "move script_user"),
+        ("notify_fifo /run/fifo\nscript_user nobody", "notify_fifo", "move script_user"),
+        ("startup_script /bin/true root\nscript_user nobody", "", ""),
+        ("script_user nobody\nstartup_script /bin/true", "", ""),
+    ],
+)
+def test_global_setting_that_differs_from_keepalived_gets_a_note(tmp_path: Path, lines: str, word: str, remedy: str) -> None:
+    notes = run_check(tmp_path, f"global_defs {{\nenable_script_security\n{lines}\n}}\n{instance()}", "--offline")
+    assert [(note["severity"], note["keyword"], remedy in note["hint"]) for note in notes] == [("note", word, True)] * bool(word)

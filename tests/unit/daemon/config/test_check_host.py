@@ -332,3 +332,23 @@ def test_script_without_a_shebang_is_reported(tmp_path, line, count):
 def test_interface_in_another_network_namespace_is_not_reported_missing(tmp_path, line, count):
     findings = run_check(tmp_path, line + INSTANCE % ("A", "nowhere0", 1, "10.0.0.1", ""))
     assert sum("does not exist on this host" in finding["message"] for finding in findings) == count
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root rejects the links of other users")
+@pytest.mark.parametrize(
+    "text",
+    [
+        *(HEAD % f"{name} PATH" for name in ("reload_time_file", "notify_fifo", "state_dump_file")),
+        "track_file f {\nfile PATH\n}\n",
+    ],
+)
+def test_link_of_another_user_that_root_does_not_follow_is_reported(tmp_path, text):
+    for name in ("private", "public"):
+        (tmp_path / name).mkdir(0o700)
+    (tmp_path / "public").chmod(0o777)
+    (tmp_path / "private/file").touch()
+    (link := tmp_path / "public/link").symlink_to(tmp_path / "private")
+    for owner, hints in ((65534, 1), (0, 0)):
+        os.lchown(link, owner, owner)
+        findings = run_check(tmp_path, text.replace("PATH", f"{link}/file"))
+        assert sum("chown -h root" in finding["hint"] for finding in findings) == hints
