@@ -7,6 +7,7 @@ from collections import Counter
 from typing import NamedTuple
 
 import pytest
+from scapy.layers.inet import TCP
 
 from relevo.model import Forwarding, Protocol
 from relevo.planes.ebpf.drop_counters import Reason
@@ -28,6 +29,7 @@ class Kind(NamedTuple):
     packets: int = 2
     port: int = 80
     master: int = 0
+    fin_segments: int = 0
 
 
 CLOSED = [
@@ -43,18 +45,38 @@ HALF_OPEN = [
     Kind(State.UDP, 300, packets=9, port=53),
     Kind(State.SYN_RECV, HZ),
 ]
-UNUSED_IMPORTS = [Kind(State.ESTABLISHED, 900, Flag.FOREIGN, packets=1), Kind(State.NONE, 0, Flag.FOREIGN | Flag.TEMPLATE)]
-JUST_CLOSED = [Kind(State.CLOSE, HZ - 1), Kind(State.UDP, 2, Flag.ASSURED), Kind(State.TIME_WAIT, 1), Kind(State.CLOSE, -5)]
+FINISHED = [
+    Kind(State.FIN_WAIT, 10 * HZ + 2),
+    Kind(State.FIN_WAIT, 10 * HZ + 1, Flag.NO_OUTPUT, fin_segments=4),
+    Kind(State.TIME_WAIT, HZ + 2, Flag.FOREIGN, packets=1),
+    Kind(State.FIN_WAIT, HZ + 1, Flag.FOREIGN, packets=1),
+    Kind(State.FIN_WAIT, HZ, Flag.NO_OUTPUT, fin_segments=3),
+]
+UNUSED_IMPORTS = [
+    Kind(State.ESTABLISHED, 900, Flag.FOREIGN, packets=1),
+    Kind(State.FIN_WAIT, HZ - 1, Flag.FOREIGN, packets=1),
+    Kind(State.NONE, 0, Flag.FOREIGN | Flag.TEMPLATE),
+]
+JUST_CLOSED = [
+    Kind(State.CLOSE, HZ - 1),
+    Kind(State.FIN_WAIT, HZ - 2, Flag.NO_OUTPUT, fin_segments=1),
+    Kind(State.UDP, 2, Flag.ASSURED),
+    Kind(State.TIME_WAIT, 1),
+    Kind(State.CLOSE, -5),
+]
 IN_HANDSHAKE = [Kind(State.SYN_RECV, HZ - 1), Kind(State.UDP, 0)]
 IDLE_STREAMS = [
     Kind(State.UDP, 3 * LONG, packets=3),
     Kind(State.UDP, LONG - 2, Flag.ASSURED | Flag.STREAM),
     Kind(State.UDP, 120 * HZ + 1, Flag.FOREIGN),
 ]
-EVICTED = [*CLOSED, *HALF_OPEN, *UNUSED_IMPORTS, *JUST_CLOSED, *IN_HANDSHAKE, *IDLE_STREAMS]
+EVICTED = [*CLOSED, *HALF_OPEN, *FINISHED, *UNUSED_IMPORTS, *JUST_CLOSED, *IN_HANDSHAKE, *IDLE_STREAMS]
 """In the order of eviction."""
 KEPT = [
-    *(Kind(state, LONG, port=53) for state in State if state not in (State.TIME_WAIT, State.CLOSE, State.SYN_RECV, State.UDP)),
+    *(Kind(state, LONG, port=53) for state in State if state not in {kind.state for kind in CLOSED + HALF_OPEN + FINISHED}),
+    Kind(State.FIN_WAIT, 10 * HZ),
+    Kind(State.FIN_WAIT, 10 * HZ, Flag.NO_OUTPUT, fin_segments=4),
+    Kind(State.FIN_WAIT, LONG, Flag.NO_OUTPUT),
     *(Kind(state, LONG, Flag.TEMPLATE) for state in (State.CLOSE, State.SYN_RECV, State.UDP)),
     Kind(State.UDP, 120 * HZ, packets=3),
     Kind(State.ESTABLISHED, LONG, Flag.FOREIGN),
@@ -82,6 +104,7 @@ def test_full_table_evicts_by_class_then_by_idle_time_and_counts_spilled_entries
     def insert(kind: Kind, number: int) -> int:
         timeout = director.settings.timeout[kind.state]
         fields = {"flags": kind.flags, "packets": kind.packets, "master": kind.master, "expires_s": (timeout - kind.idle) / HZ}
+        fields["snat_address"] = kind.fin_segments
         return director.insert(keys[kind.port], kind.state, client=f"10.7.0.{number}", client_port=number, **fields)
 
     for first in range(0, len(EVICTED) + len(KEPT) - SLOTS + 1, 3):
@@ -93,16 +116,60 @@ def test_full_table_evicts_by_class_then_by_idle_time_and_counts_spilled_entries
             home[port_to_network(number)] = insert(kind, number) // BUCKET_SLOTS
             director.delete_all()
         kind_at = {insert(kind, number): kind for kind, number in rng.sample(numbered[:SLOTS], SLOTS)}
-        assert insert(Kind(State.ESTABLISHED, 0, Flag.FOREIGN), 250) == NOWHERE, "a synced entry evicts nothing"
         evictions = director.instance.reasons()[Reason.COUNT_EVICTED]
         for (kind, number), victim in zip(numbered[SLOTS:], [*kinds[: len(newcomers) - 1], None], strict=True):
-            assert kind_at.get(insert(kind, number)) == victim
+            slot = insert(kind._replace(flags=Flag.FOREIGN), number)
+            assert (slot != NOWHERE) == (victim in CLOSED + HALF_OPEN + FINISHED), "a synced entry evicts only these"
+            assert kind_at.get(insert(kind, number) if slot == NOWHERE else slot) == victim
             spilled = Counter(
                 home[e.client_port] for slot, e in director.entries() if home[e.client_port] != slot // BUCKET_SLOTS
             )
             assert [bucket.spilled for _, bucket in director.instance.buckets()] == [spilled[0], spilled[1]]
         assert director.instance.reasons()[Reason.COUNT_EVICTED] - evictions == len(newcomers) - 1
         director.delete_all()
+
+
+FIRST = (1 << 32) - 1000
+"""The client's first sequence number, shortly before the wrap-around."""
+HANDSHAKE = (("S", 0), ("A", 1))
+
+
+@pytest.mark.parametrize("forwarding", [Forwarding.DR, Forwarding.TUN])
+@pytest.mark.parametrize(
+    ("segments", "idle_s", "is_evicted"),
+    [
+        pytest.param((*HANDSHAKE, ("FA", 1)), 0, True, id="server closed first"),
+        pytest.param((*HANDSHAKE, ("FA", 900_000), ("FA", 900_000), ("A", 900_001)), 0, True, id="client closed first"),
+        pytest.param((*HANDSHAKE, ("FA", 1), *[("A", 2)] * 3), 10, False, id="download"),
+        pytest.param((*HANDSHAKE, ("FA", 1), *[("A", 2)] * 3), 11, True, id="finished download"),
+        pytest.param((*HANDSHAKE, ("FA", 1 << 21), ("A", 1)), 60, False, id="forged FIN ahead"),
+        pytest.param((*HANDSHAKE, ("FA", -(1 << 18))), 60, False, id="forged FIN behind"),
+        pytest.param((*HANDSHAKE, ("S", 1 << 21), ("FA", 1 << 21)), 60, False, id="forged SYN and FIN"),
+        pytest.param((*HANDSHAKE, ("FA", 1 << 21), ("FA", 1)), 0, True, id="forged FIN, then the client's"),
+        pytest.param((*HANDSHAKE, ("FA", 1), ("S", 1 << 21), ("A", 1 << 21), ("FA", 1)), 60, False, id="port reuse, old FIN"),
+        pytest.param((*HANDSHAKE, ("FA", 1), ("S", 1 << 21), ("A", 1 << 21), ("FA", 1 << 21)), 0, True, id="port reuse"),
+    ],
+)
+def test_entry_is_evicted_after_a_fin_that_only_its_client_can_have_sent(
+    director: Director, forwarding: Forwarding, segments: tuple[tuple[str, int], ...], idle_s: int, is_evicted: bool
+) -> None:
+    key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=forwarding))
+    for port in range(1, SLOTS):
+        director.insert(key, client_port=port, expires_s=900)
+    for flags, offset in segments:
+        segment = syn(flags=flags)
+        segment[TCP].seq = (FIRST + offset) % (1 << 32)
+        assert director.run(segment)[0] == REDIRECT
+    director.advance_time(idle_s, idle=True)
+    assert director.tc(syn(port=SLOTS)).reasons == {Reason.COUNT_EVICTED if is_evicted else Reason.DROP_TABLE_FULL: 1}
+
+
+def test_fin_does_not_allow_the_eviction_of_a_connection_whose_handshake_was_on_the_peer(director: Director) -> None:
+    key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=Forwarding.DR))
+    for port in range(1, SLOTS + 1):
+        director.insert(key, client_port=port, flags=Flag.FOREIGN | Flag.NO_OUTPUT, packets=2)
+    director.run(syn(port=1, flags="FA"))
+    assert director.tc(syn(port=SLOTS + 1)).reasons == {Reason.DROP_TABLE_FULL: 1}
 
 
 def test_new_entry_replaces_one_in_its_first_bucket_if_both_buckets_rank_equally(director: Director) -> None:
@@ -128,7 +195,7 @@ def test_only_local_port_is_taken_from_an_entry_that_no_longer_needs_it(
     director.serve(4, protocol, server(SERVER[4], forwarding=Forwarding.FULLNAT))
     director.settings.local_port_count = 1
     first, second = (bytes((syn if protocol is Protocol.TCP else datagram)(port=port)) for port in (1, 2))
-    for kind in (kind for kind in (*EVICTED, *KEPT) if not kind.flags & Flag.TEMPLATE):
+    for kind in (kind for kind in (*EVICTED, *KEPT) if not kind.flags & Flag.TEMPLATE and not kind.fin_segments):
         director.run(first)
         ((slot, entry),) = director.entries()
         director.change(slot, flags=entry.flags | kind.flags, **fields_of(director, kind))

@@ -45,7 +45,7 @@ DESCRIPTIONS: Final = {
     "again_cut": "larger than the MTU; forwarded in fragments",
     "again_late": "accepted late by the host firewall, e.g. after a user-space queue; reinjected by the daemon",
     "again_from_stack": "fragments passed by the firewall, or from an interface without the program; reinjected by the daemon",
-    "count_evicted": "new connections that evicted a closed or half-open connection or a short UDP flow",
+    "count_evicted": "new connections that evicted a closing or half-open connection or a short UDP flow",
     "count_sync_lost": "connections that were synchronised to peers late or not at all",
     "count_template_full": "clients without persistence because the template table was full",
 }

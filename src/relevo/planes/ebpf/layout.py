@@ -16,7 +16,7 @@ from typing import Final
 from relevo.schedulers.base import fold
 from relevo.schedulers.source_hash import hash32
 
-LAYOUT_VERSION: Final = 13
+LAYOUT_VERSION: Final = 14
 BUCKET_SLOTS: Final = 8
 FILTER_BITS: Final = 15
 TIMEOUTS: Final = 16

@@ -247,6 +247,7 @@ RENAMED: Final[dict[int, dict[str, str]]] = {
     10: {},
     11: {},
     12: {},
+    13: {},
 }
 """Old names of the kept maps, by the layout version that used them."""
 

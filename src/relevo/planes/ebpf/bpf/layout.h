@@ -2,7 +2,7 @@
 /*
  * Map values, shared by the programs and the daemon. `layout.py` mirrors this file field by field, and a test compares the two by
  * name through the object's BTF. Every change here needs a new LAYOUT_VERSION. The daemon adopts pinned maps of another version
- * only if `loading.py` lists them as unchanged.
+ * only if `load_or_adopt.py` lists them as unchanged.
  *
  * Addresses are 16 bytes; IPv4 addresses are mapped (::ffff:a.b.c.d), so that one table, one hash and one comparison serve both
  * families. Ports are in network order. Times are 32-bit jiffies, compared with wrap-around.
@@ -10,7 +10,7 @@
 #pragma once
 #include <linux/bpf.h>
 
-#define LAYOUT_VERSION 13
+#define LAYOUT_VERSION 14
 
 struct address {
 	__u64 half[2];
@@ -53,8 +53,14 @@ struct connection {
 	__u32 master;            /* slot of the controlling template + 1, 0: none; in a template: number of connections it controls */
 	__u16 packets;           /* from the client, modulo 2^16; compared with the sync threshold */
 	__u16 last_sync;         /* time of the last sync in ticks (14 bits) and its retry number (2 bits); 0: never synced */
-	__be16 local_port;
-	__u16 snat_address;      /* index in `snat_addresses` */
+	union {
+		__be16 local_port;    /* with CONNECTION_FULLNAT */
+		__u16 first_sequence; /* with CONNECTION_NO_OUTPUT: upper half of the client's first sequence number | 1; 0: unknown */
+	};
+	union {
+		__u16 snat_address;   /* with CONNECTION_FULLNAT: index in `snat_addresses` */
+		__u16 fin_segments;   /* with CONNECTION_NO_OUTPUT, in FIN_WAIT: the client's segments from a plausible FIN on */
+	};
 	__u32 generation;        /* the server's generation at creation; a mismatch means that the server was removed */
 };
 

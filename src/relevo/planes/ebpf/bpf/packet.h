@@ -53,8 +53,8 @@ struct packet {
 	__u32 now;              /* jiffies */
 	__u32 flags;            /* of the settings */
 	__u32 mark;             /* firewall mark, if there are services with one */
+	__be32 sequence;        /* of a TCP segment; for the sync grace period, the one that a server's segment acknowledges */
 	/* Only for a packet that is not forwarded normally: */
-	__be32 sequence;        /* the client's TCP sequence number: that of its segment, or the one that the server acknowledges */
 	__u16 reason;
 	__u16 mtu;              /* of its route, or 0 */
 	__u8 icmp_type, icmp_code; /* of the ICMP error sent in reply */

@@ -160,6 +160,7 @@ INLINE enum reason parse_transport(frame_t *frame, struct packet *p)
 		if ((void *)(tcp + 1) > frame_end(frame) || tcp->doff < 5)
 			return PASS_MALFORMED;
 		p->tcp_flags = ((__u8 *)tcp)[13];
+		p->sequence = tcp->seq;
 		p->l4_length = tcp->doff * 4;
 		if (at - ETHERNET + p->l4_length > p->length)
 			return PASS_MALFORMED;

@@ -57,7 +57,7 @@ enum reason {
 	AGAIN_FROM_STACK,        /* admitted without a copy, because it was reassembled or bypassed TC: the daemon reinjects it */
 
 	/* Events that are not the outcome of a packet. */
-	COUNT_EVICTED,           /* a new connection took the slot of a closed or half-open one */
+	COUNT_EVICTED,           /* a new connection took the slot of a closing or half-open one */
 	COUNT_SYNC_LOST,         /* the sync ring was full: peers get a connection late or never */
 	COUNT_TEMPLATE_FULL,     /* no room for a persistence template */
 	REASONS,

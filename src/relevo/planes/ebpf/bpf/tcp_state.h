@@ -199,6 +199,30 @@ GLOBAL int count_udp_reply(__u32 slot_id)
 	return 0;
 }
 
+#define MAX_REQUEST 16 /* in units of 64 KiB: one in about 4,000 forged sequence numbers is this close to the first one */
+
+/*
+ * With DR and TUN, no reply confirms a client's FIN. A forged FIN changes the state as in IPVS, but must not allow an eviction. Only
+ * a FIN whose sequence number is near the first one therefore counts. Connections that upload more are too slow to fill the table.
+ */
+GLOBAL int track_client_close(__u32 slot_id, __u32 next)
+{
+	struct connection *e = entry_at(slot_id);
+	struct packet *p = get_packet();
+	__u16 sequence;
+
+	if (!e || !p || !(e->flags & CONNECTION_NO_OUTPUT))
+		return 0;
+	sequence = be32(p->sequence) >> 16 | 1;
+	if (next == STATE_ESTABLISHED && is_half_open(e->state))
+		e->first_sequence = sequence;
+	else if (e->state == STATE_FIN_WAIT && e->fin_segments)
+		e->fin_segments += e->fin_segments <= CLOSING_SEGMENTS;
+	else
+		e->fin_segments = p->tcp_flags & TCP_FIN && e->first_sequence && (__u16)(sequence - e->first_sequence) <= MAX_REQUEST;
+	return 0;
+}
+
 /* Updates state, timeout and counters for a packet of an existing connection, and exports the connection if due. */
 INLINE void advance(const struct settings *s, const struct packet *p, __u32 slot_id, struct connection *e, enum direction direction)
 {
@@ -216,6 +240,8 @@ INLINE void advance(const struct settings *s, const struct packet *p, __u32 slot
 			next = next_tcp_state(s, state, p->tcp_flags, view);
 			if (is_half_open(state) || is_half_open(next))
 				track_handshake(slot_id, direction);
+			if (view == VIEW_INPUT_ONLY)
+				track_client_close(slot_id, next);
 		}
 	} else if (direction == TO_CLIENT && unlikely(!(e->flags & CONNECTION_STREAM))) {
 		count_udp_reply(slot_id);
