@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
+from datetime import datetime
 from ipaddress import IPv4Network
 from pathlib import Path
 
@@ -244,12 +245,18 @@ def test_route_changes_neither_apply_pending_bird_edits_nor_cancel_undo(rack: Ra
 @pytest.mark.parametrize("rack", ["bird"], indirect=True)
 def test_daemon_restart_does_not_reconfigure_bird(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
-    read = re.findall("Last reconfiguration.*", _birdc(rack.directory / "bird.ctl", "show status"))
+    before = _reconfigured_at(rack)
     rack.cluster.terminate(rack.ours.name, signal.SIGKILL)
     rack.wait_for_route(False, 3, "after the daemon was killed")
     rack.cluster.start_director(rack.ours)
     rack.wait_for_route(True, 10, "after the restart")
-    assert re.findall("Last reconfiguration.*", _birdc(rack.directory / "bird.ctl", "show status")) == read != []
+    assert _reconfigured_at(rack) == pytest.approx(before, abs=0.1)
+
+
+def _reconfigured_at(rack: Rack) -> float:
+    """BIRD converts this time from the monotonic clock for each query, so its last digits vary."""
+    (shown,) = re.findall("Last reconfiguration on (.*)", _birdc(rack.directory / "bird.ctl", "show status"))
+    return datetime.fromisoformat(shown).timestamp()
 
 
 @pytest.mark.full
