@@ -64,7 +64,9 @@ def test_failover_preemption_and_stop_lose_no_connection(rig: Rig) -> None:
     assert result.completed > 0
 
 
+@pytest.mark.alone
 def test_end_of_a_partition_loses_no_connection_of_either_side(rig: Rig) -> None:
+    """After so short a partition, the other master's table must arrive before TCP's first retransmission, within 0.2 s."""
     if not rig.setup.key:
         pytest.skip("only authenticated sync detects a partition")
     with rig.loaded(RATE[rig.setup.plane], HELD) as result:

@@ -21,6 +21,7 @@ def web(cluster: Cluster) -> Endpoint:
     return Endpoint(changes.address("192.168.6.240"), changes.port(80))
 
 
+@pytest.mark.alone
 def test_killed_worker_is_restarted_within_a_second_without_an_alert(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     wait_until(lambda: len(cluster.inbox(master)) >= 2, 5.0, "the startup emails are delivered")
@@ -48,6 +49,7 @@ def kill_under_load(cluster: Cluster, role: str) -> ProbeResults:
     return watch
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("stage_name", ["namespaces"], indirect=True)  # the loopback backend does not add or remove VIPs
 def test_vip_stays_while_the_vrrp_process_is_restarted(cluster: Cluster) -> None:
     import pyroute2
