@@ -3,6 +3,7 @@
 import gc
 import json
 import os
+import re
 import shlex
 import shutil
 import socket
@@ -88,13 +89,17 @@ def is_real_time(item: pytest.Item) -> bool:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Print the number of passed tests for each directory, and the command that replays each failed test."""
+    """Print the number of passed tests for each directory, and the cause and the replay command of each failure."""
     ran = Counter(report.nodeid.partition("::")[0].split("/")[1] for report in terminalreporter.stats.get("passed", []))
     if ran:
         terminalreporter.write_line("ran: " + ", ".join(f"{name} {count}" for name, count in sorted(ran.items())))
     pytest_command = f"{'RELEVO_FULL=1 ' if FULL else ''}RELEVO_FRESH={FRESH} {os.path.relpath(sys.executable)} -m pytest"
     failures = [*terminalreporter.stats.get("failed", []), *terminalreporter.stats.get("error", [])]
-    for test in dict.fromkeys(report.nodeid for report in failures):
+    for test, report in {report.nodeid: report for report in failures}.items():
+        if crash := getattr(report.longrepr, "reprcrash", None):
+            nested = re.findall("failure: .*", crash.message)  # of tests that have run in User-Mode Linux
+            for line in nested or [f"failure: {os.path.relpath(crash.path)}:{crash.lineno}: {crash.message[:400]!r}"]:
+                terminalreporter.write_line(line)
         terminalreporter.write_line(f"replay: {pytest_command} {shlex.quote(test)}")
 
 

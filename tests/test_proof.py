@@ -141,8 +141,9 @@ def test_make_test_uses_one_seed_and_fails_if_a_test_fails_only_once(monkeypatch
     done = subprocess.run(["scripts/test", "bin"], capture_output=True, text=True, check=False)
     seed, *others = re.findall(r"^seed: (.*)", done.stdout, re.MULTILINE)
     assert (done.returncode, others) == (1, [seed] * 3), done.stdout + done.stderr
-    assert done.stdout.splitlines()[-3:] == [
+    assert done.stdout.splitlines()[-4:] == [
         "failed: parallel",
+        "failure: tests/test_a.py:5: 'assert 0'",
         f"replay: {seed} {os.path.relpath(sys.executable)} -m pytest tests/test_a.py::test_once",
         f"replay all tests: {seed} make test",
     ]
