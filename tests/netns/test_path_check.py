@@ -257,7 +257,12 @@ def test_sample_names_the_setting_that_stops_the_clients(network, name):
 
 
 @pytest.mark.parametrize(
-    "fault", ["ip route add blackhole fd00:1::2", "ip neighbour replace fd00:1::2 dev outside lladdr 02:00:00:00:00:99"]
+    "fault",
+    [
+        "ip route add blackhole fd00:1::2",
+        "ip neighbour replace fd00:1::2 dev outside lladdr 02:00:00:00:00:99",
+        f"{FIREWALL.replace('input', 'output')} tcp sport {PORT} drop",
+    ],
 )
 def test_syns_that_a_listener_cannot_answer_count_as_discarded(network, fault):
     run(network, "client", f"ip neighbour replace {VIRTUAL_6} dev eth0 lladdr 02:00:00:00:00:01")

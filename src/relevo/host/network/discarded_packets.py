@@ -1,7 +1,8 @@
 """Counts the packets that this host has discarded, from the kernel's SNMP counters (RFC 4293).
 
 The firewall has no counter of its own. Its drops are the packets that were received, but neither delivered nor forwarded. A
-SYN that reaches a listener is included if it gets no reply, or if the reply has to be repeated.
+SYN that reaches a listener is included if it gets no reply, or if the reply has to be repeated. A reply that the firewall drops
+is not counted as retransmitted, but its timer still expires.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import re
 from typing import Final
 
 _UNDELIVERED: Final = {b"InReceives": 1, b"InDelivers": -1, b"ForwDatagrams": -1, b"OutForwDatagrams": -1}
-_SIGNS: Final = {**_UNDELIVERED, b"OutNoRoutes": 1, b"ListenDrops": 1, b"TCPSynRetrans": 1}
+_SIGNS: Final = {**_UNDELIVERED, b"OutNoRoutes": 1, b"ListenDrops": 1, b"TCPSynRetrans": 1, b"TCPTimeouts": 1}
 _IPV6_COUNTER: Final = re.compile(rb"Ip6(InReceives|InDelivers|OutForwDatagrams|OutNoRoutes)\s+(\d+)")
 _READ_BYTES: Final = 8192
 
