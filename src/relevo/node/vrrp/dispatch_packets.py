@@ -95,6 +95,9 @@ class PacketReceiver:
     def _accept(self, router: Router, advert: wire.Advert, source: str, now: float) -> list[Effect]:
         sender_is_master = advert.priority != wire.PRIORITY_STOP
         router.record_advert(source, advert.priority, now)
+        if sender_is_master and router.yield_if_unable_to_send(advert.interval_s, now):
+            self._context.needs_reconcile = True
+            return []  # the state machine would announce the VIPs, which this node is about to release
         effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
         effects += self._context.peers.record_advert(source)
         if router.instance.unicast_peers and source not in router.instance.unicast_peers and not router.saw_unlisted_peer:

@@ -4,7 +4,7 @@
 each of which is retried::
 
     the socket cannot be opened      ``socket_backoff``      an immediate fault; retried after 1, 2, 4 … 60 s
-    adverts cannot be sent           ``send_backoff``        a fault after three in a row; retried with an advert of priority 0
+    adverts cannot be sent           ``send_backoff``        a fault while another node is master; retried with priority 0
     the kernel rejects every VIP     ``address_failures``    a fault, unless no other node can take the VIPs either
 """
 
@@ -39,7 +39,7 @@ MAX_DROP_INTERVAL_S: Final = 60.0
 MAX_SOURCES: Final = 16
 """Sources whose last advert is remembered. Any host can send adverts."""
 MAX_FAILED_ADVERTS: Final = 3
-"""Consecutive failed adverts after which sending is a fault: backups take over after three intervals."""
+"""Consecutive failed adverts after which another master causes a fault: backups take over after three intervals."""
 RETRY_S: Final = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0)
 """The backoff delays for a failed socket or destination, in seconds. A network change triggers an immediate retry."""
 
@@ -95,6 +95,7 @@ class Router:
         self.send_errors: dict[str, str] = {}  # of the last advert, by destination
         self._failed_adverts = 0  # in a row
         self.send_backoff = Backoff(FaultKind.SENDING)
+        self._other_master_until = 0.0  # that fault ends at this time, unless the other master sends another advert
         self.sending_trial = False  # whether a trial advert is in flight, to test whether sending works again
         self._delays_priority_zero = False  # whether that advert waits for the socket
         # Receiving:
@@ -261,18 +262,20 @@ class Router:
         return effects
 
     def deadline(self) -> float | None:
-        return earliest(
-            (self.machine.deadline(), self.socket_backoff.retry_at, self.send_backoff.retry_at, self.address_failures.deadline())
-        )
+        sending = (self.send_backoff.retry_at, self._other_master_until) if self.send_backoff.fault else ()
+        return earliest((self.machine.deadline(), self.socket_backoff.retry_at, *sending, self.address_failures.deadline()))
 
     def retry(self, now: float) -> bool:
         """Start the retries that are due; return whether the socket or the addresses must be tried again.
 
-        For sending it only sets ``sending_trial``: the fault stays until a trial advert has gone out.
+        For sending it only sets ``sending_trial``: the fault stays until a trial advert has gone out, or no other node is master.
         """
         retried = self.address_failures.expire(now)
         if self.socket_backoff.retry_at is not None and self.socket_backoff.retry_at <= now:
             self.socket_backoff.retry_at, retried = None, True  # the fault stays until the socket is open
+        if self.send_backoff.fault is not None and self._other_master_until <= now:
+            self.send_backoff.suspend()
+            retried = True
         if self.send_backoff.retry_at is not None and self.send_backoff.retry_at <= now:
             self.send_backoff.retry_at, self.sending_trial = None, True
         return retried
@@ -321,7 +324,7 @@ class Router:
         return self.send(PRIORITY_STOP) if self._delays_priority_zero and self.machine.state is State.BACKUP else []
 
     def record_send_failure(self, destination: str, reason: str, now: float) -> None:
-        """Record a packet that could not be sent, which may make sending a fault."""
+        """Record a packet that could not be sent."""
         if not self.instance.track_primary:  # dont_track_primary: failures on the interface are ignored
             return
         self.send_errors[destination] = reason
@@ -332,9 +335,19 @@ class Router:
             self.send_backoff.record_failure(reason, now)
             return
         self._failed_adverts += 1
+
+    def yield_if_unable_to_send(self, interval_s: float, now: float) -> bool:
+        """Record another master's advert; return whether this master gets a fault, because it cannot reply to the advert.
+
+        Without such an advert, it may be the only node that can serve the VIPs.
+        """
+        self._other_master_until = now + self.instance.down_timer_adverts * interval_s
+        if self.machine.state is not State.MASTER or self._reached_any():
+            return False
         had_fault = self.send_backoff.attempts > 0  # after a recent fault, one failure is enough
         if self.send_backoff.fault is None and (had_fault or self._failed_adverts >= MAX_FAILED_ADVERTS):
-            self.send_backoff.record_failure(reason, now)
+            self.send_backoff.record_failure(next(iter(self.send_errors.values())), now)
+        return self.send_backoff.fault is not None
 
     @property
     def failed_to_send(self) -> bool:

@@ -862,18 +862,32 @@ def test_sync_state_applies_to_routers_added_later():
 def test_send_failures_cause_a_fault_and_are_retried_with_backoff():
     host = started()
     host.firewall = True
-    wait(host, 2.0)
-    assert machine(host).state is State.MASTER, "two adverts may be lost"
+    receive_advert(host, 50)
     wait(host, 1.0)
+    receive_advert(host, 50)
+    assert machine(host).state is State.MASTER, "two adverts may be lost"
+    wait(host, 2.0)
+    host.announced.clear()
+    receive_advert(host, 50)
     assert str(machine(host).reason) == "cannot send adverts: Operation not permitted"
     assert ("eth0", "10.0.0.9") not in addresses(host)
-    host.announced.clear()
-    wait(host, 120.0)
+    receive_adverts(host, 50, seconds=120)
     assert [event.state for event in host.events] == ["BACKUP", "MASTER", "FAULT"], "a retry does not change the state"
     assert host.announced == [], "an address that is not kept is not announced"
     host.firewall = False
-    wait(host, 70.0)
+    receive_adverts(host, 50, seconds=70)
     assert machine(host).state is State.MASTER
+
+
+def test_node_that_cannot_send_is_master_while_no_other_node_is():
+    host = started()
+    host.firewall = True
+    wait(host, 30.0)
+    assert [event.state for event in host.events] == ["BACKUP", "MASTER"]
+    receive_advert(host, 50)
+    assert machine(host).state is State.FAULT
+    wait(host, 6.7)  # three intervals in FAULT, and the master-down interval
+    assert ("eth0", "10.0.0.9") in addresses(host)
 
 
 def test_one_unreachable_destination_of_several_is_tolerated():
@@ -891,13 +905,14 @@ def test_intermittent_send_failures_are_not_a_fault():
         for failing in (True, True, False):
             host.firewall = failing
             wait(host, 1.0)
+        receive_advert(host, 50)
     assert machine(host).state is State.MASTER
 
 
 def test_dont_track_primary_tolerates_adverts_that_fail():
     host = started(instance(track_primary=False))
     host.firewall = True
-    wait(host, 20.0)
+    receive_adverts(host, 50, seconds=20)
     assert machine(host).state is State.MASTER
 
 
