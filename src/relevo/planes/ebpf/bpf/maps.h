@@ -295,6 +295,7 @@ struct scratch {
 	struct walk walk;
 	struct sync_entry entry;
 	struct translation_key translation;
+	struct address gateway, gateway_link; /* the key of a gateway in `neighbours` */
 	struct policy_key policy;
 	__u32 slot_id;               /* slot of the connection that was just opened, or NOWHERE */
 };

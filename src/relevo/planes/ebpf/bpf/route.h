@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Routes and neighbours. They come from the kernel's tables, and are cached per CPU for 0.1 s. The packet that refreshes an entry
- * is sent through the kernel's neighbour code, so that neighbours in use are probed. XDP does no route lookup: without a cached
- * entry it passes the packet to TC, which fills the cache for both.
+ * is sent through the kernel's neighbour code, so that neighbours in use are probed. Only TC can do that, so XDP passes it
+ * a packet unless the destination or its gateway has a current entry. Any number of clients can share the entry of a gateway.
  *
  * An entry applies only to frames with one destination MAC address. In promiscuous mode a NIC also receives frames for other
  * hosts, which only TC can identify. TC creates no entry for them, so XDP never forwards them.
@@ -73,27 +73,15 @@ struct route {
 #endif
 };
 
-#ifdef RELEVO_XDP
-
-INLINE enum reason find_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
-			    struct route *route)
-{
-	route->neighbour = neighbour_of(p, source, destination);
-	if (!route->neighbour || !is_current(route->neighbour, p, source, destination) ||
-	    route->neighbour->flags & (THROUGH_KERNEL | PARTIAL_CHECKSUMS))
-		return PASS_SLOW;
-	route->mtu = route->neighbour->mtu;
-	route->interface = route->neighbour->interface;
-	return GO_ON;
-}
-
-#else
-
 INLINE void fill_fib_lookup(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
 			   struct bpf_fib_lookup *fib)
 {
 	__builtin_memset(fib, 0, sizeof(*fib));
+#ifdef RELEVO_XDP
+	fib->ifindex = frame->ingress_ifindex;
+#else
 	fib->ifindex = frame->ingress_ifindex ? frame->ingress_ifindex : frame->ifindex;
+#endif
 	fib->l4_protocol = p->protocol;
 	fib->tot_len = 1; /* then the result has the route's MTU, not the device's */
 	if (is_v4(destination)) {
@@ -106,6 +94,99 @@ INLINE void fill_fib_lookup(frame_t *frame, const struct packet *p, const struct
 		put_v6(fib->ipv6_dst, destination);
 	}
 }
+
+/*
+ * Looks up the route in the kernel. bpf_fib_lookup works only for interfaces with forwarding enabled. If it is disabled on the
+ * frame's interface (ip_forward=0), the lookup is repeated for lo, as for a local packet, which is also how IPVS sends. The
+ * daemon enables forwarding on lo.
+ */
+INLINE long lookup_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
+			  struct bpf_fib_lookup *fib)
+{
+	long result;
+
+	fill_fib_lookup(frame, p, source, destination, fib);
+	result = bpf_fib_lookup(frame, fib, sizeof(*fib), 0);
+	if (likely(result != BPF_FIB_LKUP_RET_FWD_DISABLED))
+		return result;
+	fill_fib_lookup(frame, p, source, destination, fib);
+	fib->ifindex = LOOPBACK;
+	return bpf_fib_lookup(frame, fib, sizeof(*fib), 0);
+}
+
+/* Whether the host has a policy (IPsec) for packets to the address. */
+INLINE int has_policy(const struct address *destination)
+{
+	struct scratch *work = get_scratch(0);
+
+	if (!work)
+		return 0;
+	work->policy.prefix = 128;
+	work->policy.address = *destination;
+	return !!bpf_map_lookup_elem(&policies, &work->policy);
+}
+
+/* The MTU of a route, or 0. Kernels before 5.12 leave the field unchanged. */
+INLINE __u16 mtu_of(const struct bpf_fib_lookup *fib)
+{
+	return fib->mtu_result == 1 ? 0 : fib->mtu_result;
+}
+
+/* Writes the cache key of a route's gateway into `work`. Returns its entry, or null if `destination` is on the link. */
+INLINE struct neighbour *gateway_of(const struct packet *p, const struct bpf_fib_lookup *fib, const struct address *destination,
+				    struct scratch *work)
+{
+	if (fib->family == 2)
+		set_v4(&work->gateway, fib->ipv4_dst);
+	else
+		set_v6(&work->gateway, fib->ipv6_dst);
+	work->gateway_link.half[0] = ~0ULL; /* a multicast prefix, so that the key differs from that of every packet */
+	work->gateway_link.half[1] = fib->ifindex;
+	return same_address(&work->gateway, destination) ? 0 : neighbour_of(p, &work->gateway_link, &work->gateway);
+}
+
+#ifdef RELEVO_XDP
+
+/* Finds the route to a destination that has no cache entry, if the entry of its gateway is current. */
+NOINLINE enum reason route_by_gateway(frame_t *frame, const struct packet *p, const struct address *source,
+				      const struct address *destination, struct route *route)
+{
+	struct neighbour *gateway, *own = route->neighbour;
+	struct scratch *work = get_scratch(0);
+	struct bpf_fib_lookup fib;
+
+	if (!work || !own || lookup_route(frame, p, source, destination, &fib) != BPF_FIB_LKUP_RET_SUCCESS)
+		return PASS_SLOW;
+	gateway = gateway_of(p, &fib, destination, work);
+	if (!gateway || !is_current(gateway, p, &work->gateway_link, &work->gateway) || gateway->flags & PARTIAL_CHECKSUMS ||
+	    has_policy(destination))
+		return PASS_SLOW;
+	route->neighbour = gateway;
+	route->interface = fib.ifindex;
+	route->mtu = mtu_of(&fib);
+	if (own->expires - p->now > own->lifetime) { /* many clients would otherwise displace the entries of gateways and servers */
+		*own = *gateway;
+		own->destination = *destination;
+		own->source = *source;
+		own->mtu = route->mtu;
+	}
+	return GO_ON;
+}
+
+INLINE enum reason find_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
+			    struct route *route)
+{
+	route->neighbour = neighbour_of(p, source, destination);
+	if (unlikely(!route->neighbour || !is_current(route->neighbour, p, source, destination)))
+		return route_by_gateway(frame, p, source, destination, route);
+	if (route->neighbour->flags & (THROUGH_KERNEL | PARTIAL_CHECKSUMS))
+		return PASS_SLOW;
+	route->mtu = route->neighbour->mtu;
+	route->interface = route->neighbour->interface;
+	return GO_ON;
+}
+
+#else
 
 INLINE enum reason fib_failure(long result)
 {
@@ -140,25 +221,6 @@ INLINE __u8 checksums_of(frame_t *frame, const struct packet *p)
 	return *flags & PARTIAL_CHECKSUMS;
 }
 
-/*
- * Looks up the route in the kernel. bpf_fib_lookup works only for interfaces with forwarding enabled. If it is disabled on the
- * frame's interface (ip_forward=0), the lookup is repeated for lo, as for a local packet, which is also how IPVS sends. The
- * daemon enables forwarding on lo.
- */
-INLINE long lookup_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
-			  struct bpf_fib_lookup *fib)
-{
-	long result;
-
-	fill_fib_lookup(frame, p, source, destination, fib);
-	result = bpf_fib_lookup(frame, fib, sizeof(*fib), 0);
-	if (likely(result != BPF_FIB_LKUP_RET_FWD_DISABLED))
-		return result;
-	fill_fib_lookup(frame, p, source, destination, fib);
-	fib->ifindex = LOOPBACK;
-	return bpf_fib_lookup(frame, fib, sizeof(*fib), 0);
-}
-
 /* Whether the packet is addressed to this node. */
 NOINLINE int is_local_destination(frame_t *frame, const struct packet *p)
 {
@@ -167,25 +229,14 @@ NOINLINE int is_local_destination(frame_t *frame, const struct packet *p)
 	return fib_failure(lookup_route(frame, p, &p->source, &p->destination, &fib)) == PASS_LOCAL;
 }
 
-/* Whether the host has a policy (IPsec) for packets to the address. */
-INLINE int has_policy(const struct address *destination)
-{
-	struct scratch *work = get_scratch(0);
-
-	if (!work)
-		return 0;
-	work->policy.prefix = 128;
-	work->policy.address = *destination;
-	return !!bpf_map_lookup_elem(&policies, &work->policy);
-}
-
 /* Looks up route and neighbour in the kernel, and caches them if the neighbour is resolved. */
 NOINLINE enum reason lookup_neighbour(frame_t *frame, const struct packet *p, const struct address *source,
 				const struct address *destination, struct route *route)
 {
 	struct bpf_fib_lookup fib;
 	struct settings *settings = get_settings();
-	struct neighbour *neighbour = route->neighbour;
+	struct neighbour *neighbour = route->neighbour, *gateway;
+	struct scratch *work = get_scratch(0);
 	long result;
 
 	result = lookup_route(frame, p, source, destination, &fib);
@@ -199,20 +250,26 @@ NOINLINE enum reason lookup_neighbour(frame_t *frame, const struct packet *p, co
 	if (result != BPF_FIB_LKUP_RET_SUCCESS && result != BPF_FIB_LKUP_RET_NO_NEIGH)
 		return fib_failure(result);
 	route->interface = fib.ifindex;
-	route->mtu = fib.mtu_result == 1 ? 0 : fib.mtu_result; /* kernels before 5.12 leave the field unchanged */
+	route->mtu = mtu_of(&fib);
 	route->renewed = 1;
 	route->next.nh_family = fib.family;
 	if (fib.family == 2)
 		route->next.ipv4_nh = fib.ipv4_dst;
 	else
 		__builtin_memcpy(route->next.ipv6_nh, fib.ipv6_dst, 16);
-	if (result == BPF_FIB_LKUP_RET_SUCCESS && neighbour && settings) {
+	if (result == BPF_FIB_LKUP_RET_SUCCESS && neighbour && settings && work) {
 		renew(neighbour, settings, p, source, destination);
 		neighbour->interface = fib.ifindex;
 		neighbour->mtu = route->mtu;
 		neighbour->flags = (flags_of(fib.ifindex) & DEVICE_PEER) | (route->through_kernel ? THROUGH_KERNEL : 0) | checksums_of(frame, p);
 		__builtin_memcpy(neighbour->source_mac, fib.smac, 6);
 		__builtin_memcpy(neighbour->destination_mac, fib.dmac, 6);
+		gateway = gateway_of(p, &fib, destination, work);
+		if (gateway && gateway != neighbour && !route->through_kernel) {
+			*gateway = *neighbour;
+			gateway->destination = work->gateway;
+			gateway->source = work->gateway_link;
+		}
 	}
 	return GO_ON;
 }
