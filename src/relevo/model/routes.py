@@ -22,6 +22,11 @@ MAIN_TABLE: Final = 254
 """``RT_TABLE_MAIN``: the default routing table."""
 PROTOCOL: Final = 18
 """``RTPROT_KEEPALIVED`` (linux/rtnetlink.h) marks Relevo's routes and rules; iproute2 prints it as "keepalived"."""
+TUNNEL_OPTIONS: Final = {
+    "ip": {"id": 8, "dst": 0, "src": 0, "ttl": 1, "tos": 1, "flags": 2},
+    "ip6": {"id": 8, "dst": 0, "src": 0, "hoplimit": 1, "tc": 1, "flags": 2},
+}
+"""The options of ``encap ip`` and ``encap ip6`` in the kernel's order, each with its size in bytes, or 0 for an address."""
 
 
 class NextHop(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,6 +36,7 @@ class NextHop(msgspec.Struct, frozen=True, kw_only=True):
     device: str = ""
     weight: int = 1
     onlink: bool = False  # treat the gateway as on-link even if no subnet of the link contains it
+    encapsulation: str = ""  # the words after `encap`; tunnel options are in the order of `TUNNEL_OPTIONS`, without zero values
 
 
 class Route(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,6 +54,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     protocol: int = PROTOCOL  # routing protocol ID (the route's origin), not an IP protocol
     scope: int | None = None
     source: str = ""  # `src`: preferred source address for local packets; not a selector
+    source_prefix: str = ""  # `from` of IPv6: the route applies only to packets from this network
     next_hops: tuple[NextHop, ...] = ()
     metrics: tuple[tuple[str, int], ...] = ()
     locked: tuple[str, ...] = ()
@@ -64,6 +71,8 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
         words = [
             self.kind if self.kind != "unicast" else "",
             self.destination,
+            f"from {self.source_prefix}" if self.source_prefix else "",
+            f"encap {hop.encapsulation}" if hop.encapsulation else "",
             f"via {hop.gateway}" if hop.gateway else "",
             f"dev {hop.device}" if hop.device else "",
             f"table {self.table}" if self.table != MAIN_TABLE else "",

@@ -82,6 +82,7 @@ _IFLA_INFO_KIND, _IFLA_INFO_DATA, _IFLA_INFO_SLAVE_KIND = 1, 2, 4
 _IFLA_XDP_PROG_ID: Final = 4
 _IFF_UP: Final = 1
 
+_IFLA_VRF_TABLE: Final = 1
 _IFLA_MACVLAN_MODE: Final = 1
 MACVLAN_VEPA: Final = 2
 _IFLA_IPVLAN_MODE, _IFLA_IPVLAN_FLAGS, _IPVLAN_L2 = 1, 2, 0
@@ -152,6 +153,8 @@ class Link(msgspec.Struct, frozen=True):
     """The type of the egress queueing discipline."""
     master: int = 0
     """Index of the master, 0 for none."""
+    table: int = 0
+    """Routing table of a VRF, else 0."""
 
 
 # -- addresses --------------------------------------------------------------------------------------------------------
@@ -328,17 +331,19 @@ def decode_links(replies: list[Message]) -> Iterator[Link]:
             peer_in_other_netns=_IFLA_LINK_NETNSID in attrs,
             xdp_program=read_u32(xdp.get(_IFLA_XDP_PROG_ID), "XDP program"),
             base=read_u32(attrs.get(_IFLA_LINK), "parent link"),
-            mode=_macvlan_mode(info) if kind == "macvlan" else 0,  # each link type has its own attribute numbers
+            mode=_type_setting(info, _IFLA_MACVLAN_MODE) if kind == "macvlan" else 0,
             group=read_u32(attrs.get(_IFLA_GROUP), "link group"),
             hardware_address=bytes(attrs.get(_IFLA_ADDRESS, b"")),
             qdisc=read_text(attrs.get(_IFLA_QDISC)),
             master=read_u32(attrs.get(_IFLA_MASTER), "master link"),
+            table=_type_setting(info, _IFLA_VRF_TABLE) if kind == "vrf" else 0,
         )
 
 
-def _macvlan_mode(info: Mapping[int, memoryview]) -> int:
+def _type_setting(info: Mapping[int, memoryview], number: int) -> int:
+    """Read a setting of the link's type. Each type has its own attribute numbers."""
     data = attributes(info.get(_IFLA_INFO_DATA, memoryview(b"")))
-    return read_u32(data.get(_IFLA_MACVLAN_MODE), "macvlan mode")
+    return read_u32(data.get(number), "link setting")
 
 
 # -- settings of links ------------------------------------------------------------------------------------------------

@@ -32,6 +32,7 @@ from relevo.wire.netlink import (
     u32,
     unpack,
 )
+from relevo.wire.route_encapsulation import decode_encapsulation, encode_encapsulation
 from relevo.wire.rtnetlink import INET, INET6
 
 NEW_ROUTE, DELETE_ROUTE, GET_ROUTE = 24, 25, 26
@@ -131,10 +132,11 @@ def delete_route(sequence: int, route: Route, indices: Indices) -> bytes:
 def _route(route: Route, indices: Indices, *, adding: bool) -> bytes:
     """Return the header and attributes of a route. A deletion needs only the attributes that identify the route."""
     network, hops = ip_network(route.destination), route.next_hops
+    sources = ip_network(route.source_prefix or "::/0")
     head = _ROUTE.pack(
         INET6 if route.is_ipv6 else INET,
         network.prefixlen,
-        0,  # no source prefix
+        sources.prefixlen,
         route.tos,
         route.table if route.table < 256 else 0,  # this field is one byte; RTA_TABLE has the full number
         PROTOCOL,
@@ -145,12 +147,14 @@ def _route(route: Route, indices: Indices, *, adding: bool) -> bytes:
     body = u32(_RTA_TABLE, route.table)
     if network.prefixlen:
         body += attribute(_RTA_DST, network.network_address.packed)
+    if sources.prefixlen:
+        body += attribute(_RTA_SRC, sources.network_address.packed)
     if route.metric:
         body += u32(_RTA_PRIORITY, route.metric)
     if route.source:
         body += attribute(_RTA_PREFSRC, ip_address(route.source).packed)
     if len(hops) == 1:
-        body += _gateway(hops[0])
+        body += _hop_attributes(hops[0])
         if hops[0].device:
             body += u32(_RTA_OIF, _index(hops[0], indices))
     elif hops:
@@ -174,15 +178,16 @@ def _scope(route: Route) -> int:
     return _SCOPE_LINK if direct else _SCOPE_UNIVERSE
 
 
-def _gateway(hop: NextHop) -> bytes:
-    return attribute(_RTA_GATEWAY, ip_address(hop.gateway).packed) if hop.gateway else b""
+def _hop_attributes(hop: NextHop) -> bytes:
+    gateway = attribute(_RTA_GATEWAY, ip_address(hop.gateway).packed) if hop.gateway else b""
+    return gateway + encode_encapsulation(hop.encapsulation)
 
 
 def _hop(hop: NextHop, indices: Indices) -> bytes:
     """Return one next hop of a multipath route: an ``rtnexthop``, followed by its attributes."""
-    gateway = _gateway(hop)
+    body = _hop_attributes(hop)
     flags = _RTNH_F_ONLINK if hop.onlink else 0
-    return _HOP.pack(_HOP.size + len(gateway), flags, hop.weight - 1, _index(hop, indices)) + gateway
+    return _HOP.pack(_HOP.size + len(body), flags, hop.weight - 1, _index(hop, indices)) + body
 
 
 def _index(hop: NextHop, indices: Indices) -> int:
@@ -196,7 +201,7 @@ def _index(hop: NextHop, indices: Indices) -> int:
 def _metrics(route: Route) -> bytes:
     body = b"".join(u32(_METRICS[name], value * _SCALES.get(name, 1)) for name, value in route.metrics)
     if route.locked:
-        body += u32(_RTAX_LOCK, sum(1 << _METRICS[name] for name in route.locked))
+        body += u32(_RTAX_LOCK, sum(1 << (_RTAX_CC_ALGO if name == "congctl" else _METRICS[name]) for name in route.locked))
     if route.congestion_control:
         body += text(_RTAX_CC_ALGO, route.congestion_control)
     return body
@@ -235,7 +240,7 @@ def decode_routes(replies: list[Message], names: Mapping[int, str]) -> Iterator[
     for reply in replies:
         if reply.type != NEW_ROUTE:
             continue
-        family, length, _, tos, table, protocol, scope, kind, flags = unpack(_ROUTE, reply.payload, "route")
+        family, length, source_length, tos, table, protocol, scope, kind, flags = unpack(_ROUTE, reply.payload, "route")
         if protocol != PROTOCOL or family not in (INET, INET6) or kind not in _TYPE_NAMES:
             continue  # before parsing the attributes: a kernel that ignores the filter may list a million routes
         attrs = attributes(reply.payload[_ROUTE.size :])
@@ -248,6 +253,7 @@ def decode_routes(replies: list[Message], names: Mapping[int, str]) -> Iterator[
             tos=tos,
             scope=scope,
             source=_address(attrs.get(_RTA_PREFSRC)),
+            source_prefix=read_network(bytes(attrs[_RTA_SRC]), source_length) if _RTA_SRC in attrs else "",
             next_hops=tuple(_decode_hops(attrs, names, onlink=bool(flags & _RTNH_F_ONLINK))),
             metrics=tuple(_decode_metrics(attributes(attrs.get(_RTA_METRICS, memoryview(b""))))),
         )
@@ -256,17 +262,21 @@ def decode_routes(replies: list[Message], names: Mapping[int, str]) -> Iterator[
 def _decode_hops(attrs: Mapping[int, memoryview], names: Mapping[int, str], *, onlink: bool) -> Iterator[NextHop]:
     if _RTA_MULTIPATH not in attrs:
         if _RTA_GATEWAY in attrs or _RTA_OIF in attrs:
-            device = _name(read_u32(attrs.get(_RTA_OIF)), names)
-            yield NextHop(gateway=_address(attrs.get(_RTA_GATEWAY)), device=device, onlink=onlink)
+            yield _decode_hop(attrs, _name(read_u32(attrs.get(_RTA_OIF)), names), 1, onlink=onlink)
         return
     rest = attrs[_RTA_MULTIPATH]
     while rest:
         length, flags, weight, index = unpack(_HOP, rest, "next hop")
         if not _HOP.size <= length <= len(rest):
             raise Malformed(Fault.LENGTH, "next hop")
-        gateway = _address(attributes(rest[_HOP.size : length]).get(_RTA_GATEWAY))
-        yield NextHop(gateway=gateway, device=_name(index, names), weight=weight + 1, onlink=bool(flags & _RTNH_F_ONLINK))
+        hop = attributes(rest[_HOP.size : length])
+        yield _decode_hop(hop, _name(index, names), weight + 1, onlink=bool(flags & _RTNH_F_ONLINK))
         rest = rest[(length + 3) & ~3 :]  # hops are aligned to four bytes
+
+
+def _decode_hop(attrs: Mapping[int, memoryview], device: str, weight: int, *, onlink: bool) -> NextHop:
+    gateway, encapsulation = _address(attrs.get(_RTA_GATEWAY)), decode_encapsulation(attrs)
+    return NextHop(gateway=gateway, device=device, weight=weight, onlink=onlink, encapsulation=encapsulation)
 
 
 def _name(index: int, names: Mapping[int, str]) -> str:

@@ -81,6 +81,8 @@ class RouteBuilder:
                 continue
             message = f"unknown routing table '{written}' on this host: the line is ignored"
             hint = "use the table number, or define the name in /etc/iproute2/rt_tables"
+            if str(written).startswith("vrf "):
+                hint = "create the VRF before Relevo starts, or write 'table' with the number of its table"
             fields.diagnostics.add(Severity.ERROR, line.at.position(1), message, hint, keyword_def.name)
 
 

@@ -28,11 +28,8 @@ NO_EFFECT: Final = {
 """Options that do not change a route or rule, each with the reason for its note. An empty reason means no note."""
 _WITH_VALUE: Final = ("protocol", "expires", "ttl-propagate")
 _UNSUPPORTED: Final = {
-    "encap": "encapsulation is not supported",
-    "vrf": "VRF names are not supported (use the VRF's table)",
     "nat": "Linux has not supported NAT routes since 2.6",
     "as": "address rewriting is not supported",
-    "from": "source-based routing requires a rule",
 }
 
 

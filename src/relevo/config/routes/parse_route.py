@@ -22,10 +22,19 @@ from typing import Any, Final
 import msgspec
 
 from relevo.config.language.argument_cursor import Cursor, is_decimal
-from relevo.config.routes.common_options import NO_EFFECT, Options, device, number, reject_option, skip_option, table, up_to
-from relevo.config.text.diagnostics import Severity
+from relevo.config.routes.common_options import (
+    NO_EFFECT,
+    Options,
+    as_number,
+    device,
+    number,
+    reject_option,
+    skip_option,
+    table,
+    up_to,
+)
 from relevo.config.vrrp.addresses import SCOPES
-from relevo.model.routes import MAIN_TABLE, NextHop, Route
+from relevo.model.routes import MAIN_TABLE, TUNNEL_OPTIONS, NextHop, Route
 
 _FORWARDING: Final = ("unicast", "local", "broadcast", "multicast")
 _KINDS: Final = (*_FORWARDING, "throw", "unreachable", "prohibit", "blackhole")
@@ -39,10 +48,13 @@ _MAX_MILLISECONDS: Final = (2**32 - 1) // 8
 """The maximum time: the kernel stores ``rtt`` in 32 bits, in eighths of a millisecond."""
 _ECN: Final = 1
 """``RTAX_FEATURE_ECN``, the only bit of ``features`` that has a name."""
+_MAX_LABEL: Final = 2**20 - 1
+_MAX_LABELS: Final = 30
+"""The kernel's limit for the MPLS labels of a route."""
 
 
 class RouteLine(msgspec.Struct, frozen=True):
-    """A route, and its table as written."""
+    """A route, and its table as written: a number, a name, or ``vrf NAME``."""
 
     route: Route
     table: int | str
@@ -89,6 +101,11 @@ class _Draft(msgspec.Struct):
             self._read_metric(cursor, word)
         elif word == "table":
             self.table = table(cursor, word)
+        elif word == "vrf":
+            self.table = f"vrf {device(cursor, word)}"
+        elif word == "congctl":
+            self.locked_metrics += [word] if cursor.accept("lock") else []
+            self.options["congestion_control"] = cursor.value_of(word, "a name")
         elif word in _KINDS:
             self.kind = word
         elif word in NO_EFFECT:
@@ -112,7 +129,7 @@ class _Draft(msgspec.Struct):
         if not self.destination:
             raise cursor.reject("the route has no destination: ignored", "add a network such as 10.0.0.0/8, or default")
         hops = self._next_hops()
-        for address in (*(hop.gateway for hop in hops), self.options.get("source", "")):
+        for address in (*(hop.gateway for hop in hops), self.options.get("source"), self.options.get("source_prefix")):
             if address and (":" in address) != (":" in self.destination):
                 message = f"{address} and {self.destination} have different IP versions: the route is ignored"
                 raise cursor.reject(message, "use one IP version")
@@ -173,10 +190,32 @@ def _preference(cursor: Cursor, option: str) -> str:
     return cursor.choice(("low", "medium", "high"), "a preference")
 
 
-def _congestion_control(cursor: Cursor, option: str) -> str:
-    if cursor.accept("lock"):
-        cursor.report(Severity.NOTE, "'lock' has no effect in Relevo: unlike in keepalived, a program may select another congctl")
-    return cursor.value_of(option, "a name")
+def _source_prefix(cursor: Cursor, option: str) -> str:
+    network = cursor.as_network(cursor.value_of(option, "a network"), "a network", ipv6=True)
+    if ":" not in network:
+        raise cursor.reject("'from' applies only to IPv6: the route is ignored", "use a rule to route IPv4 by source address")
+    return "" if network == "::/0" else network
+
+
+def _encapsulation(cursor: Cursor, option: str) -> str:
+    """Return the text that ``decode_encapsulation`` returns for the installed route."""
+    cursor.require_value(option, "a type")
+    kind = cursor.choice(("mpls", *TUNNEL_OPTIONS), "an encapsulation type")
+    if kind == "mpls":
+        labels = [as_number(label, _MAX_LABEL) for label in cursor.value_of(kind, "a label").split("/")]
+        if None in labels or len(labels) > _MAX_LABELS:
+            raise cursor.reject("invalid MPLS labels: the route is ignored", f"write N or N/N, with numbers up to {_MAX_LABEL}")
+        return f"mpls {'/'.join(map(str, labels))}"
+    sizes = TUNNEL_OPTIONS[kind]
+    values: dict[str, int | str] = {}
+    while cursor.peek() in sizes:
+        name = cursor.word()
+        value = values[name] = number(cursor, name, 256 ** sizes[name] - 1) if sizes[name] else _source(cursor, name)
+        if isinstance(value, str) and (":" in value) != (kind == "ip6"):
+            raise cursor.reject(
+                f"{value} is not valid for encap {kind}: the route is ignored", "use ip for IPv4, and ip6 for IPv6"
+            )
+    return " ".join([kind, *(f"{name} {values[name]}" for name in sizes if str(values.get(name, 0)).strip("0.:"))])
 
 
 def _gateway(cursor: Cursor, option: str) -> str:
@@ -199,7 +238,7 @@ _OPTIONS: Final[Options] = {
     **dict.fromkeys(("metric", "priority", "preference"), ("metric", number)),
     **dict.fromkeys(("tos", "dsfield"), ("tos", up_to(255))),
     "pref": ("preference", _preference),
-    "congctl": ("congestion_control", _congestion_control),
+    "from": ("source_prefix", _source_prefix),
 }
 """Route options, each with its field of ``Route`` and its parser."""
 _HOP_OPTIONS: Final[Options] = {
@@ -207,5 +246,6 @@ _HOP_OPTIONS: Final[Options] = {
     **dict.fromkeys(("dev", "oif"), ("device", device)),
     "weight": ("weight", _weight),
     "onlink": ("onlink", _onlink),
+    "encap": ("encapsulation", _encapsulation),
 }
 """Next-hop options, each with its field of ``NextHop`` and its parser. They may also precede the first ``nexthop``."""

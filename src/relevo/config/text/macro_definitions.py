@@ -49,6 +49,8 @@ class HostEnvironment(msgspec.Struct, frozen=True):
     """The variables for ``${_ENV NAME}``."""
     tables: Mapping[str, int] = {}
     """The numbers of routing tables by name."""
+    vrf_tables: Mapping[str, int] = {}
+    """The numbers of the routing tables of the VRFs, with keys of the form ``vrf NAME``."""
     random: Callable[[int | None], RandomInt] = lambda seed: lambda low, high: low
     """Creates the generator for ``${_RANDOM}`` from ``random_seed``, which may be ``None``."""
     snmp: bool = False

@@ -28,6 +28,7 @@ def collect_host_facts(file: str, config_id: str | None = None) -> HostEnvironme
         directory=os.path.dirname(os.path.abspath(file)),
         variables={os.fsdecode(name): decode_lossless(value) for name, value in os.environb.items()},
         tables=routing_tables(),
+        vrf_tables=_vrf_tables(),
         random=make_randint,
     )
 
@@ -43,6 +44,15 @@ def routing_tables() -> dict[str, int]:
         for file in (path, *drop_ins):
             tables |= _read_table_names(file)
     return tables
+
+
+def _vrf_tables() -> dict[str, int]:
+    if not os.path.exists("/sys/module/vrf"):  # most hosts have no VRF, so their commands need not list the interfaces
+        return {}
+    from relevo.host.network.netlink import ROUTE, dump_or_empty
+    from relevo.wire.rtnetlink import decode_links, list_links
+
+    return {f"vrf {link.name}": link.table for link in decode_links(dump_or_empty(ROUTE, list_links)) if link.table}
 
 
 def _read_table_names(file: str) -> dict[str, int]:

@@ -123,13 +123,13 @@ def is_same(first: Entry, second: Entry) -> bool:
 
 def _identity(route: Route) -> tuple[object, ...]:
     metric = route.metric or (DEFAULT_METRIC_IPV6 if route.is_ipv6 else 0)
-    return route.destination, route.kind, route.table, route.tos, route.source, metric
+    return route.destination, route.kind, route.table, route.tos, route.source, route.source_prefix, metric
 
 
 def _is_same_hop(first: NextHop, second: NextHop) -> bool:
     if first.device and second.device and first.device != second.device:  # a hop without a device matches any
         return False
-    return (first.gateway, first.weight) == (second.gateway, second.weight)
+    return (first.gateway, first.weight, first.encapsulation) == (second.gateway, second.weight, second.encapsulation)
 
 
 class _Index:

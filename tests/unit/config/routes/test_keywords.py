@@ -4,6 +4,8 @@ import pytest
 
 from relevo.config import HostEnvironment, compile_text
 from relevo.model.routes import NextHop, Route, Rule
+from relevo.wire.netlink import attributes
+from relevo.wire.route_encapsulation import decode_encapsulation, encode_encapsulation
 from tests.unit.config.compile_shortcuts import instance, messages, with_instance
 
 
@@ -78,7 +80,11 @@ def test_next_hop_without_gateway_or_device_uses_instance_interface():
         ("rules", "from fd01::/64 realms 7 lookup 7", "realms apply only to IPv4"),
         ("routes", "10.1.0.0/16 via fe80::1", "fe80::1 and 10.1.0.0/16 have different IP versions"),
         ("routes", "blackhole 10.1.0.0/16 via 192.0.2.9", "a route of type blackhole cannot have a next hop"),
-        ("routes", "10.1.0.0/16 encap mpls 7 via 192.0.2.9", "'encap': encapsulation is not supported"),
+        ("routes", "10.1.0.0/16 encap mpls 7/x via 192.0.2.9", "invalid MPLS labels"),
+        ("routes", "10.1.0.0/16 encap ip dst fd01::1 dev eth0", "fd01::1 is not valid for encap ip"),
+        ("routes", "10.1.0.0/16 from 10.2.0.0/16 dev eth0", "'from' applies only to IPv6"),
+        ("routes", "10.1.0.0/16 from fd01::/64 dev eth0", "fd01::/64 and 10.1.0.0/16 have different IP versions"),
+        ("routes", "10.1.0.0/16 dev eth0 vrf red", "unknown routing table 'vrf red' on this host"),
         ("routes", "10.1.0.0/16 via 192.0.2.9 bogus", "unknown route option 'bogus'"),
         ("routes", "10.1.0.0/16 via 192.0.2.9 table dmz", "unknown routing table 'dmz' on this host"),
         ("routes", "10.1.0.0/16 via 192.0.2.9 table ٣", "unknown routing table '٣' on this host"),
@@ -176,8 +182,19 @@ def test_route_not_monitored_by_keepalived_gets_note(line, noted):
     assert any("the route to 10.1.0.0/16 has no interface: Relevo monitors it" in message for message in found) is noted
 
 
-@pytest.mark.parametrize(("lock", "noted"), [("lock", True), ("", False)])
-def test_congctl_is_set_and_lock_gets_note(lock, noted):
-    result = with_instance(f"virtual_routes {{\n10.1.0.0/16 dev eth1 congctl {lock} reno\n}}")
-    assert result.configuration.vrrp_instances[0].routes == (route_to("10.1.0.0/16", device="eth1", congestion_control="reno"),)
-    assert any(message.startswith("note: 'lock' has no effect") for message in messages(result)) is noted
+@pytest.mark.parametrize(("lock", "locked"), [("lock", ("congctl",)), ("", ())])
+def test_congctl_is_set_with_its_lock(lock, locked):
+    expected = route_to("10.1.0.0/16", device="eth1", congestion_control="reno", locked=locked)
+    assert routes(f"10.1.0.0/16 dev eth1 congctl {lock} reno") == (expected,)
+
+
+def test_route_with_vrf_is_in_the_table_of_that_vrf():
+    host = HostEnvironment(vrf_tables={"vrf red": 7})
+    result = compile_text("static_routes {\n10.1.0.0/16 dev eth1 vrf red\n}", "test.conf", environment=host)
+    assert result.configuration.static.routes == (route_to("10.1.0.0/16", device="eth1", table=7),)
+
+
+@pytest.mark.parametrize("written", ["mpls 0x64/200", "ip tos 0 dst 192.0.2.9 id 5", "ip6 hoplimit 9 dst fd09::2"])
+def test_encapsulation_equals_its_decoded_attributes(written):
+    (hop,) = routes(f"fd01::/64 encap {written} dev eth1")[0].next_hops
+    assert decode_encapsulation(attributes(memoryview(encode_encapsulation(hop.encapsulation)))) == hop.encapsulation != ""

@@ -38,6 +38,9 @@ ROUTES = """
     fd02::/64 dev eth0 metric 77 mtu 1280 pref high
     prohibit fd03::/64
     default via fd09::2 table 1000
+    fd01::/64 from fd08::/64 via fd09::2
+    10.11.0.0/16 encap ip id 5 dst 192.0.2.9 ttl 9 dev eth0
+    10.12.0.0/16 dev eth0 congctl lock reno
 """
 RULES = """
     from 10.1.0.0/16 lookup 100 priority 1000
