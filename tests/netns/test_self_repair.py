@@ -1,7 +1,9 @@
 """After a fault of the master's data plane or of one of its workers, real clients are served again without an operator."""
 
+import contextlib
 import os
 import signal
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -10,6 +12,7 @@ from relevo.lab.client import Client, still_alive
 from relevo.lab.namespaces import netlink
 from relevo.model import Endpoint
 from relevo.model.problem_kinds import Kind
+from relevo.model.web import DEFAULT_PORT
 from relevo.observe.health import health_of
 from relevo.planes import registry
 from relevo.planes.ebpf.pins import remove_pins
@@ -49,6 +52,14 @@ def client_of(cluster):
 def is_served(cluster):
     """Whether exactly one node has the VIP, and a real server responds through it."""
     return len(holders(cluster)) == 1 and client_of(cluster).identify_server(WEB) in ("web-4", "web-5")
+
+
+def dashboard_status(cluster):
+    """Return the HTTP status of the first node's dashboard. The request waits until a web process has started."""
+    connection = HTTPConnection("127.0.0.1", DEFAULT_PORT, timeout=START_LIMIT_S)
+    with cluster.backend.inside(cluster.topology.directors[0]), contextlib.closing(connection):
+        connection.request("GET", "/")
+        return connection.getresponse().status
 
 
 def wait_until_settled(cluster):
@@ -100,6 +111,7 @@ def test_stopped_worker_is_replaced(plane, role, start_example, tmp_path, reques
     for _ in range(ROUNDS):
         wait_until_settled(cluster)
         wait_until(lambda: Path(f"/proc/{cluster.worker_pid(master, role)}").exists(), START_LIMIT_S, "the worker is running")
+        assert role != "web" or dashboard_status(cluster) == 200
         os.kill(pid := cluster.worker_pid(master, role), signal.SIGSTOP)
         process = Path(f"/proc/{pid}")
         wait_until(lambda process=process: not process.exists() and is_served(cluster), LIMIT_S, "clients are served again")
