@@ -30,11 +30,14 @@ if unavailable_reason():
 
 VIRTUAL, SERVER = "10.99.0.1", "10.99.0.2"
 LISTINGS = (
-    "-L", "-Ln", "-Ln --nosort --stats", "-Ln --stats", "-Ln --stats --exact", "-Ln --rate", "-Ln --rate --exact",
-    "-Ln --persistent-conn", "-Ln --thresholds", "-Ln --stats -t 10.99.0.1:80", "-Lnc", "-Lc", "-Lnc --persistent-conn",
+    "-Lnc", "-Lc", "-Lnc --persistent-conn", "-L", "-Ln", "-Ln --nosort --stats", "-Ln --stats", "-Ln --stats --exact",
+    "-Ln --rate", "-Ln --rate --exact", "-Ln --persistent-conn", "-Ln --thresholds", "-Ln --stats -t 10.99.0.1:80",
 )  # fmt: skip
+"""The connections are listed first, because the half-closed one expires after a minute."""
 SETTLED_S = 30.0
-"""How long to retry: counters change every two seconds and listed times every second, so outputs of two runs may differ."""
+"""How long to wait for two listings between which the kernel has not updated its counters, as it does every two seconds."""
+EXPIRY = re.compile(r"\b(\d\d):(\d\d) +(?=[A-Z])")
+"""The remaining time of a connection. Each one decreases at another moment of a second, so two listings are rarely equal."""
 COUNTED, COUNTED_S = r"UDP +10\.99\.0\.1:53 +1 +1500 ", 10.0
 """The output once the kernel has updated the counters, and how long that may take."""
 Outcome = tuple[int, str, str]
@@ -168,16 +171,25 @@ def busy(kernel: KernelIpvs) -> Iterator[None]:
     clear(kernel)
 
 
+def without_times(outcome: Outcome) -> Outcome:
+    status, out, err = outcome
+    return status, EXPIRY.sub(lambda found: re.sub(r"\d", "0", found[0]), out), err
+
+
 @pytest.mark.parametrize("line", LISTINGS)
 def test_counters_and_connections_are_listed_like_ipvsadm(busy: None, line: str) -> None:
     deadline = time.monotonic() + SETTLED_S
     while True:
         before, found, after = run_ipvsadm(line, ""), run_relevo(line, ""), run_ipvsadm(line, "")
-        if before == after or time.monotonic() > deadline:
+        expected = {without_times(before), without_times(after)}
+        if len(expected) == 1 or without_times(found) in expected or time.monotonic() > deadline:
             break
-    assert found == before
+    assert without_times(found) in expected
+    times = zip(*(EXPIRY.findall(out) for _, out, _ in (before, found, after)), strict=True)
+    assert [(first, own, last) for first, own, last in times if not first >= own >= last] == []
     assert found[0] == 0
     if line == "-Lnc":
+        assert len(EXPIRY.findall(found[1])) == len(found[1].splitlines()[2:])
         assert {"ESTABLISHED", "CLOSE_WAIT", "UDP"} <= {row.split()[2] for row in found[1].splitlines()[2:]}
     if line == "-Ln --stats":
         assert re.search(COUNTED, found[1]), found[1]
