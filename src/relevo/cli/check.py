@@ -14,6 +14,7 @@ from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
 from relevo.config import Compiled, Diagnostic, PositionIndex, Severity, exit_status, render
 from relevo.config.tools.lint import (
+    ineffective_slow_starts,
     keepalived_differences,
     likely_mistakes,
     port_range_limits,
@@ -82,6 +83,7 @@ def check(
     diagnostics = compiled.diagnostics.in_order()
     status = _exit_status(diagnostics, strict=strict)
     notices += [*lost_connections(compiled.configuration, plane), *keepalived_differences(compiled.configuration)]
+    notices += ineffective_slow_starts(compiled.configuration)
     notices += sorry_servers_without_proxy_header(compiled.configuration)
     notices += port_range_limits(compiled.configuration, plane, Severity.NOTE)
     notices += settings_shared_by_ports(compiled.configuration, plane)

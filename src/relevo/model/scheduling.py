@@ -20,6 +20,8 @@ class Trait(enum.Flag):
     """Equally fast servers get shares in proportion to their weights."""
     PREDICTABLE = enum.auto()
     """Its choice follows from the table that IPVS shows, and not from its last choice or an internal table."""
+    NO_SLOW_START = enum.auto()
+    """A growing weight does not increase a server's share gradually."""
 
 
 class Algorithm(NamedTuple):
@@ -28,19 +30,19 @@ class Algorithm(NamedTuple):
 
 
 ALGORITHMS: Final = {
-    "rr": Algorithm("round robin", Trait.EQUAL_SHARES),
+    "rr": Algorithm("round robin", Trait.EQUAL_SHARES | Trait.NO_SLOW_START),
     "wrr": Algorithm("weighted round robin", Trait.WEIGHTED_SHARES),
-    "lc": Algorithm("least connections", Trait.EQUAL_SHARES | Trait.PREDICTABLE),
+    "lc": Algorithm("least connections", Trait.EQUAL_SHARES | Trait.PREDICTABLE | Trait.NO_SLOW_START),
     "wlc": Algorithm("weighted least connections", Trait.WEIGHTED_SHARES | Trait.PREDICTABLE),
     "lblc": Algorithm("locality-based least connections", Trait.DESTINATION_CACHE),
     "lblcr": Algorithm("locality-based least connections with replication", Trait.DESTINATION_CACHE),
     "sh": Algorithm("hash of the client address", Trait.SOURCE_HASH | Trait.WEIGHTED_SHARES | Trait.PREDICTABLE),
     "mh": Algorithm("Maglev hash of the client address", Trait.SOURCE_HASH | Trait.WEIGHTED_SHARES),
-    "dh": Algorithm("hash of the destination address", Trait.DESTINATION_HASH),
-    "fo": Algorithm("weighted failover: highest weight", Trait.PREDICTABLE),
+    "dh": Algorithm("hash of the destination address", Trait.DESTINATION_HASH | Trait.NO_SLOW_START),
+    "fo": Algorithm("weighted failover: highest weight", Trait.PREDICTABLE | Trait.NO_SLOW_START),
     "ovf": Algorithm("weighted overflow: highest weight with spare capacity", Trait.PREDICTABLE),
     "sed": Algorithm("shortest expected delay: fewest active connections per weight", Trait.PREDICTABLE),
-    "nq": Algorithm("never queue: an idle server, else shortest expected delay", Trait.PREDICTABLE),
+    "nq": Algorithm("never queue: an idle server, else shortest expected delay", Trait.PREDICTABLE | Trait.NO_SLOW_START),
     "twos": Algorithm("the less loaded of two random servers", Trait(0)),
 }
 """The schedulers by the names of their kernel modules, which are the values of ``lb_algo``."""

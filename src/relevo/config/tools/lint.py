@@ -20,6 +20,7 @@ from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.model import Configuration, Forwarding, GlobalDefs, VirtualServer, VrrpInstance
 from relevo.model.checks import BANNING_PORTS
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
+from relevo.model.scheduling import Trait, has_trait
 
 SOURCE_NAT_RISKS: Final = {
     25: "a mail server that trusts its own network becomes an open relay",
@@ -93,6 +94,13 @@ def sorry_servers_without_proxy_header(configuration: Configuration) -> Iterator
             message = f"{service.label}: the sorry server gets no PROXY header, unlike the real servers"
             hint = "use a port on which the sorry server does not expect the PROXY protocol"
             yield ModelDiagnostic(Severity.NOTE, message, hint, ("virtual_server", service.name, "sorry_server"))
+
+
+def ineffective_slow_starts(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    for service in configuration.virtual_servers:
+        if has_trait(service.scheduler, Trait.NO_SLOW_START) and any(server.slow_start_s for server in service.possible_servers):
+            message = f"{service.label}: slow_start cannot increase a server's traffic gradually with lb_algo {service.scheduler}"
+            yield ModelDiagnostic(Severity.NOTE, message, "use wrr or wlc", ("virtual_server", service.name), "virtual_server")
 
 
 def keepalived_differences(configuration: Configuration) -> Iterator[ModelDiagnostic]:
