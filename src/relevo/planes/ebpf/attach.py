@@ -39,6 +39,11 @@ DEVICE_PEER: Final = 1
 PARTIAL_CHECKSUMS: Final = 4  # set by the TC program: XDP must pass this interface's frames to TC (``bpf/route.h``)
 DEVICE_ADDRESS: Final = 8  # bit offset of the last three bytes of the MAC address
 
+RESTART_S: Final = 20.0
+"""After a stop that may be a restart, the segments of open connections are dropped for this long (``bpf/restart.h``)."""
+STOPPED: Final = "_stopped"
+"""The suffix of the programs that do so, and of their links."""
+
 
 class Hook(enum.StrEnum):
     TCX = "tcx"
@@ -51,6 +56,7 @@ class Attachment(msgspec.Struct, frozen=True):
 
     interface: str
     index: int
+    program: str
     hooks: tuple[Hook, ...]
     reason: str = ""
     warning: str = ""
@@ -69,6 +75,7 @@ class Attacher:
     """
 
     def __init__(self, instance: Instance, hooks: str = "auto") -> None:
+        self._instance = instance
         self._links = instance.path / LINKS
         self._programs = instance.programs
         self._program_ids = {name: syscall.program_id(program) for name, program in instance.programs.items()}
@@ -89,7 +96,7 @@ class Attacher:
             if error.errno == errno.EAGAIN and self._attachments:
                 return []  # interfaces changed during the dump; the next audit retries
             raise
-        events = []
+        events, is_first = [], not self._attachments
         for device in present:
             previous = self._attachments.get(device.index)
             was_lost = previous is not None and previous.interface == device.name and not self._is_intact(previous, device)
@@ -107,6 +114,10 @@ class Attacher:
         for index in self._attachments.keys() - {device.index for device in present}:
             events.append(PlaneEvent(f"ebpf: interface {self._attachments[index].interface} was removed"))
             self._remove_interface(index)
+        if is_first:  # the programs that a previous daemon has left are no longer needed
+            self._set_restart_deadline(0)
+            for file in self._links.glob(f"*{STOPPED}-*"):
+                file.unlink(missing_ok=True)
         return events
 
     def follow_programs(self) -> None:
@@ -186,9 +197,9 @@ class Attacher:
         try:
             hook = self._attach_tc(device, after_tc_filters)
         except OSError as error:
-            return Attachment(device.name, device.index, (), f"cannot attach to TC: {error.strerror or error}")
+            return Attachment(device.name, device.index, device.program, (), f"cannot attach to TC: {error.strerror or error}")
         xdp_error = self._attach_xdp(device)
-        return Attachment(device.name, device.index, (hook,) if xdp_error else (hook, Hook.XDP), xdp_error)
+        return Attachment(device.name, device.index, device.program, (hook,) if xdp_error else (hook, Hook.XDP), xdp_error)
 
     def _write_device(self, device: Device, attachment: Attachment) -> None:
         """Write an interface's flags to the map ``devices``; with XDP also its MAC address, which may change at any time."""
@@ -250,15 +261,37 @@ class Attacher:
             with contextlib.suppress(OSError):  # the map is full
                 self._redirect_targets.update(_u32(device.index), _u32(device.index))
 
-    def detach(self) -> None:
+    def detach(self, *, may_restart: bool) -> None:
+        """Detach the programs. With ``may_restart``, others replace them, which prevent resets for ``RESTART_S``."""
+        if may_restart:
+            self._set_restart_deadline((self._instance.jiffies() + round(RESTART_S * self._instance.settings.hz)) % 2**32)
         for attachment in self._attachments.values():
-            if Hook.TC in attachment.hooks:
+            if not (may_restart and self._attach_stopped(attachment)) and Hook.TC in attachment.hooks:
                 remove_filter(attachment.index)
             self._detach_xdp(attachment)
         for file in self._links.glob("*"):
-            if not file.name.startswith("xdp-"):
+            if not file.name.startswith("xdp-") and not (may_restart and STOPPED in file.name):
                 file.unlink(missing_ok=True)
         self._attachments.clear()
+
+    def _set_restart_deadline(self, jiffies: int) -> None:
+        self._instance.maps["restart_deadline"].update(_u32(0), _u32(jiffies))
+
+    def _attach_stopped(self, attachment: Attachment) -> bool:
+        """Replace the TC program of an interface atomically; return whether that has succeeded."""
+        name = attachment.program + STOPPED
+        program = self._programs[f"relevo_{name}"]
+        try:
+            if Hook.TC in attachment.hooks:
+                add_filter(attachment.index, program)
+                return True
+            file = self._links / f"{attachment.program}-{attachment.index}"
+            with syscall.opened(file) as link:
+                syscall.link_update(link, program)
+            file.rename(self._links / f"{name}-{attachment.index}")  # the next daemon must not adopt it as an active link
+        except OSError:  # the interface has been removed, or has no program
+            return False
+        return True
 
     def _detach_xdp(self, attachment: Attachment) -> None:
         """Detach XDP. A NIC gets a pass-through program instead, because some NICs reset their link when XDP is removed."""

@@ -147,15 +147,15 @@ class HostIntegration:
         self._policies.close()
         self._addresses.close()
 
-    async def tear_down(self) -> None:
-        """Stop monitoring the host, restore its sysctls, and detach all programs."""
+    async def tear_down(self, *, may_restart: bool) -> None:
+        """Stop monitoring the host, restore its sysctls, and detach all programs, as in ``Attacher.detach``."""
         await self._stop_attaching()
         self._netfilter.detach()
         await self.close()
         self._source_validation.restore()
         self._kernel_ports.restore()
         loopback_sysctls.restore()
-        await in_thread(self.attacher.detach)
+        await in_thread(lambda: self.attacher.detach(may_restart=may_restart))
 
 
 # IPsec policies: the programs send packets to a protected network through the kernel's stack.

@@ -552,6 +552,11 @@ class Table:
     def has_marks(self) -> bool:
         return any(key.mark for key in self.services)
 
+    @property
+    def has_connections(self) -> bool:
+        values = (slot.value for server in self._servers() for slot in server.slots())
+        return any(counter_value(value.active) or counter_value(value.inactive) for value in values)
+
     def fullnat_addresses(self) -> set[str]:
         """Return the source addresses that FULLNAT uses."""
         values = (server.value for server in self._servers() if server.entry.forwarding is Forwarding.FULLNAT)

@@ -8,6 +8,7 @@
 #include "netfilter_admit.h"
 #include "connection_create.h"
 #include "host_socket.h"
+#include "restart.h"
 #include "route.h"
 
 #define HEADER 14
@@ -110,6 +111,12 @@ int relevo_bare(struct __sk_buff *frame)
 		return TC_ACT_SHOT;
 	count(pass_to_firewall(frame, p, UNCHECKED_COPY));
 	return TC_ACT_UNSPEC;
+}
+
+SEC("tc")
+int relevo_bare_stopped(struct __sk_buff *frame)
+{
+	return await_restart(frame);
 }
 
 char license_string[] SEC("license") = "Dual BSD/GPL";

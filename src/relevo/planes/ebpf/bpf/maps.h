@@ -327,6 +327,14 @@ struct {
 	TYPE(value, struct sync_grace);
 } sync_grace SEC(".maps");
 
+/* The time in jiffies until which a stopped data plane waits for the next daemon (restart.h), or 0. */
+struct {
+	NUMBER(type, BPF_MAP_TYPE_ARRAY);
+	NUMBER(max_entries, 1);
+	TYPE(key, __u32);
+	TYPE(value, __u32);
+} restart_deadline SEC(".maps");
+
 /* The clients of unknown connections. */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_LRU_HASH);

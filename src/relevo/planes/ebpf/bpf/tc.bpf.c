@@ -2,6 +2,7 @@
 /* The TC ingress program. It handles all cases on every Ethernet device, and forwards GSO packets without segmenting them. */
 #include "balance.h"
 #include "reply.h"
+#include "restart.h"
 
 /* Whether a local socket matches the untranslated TCP segment: a connected socket or, for a SYN, a listening one. */
 NOINLINE int is_expected(frame_t *frame, const struct packet *p)
@@ -186,6 +187,12 @@ int relevo_tc(struct __sk_buff *frame)
 	if (job.packet->origin == FINISHED || is_foreign(frame))
 		return TC_ACT_UNSPEC;
 	return finish(frame, &job, balance(frame, &job));
+}
+
+SEC("tc")
+int relevo_tc_stopped(struct __sk_buff *frame)
+{
+	return frame->pkt_type ? TC_ACT_UNSPEC : await_restart(frame);
 }
 
 #define LATE_TIMEOUT 30 /* seconds: older packets are dropped, because the client has given up */

@@ -1,0 +1,44 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The programs that stay attached after SIGTERM, which may be the beginning of a restart. Without translation, a segment of a
+ * balanced connection would cause a reset: by this host if it has the VIP, or by the client, which does not know a NAT server's
+ * address. These segments are therefore dropped until `restart_deadline`, and TCP retransmits them to the next daemon.
+ */
+#pragma once
+#include "connection.h"
+#include "host_socket.h"
+#include "route.h"
+
+INLINE int is_restart_expected(void)
+{
+	__u32 zero = 0, *deadline = bpf_map_lookup_elem(&restart_deadline, &zero);
+
+	if (!deadline || !*deadline)
+		return 0;
+	if ((__s32)(*deadline - (__u32)bpf_jiffies64()) > 0)
+		return 1;
+	*deadline = 0; /* the clock wraps around */
+	return 0;
+}
+
+/* Whether the segment belongs to a connection in the table, and the host would not deliver it to the other end. */
+INLINE int would_cause_reset(frame_t *frame, const struct settings *s, const struct packet *p)
+{
+	if (maybe_server(s, &p->source) && (find_reverse(s, p, 0) != NOWHERE || find_translation(p) != NOWHERE))
+		return 1;
+	/* If another node has the VIP, the host routes the segment to that node. */
+	return !(p->tcp_flags & TCP_SYN) && find_forward(s, p, 0) != NOWHERE && is_local_destination(frame, p) &&
+	       !has_connected_socket(frame, p);
+}
+
+INLINE int await_restart(frame_t *frame)
+{
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
+
+	if (!is_restart_expected() || !s || !p || parse(frame, s, p) != GO_ON)
+		return TC_ACT_UNSPEC;
+	if (p->protocol != IPPROTO_TCP || p->quoted || p->fragment == LATER_FRAGMENT)
+		return TC_ACT_UNSPEC;
+	return would_cause_reset(frame, s, p) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
+}
