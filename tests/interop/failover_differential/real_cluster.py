@@ -187,7 +187,8 @@ class RealCluster:
         lines = ["link set lo up"]
         for link, (_, addresses) in links.items():
             lines += [f"link set {link} addrgenmode none", f"link set {link} up"]
-            lines += (f"address add {address}/{length} dev {link}" for address, length in addresses)
+            # Without nodad, an IPv6 address is tentative for a moment, and a socket that connects then gets the source ::1.
+            lines += (f"address add {address}/{length} dev {link} {'nodad' * (':' in address)}" for address, length in addresses)
         await self._ip(node, *lines)
 
     async def _start_client(self, segment: str = "") -> None:

@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 
 from relevo.api import schema
@@ -168,6 +168,7 @@ class RealPair(RealCluster):
         scenario, tracker, faults = self._scenario, self._scenario.tracker, self._ports[node]["eth0"].faults
         if scenario.port_delay_s:
             faults[Fault.CUT] = 0.0
+            self._keep_neighbour_entries()
         starting = asyncio.create_task(self._start(node))
         await self._wait_until(node, lambda: node in self._opened_at)
         self._end_notify_scripts_later()
@@ -180,6 +181,12 @@ class RealPair(RealCluster):
             self._connected_at = self.now
         await asyncio.sleep(self._opened_at[node] + tracker_s - self.now)
         return await starting
+
+    def _keep_neighbour_entries(self) -> None:
+        """The port is also blocked while the program starts. On a busy host, the entries would expire during that time."""
+        for node, family in product(self._files, ("ipv4", "ipv6")):
+            with self._namespaces.inside(node):
+                Path(f"/proc/sys/net/{family}/neigh/eth0/delay_first_probe_time").write_text(f"{2 * TIMEOUT_S:.0f}")
 
     async def _hand_over(self) -> dict[str, float]:
         if self._keepalived or self._scenario.action is Action.STOP:
