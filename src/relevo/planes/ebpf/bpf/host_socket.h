@@ -27,6 +27,22 @@ INLINE __u32 fill_socket_tuple(struct bpf_sock_tuple *tuple, const struct packet
 	return sizeof(tuple->ipv6);
 }
 
+/* Whether a local socket matches the untranslated TCP segment: a connected socket or, for a SYN, a listening one. */
+NOINLINE int is_expected(frame_t *frame, const struct packet *p)
+{
+	struct bpf_sock_tuple tuple = {};
+	struct bpf_sock *socket;
+	__u32 length = fill_socket_tuple(&tuple, p, &p->destination, p->destination_port);
+	int found;
+
+	socket = bpf_skc_lookup_tcp(frame, &tuple, length, BPF_F_CURRENT_NETNS, 0);
+	if (!socket)
+		return 0;
+	found = socket->state != SOCKET_LISTENING || p->tcp_flags & TCP_SYN;
+	bpf_sk_release(socket);
+	return found;
+}
+
 /* Whether a local socket is connected to the packet's source. */
 NOINLINE int has_connected_socket(frame_t *frame, const struct packet *p)
 {

@@ -4,22 +4,6 @@
 #include "reply.h"
 #include "restart.h"
 
-/* Whether a local socket matches the untranslated TCP segment: a connected socket or, for a SYN, a listening one. */
-NOINLINE int is_expected(frame_t *frame, const struct packet *p)
-{
-	struct bpf_sock_tuple tuple = {};
-	struct bpf_sock *socket;
-	__u32 length = fill_socket_tuple(&tuple, p, &p->destination, p->destination_port);
-	int found;
-
-	socket = bpf_skc_lookup_tcp(frame, &tuple, length, BPF_F_CURRENT_NETNS, 0);
-	if (!socket)
-		return 0;
-	found = socket->state != SOCKET_LISTENING || p->tcp_flags & TCP_SYN;
-	bpf_sk_release(socket);
-	return found;
-}
-
 /*
  * Handles a packet to a closed service, whose VIP another node holds. Such packets normally pass through. If the VIP is already
  * local, this node is taking over. The local stack would reply with a reset, so the packet is dropped and the client retransmits
