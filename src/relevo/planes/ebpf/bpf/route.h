@@ -229,14 +229,26 @@ NOINLINE int is_local_destination(frame_t *frame, const struct packet *p)
 	return fib_failure(lookup_route(frame, p, &p->source, &p->destination, &fib)) == PASS_LOCAL;
 }
 
+/* Copies a destination's new entry to that of its gateway, if it has one. */
+INLINE void renew_gateway(const struct packet *p, const struct bpf_fib_lookup *fib, const struct neighbour *neighbour)
+{
+	struct scratch *work = get_scratch(0);
+	struct neighbour *gateway = work ? gateway_of(p, fib, &neighbour->destination, work) : 0;
+
+	if (!gateway || gateway == neighbour)
+		return;
+	*gateway = *neighbour;
+	gateway->destination = work->gateway;
+	gateway->source = work->gateway_link;
+}
+
 /* Looks up route and neighbour in the kernel, and caches them if the neighbour is resolved. */
 NOINLINE enum reason lookup_neighbour(frame_t *frame, const struct packet *p, const struct address *source,
 				const struct address *destination, struct route *route)
 {
 	struct bpf_fib_lookup fib;
 	struct settings *settings = get_settings();
-	struct neighbour *neighbour = route->neighbour, *gateway;
-	struct scratch *work = get_scratch(0);
+	struct neighbour *neighbour = route->neighbour;
 	long result;
 
 	result = lookup_route(frame, p, source, destination, &fib);
@@ -257,19 +269,15 @@ NOINLINE enum reason lookup_neighbour(frame_t *frame, const struct packet *p, co
 		route->next.ipv4_nh = fib.ipv4_dst;
 	else
 		__builtin_memcpy(route->next.ipv6_nh, fib.ipv6_dst, 16);
-	if (result == BPF_FIB_LKUP_RET_SUCCESS && neighbour && settings && work) {
+	if (result == BPF_FIB_LKUP_RET_SUCCESS && neighbour && settings) {
 		renew(neighbour, settings, p, source, destination);
 		neighbour->interface = fib.ifindex;
 		neighbour->mtu = route->mtu;
 		neighbour->flags = (flags_of(fib.ifindex) & DEVICE_PEER) | (route->through_kernel ? THROUGH_KERNEL : 0) | checksums_of(frame, p);
 		__builtin_memcpy(neighbour->source_mac, fib.smac, 6);
 		__builtin_memcpy(neighbour->destination_mac, fib.dmac, 6);
-		gateway = gateway_of(p, &fib, destination, work);
-		if (gateway && gateway != neighbour && !route->through_kernel) {
-			*gateway = *neighbour;
-			gateway->destination = work->gateway;
-			gateway->source = work->gateway_link;
-		}
+		if (!route->through_kernel)
+			renew_gateway(p, &fib, neighbour);
 	}
 	return GO_ON;
 }
