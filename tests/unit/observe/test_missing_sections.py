@@ -13,6 +13,7 @@ from relevo.daemon.control.signal_dumps import DATA, JSON, STATS, DumpsComponent
 from relevo.daemon.snmp.component import SnmpComponent
 from relevo.daemon.snmp.ipc_messages import Reply, Request, Resource
 from relevo.errors import NoResponse
+from relevo.model import Configuration, GlobalDefs
 from relevo.observe.snapshot import VrrpSnapshot, WorkerSnapshot
 from relevo.web.metrics import exposition
 from tests.unit.daemon import fake_daemon
@@ -103,5 +104,7 @@ async def test_dump_of_a_missing_process_is_removed_and_reported(tmp_path, monke
 async def test_snmp_process_gets_an_empty_snapshot_only_if_no_worker_is_needed(tmp_path, report, needed, reply):
     vrrp, sent = SimpleNamespace(name="director", needed=needed, snapshot=AsyncMock(return_value=report)), []
     process = SimpleNamespace(pid=1, channel=SimpleNamespace(send=sent.append))
-    await SnmpComponent(fake_daemon.FakeDaemon(tmp_path, vrrp))._reply(process, Request(1, Resource.VRRP_SNAPSHOT))
+    daemon = fake_daemon.FakeDaemon(tmp_path, vrrp)
+    daemon.configuration = Configuration(global_defs=GlobalDefs(router_id="lb1"))  # so the host name is not looked up
+    await SnmpComponent(daemon)._reply(process, Request(1, Resource.VRRP_SNAPSHOT))
     assert sent == [reply]
