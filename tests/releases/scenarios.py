@@ -77,7 +77,8 @@ class Node:
         wait_until(lambda: values() == expected, TIMEOUT_S, f"{key} of the servers is {expected}")
 
     def get(self, path: str) -> tuple[int, str]:
-        with self.network.inside("director"), contextlib.closing(http.client.HTTPConnection("127.0.0.1", WEB_PORT, 10)) as client:
+        client = http.client.HTTPConnection("127.0.0.1", WEB_PORT, TIMEOUT_S)  # a request waits while the web process starts
+        with self.network.inside("director"), contextlib.closing(client):
             client.request("GET", path)
             response = client.getresponse()
             return response.status, response.read().decode()
