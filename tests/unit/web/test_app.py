@@ -46,6 +46,12 @@ def test_health_returns_503_for_critical_problems():
         assert msgspec.json.decode(response.body, type=NodeHealth).level == level
 
 
+def test_null_in_a_query_is_text_and_never_an_omitted_argument():
+    get = FakeClient(FakeDaemon(node(service(server(1)))))
+    assert get(f"{BASE}/health?name=null").status == get(f"{BASE}/health?name=unknown").status == 404
+    assert [get(f"{BASE}/{query}").status for query in ("services?state=null", "health?name=VI_1&name=VI_1")] == [400, 400]
+
+
 def test_health_lists_every_subject_of_a_shared_cause_and_keeps_others():
     ports = (80, 81, 82)
     client = FakeClient(FakeDaemon(node(*(service(server(1), server(2, port=port, **DOWN), port=port) for port in ports))))
