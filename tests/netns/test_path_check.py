@@ -271,7 +271,8 @@ def test_syns_that_a_listener_cannot_answer_count_as_discarded(network, fault):
         listener.bind((VIRTUAL_6, PORT))
         listener.listen()
         with contextlib.closing(DiscardedPackets()) as discarded, clients(network, VIRTUAL_6):
-            wait_until(lambda: discarded.count(ipv6=False) > 0, 30, "a discarded packet")
+            # One is not enough, because the bridge's IGMP reports are discarded too.
+            wait_until(lambda: discarded.count(ipv6=False) >= 8, 30, "eight discarded packets")
 
 
 def test_served_clients_and_repeated_forged_syns_are_not_failing_clients(network):
