@@ -13,7 +13,7 @@ from relevo.discovery import json_stream
 from relevo.fsm import mail_queue
 from relevo.host.files import configuration_file, prefix_lists, read_includes
 from relevo.host.processes import run_command
-from relevo.model import port_ranges
+from relevo.model import connection_log, port_ranges
 from relevo.node import problem_registry
 from relevo.node.discovery import validate_servers
 from relevo.observe import chart_history, event_history, rate_history
@@ -98,6 +98,12 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
             prefix_lists.MAX_FILE,
             "bytes",
             "the file is not applied: the previous list, or none at a start, stays in use",
+        ),
+        (
+            "ended connections that wait for the connection log",
+            connection_log.BUFFER_SIZE // connection_log.RECORD.size,
+            "",
+            "further lines are dropped and counted",
         ),
         (
             "persistent clients per service on the `proxy` data plane",

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Any
 
+from relevo.daemon.connection_log.records import Record, decode
 from relevo.model.service_table import (
     Connection,
     ConnectionFilter,
@@ -38,6 +39,9 @@ class BlockingPlane:
 
     def connections(self) -> list[Connection]:
         return self._run(self.plane.connections)
+
+    def logged(self, *, enabled: bool = True) -> list[Record]:
+        return list(decode(self._run(lambda: self.plane.read_log(enabled=enabled)).records))
 
     def trace(self, flow: Flow) -> Trace:
         return self._run(lambda: self.plane.trace(flow))

@@ -238,6 +238,12 @@ def first_after_later(director: Director) -> tuple[int, dict[Reason, int]]:
     return run_tc(director, from_client(first))
 
 
+def without_a_log_ring(director: Director) -> tuple[int, dict[Reason, int]]:
+    director.insert(director.serve())
+    director.instance.set_flag(SettingFlag.LOG, on=True)
+    return run_tc(director, syn(flags="R"))
+
+
 TRIGGERS: dict[Reason, tuple[int, Trigger]] = {
     Reason.PASS_NOT_IP: (PASS, served(Ether(src=GATEWAY_MAC, dst=OUTSIDE_MAC) / ARP() / Raw(bytes(20)))),
     Reason.PASS_NOT_OURS: (PASS, served(from_client(ip(CLIENT[4], "10.1.0.9") / TCP(dport=PORT, flags="S")))),
@@ -284,6 +290,7 @@ TRIGGERS: dict[Reason, tuple[int, Trigger]] = {
     Reason.AGAIN_CUT: (SHOT, served(syn() / bytes(1400), address=LOW_MTU_SERVER[4])),
     Reason.COUNT_EVICTED: (REDIRECT, with_half_open_connections),
     Reason.COUNT_SYNC_LOST: (REDIRECT, with_a_full_sync_ring),
+    Reason.COUNT_LOG_LOST: (REDIRECT, without_a_log_ring),
     Reason.COUNT_TEMPLATE_FULL: (SHOT, without_a_slot_for_a_template),
 }
 NOT_TRIGGERED_BY_A_TC_RUN = {

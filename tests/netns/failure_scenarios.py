@@ -321,6 +321,9 @@ SCENARIOS: dict[str, Scenario] = {
     "FIFO cannot be created": Scenario(
         lambda testbed: testbed.with_config_lines(global_defs="notify_fifo /no/events"), Kind.FIFO_FAILS
     ),
+    "connection log cannot be created": Scenario(
+        lambda testbed: testbed.with_config_lines(global_defs="connection_log /no/connections"), Kind.LOG_INCOMPLETE
+    ),
     "route refused": Scenario(
         lambda testbed: testbed.with_config_lines(instance="virtual_routes {\n10.9.0.0/16 via 10.1.1.1 dev eth0 no_track\n}"),
         Kind.KERNEL_REJECTED,

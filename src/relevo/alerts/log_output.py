@@ -79,7 +79,7 @@ class Journal:
         clean = "".join(char if char.isprintable() else escape_character(char) for char in text)
         line = _Line(time.time(), severity, self._tag(process), clean)
         if self._file:
-            self.file_error = _append(self._file, _format_timestamped(line))
+            self.file_error = append_lines(self._file, _format_timestamped(line).encode()[:MAX_LINE] + b"\n")
         if len(self._waiting) < MAX_QUEUED and not self._dropped:  # drop until the queue is empty, so that there is only one gap
             self._waiting.append(line)
         else:
@@ -171,16 +171,18 @@ def _format_timestamped(line: _Line) -> str:
     return f"{stamp} {line.tag}: {mark}{line.text}"
 
 
-def _append(path: str, line: str) -> str:
-    """Append a line to a file; return the error, or an empty string. The file is reopened each time, for logrotate."""
+def append_lines(path: str, lines: bytes) -> str:
+    """Append all the lines or none; return the error, or an empty string. The file is reopened each time, for logrotate."""
     # Links are rejected: in a directory that other users can write to, a link could make root write to any file.
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     try:
-        with open(open_file(path, flags), "ab") as file:
+        with open(open_file(path, flags), "ab", buffering=0) as file:
             status = os.fstat(file.fileno())
             if not stat.S_ISREG(status.st_mode) or status.st_uid != os.geteuid() or status.st_nlink > 1:
                 return "not a regular file with a single link, owned by the daemon's user"
-            file.write(line.encode()[:MAX_LINE] + b"\n")
+            if (written := file.write(lines)) < len(lines):
+                file.truncate(file.tell() - written)  # a partial line would corrupt the next one
+                return os.strerror(errno.ENOSPC)
     except OSError as error:
         return "symbolic links are not allowed" if error.errno == errno.ELOOP else error.strerror or str(error)
     return ""

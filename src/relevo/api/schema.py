@@ -420,6 +420,20 @@ class Events(_Request[EventList], frozen=True, tag="events"):
     until_at: float | None = None
 
 
+class EndedConnections(msgspec.Struct, frozen=True):
+    """The part of the data plane's record stream that ends at ``position``. ``gaps`` increases when records are lost."""
+
+    records: bytes
+    position: int
+    gaps: int
+
+
+class Watch(_Request[EndedConnections], frozen=True, tag="watch"):
+    """Record ended connections for a minute, and return those after a previous ``position``, for ``relevo trace --watch``."""
+
+    after: int | None = None
+
+
 class Recording(msgspec.Struct, frozen=True):
     """A recording of the node's recent inputs and decisions, in the format that ``relevo replay`` reads."""
 
@@ -476,6 +490,7 @@ Request = (
     | Stop
     | Plane
     | Connections
+    | Watch
     | Access
     | Trace
     | CheckPaths
@@ -514,6 +529,7 @@ def changes(request: _Request[Any]) -> bool:
 
 _SLOW_REQUESTS: Final = (
     Connections,
+    Watch,
     Access,
     Trace,
     CheckPaths,

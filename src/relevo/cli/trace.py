@@ -15,7 +15,10 @@ change: programs should use ``--json`` and the exit status.
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable, Iterator
 from datetime import datetime
+from functools import partial
+from itertools import repeat
 from operator import attrgetter
 from typing import Final
 
@@ -29,6 +32,8 @@ from relevo.cli.connections import labelled_endpoints
 from relevo.cli.endpoint_args import EndpointArg, EndpointType, mark_of, snapshot_for_names, virtual_endpoints
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
+from relevo.daemon.connection_log.records import Record, decode
+from relevo.errors import ControlError, NoResponse
 from relevo.model import Endpoint, Protocol
 from relevo.model.scheduling import ALGORITHMS
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, ServiceState, Trace, TraceDecision
@@ -38,7 +43,7 @@ from relevo.observe.service_names import labelled, server_label, titled
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 POLL_S: Final = 1.0
-"""Polling interval of ``--watch``. A connection that opens and closes between two polls is missed."""
+"""Polling interval of ``--watch``."""
 
 
 @click.command()
@@ -208,28 +213,63 @@ def _firewall(report: TraceReport, snapshot: Snapshot) -> tuple[str, str]:
 
 
 def _watch(run_dir: str | None, filters: list[ConnectionFilter], *, as_json: bool) -> None:
-    """Print the existing connections, then one line for each connection that opens or closes."""
-    previous: dict[tuple[Protocol, Endpoint, Endpoint], Connection] = {}
+    """Print the existing connections, then one line for each connection that opens or closes.
+
+    The table shows open connections, and the records of the connection log add those that were too short for a poll.
+    """
+    show = partial(_show_change, None if as_json else SubjectNames(snapshot_for_names(run_dir) or ()))
+    predicates = [matching.predicate() for matching in filters]
+    batches = _ended_connections(run_dir)
+    next(batches)
+    shown: dict[Flow, Connection] = {}  # as open
+    known: set[Flow] = set()  # a closed connection may stay in the table
     new = "open"  # connections in the first poll were already open
-    names = None if as_json else SubjectNames(snapshot_for_names(run_dir) or ())
     while True:
-        present = {
-            (connection.protocol, connection.client, connection.virtual): connection
-            for matching in filters
-            for connection in request_daemon(run_dir, schema.Connections(matching)).connections
-        }
-        _show_changes("ended", [previous[key] for key in previous.keys() - present.keys()], names)
-        _show_changes(new, [present[key] for key in present.keys() - previous.keys()], names)
-        previous, new = present, "opened"
+        listed = [each for matching in filters for each in request_daemon(run_dir, schema.Connections(matching)).connections]
+        present = {_flow_of(connection): connection for connection in sorted(listed, key=attrgetter("client"))}
+        for flow, connection in present.items():
+            if flow not in known:
+                show(new, connection)
+                shown[flow] = connection
+        known, new = set(present), "opened"
+        for record in next(batches):
+            client, server = record.client, record.server or Endpoint("")
+            connection = Connection(protocol=record.protocol, client=client, virtual=record.service, server=server, state="CLOSE")
+            if any(matches(connection) for matches in predicates):
+                if shown.pop(_flow_of(connection), None) is None:
+                    show(new, connection)
+                show("ended", connection, record.end)
+                known.add(_flow_of(connection))
+        for flow in [flow for flow in shown if flow not in present]:
+            show("ended", shown.pop(flow))
         time.sleep(POLL_S)
 
 
-def _show_changes(change: str, connections: list[Connection], names: SubjectNames | None) -> None:
-    """Print each connection as text with the ``names``, or without them as JSON."""
-    for connection in sorted(connections, key=attrgetter("client")):
-        if names is None:
-            echo(json_of({"at": time.time(), "what": change, "connection": connection}))
-        else:
-            virtual, server = labelled_endpoints(connection, names)
-            endpoints = f"{connection.client} to {virtual}, server {server}"
-            echo(f"{datetime.now():%H:%M:%S}  {change:<6}  {connection.protocol.value} {endpoints}")
+def _ended_connections(run_dir: str | None) -> Iterator[Iterable[Record]]:
+    """Yield the connections that have ended since the previous item, and report every gap on standard error."""
+    try:
+        latest = request_daemon(run_dir, schema.Watch())
+    except NoResponse:
+        raise
+    except ControlError as error:
+        echo(f"note: the table is only polled every {POLL_S:g} s, so connections may be missing: {error}", err=True)
+        yield from repeat(())
+    while True:
+        yield decode(latest.records)
+        previous, latest = latest, request_daemon(run_dir, schema.Watch(latest.position))
+        if (latest.gaps, latest.position) != (previous.gaps, previous.position + len(latest.records)):
+            echo("warning: this command did not keep up, so connections may be missing", err=True)
+
+
+def _flow_of(connection: Connection) -> Flow:
+    return Flow(connection.client, connection.virtual, connection.protocol)
+
+
+def _show_change(names: SubjectNames | None, change: str, connection: Connection, end: str | None = None) -> None:
+    """Print a connection as text with the ``names``, or without them as JSON."""
+    if names is None:
+        echo(json_of({"at": time.time(), "what": change, "connection": connection, "end": end}))
+    else:
+        virtual, server = labelled_endpoints(connection, names)
+        endpoints = f"{connection.client} to {virtual}, server {server if connection.server.address else 'none'}"
+        echo(f"{datetime.now():%H:%M:%S}  {change:<6}  {connection.protocol.value} {endpoints}{f', {end}' if end else ''}")

@@ -36,6 +36,7 @@ from relevo.daemon import balancer, bgp, dbus, discovery, mail, proxy, snmp, vrr
 from relevo.daemon.component import ComponentSpec
 from relevo.daemon.config.compiler_process import COMPILER
 from relevo.daemon.config.scheduled_reload import ScheduledReload
+from relevo.daemon.connection_log.component import ConnectionLogComponent
 from relevo.daemon.control.component import ControlComponent
 from relevo.daemon.control.event_persistence import EventPersistence
 from relevo.daemon.control.signal_dumps import DumpsComponent
@@ -60,6 +61,7 @@ COMPONENTS: Final = (
     dbus.ENTRY,  # stops after the VRRP process, whose last states it signals
     snmp.ENTRY,  # stops after the VRRP and balancer processes, whose last traps it sends
     web.ENTRY,
+    ComponentSpec("connection log", ConnectionLogComponent),  # stops after the proxy, whose last connections it logs
     proxy.ENTRY,  # the balancer fills the proxy's table, and empties it at the stop
     balancer.ENTRY,  # services stop after the VIPs are released: until a peer has them, clients still come here
     vrrp.ENTRY,

@@ -7,7 +7,9 @@ the task's function, such as restarting a worker or running a script, and would 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from typing import Any, TypeVar
 
 from relevo.fsm.reporting import RaiseProblem, Reporter
@@ -39,3 +41,18 @@ def report_unhandled_exceptions(report: Reporter) -> None:
             report(RaiseProblem(Kind.SUPERVISION_FAILED, "supervision", f"{type(error).__name__}: {error}", Level.CRITICAL))
 
     asyncio.get_running_loop().set_exception_handler(handle)
+
+
+def in_daemon_thread(work: Callable[[], T]) -> asyncio.Future[T]:
+    """Run a function in a thread that does not delay the daemon's exit, as those of ``asyncio.to_thread`` would."""
+    result: Future[T] = Future()
+    result.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            result.set_result(work())
+        except Exception as error:  # the awaiting task reports it
+            result.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return asyncio.wrap_future(result)

@@ -11,6 +11,7 @@ import msgspec
 
 from relevo.model.bfd import BfdSession
 from relevo.model.bgp import Bgp
+from relevo.model.connection_log import ConnectionLog
 from relevo.model.endpoint import Endpoint
 from relevo.model.process import NotifyFifos, Processes, ReloadSettings
 from relevo.model.routes import Route, Rule
@@ -165,6 +166,7 @@ class GlobalDefs(msgspec.Struct, frozen=True, kw_only=True):
     mh_table_size: int = 65_537
     deny_file: str = ""
     allow_file: str = ""
+    connection_log: ConnectionLog | None = None
     lvs_sync_daemon: SyncDaemon | None = None
     lvs_timeouts: PlaneTimeouts = PlaneTimeouts()
     lvs_sysctls: tuple[Sysctl, ...] = ()

@@ -263,6 +263,8 @@ class Kind(enum.StrEnum):
         "perform the script's actions manually; this warning clears at the next state change",
     )
     """A notify script could not be started, exited with a non-zero status or timed out."""
+    LOG_INCOMPLETE = "log_incomplete", "is losing lines", "check the destination of connection_log"
+    """The connection log cannot be written, or connections end faster than they can be logged. Forwarding is not affected."""
     FIFO_FAILS = "pipe_fails", "is not delivering events to its reader", "fix the FIFO or the program that reads it"
     """A notify FIFO cannot be opened, or the program that reads the FIFO or the log has exited or stopped reading."""
 

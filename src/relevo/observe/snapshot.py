@@ -568,6 +568,17 @@ class UnreachableDirectorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """When the peer became unreachable."""
 
 
+class ConnectionLogSnapshot(msgspec.Struct, frozen=True):
+    """State of the connection log."""
+
+    destination: str
+    """``journal``, or the path of the file."""
+    written: int
+    """Number of connections that were logged."""
+    lost: int
+    """Number of connections that could not be logged."""
+
+
 class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """State of the balancer process, which runs the health checks and the data plane."""
 
@@ -577,6 +588,8 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Why this data plane was selected."""
     plane_error: str = ""
     """Why the data plane cannot be updated; empty if it works."""
+    connection_log: ConnectionLogSnapshot | None = None
+    """State of the connection log, if one is in effect."""
     plane_attachments: tuple[str, ...] = ()
     """Attachment points of the data plane (interfaces and hooks), as text."""
     plane_notes: tuple[str, ...] = ()

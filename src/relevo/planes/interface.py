@@ -26,6 +26,7 @@ from relevo.model import Configuration, Forwarding, PlaneTimeouts, Sysctl, Tunne
 from relevo.model import Protocol as Transport
 from relevo.model.access_lists import AccessChange, AccessListSummary, AccessPart, ListRead
 from relevo.model.configuration import KERNEL_TIMEOUTS
+from relevo.model.connection_log import LogBatch
 from relevo.model.service_table import (
     Connection,
     ConnectionFilter,
@@ -91,6 +92,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """Whether connections can be synced to another node."""
     flood_protection: bool = False
     """Whether SYN flood protection and deny lists are supported."""
+    connection_log: bool = False
+    """Whether it is a ``LogSource``."""
     sync_peers: bool = False
     """Whether connection sync messages can be sent by unicast."""
     max_servers: int | None = None
@@ -156,6 +159,13 @@ class ConnectionSync(Protocol):
 
         With ``counted`` it includes the number of connections, which may take seconds.
         """
+
+
+class LogSource(Protocol):
+    """A data plane that supports the connection log."""
+
+    async def read_log(self, *, enabled: bool) -> LogBatch:
+        """Remove and return the oldest records of ended connections. ``enabled`` sets whether further ones are recorded."""
 
 
 class Plane(ConnectionSync, Protocol):

@@ -120,6 +120,7 @@ def make(name: str, runtime: Path, configuration: Configuration) -> Plane:
                 hooks=settings.ebpf_hooks,
                 maglev_size=settings.mh_table_size,
                 timeouts=settings.lvs_timeouts,
+                logs=settings.connection_log is not None,
             )
         case _:
             from relevo.planes.proxy.control_client import ProxyPlane

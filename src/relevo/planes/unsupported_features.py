@@ -159,6 +159,9 @@ def _check_settings(settings: GlobalDefs, capabilities: Capabilities) -> Iterato
         if file and not capabilities.flood_protection:
             message = f"{plane} does not support deny and allow lists: {keyword} has no effect"
             yield UnsupportedFeature(keyword, message, "use the host's firewall instead")
+    if settings.connection_log is not None and not capabilities.connection_log:
+        message = f"{plane} does not report the end of a connection: connection_log has no effect"
+        yield UnsupportedFeature("connection_log", message, "use data_plane ebpf or proxy")
     if settings.lvs_sync_daemon is not None and not capabilities.connection_sync:
         message = f"connection sync has no effect: {plane} cannot transfer connections to another node"
         yield UnsupportedFeature(

@@ -29,6 +29,7 @@ def user_space_capabilities(name: str) -> Capabilities:
         one_packet=False,
         tunnels=frozenset(),
         connection_sync=False,
+        connection_log=name == "proxy",
         timeouts=DEFAULT_TIMEOUTS,
         terminates=True,
     )

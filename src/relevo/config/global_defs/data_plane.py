@@ -26,6 +26,7 @@ from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat, Role
 from relevo.config.text.diagnostics import Severity
 from relevo.model import PlaneTimeouts, SyncDaemon, Sysctl, sysctls
 from relevo.model.configuration import KERNEL_TIMEOUTS
+from relevo.model.connection_log import ConnectionLog
 
 # -- lvs_sync_daemon -------------------------------------------------------------------------------------------------
 
@@ -167,6 +168,13 @@ def _prime(cursor: Cursor) -> int:
     return value
 
 
+def _connection_log(cursor: Cursor) -> ConnectionLog:
+    destination = cursor.word("journal or a file")
+    if destination != "journal" and not destination.startswith("/"):
+        raise cursor.reject(f"'{destination}' is not a log destination", "write journal, or the absolute path of a file")
+    return ConnectionLog(destination, cursor.choice(("text", "json"), "a log format") if cursor.has_more() else "text")
+
+
 PLANE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("data_plane", choice(("auto", "ipvs", "ebpf", "proxy", "memory"), "a data plane", any_case=True), "data plane that forwards the traffic; `ipvs`: the kernel's IPVS; `ebpf`: Relevo's eBPF programs; `proxy`: a user-space proxy; `memory`: forwards nothing, for tests; `auto`: chosen from the host's capabilities and the configuration", target="plane", since=RELEVO_ONLY),
     SYNC_DAEMON,
@@ -187,6 +195,7 @@ PLANE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("connection_table_size", integer(1024, 1 << 24, "a number of connections"), "maximum number of entries in the connection table of the ebpf data plane", since=RELEVO_ONLY),
     Keyword("ebpf_hooks", choice(("auto", "tc", "xdp"), "a hook mode", any_case=True), "attachment points of the ebpf data plane; `auto`: TC, and XDP where the driver supports it; `tc`: TC only; `xdp`: XDP also on software interfaces such as veth", since=RELEVO_ONLY),
     Keyword("mh_table_size", Argument(_prime, "N", "", "251..1000003, a prime"), "number of slots in the Maglev table (`lb_algo mh`) of the ebpf data plane", since=RELEVO_ONLY),
+    Keyword("connection_log", Argument(_connection_log, "journal|PATH [text|json]"), "log one line for each connection when it ends, to the daemon's log (`journal`) or to a file, as text (the default) or JSON; requires the proxy or ebpf data plane", since=RELEVO_ONLY),
     Keyword("deny_file", absolute_path("the file"), "deny list: file of addresses and prefixes, one per line, whose packets to virtual servers are dropped; re-read on reload", since=RELEVO_ONLY),
     Keyword("allow_file", absolute_path("the file"), "allow list: file of addresses and prefixes, one per line, that SYN flood protection always accepts; the longest matching prefix of the allow and deny lists wins", since=RELEVO_ONLY),
 )  # fmt: skip

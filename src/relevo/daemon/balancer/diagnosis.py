@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import math
-import threading
 import time
-from collections.abc import Callable, Collection, Sequence
-from concurrent.futures import Future
+from collections.abc import Collection, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from relevo.daemon.component import Daemon
+from relevo.host.background_tasks import in_daemon_thread
 from relevo.model import ServiceKey
 from relevo.model.path_check import PathResult, PathStatus, PathTarget, is_active
 from relevo.model.reason import Reason, ReasonKind
@@ -27,8 +26,6 @@ MAX_REQUESTED: Final = 256
 REQUEST_PAUSE_S: Final = 0.2
 """Seconds between two requested checks, so that a script cannot flood the servers with SYNs."""
 
-T = TypeVar("T")
-
 
 class Diagnostics:
     """The modules that do the work are imported on first use, because a healthy node may never need them."""
@@ -42,7 +39,9 @@ class Diagnostics:
         """Run the diagnosis that the balancer has started. The balancer limits the rate."""
         from relevo.probes.client_sample import sample_clients
 
-        paths, samples = await asyncio.gather(self._check(request.targets), _in_thread(partial(sample_clients, request.sampled)))
+        paths, samples = await asyncio.gather(
+            self._check(request.targets), in_daemon_thread(partial(sample_clients, request.sampled))
+        )
         if any(sample.fault for sample in samples):
             await asyncio.sleep(COUNTER_DELAY_S)
         return Diagnosed(tuple(paths), tuple(samples))
@@ -74,19 +73,4 @@ class Diagnostics:
         configuration = self._daemon.configuration
         vips = {key.endpoint.address for service in configuration.virtual_servers for key in service.keys}
         terminates = registry.capabilities(self._daemon.plane.name).terminates
-        return await _in_thread(partial(check_paths, targets, vips, terminates=terminates)) if targets else []
-
-
-def _in_thread(work: Callable[[], T]) -> asyncio.Future[T]:
-    """Run a function in a thread that does not delay the daemon's exit, as those of ``asyncio.to_thread`` would."""
-    result: Future[T] = Future()
-    result.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            result.set_result(work())
-        except Exception as error:  # the awaiting task reports it
-            result.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return asyncio.wrap_future(result)
+        return await in_daemon_thread(partial(check_paths, targets, vips, terminates=terminates)) if targets else []

@@ -16,6 +16,7 @@ from relevo.host.files.tls_files import TlsFiles
 from relevo.model import Configuration
 from relevo.model.access_lists import AccessListSummary, AccessPart
 from relevo.model.checks import ProbeCheck
+from relevo.model.connection_log import LogBatch
 from relevo.model.service_table import SyncState
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.balancer.effects import ServerFound, ServiceFound, StartDiagnosis
@@ -89,6 +90,7 @@ class PlaneResponse(Response, frozen=True, tag=True):
     trace: TraceReport | None = None
     sync: SyncState | None = None
     table: TableAnswer | None = None
+    log: LogBatch = LogBatch()
     error: str = ""
 
 
@@ -181,7 +183,11 @@ class ReadAccess(msgspec.Struct, frozen=True, tag_field="command", tag="readacce
     chunk: AccessPart
 
 
-PlaneRequest = Connections | Access | Trace | Table | Sync | CompleteSync | ReadAccess
+class ReadLog(msgspec.Struct, frozen=True, tag_field="command", tag="readlog"):
+    enabled: bool
+
+
+PlaneRequest = Connections | Access | Trace | Table | Sync | CompleteSync | ReadAccess | ReadLog
 
 
 class PlaneCall(msgspec.Struct, frozen=True, tag=True):

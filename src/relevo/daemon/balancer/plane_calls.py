@@ -6,8 +6,10 @@ supervisor itself. To add one, add its type to ``PlaneRequest``, its result to `
 
 from __future__ import annotations
 
+from typing import cast
+
 from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, TableAnswer, TableView, Trace, TraceReport
-from relevo.daemon.balancer.ipc_messages import CompleteSync, PlaneCall, PlaneResponse, ReadAccess
+from relevo.daemon.balancer.ipc_messages import CompleteSync, PlaneCall, PlaneResponse, ReadAccess, ReadLog
 from relevo.errors import PlaneError
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Reporter
@@ -16,7 +18,7 @@ from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import Flow, Operation
 from relevo.node.balancer.ipvsadm_changes import ManualChanges
 from relevo.planes.errors import Refusal
-from relevo.planes.interface import Plane
+from relevo.planes.interface import LogSource, Plane
 from relevo.planes.unsupported_features import check_manual_change
 
 
@@ -35,6 +37,8 @@ async def execute(call: PlaneCall, plane: Plane, manual: ManualChanges, report: 
                 if read.summary:
                     report(Log(read.summary))
                 return PlaneResponse(number, invalid_lines=read.mistakes)
+            case ReadLog(enabled=enabled):
+                return PlaneResponse(number, log=await cast("LogSource", plane).read_log(enabled=enabled))
             case Trace(flow=flow):
                 return PlaneResponse(number, trace=await _trace(flow, plane))
             case Table():

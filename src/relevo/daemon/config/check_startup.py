@@ -27,6 +27,9 @@ def check_startup(configuration: Configuration, plane: str) -> Iterator[ModelDia
     yield from _check_processes(configuration)
     yield from _check_fifos(configuration)
     yield from _check_track_files(configuration)
+    if (log := configuration.global_defs.connection_log) and (directory := _missing_directory(configuration, log.file)):
+        message = f"cannot write the connection log: the directory {directory} does not exist"
+        yield _warning(message, "create it", "global_defs", "connection_log")
     yield from _check_snmp_socket(configuration)
     yield from _check_firewall(configuration)
     if any(service.discovery for service in configuration.virtual_servers):

@@ -21,6 +21,7 @@ from relevo.api.schema import Request
 from relevo.api.server import display_user, respond
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.component import Daemon
+from relevo.daemon.connection_log.component import ConnectionLogComponent
 from relevo.daemon.control.confirm_failover import confirm_moved, require_successor
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.daemon.vrrp.component import VrrpComponent
@@ -190,6 +191,11 @@ async def _plane(_: schema.Plane, daemon: Daemon) -> schema.PlaneName:
 @dispatch.register
 async def _connections(request: schema.Connections, daemon: Daemon) -> schema.ConnectionList | None:
     return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).connections
+
+
+@dispatch.register
+async def _watch(request: schema.Watch, daemon: Daemon) -> schema.EndedConnections:
+    return await daemon.find(ConnectionLogComponent).watch(request.after)
 
 
 @dispatch.register

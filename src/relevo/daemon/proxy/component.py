@@ -23,6 +23,7 @@ from relevo.host.network.sysctl import Sysctl
 from relevo.host.sockets.send_port_unreachable import send_port_unreachable
 from relevo.host.sockets.unix_socket import private_listener
 from relevo.model import Configuration
+from relevo.model.connection_log import LogBatch
 from relevo.planes import registry
 from relevo.planes.proxy import native_relay, worker
 from relevo.planes.proxy.ipc_messages import Unserved
@@ -36,7 +37,7 @@ class ProxyComponent(WorkerComponent[object]):
     """Owns the proxy's control socket. The proxy receives only probes and ``Stop``, and exits with the supervisor."""
 
     entry = ENTRY
-    from_worker = Reportable | Unserved
+    from_worker = Reportable | Unserved | LogBatch
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -73,9 +74,11 @@ class ProxyComponent(WorkerComponent[object]):
             text = f"cannot be set to 1 ({error.strerror}): a closed connection may keep its port for a minute"
         self.daemon.log(f"data plane proxy: {PORT_REUSE} {text}", Severity.NOTICE)
 
-    def handle_message(self, message: Unserved) -> None:
-        """Reject a datagram with ICMP. If the daemon is not permitted to do so, the client times out instead."""
-        with contextlib.suppress(OSError):
+    def handle_message(self, message: Unserved | LogBatch) -> None:
+        if isinstance(message, LogBatch):
+            self.daemon.broadcast(message)
+            return
+        with contextlib.suppress(OSError):  # if the daemon is not permitted to send ICMP, the client times out instead
             send_port_unreachable(message.client, message.virtual)
 
     def inherited_fds(self) -> list[int]:
@@ -83,7 +86,9 @@ class ProxyComponent(WorkerComponent[object]):
 
     def entry_point(self) -> Callable[[socket.socket], None]:
         assert self._listener is not None
-        return partial(_serve, self._listener, self._library)
+        return partial(
+            _serve, self._listener, self._library, logs=self.daemon.configuration.global_defs.connection_log is not None
+        )
 
     async def stop(self, message: Stop) -> None:
         """Close the socket if no process will serve it, or a request of the balancer would wait for its timeout."""
@@ -100,6 +105,6 @@ class ProxyComponent(WorkerComponent[object]):
             self._port_reuse.restore()
 
 
-def _serve(listener: socket.socket, library: CDLL | None, channel: socket.socket) -> None:
+def _serve(listener: socket.socket, library: CDLL | None, channel: socket.socket, *, logs: bool) -> None:
     channel.sendall(pack(process_limits_report("proxy", sandbox.confine(ROLE))))
-    worker.serve(listener, channel, library=library)
+    worker.serve(listener, channel, library, logs=logs)

@@ -12,6 +12,7 @@ import msgspec
 
 from relevo.model import checks as check
 from relevo.model.configuration import Configuration, Directors, DumpFiles, GlobalDefs, Mail
+from relevo.model.connection_log import ConnectionLog
 from relevo.model.process import ReloadSettings
 from relevo.model.reason import ReasonKind
 from relevo.model.reload_plan import Impact
@@ -57,7 +58,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         "snmp": no_impact,
     },
     GlobalDefs: {
-        **_all(no_impact, "router_id no_email_faults no_checker_emails log_unknown_vrids"),
+        **_all(no_impact, "router_id no_email_faults no_checker_emails log_unknown_vrids connection_log"),
         **_all(no_impact, "enable_dbus dbus_service_name dbus_no_interface_name"),
         **_all(script, "script_user script_group script_timeout_s script_timeout_action enable_script_security"),
         "fence_timeout_s": directors,
@@ -65,6 +66,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         "lvs_sync_daemon": synchronisation,
     },
     Mail: _all(no_impact, "recipients sender server connect_timeout_s helo_name security user password_file webhook"),
+    ConnectionLog: _all(no_impact, "destination format"),
     DumpFiles: _all(no_impact, "state stats json json_version use_instance"),
     ReloadSettings: _all(no_impact, "time_file repeat marker"),
     Directors: _all(directors, " ".join(setting.fields for setting in DIRECTORS_SETTINGS)),

@@ -61,6 +61,7 @@ class Reason(enum.IntEnum):
     COUNT_EVICTED = 41
     COUNT_SYNC_LOST = 42
     COUNT_TEMPLATE_FULL = 43
+    COUNT_LOG_LOST = 44
 
 
 REPORTED_DROPS: Final = {

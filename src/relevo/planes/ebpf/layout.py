@@ -393,6 +393,7 @@ class SettingFlag(enum.IntFlag):
     SYNC_EAGER = 8192
     SYNC_GRACE = 16384
     SYNC_GRACE_REPLIES = 32768
+    LOG = 1 << 20
 
 
 class Settings(_Value):

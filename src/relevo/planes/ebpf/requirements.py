@@ -56,6 +56,7 @@ def capabilities_of_ebpf() -> Capabilities:
         tunnels=frozenset(TUNNEL_KINDS),
         connection_sync=True,
         flood_protection=True,
+        connection_log=True,
         sync_peers=True,
         sync_keys=True,
         max_servers=MAX_SERVERS,

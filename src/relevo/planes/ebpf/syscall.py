@@ -87,7 +87,7 @@ def as_plane_error(operation: str, error: OSError) -> PlaneError:
 
 
 class _MapCreateAttr(Structure):
-    _fields_ = [("map_type", c_uint32), ("key_size", c_uint32), ("value_size", c_uint32), ("max_entries", c_uint32)]
+    _fields_ = [(name, c_uint32) for name in ("map_type", "key_size", "value_size", "max_entries", "map_flags")]
 
 
 def try_ring_buffer() -> None:
@@ -192,6 +192,10 @@ class Map:
         self._key = create_string_buffer(self.key_size or 1)  # a ring buffer has neither keys nor values
         self._value = create_string_buffer(self._stride * self._cpus)
         self._element = _ElementAttr(map_fd=descriptor, key=addressof(self._key), value=addressof(self._value))
+
+    @classmethod
+    def create(cls, map_type: int, key_size: int, value_size: int, max_entries: int, flags: int = 0) -> Map:
+        return cls(bpf(Command.MAP_CREATE, _MapCreateAttr(map_type, key_size, value_size, max_entries, flags), "map create"))
 
     @classmethod
     def open(cls, path: str) -> Map:

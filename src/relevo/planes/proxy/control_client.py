@@ -14,6 +14,7 @@ from typing import Final
 
 from relevo.errors import PlaneError
 from relevo.model import Configuration, PlaneTimeouts
+from relevo.model.connection_log import LogBatch
 from relevo.model.service_table import (
     Connection,
     ConnectionFilter,
@@ -34,6 +35,7 @@ from relevo.planes.proxy.ipc_messages import (
     DropConnections,
     ListConnections,
     Observe,
+    ReadLog,
     Reply,
     Request,
     SetLocal,
@@ -111,6 +113,9 @@ class ProxyPlane(UserSpacePlane):
 
     async def drop(self, selection: ConnectionFilter) -> int:
         return (await self._request(DropConnections(selection))).dropped
+
+    async def read_log(self, *, enabled: bool) -> LogBatch:
+        return (await self._request(ReadLog(enabled))).log
 
     async def trace(self, flow: Flow) -> Trace:
         """Query the proxy process, which has the scheduler's state."""

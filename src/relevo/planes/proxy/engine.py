@@ -24,8 +24,10 @@ from typing import Final
 
 from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
+from relevo.model.connection_log import EndReason
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, RetainedServers, ServiceState, Trace
 from relevo.planes.interface import Refused, RejectReason
+from relevo.planes.proxy.connection_log import LogBuffer
 from relevo.planes.proxy.detect_keepalive_probes import Keepalives
 from relevo.planes.proxy.event_loop import Loop
 from relevo.planes.proxy.failure_reports import SLOW_CONNECT_S, FailureReports
@@ -69,7 +71,9 @@ class Engine(Loop):
         super().__init__(clock)
         self.table = ServiceTable(self._reset_server)
         self.pipes = PipePool()
-        self.sessions = Sessions(self, self.table)
+        self.log = LogBuffer()
+        self._end_reason = EndReason.CLOSED  # of a relay without a failed side; ``_abort`` overrides it
+        self.sessions = Sessions(self, self.table, self.log)
         # Called for datagrams that get no server.
         self.on_unserved: Callable[[Address, Endpoint], None] = lambda client, virtual: None
         self.exhaustion = ExhaustionLog()
@@ -151,7 +155,7 @@ class Engine(Loop):
         matches = selection.predicate()
         chosen = [relay for relay in self._relays if matches(self._to_connection(relay))]
         for relay in chosen:
-            relay.abort()
+            self._abort(relay, EndReason.DROPPED)
         dropped = len(chosen)
         for listener in self._listeners.values():
             if isinstance(listener, UdpListener):
@@ -219,7 +223,7 @@ class Engine(Loop):
         self.backend.update_counters()
         self._keepalives.review(self._relays, self.timeouts, self.now)
         for relay in [relay for relay in self._relays if self._expires_at(relay) <= self.now]:
-            relay.abort()  # this removes it from ``_relays``, hence the copy
+            self._abort(relay, EndReason.TIMEOUT)  # this removes it from ``_relays``, hence the copy
         self.sessions.expire(self.now)
         for listener in self._listeners.values():
             if isinstance(listener, UdpListener):
@@ -234,12 +238,13 @@ class Engine(Loop):
         return expires_at if left_at is None else min(expires_at, max(relay.seen, left_at) + MOVED_VIP_IDLE_S)
 
     def close(self) -> None:
+        self.sessions.close_all()
         for listener in self._listeners.values():
             listener.close()
         for relay in list(self._relays):
-            relay.abort()
+            self._abort(relay, EndReason.SHUTDOWN)
         for relay in self._ports.due():
-            relay.reject()
+            self.refuse(relay, relay.assignment.service, EndReason.SHUTDOWN)
         self.backend.close()
         super().close()
 
@@ -311,7 +316,7 @@ class Engine(Loop):
                 relay.assignment = assignment
                 self._connect(relay)
             else:
-                relay.reject()  # the table has counted it
+                self.refuse(relay, service)  # the table has counted it
 
     def _connect(self, relay: Relay) -> None:
         server = relay.assignment.server
@@ -369,7 +374,7 @@ class Engine(Loop):
             assignment = self.table.open(previous.service, relay.address, relay.port, self.clock(), tried=relay.tried)
         if isinstance(assignment, RejectReason):
             self.reject(previous.service, reason, previous.server.entry.endpoint)
-            relay.reject()
+            self.refuse(relay, previous.service, EndReason.CONNECT_FAILED, previous.server)
             return
         relay.assignment = assignment
         self._connect(relay)
@@ -381,6 +386,17 @@ class Engine(Loop):
         """Count a client that gets no server. ``endpoint`` is the server or service where the reason arose."""
         service.refused[reason] += 1
         self.exhaustion.record(reason, endpoint, refused=True)
+
+    def refuse(self, relay: Relay, service: Service, reason: EndReason = EndReason.REFUSED, server: Server | None = None) -> None:
+        """Reset a client that has no connection to a server. ``server`` is the last one that was tried."""
+        relay.reject()
+        if self.log.enabled:
+            self.log.add((relay.address, relay.port), service, server, self.now - relay.started, (reason, 0, 0))
+
+    def _abort(self, relay: Relay, reason: EndReason) -> None:
+        self._end_reason = reason
+        relay.abort()
+        self._end_reason = EndReason.CLOSED
 
     def half_closed(self, relay: Relay) -> None:
         self.table.half_close(relay.assignment)
@@ -395,6 +411,9 @@ class Engine(Loop):
         server = relay.assignment.server
         server.connections.discard(relay)
         server.ended_at = self.now
+        if self.log.enabled:
+            outcome = (relay.outcome[0] or self._end_reason, *relay.outcome[1:])
+            self.log.add((relay.address, relay.port), relay.assignment.service, server, self.now - relay.started, outcome)
         self._relays.discard(relay)
         self.table.close(relay.assignment)
 
@@ -404,14 +423,14 @@ class Engine(Loop):
         relays: list[Relay] = []
         for connection in list(server.connections):
             if isinstance(connection, Session):
-                self.sessions.close(connection)
+                self.sessions.close(connection, EndReason.SERVER_REMOVED)
             else:
                 relays.append(connection)  # type: ignore[arg-type]
         if not all(relay.connected for relay in relays):
             self.backend.update_counters()  # the native relay does not report each established connection
         for relay in relays:
             if relay.connected or not self._serves(relay.assignment.service):
-                relay.abort()
+                self._abort(relay, EndReason.SERVER_REMOVED)
             else:
                 relay.disconnect()
                 server.connections.discard(relay)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from relevo.model import Endpoint, PlaneTimeouts
+from relevo.model.connection_log import LogBatch
 from relevo.model.service_table import (
     Connection,
     ConnectionFilter,
@@ -61,6 +62,10 @@ class SetTimeouts(msgspec.Struct, frozen=True, tag=True):
     timeouts: PlaneTimeouts
 
 
+class ReadLog(msgspec.Struct, frozen=True, tag=True):
+    enabled: bool
+
+
 class Reply(msgspec.Struct, frozen=True):
     """The reply to any request; only that request's field is set. ``error`` is set on failure."""
 
@@ -75,6 +80,7 @@ class Reply(msgspec.Struct, frozen=True):
     """The number of descriptors that listeners and connections share."""
     usage: ResourceUse = {}
     trace: Trace | None = None
+    log: LogBatch = LogBatch()
     error: str = ""
 
 
@@ -85,13 +91,13 @@ class Unserved(msgspec.Struct, frozen=True, tag=True):
     virtual: Endpoint
 
 
-Request = Apply | Observe | AwaitFailures | ListConnections | DropConnections | TraceFlow | SetLocal | SetTimeouts
+Request = Apply | Observe | AwaitFailures | ListConnections | DropConnections | TraceFlow | SetLocal | SetTimeouts | ReadLog
 
 encode = msgspec.msgpack.Encoder().encode
 decode_request = decoder(Request)
 decode_reply = decoder(Reply)
 
 
-def pack(message: Request | Reply | Unserved) -> bytes:
+def pack(message: Request | Reply | Unserved | LogBatch) -> bytes:
     """Encode a message as a frame."""
     return frame(encode(message))

@@ -45,6 +45,9 @@ class Acceptor(Protocol):
     def pause(self, listener: TcpListener, pause_s: float) -> None:
         """Stop watching the listener for a while."""
 
+    def refuse(self, relay: Relay, service: Service) -> None:
+        """Reset a client that gets no server."""
+
     def reject(self, service: Service, reason: RejectReason, endpoint: Endpoint) -> None:
         """Count a client that gets no server."""
 
@@ -102,7 +105,7 @@ class TcpListener:
             return
         for relay in relays:
             self.acceptor.reject(self.service, RejectReason.TOO_MANY_CONNECTIONS, self.service.entry.key.endpoint)
-            relay.reject()
+            self.acceptor.refuse(relay, self.service)
 
     def _pause(self, reason: RejectReason, pause_s: float) -> None:
         """Record the resource exhaustion, and leave the clients in the accept queue for a while."""

@@ -21,6 +21,7 @@ from typing import Final
 
 from relevo.host.files import release_archive
 from relevo.model import Endpoint
+from relevo.planes.proxy.connection_log import Outcome
 from relevo.planes.proxy.object_paths import ARCHITECTURES, object_file
 from relevo.planes.proxy.relay_interface import Owner
 from relevo.planes.user_space_server import Server
@@ -30,7 +31,8 @@ from relevo.planes.user_space_table import Assignment
 _CLIENT: Final = struct.Struct("@iIQQ")  # descriptor, port, the two halves of the address
 _MAX_CLIENTS: Final = 64
 _CONNECT_REQUEST: Final = struct.Struct("@i28s??110p")  # descriptor, server address, delays ACKs, eager, preface with length
-_REPORT: Final = struct.Struct("@iB?HQQd")  # descriptor, state, needs ACK, detail, bytes up, bytes down, time of the last data
+_REPORT: Final = struct.Struct("@iB?HQQd24x")  # descriptor, state, needs ACK, detail, bytes up, bytes down, last data's time
+_OUTCOME: Final = struct.Struct("@iB27xQQQ")  # the same record for the log: descriptor, state, end reason, total bytes
 _MAX_REPORTS: Final = 1024
 
 _EVENT, _CONNECTING, _CONNECTED, _HALF_CLOSED, _LINGERING, _FAILED, _ENDED = range(7)  # the states of a report
@@ -69,17 +71,21 @@ def load() -> ctypes.CDLL:
 
 
 class NativeRelay:
-    __slots__ = ("address", "assignment", "backend", "client", "closed", "connect_by", "connected", "port", "seen", "tried")
+    __slots__ = (
+        "address", "assignment", "backend", "client", "closed", "connect_by", "connected", "outcome", "port", "seen", "started",
+        "tried",
+    )  # fmt: skip
 
     assignment: Assignment
     connect_by: float
+    outcome: Outcome
 
     def __init__(self, backend: NativeBackend, client: int, address: int, port: int, now: float) -> None:
         self.backend = backend
         self.client = client
         self.address = address
         self.port = port
-        self.seen = now
+        self.seen = self.started = now
         self.tried: tuple[Server, ...] = ()
         self.connected = self.closed = False
 
@@ -153,6 +159,10 @@ class NativeBackend:
         """Process the first ``count`` reports; return the epoll events among them, as descriptor and mask."""
         events = []
         owner, now, relays = self.owner, self.owner.now, self.relays
+        if owner.log.enabled:
+            for client, state, reason, up, down in _OUTCOME.iter_unpack(self._reports[: count * _REPORT.size]):
+                if state == _ENDED:
+                    relays[client].outcome = reason, up, down
         for client, state, needs_ack, detail, up, down, seen in _REPORT.iter_unpack(self._reports[: count * _REPORT.size]):
             if state == _EVENT:
                 events.append((client, detail))

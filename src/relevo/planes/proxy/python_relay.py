@@ -23,7 +23,9 @@ from select import EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLPRI, EPOLLRDHUP
 from typing import Final, Protocol
 
 from relevo.host import libc
+from relevo.model.connection_log import EndReason
 from relevo.planes.proxy import relay_interface
+from relevo.planes.proxy.connection_log import Outcome
 from relevo.planes.proxy.event_loop import RELAY_EVENTS
 from relevo.planes.proxy.splice_pipes import Pipe, PipePool
 from relevo.planes.user_space_server import Server, address_number
@@ -78,6 +80,7 @@ class Flow:
         "shut",
         "sink",
         "source",
+        "total",
         "transferred",
         "urgent",
         "writes",
@@ -92,6 +95,7 @@ class Flow:
         self.pipe: Pipe | None = None  # once the flow splices
         self.piped = 0  # bytes in the pipe
         self.transferred = 0  # bytes since the last ``Relay.update_counters``
+        self.total = 0  # bytes before that
         self.writes = 0
         self.failed = False  # the source has had an error; the data that it received before can still be read
         self.eof = False  # the source has been read to its end, which is a FIN or an error
@@ -232,16 +236,20 @@ class Relay:
         "connect_by",
         "connected",
         "down",
+        "failure",
+        "outcome",
         "owner",
         "port",
         "seen",
         "server",
+        "started",
         "tried",
         "up",
         "watched",
     )
 
     assignment: Assignment
+    outcome: Outcome
 
     def __init__(self, owner: Owner, client: socket.socket, address: int, port: int) -> None:
         self.owner = owner
@@ -253,7 +261,8 @@ class Relay:
         self.connect_by = 0.0
         self.closed = False
         self.watched = False
-        self.seen = owner.now
+        self.seen = self.started = owner.now
+        self.failure: EndReason | None = None
         self.server: socket.socket
         self.up: Flow
         self.down: Flow
@@ -355,6 +364,7 @@ class Relay:
         if flow.failed != reverse.failed:
             (reverse if flow.failed else flow).discard(self.owner)
         if flow.failed or reverse.failed:
+            self.failure = self.failure or (EndReason.CLIENT_RESET if self.up.failed else EndReason.SERVER_RESET)
             if self.delivered():
                 self.abort()
             else:
@@ -371,6 +381,8 @@ class Relay:
         """Add the bytes transferred since the last call to the server's counters."""
         self.assignment.server.bytes_in += self.up.transferred
         self.assignment.server.bytes_out += self.down.transferred
+        self.up.total += self.up.transferred
+        self.down.total += self.down.transferred
         self.up.transferred = self.down.transferred = 0
 
     # -- closing -----------------------------------------------------------------------------------------------
@@ -390,6 +402,8 @@ class Relay:
             return
         self.closed = True
         self.update_counters()
+        if self.owner.log.enabled:
+            self.outcome = self.failure or EndReason.CLOSED, self.up.total, self.down.total
         for flow in (self.up, self.down):
             if flow.pipe is not None:
                 self.owner.pipes.put(flow.pipe, clean=not flow.piped)

@@ -43,6 +43,9 @@
 /* The subject of a report: a descriptor that Python watches, or a pair in one of these states. */
 enum state { EVENT, CONNECTING, CONNECTED, HALF_CLOSED, LINGERING, FAILED, ENDED };
 
+/* The values of ``EndReason`` that a pair determines itself. */
+enum end_reason { CLOSED, CLIENT_RESET, SERVER_RESET };
+
 struct report {
 	int32_t descriptor; /* of a pair's client */
 	uint8_t state;
@@ -50,6 +53,7 @@ struct report {
 	uint16_t detail; /* the mask of an EVENT, the errno of a pair that has FAILED */
 	uint64_t up, down; /* bytes since the last report */
 	double seen;
+	uint64_t end_reason, total_up, total_down; /* of a pair that has ENDED */
 };
 
 struct client {
@@ -85,7 +89,7 @@ struct flow {
 	uint8_t eof; /* the source has been read to its end, which is a FIN or an error */
 	uint8_t shut; /* the FIN has been forwarded */
 	uint8_t writes, begun;
-	uint64_t moved;
+	uint64_t moved, total;
 };
 
 struct pair {
@@ -93,7 +97,7 @@ struct pair {
 	double seen, connected_at;
 	uint64_t call; /* the last call that reported this pair, and the index of that report */
 	int32_t report_index;
-	uint8_t connected, used, watched, was_full, eager, delays_acks, lingering;
+	uint8_t connected, used, watched, was_full, eager, delays_acks, lingering, end_reason;
 };
 
 struct loop {
@@ -268,6 +272,7 @@ static int has_read(struct flow *flow, ssize_t size)
 	if (size > 0) {
 		flow->begun = 1;
 		flow->moved += size;
+		flow->total += size;
 		if (flow->writes < 2 && ++flow->writes == 2) /* from here on, Nagle's algorithm would delay small messages */
 			setsockopt(flow->sink, IPPROTO_TCP, TCP_NODELAY, &(int){ 1 }, sizeof(int));
 		return 1;
@@ -407,7 +412,10 @@ static void end(struct loop *loop, struct pair *pair, int failed)
 		reset(client);
 		reset(pair->up.sink); /* may be -1 */
 	}
-	report(loop, pair, ENDED);
+	struct report *last = report(loop, pair, ENDED);
+	last->end_reason = pair->end_reason;
+	last->total_up = pair->up.total;
+	last->total_down = pair->down.total;
 	leave_server(loop, pair);
 	loop->pairs[client] = NULL;
 	close(client);
@@ -432,6 +440,8 @@ static int delivered(const struct pair *pair)
 /* Reset a pair with a failed side once its data is delivered. No event reports the last ACK, so Python polls for it. */
 static int linger(struct loop *loop, struct pair *pair)
 {
+	if (!pair->lingering)
+		pair->end_reason = pair->up.failed ? CLIENT_RESET : SERVER_RESET;
 	if (pair->up.failed != pair->down.failed)
 		discard(loop, pair->up.failed ? &pair->down : &pair->up);
 	if (delivered(pair)) {

@@ -6,6 +6,7 @@ import socket
 from collections.abc import Sequence
 from typing import Final, Protocol
 
+from relevo.planes.proxy.connection_log import LogBuffer, Outcome
 from relevo.planes.user_space_server import Server
 from relevo.planes.user_space_table import Assignment
 
@@ -24,6 +25,9 @@ class Relay(Protocol):
     connected: bool
     connect_by: float
     seen: float
+    started: float
+    outcome: Outcome
+    """Set at the end if the log is enabled. Its reason names the side that failed first, or else is ``CLOSED``."""
 
     def connect(self, server: Server, preface: bytes) -> None:
         """Start connecting to a server, now or at the next ``flush``. ``preface`` is sent before the client's first byte."""
@@ -48,6 +52,7 @@ class Owner(Protocol):
     """The callbacks through which a relay reports to the engine."""
 
     now: float
+    log: LogBuffer
 
     def clock(self) -> float:
         """Return the current time; ``now`` is that of the current batch."""

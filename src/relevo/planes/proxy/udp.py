@@ -21,6 +21,7 @@ from typing import Final, Protocol
 
 from relevo.model import Endpoint
 from relevo.model import Protocol as Transport
+from relevo.model.connection_log import EndReason
 from relevo.model.service_table import Connection
 from relevo.planes.interface import RejectReason
 from relevo.planes.proxy.event_loop import Loop
@@ -83,7 +84,7 @@ class UdpListener:
     def close(self) -> None:
         self._sessions.close_spare()
         for session in list(self._by_client.values()):
-            self._sessions.close(session)
+            self._sessions.close(session, EndReason.SERVER_REMOVED)
         if self.socket is not None:
             self.loop.unwatch(self.socket.fileno())
             self.socket.close()
@@ -126,6 +127,7 @@ class UdpListener:
                 session.requests += (data,)
             version = session.assignment.server.entry.proxy_protocol  # not in the kept requests: the next server may have none
             preface = header(version, Endpoint(*client[:2]), virtual, stream=False) if version else b""
+            session.bytes_in += len(data)
             self._unsent.append((session, preface + data))
         self._flush()
         sessions.trim_spare()
@@ -204,6 +206,7 @@ class UdpListener:
                 pass  # nothing more, another ICMP error of an earlier datagram, or a full buffer
         for session, size in replies:
             session.from_server += 1
+            session.bytes_out += size
             session.requests = ()  # the server works, so they will not be resent
             self._sessions.touch(session)
             session.assignment.server.bytes_out += size
@@ -213,7 +216,7 @@ class UdpListener:
     def _refused(self, session: Session) -> None:
         """End a session whose server's port is closed."""
         if not session.has_ended:  # ``evict`` may have ended it meanwhile
-            self._sessions.close(session)
+            self._sessions.close(session, EndReason.CONNECT_FAILED)
             self.loop.defer(lambda: self._redispatch(session))
 
     def _redispatch(self, session: Session) -> None:
@@ -244,7 +247,7 @@ class UdpListener:
         """Close the sessions that match; return how many."""
         chosen = [session for session in self._by_client.values() if matches(self._to_connection(session))]
         for session in chosen:
-            self._sessions.close(session)
+            self._sessions.close(session, EndReason.DROPPED)
         return len(chosen)
 
     def _to_connection(self, session: Session) -> Connection:

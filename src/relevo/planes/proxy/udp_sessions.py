@@ -20,9 +20,11 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
+from relevo.model.connection_log import EndReason
+from relevo.planes.proxy.connection_log import LogBuffer
 from relevo.planes.proxy.event_loop import Loop
 from relevo.planes.user_space import DEFAULT_TIMEOUTS
-from relevo.planes.user_space_server import Server
+from relevo.planes.user_space_server import Server, address_number
 from relevo.planes.user_space_table import Assignment, ServiceTable
 
 SHORT_FLOW_DATAGRAMS: Final = 2
@@ -47,8 +49,8 @@ class Session:
     """A socket connected to a server, and the client that uses it. ``Sessions.begin`` assigns the first or next client."""
 
     __slots__ = (
-        "assignment", "by_client", "client", "from_client", "from_server", "has_ended", "queue", "requests", "seen", "socket",
-        "tried",
+        "assignment", "by_client", "bytes_in", "bytes_out", "client", "from_client", "from_server", "has_ended", "queue",
+        "requests", "seen", "socket", "started", "tried",
     )  # fmt: skip
 
     client: Address
@@ -59,6 +61,9 @@ class Session:
     """The client's first datagrams, kept until the server replies: if it refuses them, they are resent to another server."""
     from_client: int  # datagrams
     from_server: int
+    bytes_in: int
+    bytes_out: int
+    started: float
     seen: float  # time of the last datagram
     queue: Queue
     has_ended: bool
@@ -75,12 +80,13 @@ class Session:
 class Sessions:
     """The sessions of all UDP services."""
 
-    def __init__(self, loop: Loop, table: ServiceTable) -> None:
+    def __init__(self, loop: Loop, table: ServiceTable, log: LogBuffer) -> None:
         self.idle_s: float = DEFAULT_TIMEOUTS.udp_s
         self.max_sessions = 20_000  # fallback if the kernel's port range cannot be read
         self.count = 0
         self._loop = loop
         self._table = table
+        self._log = log
         self._unanswered: Queue = OrderedDict()
         self._answered: Queue = OrderedDict()
         self._streams: Queue = OrderedDict()
@@ -97,8 +103,8 @@ class Sessions:
         session.tried = tried
         session.requests = ()
         session.from_client = 1
-        session.from_server = 0
-        session.seen = self._loop.now
+        session.from_server = session.bytes_in = session.bytes_out = 0
+        session.seen = session.started = self._loop.now
         session.has_ended = False
         session.queue = self._unanswered
         self._unanswered[session] = None
@@ -150,7 +156,7 @@ class Sessions:
         oldest = next(iter(queue), None)
         if oldest is None or (queue is self._streams and self._loop.now - oldest.seen < STREAM_MIN_IDLE_S):
             return False
-        self._end(oldest)
+        self._end(oldest, EndReason.EVICTED)
         # Do not reuse a socket on which a reply may still arrive, or that has an unsent datagram from this batch.
         is_reusable = queue is self._answered and oldest.seen < self._loop.now
         self.spare[oldest.assignment.server if is_reusable else None].append(oldest)
@@ -167,13 +173,21 @@ class Sessions:
         for queue in (self._streams, self._answered, self._unanswered):
             for session in list(takewhile(lambda session: session.seen <= idle_since, queue)):
                 if self.expires_at(session) <= now:
-                    self.close(session)
+                    self.close(session, EndReason.TIMEOUT)
 
-    def close(self, session: Session) -> None:
-        self._end(session)
+    def close(self, session: Session, reason: EndReason) -> None:
+        self._end(session, reason)
         self._close_socket(session)
 
-    def _end(self, session: Session) -> None:
+    def close_all(self) -> None:
+        for session in (*self._streams, *self._answered, *self._unanswered):
+            self.close(session, EndReason.SHUTDOWN)
+
+    def _end(self, session: Session, reason: EndReason) -> None:
+        if self._log.enabled:
+            client, assignment = (address_number(session.client[0]), session.client[1]), session.assignment
+            outcome = reason, session.bytes_in, session.bytes_out
+            self._log.add(client, assignment.service, assignment.server, session.seen - session.started, outcome)
         session.has_ended = True
         del session.queue[session]
         del session.by_client[session.client]

@@ -10,7 +10,6 @@ import contextlib
 import gc
 import select
 import socket
-from collections.abc import Callable
 from ctypes import CDLL
 from typing import Final
 
@@ -25,6 +24,7 @@ from relevo.planes.proxy.ipc_messages import (
     DropConnections,
     ListConnections,
     Observe,
+    ReadLog,
     Reply,
     Request,
     SetLocal,
@@ -98,6 +98,9 @@ class ControlConnection:
                 return Reply(dropped=self.engine.drop(wanted))
             case TraceFlow(flow=flow):
                 return Reply(trace=self.engine.trace(flow))
+            case ReadLog(enabled=enabled):
+                self.engine.log.enabled = enabled
+                return Reply(log=self.engine.log.take())
             case SetLocal(addresses=addresses, elsewhere=elsewhere):
                 self.engine.set_local(addresses, elsewhere)
             case SetTimeouts(timeouts=timeouts):
@@ -135,14 +138,13 @@ class IcmpErrorRequester:
                 self._alive.send(pack(Unserved(Endpoint(*client), virtual)), socket.MSG_DONTWAIT)
 
 
-def serve(
-    commands: socket.socket, alive: socket.socket, ready: Callable[[], None] = lambda: None, library: CDLL | None = None
-) -> None:
+def serve(commands: socket.socket, alive: socket.socket, library: CDLL | None = None, *, logs: bool = False) -> None:
     """Run the proxy until the supervisor sends a message on ``alive`` or closes it. ``commands`` listens for balancers.
 
-    ``library`` is the native relay; without it, Python copies the data.
+    ``library`` is the native relay; without it, Python copies the data. ``logs`` enables the connection log at once.
     """
     engine = Engine(library=library)
+    engine.log.enabled = logs
     engine.on_unserved = IcmpErrorRequester(engine, alive)
     commands.setblocking(False)
 
@@ -166,5 +168,8 @@ def serve(
     # Collect garbage rarely: closed relays leave no cycles, and a full collection over 10 000 connections would delay every
     # packet by tens of milliseconds.
     gc.set_threshold(200_000, 50, 1000)
-    ready()
     engine.run()
+    if engine.log.enabled:  # the balancer has already exited, so the last records go directly to the supervisor
+        engine.log.enabled = False
+        with contextlib.suppress(OSError):
+            alive.sendall(pack(engine.log.take()))

@@ -79,7 +79,7 @@ WRITERS: dict[str, Callable[[Path], object]] = {
     "PID file": lambda directory: write_pid_file(directory / "file", 1),
     "removal of the PID file": lambda directory: remove_pid_file(directory / "file"),
     "configuration file": lambda directory: replace_configuration(str(directory / "file"), b""),
-    "log file": lambda directory: log_output._append(str(directory / "file"), "line"),
+    "log file": lambda directory: log_output.append_lines(str(directory / "file"), b"line\n"),
     "reload_file": mark_reload,
     "reload_check_config": lambda directory: write_check_log(str(directory / "file"), LoadResult(), lambda _: None),
     "removal of reload_time_file": lambda directory: remove_file(directory / "file"),

@@ -16,6 +16,7 @@ import pytest
 
 from relevo.model import Endpoint
 from relevo.model.service_table import ServerEntry
+from relevo.planes.proxy.connection_log import LogBuffer
 from relevo.planes.proxy.python_relay import CHUNK, Relay
 from relevo.planes.proxy.splice_pipes import PipePool
 from tests.scale import sized
@@ -229,6 +230,7 @@ class Owner:
     def __init__(self) -> None:
         self.now = 0.0
         self.pipes = PipePool()
+        self.log = LogBuffer()
 
     def defer(self, task: Callable[[], None]) -> None:
         task()

@@ -304,6 +304,8 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 		count_syn(settings, &work->fresh.server, p->now);
 	if (unlikely(p->flags & SETTING_LIMITS) && is_answered(&work->fresh))
 		record_close(&work->fresh);
+	if (unlikely(p->flags & SETTING_LOG))
+		log_state_change(slot_id, STATE_CLOSE, work->fresh.state);
 	if (unlikely(p->flags & SETTING_SYNC))
 		maybe_sync(slot_id, 0);
 	return GO_ON;

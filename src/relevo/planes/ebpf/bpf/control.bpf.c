@@ -18,12 +18,6 @@ struct sweep_request {
 
 #define MAX_AGE (1U << 30) /* jiffies: half the age at which a past time would wrap into the future */
 
-/* Whether the entry is a DNS query whose reply is no longer expected. Other protocols may resume after idle minutes. */
-INLINE int is_finished(const struct settings *s, const struct connection *e, __u32 now)
-{
-	return is_brief_flow(e) && e->virtual_port == DNS && !is_recent(s, e, now);
-}
-
 /* Deletes the entry in slot `slot_id` if it has ended, otherwise counts it for the limits. Returns whether it was deleted. */
 GLOBAL __u32 sweep_entry(__u32 slot_id, __u32 now)
 {

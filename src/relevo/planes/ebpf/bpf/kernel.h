@@ -72,6 +72,9 @@ static long (*bpf_sk_release)(struct bpf_sock *socket) = (void *)BPF_FUNC_sk_rel
 static long (*bpf_xdp_adjust_tail)(struct xdp_md *xdp, int difference) = (void *)BPF_FUNC_xdp_adjust_tail;
 static long (*bpf_xdp_adjust_head)(struct xdp_md *xdp, int difference) = (void *)BPF_FUNC_xdp_adjust_head;
 static long (*bpf_ringbuf_output)(void *ring, void *data, __u64 size, __u64 flags) = (void *)BPF_FUNC_ringbuf_output;
+static void *(*bpf_ringbuf_reserve)(void *ring, __u64 size, __u64 flags) = (void *)BPF_FUNC_ringbuf_reserve;
+static void (*bpf_ringbuf_submit)(void *data, __u64 flags) = (void *)BPF_FUNC_ringbuf_submit;
+static __u64 (*bpf_ktime_get_ns)(void) = (void *)BPF_FUNC_ktime_get_ns;
 
 /* A map definition as libbpf reads it from BTF: a number is the length of an array type. */
 #define NUMBER(name, value) int(*name)[value]
@@ -82,3 +85,4 @@ static long (*bpf_ringbuf_output)(void *ring, void *data, __u64 size, __u64 flag
 #endif
 #define be16(x) __builtin_bswap16(x)
 #define be32(x) __builtin_bswap32(x)
+#define be64(x) __builtin_bswap64(x)

@@ -421,6 +421,7 @@ enum setting_flag {
 	SETTING_SYNC_EAGER = 1 << 13,     /* the master is changing: connections are synced at their first packet and each change */
 	SETTING_SYNC_GRACE = 1 << 14,     /* clients' segments without a connection have a grace period (sync_grace.h) */
 	SETTING_SYNC_GRACE_REPLIES = 1 << 15, /* the segments of NAT servers have it too */
+	SETTING_LOG = 1 << 20,            /* ended connections are recorded (connection_log.h) */
 };
 
 #define FILTER_BITS 15

@@ -60,5 +60,6 @@ enum reason {
 	COUNT_EVICTED,           /* a new connection took the slot of a closing or half-open one */
 	COUNT_SYNC_LOST,         /* the sync ring was full: peers get a connection late or never */
 	COUNT_TEMPLATE_FULL,     /* no room for a persistence template */
+	COUNT_LOG_LOST,          /* the ring of the connection log was full */
 	REASONS,
 };

@@ -5,6 +5,7 @@
  * this node.
  */
 #pragma once
+#include "connection_log.h"
 #include "handshake.h"
 #include "source_state.h"
 #include "sync_export.h"
@@ -157,6 +158,8 @@ GLOBAL int change_state(__u32 number, __u32 previous, __u32 state)
 	bpf_spin_unlock(&b->lock);
 	if (!moved)
 		return 0;
+	if (unlikely(settings->flags & SETTING_LOG))
+		log_state_change(number, previous, state);
 	if (unlikely(settings->flags & SETTING_LIMITS) && was & ~is & CONNECTION_ACTIVE)
 		record_close(e);
 	if (state == STATE_ESTABLISHED)
