@@ -57,25 +57,25 @@ _directory = tempfile.TemporaryDirectory(prefix="relevo-bench-")  # removed at e
 @cache
 def compile_bpf(name: str) -> Path:
     """Compile a BPF program of this directory and return the path of its object file."""
-    target = Path(_directory.name) / f"{name}.o"
+    target = Path(_directory.name) / f"{Path(name).name}.o"
     subprocess.run([*compiler(), *FLAGS, f"-I{SOURCES}", "-c", str(HERE / f"{name}.bpf.c"), "-o", str(target)], check=True)
     return target
 
 
 @cache
-def compile_native(name: str) -> Path:
+def compile_native(name: str, *options: str) -> Path:
     """Compile a C program of this directory for the host and return the path of the executable."""
-    target = Path(_directory.name) / name
+    target = Path(_directory.name) / Path(name).name
     command = ["cc"] if shutil.which("cc") else [sys.executable, "-m", "ziglang", "cc"]
-    subprocess.run([*command, "-O2", "-Wall", "-o", str(target), str(HERE / f"{name}.c")], check=True)
+    subprocess.run([*command, "-O2", "-Wall", *options, "-o", str(target), str(HERE / f"{name}.c")], check=True)
     return target
 
 
 class Generator:
-    """The programs of traffic.bpf.c, loaded with their own ``plan`` map."""
+    """The programs of ``source``.bpf.c, loaded with their own ``plans`` map, whose value has the type ``plan``."""
 
-    def __init__(self) -> None:
-        self._object = Object(compile_bpf("traffic"))
+    def __init__(self, source: str = "traffic", plan: type[ctypes.Structure] = Traffic) -> None:
+        self._object = Object(compile_bpf(source))
         self._object.load()
         self.programs = self._object.program_descriptors()
         maps = self._object.map_descriptors()
@@ -83,7 +83,7 @@ class Generator:
         self._memory = plans.mapped()
         for descriptor in (plans.descriptor, *maps.values()):  # the programs and the mapping keep the maps alive
             os.close(descriptor)
-        self.plan = Traffic.from_buffer(self._memory)
+        self.plan = plan.from_buffer(self._memory)
         self._links: list[int] = []
 
     def attach(self, program: str, interface: int) -> None:

@@ -15,6 +15,6 @@ def test_rig_client_has_routes_to_the_servers(namespaces: None) -> None:
         rig.close()
 
 
-@pytest.mark.parametrize("program", ["xdp_packet_cost", "traffic"])
+@pytest.mark.parametrize("program", ["xdp_packet_cost", "traffic", "sustained/receivers"])
 def test_bpf_programs_compile(ebpf: None, program: str) -> None:
     compile_bpf(program).unlink()
