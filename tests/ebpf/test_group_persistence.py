@@ -22,6 +22,7 @@ from relevo.planes.ebpf.table import Table
 from relevo.wire.ipvs_sync import Entry
 from tests.ebpf.packets import CLIENT, REDIRECT, SECOND, SERVER, VIRTUAL, Director, from_client, ip
 from tests.ebpf.test_sync_export import exported
+from tests.ebpf.test_sync_import import receive
 
 GROUP = PersistenceGroup(0x1234_5678_9ABC, 1000)
 families = pytest.mark.parametrize("family", [4, 6])
@@ -150,6 +151,6 @@ def test_synced_template_applies_to_every_member(director: Director, family: int
         assert (template.mark, template.virtual, template.virtual_port) == (0, ip_address(VIRTUAL[family]).packed, 80)
     director.delete_all()
     importer = SyncImport(director.instance, director.table)
-    importer.receive([template], 0.0)
+    receive(importer, [template], 0.0)
     assert (importer.inserted, importer.refused) == (1, {})
     assert [send(director, port, family) for port in (443, 5555)] == [Endpoint(SERVER[family], port) for port in (443, 5555)]

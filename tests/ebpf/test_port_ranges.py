@@ -20,7 +20,7 @@ from relevo.planes.ebpf.sync_import import SyncImport
 from relevo.planes.ebpf.table import Table
 from relevo.wire.ipvs_sync import INACTIVE, TEMPLATE
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, REDIRECT, SECOND, SERVER, VIRTUAL, Director, from_client, ip
-from tests.ebpf.test_sync_import import entry
+from tests.ebpf.test_sync_import import entry, receive
 
 BOTH = (SERVER[4], SECOND[4])
 
@@ -171,6 +171,6 @@ def test_entries_from_a_peer_with_a_service_per_port_are_imported(director: Dire
     importer = SyncImport(director.instance, director.table)
     connection = entry(to=SECOND[4], client_port=CLIENT_PORT + 2, virtual_port=5002, server_port=5002)
     template = entry(client_port=0, virtual_port=5003, server_port=5003, flags=TEMPLATE | INACTIVE, state=1)
-    importer.receive([connection, template], 0.0)
+    receive(importer, [connection, template], 0.0)
     assert send(director, 5002, "A") == Endpoint(SECOND[4], 5002)
     assert send(director, 5001) == Endpoint(SERVER[4], 5001)  # round robin would start with the newest server

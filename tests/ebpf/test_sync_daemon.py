@@ -14,11 +14,12 @@ from relevo.fsm.sync_states import StartSync
 from relevo.model.service_table import SyncRole, SyncTask
 from relevo.planes.ebpf import sync_export
 from relevo.planes.ebpf.control_calls import SyncExport
-from relevo.planes.ebpf.layout import SettingFlag
-from relevo.planes.ebpf.sync_daemon import SyncDaemon
+from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState
+from relevo.planes.ebpf.sync_daemon import BEHIND, OVERRUN, SyncDaemon
 from relevo.wire import ipvs_sync
-from relevo.wire.sync_messages import Message, ResyncEnd, verify
-from tests.ebpf.packets import Director
+from relevo.wire.sync_messages import Hello, Message, ResyncEnd, verify
+from tests.ebpf.packets import Director, syn
+from tests.ebpf.test_sync_import import entry
 
 KEY = "a key for tests only"
 MASTER, BACKUP = frozenset((SyncRole.MASTER,)), frozenset((SyncRole.BACKUP,))
@@ -54,9 +55,18 @@ def datagrams(peer: socket.socket) -> Iterator[bytes]:
             yield peer.recv(65_535)
 
 
+def entries(peer: socket.socket) -> list[ipvs_sync.Entry]:
+    return [found for each in datagrams(peer) for found in ipvs_sync.decode(each, 1).entries]
+
+
 def entries_received(peer: socket.socket) -> int:
-    """Return how many entries have arrived."""
-    return sum(len(ipvs_sync.decode(each, 1).entries) for each in datagrams(peer))
+    return len(entries(peer))
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(30):
+        while not condition():
+            await asyncio.sleep(0.01)
 
 
 def export(director: Director, count: int) -> None:
@@ -170,3 +180,87 @@ def test_missing_key_file_is_a_problem_until_it_is_restored(director: Director, 
         assert daemon.configure(wanted) == ""
 
     run(director, task(peer, key_file=str(key_file)), scenario)
+
+
+# -- overload ----------------------------------------------------------------------------------------------------------
+
+
+def fill_ring(director: Director) -> None:
+    """Overflow the ring with the entries of the connection from port 1."""
+    director.settings.sync_threshold, director.settings.sync_period = 0, 1
+    director.run_segments("S", port=1)
+    segment = bytes(syn(port=1, flags="A"))
+    for _ in range(director.instance.maps["sync_ring"].max_entries // 40):
+        director.run(segment)
+
+
+def test_changes_that_overflow_the_ring_are_reported_and_sent_without_another_packet(
+    director: Director, peer: socket.socket
+) -> None:
+    director.insert(director.serve(), client_port=4, flags=ConnectionFlag.FOREIGN, packets=3)
+
+    async def scenario(daemon: SyncDaemon) -> None:
+        director.run_segments("S", "A", "PA", port=2)
+        fill_ring(director)
+        director.run_segments("FA", port=2)
+        director.run_segments("S", "A", "PA", port=3)
+        director.run_segments("FA", port=4)
+        assert daemon.problem == BEHIND
+        await until(lambda: not daemon.problem)
+        states = {each.client_port: each.state for each in entries(peer)}
+        assert [states[port] for port in (2, 3, 4)] == [TcpState.CLOSE_WAIT, TcpState.ESTABLISHED, TcpState.CLOSE_WAIT]
+
+    run(director, task(peer), scenario)
+
+
+def test_handover_ends_while_the_ring_overflows_and_sends_open_connections_first(director: Director, peer: socket.socket) -> None:
+    key, states = director.serve(), [TcpState.ESTABLISHED] * 20 + [TcpState.TIME_WAIT] * 20
+    for port, state in enumerate(states, 2):
+        director.insert(key, state, client_port=port)
+
+    async def scenario(daemon: SyncDaemon) -> None:
+        handover = asyncio.create_task(daemon.complete())
+        await until(lambda: handover.done() or fill_ring(director))
+        sent = {each.client_port: each.state for each in entries(peer) if each.client_port != 1}
+        assert list(sent.values()) == states
+
+    run(director, task(peer), scenario)
+
+
+def test_hellos_announce_an_overflow_until_a_scan_succeeds(
+    director: Director, peer: socket.socket, key_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    director.serve()
+
+    def announced() -> list[bool]:
+        messages = [verify(each, KEY.encode()) for each in datagrams(peer)]
+        return [each.body.behind for each in messages if isinstance(each, Message) and isinstance(each.body, Hello)]
+
+    async def scenario(daemon: SyncDaemon) -> None:
+        with monkeypatch.context() as patch:
+            patch.setitem(director.instance.programs, "relevo_sync_export", peer.fileno())
+            fill_ring(director)
+            for _ in range(2):
+                await until(lambda: True in announced())
+        await until(lambda: False in announced())
+
+    run(director, task(peer, key_file=str(key_file)), scenario)
+
+
+def test_messages_lost_in_the_socket_buffer_are_a_problem_without_a_key(
+    director: Director, peer: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("relevo.host.sockets.sync_socket.BUFFER", 4096)
+    (message,) = ipvs_sync.assemble(1, [ipvs_sync.encode(entry())])
+
+    async def scenario(daemon: SyncDaemon) -> None:
+        for count, problem in ((1, ""), (1000, OVERRUN)):
+            before = daemon.state(None, None).entries_received
+            for _ in range(count):
+                peer.sendto(message, ("127.0.0.2", task(peer).port))
+            await until(lambda before=before: daemon.state(None, None).entries_received != before)
+            assert daemon.problem == problem
+        monkeypatch.setattr("relevo.planes.ebpf.sync_daemon.LOSS_REPORT_S", 0)
+        assert daemon.problem == ""
+
+    run(director, task(peer, BACKUP), scenario)

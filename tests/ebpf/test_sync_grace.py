@@ -26,7 +26,7 @@ from tests.ebpf.packets import (
     ip,
     syn,
 )
-from tests.ebpf.test_sync_import import entry, families
+from tests.ebpf.test_sync_import import entry, families, receive
 
 
 def begin(director: Director, phase: Phase = Phase.TRANSFER) -> GracePeriod:
@@ -68,7 +68,7 @@ def test_retransmission_is_forwarded_once_the_connection_is_imported(director: D
     director.serve()
     begin(director)
     assert director.tc(syn(flags="PA")).verdict == SHOT
-    SyncImport(director.instance, director.table).receive([entry()], 0.0)
+    receive(SyncImport(director.instance, director.table), [entry()], 0.0)
     assert director.tc(syn(flags="PA")).verdict == REDIRECT
 
 

@@ -53,6 +53,10 @@ def entry(family: int = 4, *, to: str = "", **fields: Any) -> Entry:
     return Entry(**(defaults | fields))
 
 
+def receive(importer: SyncImport, entries: list[Entry], now: float) -> None:
+    assert importer.receive(list(ipvs_sync.assemble(1, map(ipvs_sync.encode, entries))), 1, now) == len(entries)
+
+
 @pytest.fixture
 def importer(director: Director) -> SyncImport:
     return SyncImport(director.instance, director.table)
@@ -65,7 +69,7 @@ def test_next_client_segment_matches_an_imported_connection(
 ) -> None:
     backend = server(SERVER[family], forwarding=forwarding)
     key = director.serve(family, Protocol.TCP, backend)
-    importer.receive([entry(family, server_port=backend.endpoint.port)], 0.0)
+    receive(importer, [entry(family, server_port=backend.endpoint.port)], 0.0)
     verdict, _ = director.run(syn(family, flags="PA"))
     assert verdict == REDIRECT
     found = director.connection()
@@ -91,8 +95,7 @@ def test_exported_connections_are_identical_after_import(director: Director, imp
     messages = list(ipvs_sync.assemble(1, ring.read(100)))
     ring.close()
     director.delete_all()
-    for message in messages:
-        importer.receive(ipvs_sync.decode(message).entries, 0.0)
+    importer.receive(messages, 1, 0.0)
     assert sorted(map(synced_fields, director.entries())) == before
     assert not importer.refused
 
@@ -106,7 +109,7 @@ def synced_fields(found: tuple[int, Any]) -> tuple[Any, ...]:
 
 def test_a_later_entry_updates_the_state_and_the_counters(director: Director, importer: SyncImport) -> None:
     key = director.serve()
-    importer.receive([entry(), entry(state=TcpState.CLOSE_WAIT, flags=INACTIVE, seconds=60)], 0.0)
+    receive(importer, [entry(), entry(state=TcpState.CLOSE_WAIT, flags=INACTIVE, seconds=60)], 0.0)
     found = director.connection()
     assert (found.state, director.expires_in(found)) == (TcpState.CLOSE_WAIT, 60)
     assert (director.server(key).active, director.server(key).inactive) == (0, 1)
@@ -117,7 +120,7 @@ def test_only_an_active_connection_replaces_that_of_another_server(
     director: Director, importer: SyncImport, flags: int, address: str
 ) -> None:
     key = director.serve(4, Protocol.TCP, server(SERVER[4]), server(SECOND[4]))
-    importer.receive([entry(), entry(to=SECOND[4], flags=flags)], 0.0)
+    receive(importer, [entry(), entry(to=SECOND[4], flags=flags)], 0.0)
     assert director.connection().server == director.number(key, address)
     assert importer.refused[SUPERSEDED] == (1 if flags else 0)
     assert director.server(key, address).active == 1
@@ -126,7 +129,7 @@ def test_only_an_active_connection_replaces_that_of_another_server(
 def test_an_imported_template_selects_the_server_of_its_client(director: Director, importer: SyncImport) -> None:
     key = director.serve(4, Protocol.TCP, server(SERVER[4]), server(SECOND[4]), persistence_timeout_s=300)
     for address in (SERVER[4], SECOND[4]):
-        importer.receive([entry(to=address, client_port=0, state=1, flags=TEMPLATE | INACTIVE, seconds=300)], 0.0)
+        receive(importer, [entry(to=address, client_port=0, state=1, flags=TEMPLATE | INACTIVE, seconds=300)], 0.0)
         director.run(syn(port=2000))
         assert director.connection().server == director.number(key, address)
         assert director.server(key, address).templates == 1
@@ -135,8 +138,8 @@ def test_an_imported_template_selects_the_server_of_its_client(director: Directo
 
 def test_a_connection_waits_for_its_server_but_a_closed_one_does_not(director: Director, importer: SyncImport) -> None:
     key = director.serve()
-    importer.receive([entry(to=SECOND[4]), entry(to=SECOND[4], client_port=9)], 0.0)
-    importer.receive([entry(to=SECOND[4], client_port=9, state=TcpState.CLOSE, flags=INACTIVE)], 0.0)
+    receive(importer, [entry(to=SECOND[4]), entry(to=SECOND[4], client_port=9)], 0.0)
+    receive(importer, [entry(to=SECOND[4], client_port=9, state=TcpState.CLOSE, flags=INACTIVE)], 0.0)
     assert (importer.waiting(0.0), importer.refused[NO_SERVER], director.connections()) == (1, 3, [])
     director.apply(AddServer(key, server(SECOND[4])))
     importer.table_changed(1.0)
@@ -145,9 +148,9 @@ def test_a_connection_waits_for_its_server_but_a_closed_one_does_not(director: D
 
 def test_entries_go_to_a_server_that_was_deleted_and_added_again(director: Director, importer: SyncImport) -> None:
     key = director.serve()
-    importer.receive([entry()], 0.0)
+    receive(importer, [entry()], 0.0)
     director.apply(DeleteServer(key, server(SERVER[4]).endpoint), AddServer(key, server(SERVER[4])))
-    importer.receive([entry(seconds=100)], 0.0)
+    receive(importer, [entry(seconds=100)], 0.0)
     assert director.connection().generation == director.server(key).generation
 
 
@@ -156,7 +159,8 @@ def test_the_number_of_waiting_entries_is_limited(
 ) -> None:
     monkeypatch.setattr(sync_import, "MAX_WAITING", 500)
     director.serve()
-    importer.receive(
+    receive(
+        importer,
         [entry(to=SECOND[4], client_port=n) for n in range(505)],
         0.0,
     )
@@ -165,7 +169,7 @@ def test_the_number_of_waiting_entries_is_limited(
 
 def test_waiting_entry_expires_after_its_timeout(director: Director, importer: SyncImport) -> None:
     director.serve()
-    importer.receive([entry(to=SECOND[4], client_port=1, seconds=60), entry(to=SECOND[4], client_port=2, seconds=900)], 0.0)
+    receive(importer, [entry(to=SECOND[4], client_port=1, seconds=60), entry(to=SECOND[4], client_port=2, seconds=900)], 0.0)
     assert [importer.waiting(now) for now in (59.0, 60.0, 900.0)] == [2, 1, 0]
 
 
@@ -174,20 +178,20 @@ def test_entries_that_this_plane_cannot_continue_are_counted(
     director: Director, importer: SyncImport, fields: dict[str, Any]
 ) -> None:
     director.serve()
-    importer.receive([entry(**fields)], 0.0)
+    receive(importer, [entry(**fields)], 0.0)
     assert (dict(importer.refused), director.connections()) == ({UNSUITABLE: 1}, [])
 
 
 def test_nothing_is_imported_for_a_fullnat_server(director: Director, importer: SyncImport) -> None:
     director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=Forwarding.FULLNAT))
-    importer.receive([entry()], 0.0)
+    receive(importer, [entry()], 0.0)
     assert (dict(importer.refused), director.connections()) == ({UNSUITABLE: 1}, [])
 
 
 def test_entries_that_do_not_fit_in_the_table_are_counted(director: Director, importer: SyncImport) -> None:
     key = director.serve()
     entries = forged(director)
-    importer.receive(entries, 0.0)
+    receive(importer, entries, 0.0)
     held = director.connections()
     assert importer.refused[NO_ROOM] == len(entries) - len(held) > 0
     assert director.server(key).active == len(held)
@@ -196,7 +200,7 @@ def test_entries_that_do_not_fit_in_the_table_are_counted(director: Director, im
 @pytest.mark.parametrize("seconds", [ipvs_sync.MAX_SECONDS, 901])
 def test_imported_timeout_is_limited_to_the_local_timeout(director: Director, importer: SyncImport, seconds: int) -> None:
     director.serve()
-    importer.receive([entry(seconds=seconds)], 0.0)
+    receive(importer, [entry(seconds=seconds)], 0.0)
     assert director.expires_in(director.connection()) == 900
     assert port_from_network(director.connection().client_port) == CLIENT_PORT
 
@@ -206,7 +210,7 @@ def test_imported_template_timeout_is_limited_to_the_persistence_timeout(
     director: Director, importer: SyncImport, seconds: int
 ) -> None:
     director.serve(4, Protocol.TCP, persistence_timeout_s=60)
-    importer.receive([entry(client_port=0, state=1, flags=TEMPLATE | INACTIVE, seconds=seconds)], 0.0)
+    receive(importer, [entry(client_port=0, state=1, flags=TEMPLATE | INACTIVE, seconds=seconds)], 0.0)
     (template,) = director.templates()
     assert director.expires_in(template) == min(seconds or 60, 60)
 
@@ -219,7 +223,7 @@ def forged(director: Director) -> list[Entry]:
 
 def test_new_clients_evict_imports_from_a_full_table(director: Director, importer: SyncImport) -> None:
     director.serve()
-    importer.receive(forged(director), 0.0)
+    receive(importer, forged(director), 0.0)
     assert importer.refused[NO_ROOM] > 0
     template = bytearray(bytes(syn()))
     clients = random_clients(4, 1000, 7)
@@ -230,14 +234,14 @@ def test_new_clients_evict_imports_from_a_full_table(director: Director, importe
 def test_imports_evict_no_local_connections_and_used_imports_stay(director: Director, importer: SyncImport) -> None:
     """The new clients' connections are half-open. Other new clients may evict them, but imports may not."""
     director.serve()
-    importer.receive([entry()], 0.0)
+    receive(importer, [entry()], 0.0)
     assert director.run(syn(flags="PA"))[0] == REDIRECT  # the peer's connection continues on this node
     template = bytearray(bytes(syn()))
     clients = list(random_clients(4, 500, 9))
     for client, port in clients:
         assert director.run(syn_from(template, client, port))[0] == REDIRECT
     before = {(bytes(each.client), each.client_port) for each in director.connections()}
-    importer.receive(forged(director), 0.0)
+    receive(importer, forged(director), 0.0)
     present = {(bytes(each.client), each.client_port) for each in director.connections()}
     assert before <= present
     for client, port in random_clients(4, 1000, 11):
@@ -276,9 +280,9 @@ def test_corrupt_messages_are_imported_or_counted_and_the_table_stays_consistent
         found = ipvs_sync.decode(bytes(data))
         refused += len(found.dropped)
         decoded += len(found.entries)
-        importer.receive(found.entries, 0.0)
+        assert importer.receive([bytes(data)], 0, 0.0) == len(found.entries)
     assert refused > COUNT // 10 < decoded
-    assert importer.inserted + sum(importer.refused.values()) == decoded
+    assert importer.inserted + sum(importer.refused.values()) == decoded + refused
     assert importer.refused[NO_SERVER] and importer.refused[SUPERSEDED]
     held = Counter(each.server for each in director.connections())
     templates = Counter(each.server for each in director.templates())
@@ -287,11 +291,12 @@ def test_corrupt_messages_are_imported_or_counted_and_the_table_stays_consistent
         assert (value.active + value.inactive, value.templates) == (held[number], templates[number])
 
 
-def test_a_later_entry_replaces_a_waiting_one(director: Director, importer: SyncImport) -> None:
+@pytest.mark.parametrize("is_cached", [False, True])
+def test_a_later_entry_replaces_a_waiting_one(director: Director, importer: SyncImport, is_cached: bool) -> None:
     """The client has moved to another server: the connection must not go back when the first server is added."""
     key = director.serve(4, Protocol.TCP, server(SERVER[4]))
-    importer.receive([entry(to=SECOND[4])], 0.0)
-    importer.receive([entry()], 1.0)
+    receive(importer, [*[entry()] * is_cached, entry(to=SECOND[4])], 0.0)
+    receive(importer, [entry()], 1.0)
     director.apply(AddServer(key, server(SECOND[4])))
     importer.table_changed(2.0)
     assert (importer.waiting(0.0), director.connection().server) == (0, director.number(key, SERVER[4]))
@@ -299,7 +304,7 @@ def test_a_later_entry_replaces_a_waiting_one(director: Director, importer: Sync
 
 def test_waiting_entry_is_inserted_with_its_remaining_timeout_unless_expired(director: Director, importer: SyncImport) -> None:
     key = director.serve()
-    importer.receive([entry(to=SECOND[4], seconds=900), entry(to=SECOND[4], client_port=9, seconds=100)], 0.0)
+    receive(importer, [entry(to=SECOND[4], seconds=900), entry(to=SECOND[4], client_port=9, seconds=100)], 0.0)
     director.apply(AddServer(key, server(SECOND[4])))
     importer.table_changed(300.0)
     assert director.expires_in(director.connection()) == 600
@@ -310,8 +315,8 @@ def test_the_cache_of_targets_is_limited(director: Director, importer: SyncImpor
     monkeypatch.setattr(sync_import, "MAX_TARGETS", 500)
     director.serve(4, Protocol.TCP, server(SERVER[4], 0), port=0, persistence_timeout_s=60)
     for port in (range(1000), range(10)):
-        importer.receive([entry(virtual_port=n, server_port=n, client_port=1) for n in port], 0.0)
-    assert len(importer._targets) <= 500
+        receive(importer, [entry(virtual_port=n, server_port=n, client_port=1) for n in port], 0.0)
+    assert len(importer._decoded) <= len(importer._targets) <= 500
 
 
 def test_replaced_fwmark_template_is_removed_from_the_server_counter(director: Director, importer: SyncImport) -> None:
@@ -327,7 +332,7 @@ def test_replaced_fwmark_template_is_removed_from_the_server_counter(director: D
             "flags": TEMPLATE,
             "mark": 7,
         }
-        importer.receive([entry(client=client, seconds=seconds, **template) for client in clients], 0.0)
+        receive(importer, [entry(client=client, seconds=seconds, **template) for client in clients], 0.0)
         director.advance_time(1, idle=True)
     assert director.server(key).templates == len(director.templates())
 
@@ -358,7 +363,7 @@ def test_master_keeps_its_entry_unless_the_received_one_is_newer(
     key = director.serve(4, Protocol.TCP, server(SERVER[4]), server(SECOND[4]))
     director.insert(key, own, address=SERVER[4], expires_s=director.settings.timeout[own] / director.settings.hz - 5)
     importer.set_role(sole_master=True, authenticated=authenticated)
-    importer.receive([entry(**received)], 0.0)
+    receive(importer, [entry(**received)], 0.0)
     expected = (received.get("state", ES), received.get("to", SERVER[4])) if replaced else (own, SERVER[4])
     assert (director.connection().state, director.connection().server) == (expected[0], director.number(key, expected[1]))
 
@@ -367,5 +372,5 @@ def test_open_connection_keeps_its_server_during_a_handover(director: Director, 
     key = director.serve(4, Protocol.TCP, server(SERVER[4]), server(SECOND[4]))
     director.insert(key, address=SERVER[4])
     director.settings.flags |= SettingFlag.SYNC_EAGER
-    importer.receive([entry(to=SECOND[4])], 0.0)
+    receive(importer, [entry(to=SECOND[4])], 0.0)
     assert director.connection().server == director.number(key, SERVER[4])

@@ -45,6 +45,7 @@ from relevo.fsm.sync_states import (
     Refused,
     Send,
     SendEntries,
+    SetBehind,
     SetMaster,
     StartSync,
     State,
@@ -85,6 +86,7 @@ class SyncPeers:
         self.sync_id = sync_id
         self.peers: dict[bytes, Peer] = {}
         self.master = False
+        self._behind = False
         self.in_sync = False
         self.sent = 0  # batches
         self._unacked: deque[bytes] = deque(maxlen=MAX_UNACKED)  # the last batches, which a peer may request again
@@ -108,6 +110,9 @@ class SyncPeers:
             case SetMaster(master=master):
                 changed, self.master = master != self.master, master
                 return [self._hello()] if changed else []  # immediately: backups request the table of a new master
+            case SetBehind(behind=behind):
+                self._behind = behind
+                return []
             case PrepareFailover():  # after a partition, the hello starts the verification
                 return [self._hello(), *self._queue_sync(StartSync(full=not self._peers_have_table, half_open=True))]
             case SyncComplete(done=done):
@@ -177,7 +182,7 @@ class SyncPeers:
         """Update the peer's counters from a message, and return the message's symbol."""
         match body:
             case Hello(master=master, sent=sent, seen=seen):
-                peer.resends = body.resends
+                peer.resends, peer.behind = body.resends, body.behind
                 peer.batches.expect(sent, now)
                 acked = dict(seen)
                 if self.session not in acked:
@@ -220,7 +225,7 @@ class SyncPeers:
 
     def _hello(self) -> Send:
         seen = tuple((peer.session, peer.batches.received_up_to) for peer in self.peers.values())
-        return self._send(Hello(self.master, self.sent, seen, self._running is not None, resends=True))
+        return self._send(Hello(self.master, self.sent, seen, self._running is not None, resends=True, behind=self._behind))
 
     def _send(self, body: Body) -> Send:
         self._sequence += 1
@@ -335,7 +340,7 @@ class SyncPeers:
 
     def _update_in_sync(self) -> list[Effect]:
         """Report a change of ``in_sync``: there is a verified master, and this node has the connections of every master."""
-        masters = [peer.state for peer in self.peers.values() if peer.state in (SYNCING, SYNCED)]
+        masters = [peer.reported_state for peer in self.peers.values() if peer.state in (SYNCING, SYNCED)]
         in_sync = bool(masters) and all(state is SYNCED for state in masters)
         if in_sync == self.in_sync:
             return []
@@ -411,6 +416,8 @@ class Peer(msgspec.Struct):
     state: State = UNVERIFIED
     resends: bool = False
     """Whether its hellos announce support for ``RetransmitRequest``."""
+    behind: bool = False
+    """Whether its last hello announced connections that it has not sent yet."""
     batches: BatchTracker = msgspec.field(default_factory=BatchTracker)
     acked: int = 0
     """How many of this node's batches the peer has received without a gap."""
@@ -446,6 +453,11 @@ class Peer(msgspec.Struct):
         """Forget which batches were received."""
         self.batches = BatchTracker(self.batches.sent)
         self.resync_last = self.requested_at = None
+
+    @property
+    def reported_state(self) -> State:
+        """A master that is behind counts as ``SYNCING``. It catches up by itself, and a resync would only add to its load."""
+        return SYNCING if self.behind and self.state is SYNCED else self.state
 
     @property
     def resync_complete(self) -> bool:

@@ -65,6 +65,12 @@ class SetMaster(msgspec.Struct, frozen=True):
     master: bool
 
 
+class SetBehind(msgspec.Struct, frozen=True):
+    """Whether this node has connections that it could not send in time. Its peers are then not in sync."""
+
+    behind: bool
+
+
 class SendEntries(msgspec.Struct, frozen=True):
     ipvs_message: bytes
 
@@ -79,7 +85,7 @@ class SyncComplete(msgspec.Struct, frozen=True):
     done: bool = True
 
 
-Input = MessageReceived | SetMaster | SendEntries | PrepareFailover | SyncComplete
+Input = MessageReceived | SetMaster | SetBehind | SendEntries | PrepareFailover | SyncComplete
 
 
 # -- effects ----------------------------------------------------------------------------------------------------------

@@ -185,8 +185,8 @@ class Kind(enum.StrEnum):
     """Adverts to a ``unicast_peer`` cause ICMP errors, because the host is down, runs no VRRP daemon or has a firewall that
     rejects them. Start the peer, and allow IP protocol 112 between the nodes."""
     SYNC_FAILS = "sync_fails", "is failing; connections would be lost on failover"
-    """Connection sync cannot run, usually because its interface or key file is unavailable. Run ``relevo sync status`` and check
-    the ``lvs_sync_daemon`` settings."""
+    """Connection sync cannot run, usually because its interface or key file is unavailable, or it is behind the rate of new
+    connections. Run ``relevo sync status``, and check the ``lvs_sync_daemon`` settings and the CPU load."""
     SYNC_INCOMPLETE = "sync_incomplete", "is incomplete; connections would be lost on failover now"
     """This backup has not received all of the master's connections, because it has just started or sync messages are being lost.
     If the problem persists, run ``relevo sync status`` and check the network between the nodes."""

@@ -62,6 +62,12 @@ _HEADER: Final = struct.Struct("!BBHBBH")
 _ENTRY: Final = struct.Struct("!BBHIHHHHII")
 """The fixed part of an entry, up to its addresses."""
 _IPV6: Final = 0x01
+_PLAIN_ENTRIES: Final = {
+    bytes((kind, protocol, 0, layout.size)): layout
+    for kind, layout in ((0, struct.Struct("10s2s12s4s8s")), (_IPV6, struct.Struct("10s2s12s16s32s")))
+    for protocol in _TEMPLATE_STATES
+}
+"""The parts of an entry without options, by its first four bytes. The second and fourth are the client's port and address."""
 _LENGTH_MASK: Final = 0x0FFF
 _VERSION_SHIFT: Final = 12
 _OPTION_SEQUENCE, _OPTION_DATA, _OPTION_NAME = 1, 2, 3
@@ -196,6 +202,27 @@ def decode(message: bytes, sync_id: int = 0) -> DecodedMessage:
         if version == 1 and spare == 0:
             return _decode_1(message, count)
     return _decode_0(message, count_0)
+
+
+def split(message: bytes, sync_id: int) -> list[tuple[bytes, ...]] | None:
+    """Return the entries of an ordinary message as ``_PLAIN_ENTRIES``, or ``None`` if the message needs ``decode``.
+
+    The values are not validated. A caller can use ``decode_parts`` once for all entries that differ only in their client.
+    """
+    entries, start = [], _HEADER.size
+    try:
+        while start < len(message):
+            layout = _PLAIN_ENTRIES[message[start : start + 4]]
+            entries.append(layout.unpack_from(message, start))
+            start += layout.size
+        return entries if message.startswith(_HEADER.pack(0, sync_id or message[1], start, len(entries), 1, 0)) else None
+    except (LookupError, struct.error):
+        return None
+
+
+def decode_parts(parts: tuple[bytes, ...]) -> Entry | SyncDropReason:
+    data = b"".join(parts)
+    return _entry(_ENTRY.unpack_from(data), data[_ENTRY.size :], b"")
 
 
 def _decode_1(message: bytes, count: int) -> DecodedMessage:

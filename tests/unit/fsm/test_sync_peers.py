@@ -96,6 +96,13 @@ def test_every_transition_is_exercised(monkeypatch):
     exercise_transitions(monkeypatch, SyncPeers, BUILDERS, feed)
 
 
+def test_backup_is_not_in_sync_while_the_master_is_behind_and_requests_no_resync():
+    one = BUILDERS[State.SYNCED]()
+    assert one.receive(Hello(True, 0, KNOWN, behind=True)) == [InSync(False)]
+    assert one.receive(Hello(True, 0, KNOWN, behind=True), now=60.0) == []
+    assert one.receive(Hello(True, 0, KNOWN), now=61.0) == [InSync(True)]
+
+
 # -- verification ------------------------------------------------------------------------------------------------------
 
 

@@ -18,6 +18,8 @@ from relevo.host.sockets.socket_setup import enlarge_buffer, opening_udp
 BUFFER: Final = 8 << 20
 """Bytes of each socket buffer: room for some hundred thousand connections."""
 _MAX_DATAGRAM: Final = 65_535
+_SO_MEMINFO: Final = 55
+_MEMINFO_DROPS: Final = struct.Struct("=32xI")
 _MULTICAST_ALL, _MULTICAST_ALL_6 = 49, 29
 """IP_MULTICAST_ALL and IPV6_MULTICAST_ALL; off, a socket receives only the groups that it has joined itself."""
 
@@ -83,6 +85,7 @@ class SyncReceiver:
     def __init__(self, interface: str, group: str, port: int, peers: Sequence[str] = ()) -> None:
         index = socket.if_nametoindex(interface)
         self._peers = frozenset(peers)
+        self._drops = 0
         with opening_udp(peers[0] if peers else group) as sock:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
@@ -111,6 +114,12 @@ class SyncReceiver:
                 return
             if not self._peers or source in self._peers:
                 yield message, source
+
+    def has_new_drops(self) -> bool:
+        """Return whether the kernel has dropped messages since the last call, because of a full buffer or of ``limit``."""
+        before = self._drops
+        (self._drops,) = _MEMINFO_DROPS.unpack(self._socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO_DROPS.size))
+        return bool(self._drops != before)
 
     def limit(self, senders: Sequence[str] | None, sample: int) -> None:
         """Make the kernel drop all but one in ``sample`` messages that are not from ``senders``; ``None`` removes the filter.

@@ -86,6 +86,8 @@ class SyncExport(enum.IntFlag):
 
     HALF_OPEN = 1
     UNSYNCED = 2
+    SKIP_OPEN = 4
+    SKIP_ENDED = 8
 
 
 class SyncExportRequest(LittleEndianStructure):

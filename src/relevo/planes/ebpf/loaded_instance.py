@@ -205,11 +205,10 @@ class Instance:
 
     def reasons(self) -> list[int]:
         """Return the count of every reason, summed over all CPUs."""
-        counters = self.maps["reasons"]
-        return [
-            sum(int.from_bytes(count, "little") for count in counters.per_cpu(reason.to_bytes(4, "little")))
-            for reason in range(counters.max_entries)
-        ]
+        return [self.count_of(reason) for reason in range(self.maps["reasons"].max_entries)]
+
+    def count_of(self, reason: int) -> int:
+        return sum(int.from_bytes(count, "little") for count in self.maps["reasons"].per_cpu(reason.to_bytes(4, "little")))
 
     def restore_pins(self) -> bool:
         """Pin the maps and programs again whose pins are gone; return whether there were any. No connection is lost."""

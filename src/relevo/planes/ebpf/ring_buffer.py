@@ -47,6 +47,14 @@ class RingBuffer:
         """How many of the largest records fit into an empty ring."""
         return self._size // self._max_record
 
+    @property
+    def produced(self) -> int:
+        return self._produced[0]
+
+    @property
+    def consumed(self) -> int:
+        return self._consumed[0]
+
     def read(self, limit: int) -> list[bytes]:
         """Return up to ``limit`` records, oldest first, without waiting. The descriptor becomes readable with new ones."""
         records: list[bytes] = []

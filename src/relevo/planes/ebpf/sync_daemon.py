@@ -40,10 +40,12 @@ ACK_TIMEOUT_S: Final = 1.0
 """How long a planned failover waits for the peers to acknowledge all entries."""
 ACK_POLL_S: Final = 0.005
 WINDOW_S: Final = 0.05
-WINDOW_MESSAGES: Final = 120
-"""Without a key, the maximum number of datagrams read per ``WINDOW_S``. This is 1.5 times the rate of a planned failover with a
-million connections. A datagram with thirty entries takes 0.3 ms.
-"""
+WINDOW_CPU_S: Final = 0.035
+"""Without a key, the CPU time per ``WINDOW_S`` for received datagrams. The rest remains for the health checks."""
+LOSS_REPORT_S: Final = 60.0
+"""How long lost entries remain a problem. The master sends a connection again only if it carries traffic."""
+BEHIND: Final = "sending is behind the rate of new connections, and catches up when the load permits"
+OVERRUN: Final = "messages were lost because they arrived too fast; with lvs_sync_key they would be sent again"
 
 
 def _new_guard() -> FloodGuard:
@@ -71,7 +73,8 @@ class SyncDaemon:
         self._receivers: list[SyncReceiver] = []
         self._received_at: float | None = None
         self._entries_received = 0
-        self._window_at, self._window_messages = 0.0, 0  # the rate limit without a key
+        self._window_at = self._window_cpu_s = 0.0  # the rate limit without a key
+        self._overrun_at = -math.inf
         # Changes of the master.
         self._transitions = Transitions()
         self._transfers: set[asyncio.Task[int]] = set()
@@ -92,7 +95,12 @@ class SyncDaemon:
     @property
     def problem(self) -> str:
         """Why synchronisation does not work now; empty when it does."""
-        return self._open_problem or self._send_problem or self._sync_problem
+        return self._open_problem or self._send_problem or self._sync_problem or self._load_problem()
+
+    def _load_problem(self) -> str:
+        if self._exporter.is_behind:
+            return BEHIND
+        return OVERRUN if time.monotonic() < self._overrun_at + LOSS_REPORT_S else ""
 
     def configure(self, task: SyncTask) -> str:
         """Open and close sockets as ``task`` requires; return the current problem, or an empty string.
@@ -263,22 +271,20 @@ class SyncDaemon:
     # -- receiving ---------------------------------------------------------------------------------------------
 
     def _receive(self, receiver: SyncReceiver) -> None:
-        entries: list[ipvs_sync.Entry] = []
+        started = time.thread_time()
+        messages: list[bytes] = []
         with contextlib.suppress(OSError):  # the interface is gone: the next ``configure`` reopens the socket
             for datagram, source in receiver.receive(RECEIVE_LIMIT):
-                self._window_messages += 1
-                messages = [datagram] if self._peers is None else self._verified(self._peers, datagram, source)
-                for message in messages:
-                    received = ipvs_sync.decode(message, self.task.sync_id)
-                    self._import.refused.update(reason.value for reason in received.dropped)
-                    entries += received.entries
-        if entries:
+                messages += [datagram] if self._peers is None else self._verified(self._peers, datagram, source)
+            if receiver.has_new_drops() and self._peers is None:
+                self._overrun_at = time.monotonic()
+        if entries := self._import.receive(messages, self.task.sync_id, time.monotonic()):
             self._transitions.record_peer(time.monotonic())
             self._received_at = time.time()
-            self._entries_received += len(entries)
-            self._import.receive(entries, time.monotonic())
+            self._entries_received += entries
         self._update_grace()
         if self._peers is None:
+            self._window_cpu_s += time.thread_time() - started
             self._pause_if_flooded(receiver)
 
     def _pause_if_flooded(self, receiver: SyncReceiver) -> None:
@@ -286,8 +292,8 @@ class SyncDaemon:
         loop = asyncio.get_running_loop()
         now = loop.time()
         if now - self._window_at >= WINDOW_S:
-            self._window_at, self._window_messages = now, 0
-        elif self._window_messages >= WINDOW_MESSAGES:
+            self._window_at, self._window_cpu_s = now, 0.0
+        elif self._window_cpu_s >= WINDOW_CPU_S:
             loop.remove_reader(receiver.fileno())
             loop.call_at(self._window_at + WINDOW_S, self._resume, receiver)
 
@@ -355,6 +361,7 @@ class SyncDaemon:
         self._timer = asyncio.get_running_loop().call_later(pause, self._expire, peers)
 
     def _expire(self, peers: SyncPeers) -> None:
+        self._perform(peers.receive(sync_states.SetBehind(self._exporter.is_behind), time.monotonic()))
         self._perform(peers.expire(time.monotonic()))
         self._update_grace()
         self._schedule_peers(peers)
@@ -421,7 +428,7 @@ def _peer_states(peers: SyncPeers) -> tuple[SyncPeer, ...]:
     return tuple(
         SyncPeer(
             address=peer.source,
-            state=peer.state.value,
+            state=peer.reported_state.value,
             heard_at=peer.received_at + to_unix_time,
             missing_here=peer.batches.lag,
             missing_there=max(0, peers.sent - peer.acked),

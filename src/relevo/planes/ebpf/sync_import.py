@@ -67,8 +67,8 @@ class Target(msgspec.Struct):
     tail: bytes
     """The bytes of the struct from the virtual port on."""
 
-    def connection(self, client: bytes, port: int) -> bytes:
-        return b"".join((client if len(client) == 16 else MAPPED + client, self.virtual, port.to_bytes(2, "big"), self.tail))
+    def connection(self, client: bytes, port: bytes) -> bytes:
+        return b"".join((client if len(client) == 16 else MAPPED + client, self.virtual, port, self.tail))
 
 
 class SyncImport(msgspec.Struct):
@@ -82,6 +82,8 @@ class SyncImport(msgspec.Struct):
     """The protection of a master's entries; ``None`` on other nodes."""
     _targets: dict[tuple[object, ...], Target | None] = {}
     """Keyed by all fields of an entry but its client; ``None`` if the server is not in the table."""
+    _decoded: dict[tuple[bytes, ...], tuple[Target, Entry]] = {}
+    """The targets by the encoded form of those fields, each with one of its entries. Decoding costs more than inserting."""
     _waiting: dict[tuple[object, ...], tuple[Entry, float]] = {}
     """The entries without a server, with the times of their arrival; the oldest first."""
 
@@ -99,25 +101,58 @@ class SyncImport(msgspec.Struct):
             del self._waiting[key]
         return len(self._waiting)
 
-    def receive(self, entries: Sequence[Entry], now: float) -> None:
-        """Insert the entries that can be inserted; count the others by reason. ``now`` is in seconds of the monotonic clock."""
-        connections = []
-        for entry in entries:
-            if entry.protocol not in (0, *PROTOCOL_OF) or entry.engine or entry.engine_data:
-                self.refused[UNSUITABLE] += 1
+    def receive(self, messages: Sequence[bytes], sync_id: int, now: float) -> int:
+        """Insert the entries of IPVS sync messages in order; return how many were valid. ``now`` is the monotonic time."""
+        connections: list[bytes] = []
+        valid = 0
+        for message in messages:
+            if (plain := ipvs_sync.split(message, sync_id)) is not None:
+                valid += self._add_plain(plain, connections, now)
                 continue
-            target = self._target(entry)
-            if target is None:
-                self.refused[NO_SERVER] += 1
-                self._wait(entry, now)
-                continue
-            if self._waiting:
-                self._waiting.pop(_connection_key(entry), None)  # this entry supersedes a waiting one of the same connection
-            if target.server.entry.forwarding is Forwarding.FULLNAT:
-                self.refused[UNSUITABLE] += 1
-            else:
-                connections.append(target.connection(entry.client, entry.client_port))
+            entries, dropped = ipvs_sync.decode(message, sync_id)
+            self.refused.update(reason.value for reason in dropped)
+            valid += len(entries)
+            for entry in entries:
+                self._add(entry, connections, now)
         self._insert(connections)
+        return valid
+
+    def _add_plain(self, entries: Sequence[tuple[bytes, ...]], connections: list[bytes], now: float) -> int:
+        """Do the work of ``_add`` for the result of ``ipvs_sync.split``; return how many entries were valid."""
+        valid = len(entries)
+        for parts in entries:
+            head, port, middle, client, tail = parts
+            if cached := self._decoded.get((head, middle, tail)):
+                target, similar = cached
+                if target.server.value.generation == target.generation:
+                    if self._waiting:
+                        self._waiting.pop(_connection_key(similar, client, int.from_bytes(port)), None)
+                    connections.append(target.connection(client, port))
+                    continue
+            entry = ipvs_sync.decode_parts(parts)
+            if not isinstance(entry, Entry):
+                self.refused[entry.value] += 1
+                valid -= 1
+            elif found := self._add(entry, connections, now):
+                self._decoded[head, middle, tail] = found, entry
+        return valid
+
+    def _add(self, entry: Entry, connections: list[bytes], now: float) -> Target | None:
+        """Append an entry's connection and return its target, or count why it cannot be inserted."""
+        if entry.protocol not in (0, *PROTOCOL_OF) or entry.engine or entry.engine_data:
+            self.refused[UNSUITABLE] += 1
+            return None
+        self._waiting.pop(_connection_key(entry, entry.client, entry.client_port), None)  # this entry supersedes it
+        target = self._target(entry)
+        if target is None:
+            self.refused[NO_SERVER] += 1
+            self._wait(entry, now)
+            return None
+        if target.server.entry.forwarding is Forwarding.FULLNAT:
+            self.refused[UNSUITABLE] += 1
+            return None
+        connections.append(target.connection(entry.client, entry.client_port.to_bytes(2)))
+        return target
 
     def _insert(self, connections: Sequence[bytes]) -> None:
         for outcome, _ in self.instance.insert(connections):
@@ -142,21 +177,20 @@ class SyncImport(msgspec.Struct):
             if target is not None:
                 del self._waiting[key]
                 if target.server.entry.forwarding is not Forwarding.FULLNAT:
-                    connections.append(target.connection(entry.client, entry.client_port))
+                    connections.append(target.connection(entry.client, entry.client_port.to_bytes(2)))
         self._insert(connections)
 
     def clear_targets(self) -> None:
         """Clear the cache, because services, servers or timeouts have changed."""
         self._targets.clear()
+        self._decoded.clear()
 
     def _wait(self, entry: Entry, now: float) -> None:
-        key = _connection_key(entry)
-        self._waiting.pop(key, None)  # a dict keeps the order of first insertion, and this entry is the newest
         if entry.state in (TcpState.TIME_WAIT, TcpState.CLOSE) and entry.protocol == ipvs_sync.TCP:
             return  # the connection is closed
         if len(self._waiting) >= MAX_WAITING:
             del self._waiting[next(iter(self._waiting))]
-        self._waiting[key] = entry, now
+        self._waiting[_connection_key(entry, entry.client, entry.client_port)] = entry, now
 
     # -- lookup -----------------------------------------------------------------------------------------------
 
@@ -169,7 +203,7 @@ class SyncImport(msgspec.Struct):
             return None
         # Not cached, or stale: another thread may just have removed the server.
         if len(self._targets) >= MAX_TARGETS:
-            self._targets.clear()
+            self.clear_targets()
         target = self._targets[key] = self._find(entry)
         return target
 
@@ -243,8 +277,8 @@ def _remaining_s(entry: Entry, since: float, now: float) -> int:
     return (entry.seconds or TEMPLATE_S) - int(now - since)
 
 
-def _connection_key(entry: Entry) -> tuple[object, ...]:
-    return (entry.protocol, entry.client, entry.client_port, entry.virtual, entry.virtual_port)
+def _connection_key(entry: Entry, client: bytes, port: int) -> tuple[object, ...]:
+    return (entry.protocol, client, port, entry.virtual, entry.virtual_port)
 
 
 def _service_keys(entry: Entry, table: Table) -> list[ServiceKey]:

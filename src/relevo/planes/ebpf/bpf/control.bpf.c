@@ -306,6 +306,8 @@ struct sync_export_request {
 enum sync_export_flag {
 	EXPORT_HALF_OPEN = 1 << 0,  /* also half-open connections, for a peer that takes over */
 	EXPORT_UNSYNCED = 1 << 1,   /* only entries that the peers do not have, or would expire much earlier than this node */
+	EXPORT_SKIP_OPEN = 1 << 2,
+	EXPORT_SKIP_ENDED = 1 << 3,
 };
 
 /* Whether the peers need an entry. An entry received from a peer is in sync until a packet uses it on this node. */
@@ -314,7 +316,7 @@ INLINE int is_unsynced(const struct settings *s, const struct connection *e, __u
 	__u32 timeout, left = e->expires - now, idle = 0;
 
 	if (!e->last_sync)
-		return !(e->flags & CONNECTION_FOREIGN);
+		return !is_unused_import(s, e);
 	if (e->flags & CONNECTION_TEMPLATE) {
 		timeout = persistence_of(e);
 	} else {
@@ -322,6 +324,14 @@ INLINE int is_unsynced(const struct settings *s, const struct connection *e, __u
 		idle = left < timeout ? timeout - left : 0;
 	}
 	return ticks_since(e->last_sync, last_sync_time(s, now)) > in_ticks(s, idle) + in_ticks(s, timeout) / 8;
+}
+
+/* Whether an entry belongs to the other part of the export. On a busy node, nearly all connections in the table have ended. */
+INLINE int is_skipped(const struct settings *s, const struct connection *e, __u32 now, __u32 which)
+{
+	if (e->state == STATE_FIN_WAIT) /* it may resume between the two parts, so the second always includes it */
+		return which & EXPORT_SKIP_ENDED && is_idle(s, e, now);
+	return which & (is_closed(e) || is_answered(e) ? EXPORT_SKIP_ENDED : EXPORT_SKIP_OPEN);
 }
 
 /* Exports the entry in slot `number` unless it has expired or is not to be synced. Returns an enum export_result. */
@@ -332,7 +342,7 @@ GLOBAL int export_unless_expired(__u32 number, __u32 now, __u32 which)
 
 	if (!e || !settings || is_expired(e, now) || e->flags & CONNECTION_FULLNAT)
 		return NOTHING_TO_EXPORT;
-	if (!can_sync(e, which & EXPORT_HALF_OPEN))
+	if (!can_sync(e, which & EXPORT_HALF_OPEN) || is_skipped(settings, e, now, which))
 		return NOTHING_TO_EXPORT;
 	if (template_suffices(settings, e)) {
 		if (!(which & EXPORT_HALF_OPEN))

@@ -282,15 +282,17 @@ INLINE int template_due(const struct settings *s, const struct connection *t, __
 	return with_connection || since > in_ticks(s, timeout) / 2 ? 0 : NOT_DUE;
 }
 
-/* Exports the entry in slot `number` as retry `due`. If the ring is full, counts a loss; the next packet tries again. */
+/* Exports the entry in slot `number` as retry `due`. If the ring is full, the next packet or the daemon tries again. */
 INLINE void export_due(__u32 number, struct connection *e, int due)
 {
 	int result = export_connection(number, 0);
 
-	if (result == EXPORTED)
+	if (result == EXPORTED) {
 		e->last_sync |= due;
-	else if (result == RING_FULL)
+	} else if (result == RING_FULL) {
+		e->last_sync = 0;
 		count(COUNT_SYNC_LOST);
+	}
 }
 
 /* Exports the connection in slot `number`, and its template, if a sync is due. `changed`: the last packet changed its state. */
