@@ -134,6 +134,31 @@ FIRST = (1 << 32) - 1000
 HANDSHAKE = (("S", 0), ("A", 1))
 
 
+def send(director: Director, *segments: tuple[str, int]) -> None:
+    for flags, offset in segments:
+        segment = syn(flags=flags)
+        segment[TCP].seq = (FIRST + offset) % (1 << 32)
+        assert director.run(segment)[0] == REDIRECT
+
+
+@pytest.mark.parametrize("forwarding", [Forwarding.NAT, Forwarding.DR])
+@pytest.mark.parametrize("flags", ["FA", "R"])
+@pytest.mark.parametrize("history", ["idle", "upload", "counter wrap", "port reuse", "import"])
+def test_distant_sequence_number_ends_a_connection_only_if_the_client_may_have_reached_it(
+    director: Director, forwarding: Forwarding, flags: str, history: str
+) -> None:
+    key, distance = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=forwarding)), 22 << 16
+    send(director, *HANDSHAKE)
+    ((slot, _),) = director.entries()
+    director.change(slot, packets={"upload": 22, "counter wrap": 65_535}.get(history, 2))
+    if history == "port reuse":
+        send(director, ("S", distance))
+    elif history == "import":
+        director.insert(key, flags=Flag.FOREIGN | Flag.ACTIVE, packets=1)
+    send(director, *[(flags, distance)] * 8)
+    assert (director.connection().state == State.ESTABLISHED) == (history == "idle")
+
+
 @pytest.mark.parametrize("forwarding", [Forwarding.DR, Forwarding.TUN])
 @pytest.mark.parametrize(
     ("segments", "idle_s", "is_evicted"),
@@ -156,10 +181,7 @@ def test_entry_is_evicted_after_a_fin_that_only_its_client_can_have_sent(
     key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=forwarding))
     for port in range(1, SLOTS):
         director.insert(key, client_port=port, expires_s=900)
-    for flags, offset in segments:
-        segment = syn(flags=flags)
-        segment[TCP].seq = (FIRST + offset) % (1 << 32)
-        assert director.run(segment)[0] == REDIRECT
+    send(director, *segments)
     director.advance_time(idle_s, idle=True)
     assert director.tc(syn(port=SLOTS)).reasons == {Reason.COUNT_EVICTED if is_evicted else Reason.DROP_TABLE_FULL: 1}
 

@@ -211,6 +211,7 @@ INLINE void update(__u32 slot_id, const struct scratch *work)
 	e->flags = is;
 	e->last_sync = 0;
 	e->packets = fresh->packets;
+	forget_sequence(e);
 	e->state = fresh->state;
 	e->expires = fresh->expires;
 	bpf_spin_unlock(&b->lock);

@@ -55,7 +55,7 @@ struct connection {
 	__u16 last_sync;         /* time of the last sync in ticks (14 bits) and its retry number (2 bits); 0: never synced */
 	union {
 		__be16 local_port;    /* with CONNECTION_FULLNAT */
-		__u16 first_sequence; /* with CONNECTION_NO_OUTPUT: upper half of the client's first sequence number | 1; 0: unknown */
+		__u16 first_sequence; /* otherwise: upper half of the client's first sequence number | 1; 0: unknown */
 	};
 	union {
 		__u16 snat_address;   /* with CONNECTION_FULLNAT: index in `snat_addresses` */

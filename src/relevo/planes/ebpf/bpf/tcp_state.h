@@ -205,25 +205,38 @@ GLOBAL int count_udp_reply(__u32 slot_id)
 #define MAX_REQUEST 16 /* in units of 64 KiB: one in about 4,000 forged sequence numbers is this close to the first one */
 
 /*
- * With DR and TUN, no reply confirms a client's FIN. A forged FIN changes the state as in IPVS, but must not allow an eviction. Only
- * a FIN whose sequence number is near the first one therefore counts. Connections that upload more are too slow to fill the table.
+ * Checks the sequence number of a client's segment that leads to state `next`, and returns the state to enter.
+ *
+ * A packet has at most 64 KiB, which limits how far the client can be from its first sequence number. A FIN or RST beyond that is
+ * forged, and must not shorten the timeout here or on a peer. With DR and TUN no reply confirms a FIN, so it allows an eviction only
+ * within MAX_REQUEST. Connections that upload more are too slow to fill the table.
  */
-GLOBAL int track_client_close(__u32 slot_id, __u32 next)
+INLINE __u8 check_client_sequence(const struct packet *p, struct connection *e, __u8 next)
 {
-	struct connection *e = entry_at(slot_id);
-	struct packet *p = get_packet();
-	__u16 sequence;
+	__u16 sequence = be32(p->sequence) >> 16 | 1, distance = sequence - e->first_sequence;
 
-	if (!e || !p || !(e->flags & CONNECTION_NO_OUTPUT))
-		return 0;
-	sequence = be32(p->sequence) >> 16 | 1;
-	if (next == STATE_ESTABLISHED && is_half_open(e->state))
-		e->first_sequence = sequence;
-	else if (e->state == STATE_FIN_WAIT && e->fin_segments)
+	if (e->flags & CONNECTION_FULLNAT)
+		return next;
+	if (p->tcp_flags & TCP_SYN) { /* the client may be reusing the port of a connection whose end this node has not seen */
+		e->first_sequence = 0;
+	} else if (is_half_open(e->state)) {
+		e->first_sequence = p->tcp_flags & TCP_RST ? 0 : sequence;
+	} else if (e->state == STATE_ESTABLISHED && e->first_sequence && distance > MAX_REQUEST + e->packets) {
+		e->packets -= 1; /* repeated attempts must not widen the range */
+		return STATE_ESTABLISHED;
+	} else if (e->state == STATE_FIN_WAIT && e->fin_segments) {
 		e->fin_segments += e->fin_segments <= CLOSING_SEGMENTS;
-	else
-		e->fin_segments = p->tcp_flags & TCP_FIN && e->first_sequence && (__u16)(sequence - e->first_sequence) <= MAX_REQUEST;
-	return 0;
+	} else {
+		e->fin_segments = p->tcp_flags & TCP_FIN && e->first_sequence && distance <= MAX_REQUEST;
+	}
+	return next;
+}
+
+/* Call this when `packets` no longer counts all of the client's packets. Any FIN or RST is then accepted, as in IPVS. */
+INLINE void forget_sequence(struct connection *e)
+{
+	if (!(e->flags & CONNECTION_FULLNAT))
+		e->first_sequence = 0;
 }
 
 /* Updates state, timeout and counters for a packet of an existing connection, and exports the connection if due. */
@@ -232,8 +245,8 @@ INLINE void advance(const struct settings *s, const struct packet *p, __u32 slot
 	__u8 state = e->state, next = state;
 	__u32 expires;
 
-	if (direction == TO_SERVER)
-		e->packets += 1;
+	if (direction == TO_SERVER && unlikely(!++e->packets))
+		forget_sequence(e);
 	if (p->protocol == IPPROTO_TCP) {
 		/* Most segments only acknowledge or carry data, and no table changes an established connection for those. */
 		int is_plain = state == STATE_ESTABLISHED && (p->tcp_flags & (TCP_RST | TCP_SYN | TCP_FIN | TCP_ACK)) == TCP_ACK;
@@ -243,8 +256,8 @@ INLINE void advance(const struct settings *s, const struct packet *p, __u32 slot
 			next = next_tcp_state(s, state, p->tcp_flags, view);
 			if (is_half_open(state) || is_half_open(next))
 				track_handshake(slot_id, direction);
-			if (view == VIEW_INPUT_ONLY)
-				track_client_close(slot_id, next);
+			if (direction == TO_SERVER)
+				next = check_client_sequence(p, e, next);
 		}
 	} else if (direction == TO_CLIENT && unlikely(!(e->flags & CONNECTION_STREAM))) {
 		count_udp_reply(slot_id);
