@@ -57,6 +57,7 @@ class Loss(NamedTuple):
     opened_at: float
     failed_at: float
     error: str
+    connected: bool
 
 
 @dataclass
@@ -76,6 +77,7 @@ class _Client:
     opened_at: float
     deadline: float = 0.0
     replies: int = 0
+    connected: bool = False
 
 
 class Load:
@@ -232,6 +234,7 @@ class _Loop:
         if error := client.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             self._fail(client, error)
             return
+        client.connected = True
         self._watch(client.sock.fileno(), select.EPOLLIN, partial(self._receive, client))
         self._next_step(client)
 
@@ -280,6 +283,8 @@ class _Loop:
         names = {None: "closed", errno.ETIMEDOUT: "timeout", errno.ECONNRESET: "reset", errno.ECONNREFUSED: "reset"}
         error = names.get(number) or errno.errorcode[number or 0]
         port = client.sock.getsockname()[1]
-        self._result.losses.append(Loss(client.target.client, port, client.held, client.opened_at, time.monotonic(), error))
+        self._result.losses.append(
+            Loss(client.target.client, port, client.held, client.opened_at, time.monotonic(), error, client.connected)
+        )
         self._clients.remove(client)
         self._close(client.sock)

@@ -194,6 +194,10 @@ class Rig:
                 [*END_WITH_PARENT, *self.setup.programs[SIDES[side] - 1], "run", *options], stdout=log, stderr=log
             )
 
+    def stop_daemon(self, side: str) -> None:
+        self._daemons[side].terminate()
+        self._daemons[side].wait(LIMIT_S)
+
     def start(self) -> None:
         for side in SIDES:
             self.start_daemon(side)
@@ -245,8 +249,7 @@ class Rig:
             send_request(self.directory / "b.run", schema.Failover("V", back=True), LIMIT_S)
 
     def stop_master(self) -> None:
-        self._daemons["a"].terminate()
-        self._daemons["a"].wait(LIMIT_S)
+        self.stop_daemon("a")
         self._await_master("b")
 
     def preempt_by_start(self) -> None:
