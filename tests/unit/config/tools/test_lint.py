@@ -208,7 +208,7 @@ def test_global_setting_that_differs_from_keepalived_gets_a_note(tmp_path: Path,
     assert [(note["severity"], note["keyword"], remedy in note["hint"]) for note in notes] == [("note", word, True)] * bool(word)
 
 
-@pytest.mark.parametrize(("scheduler", "is_noted"), [("rr", True), ("lc", True), ("wrr", False), ("wlc", False)])
+@pytest.mark.parametrize(("scheduler", "is_noted"), [("rr", True), ("lc", True), ("ovf", True), ("wrr", False), ("wlc", False)])
 def test_slow_start_gets_a_note_if_the_scheduler_ignores_it(tmp_path: Path, scheduler: str, is_noted: bool) -> None:
     server = "real_server 10.0.1.1 80 {\nweight 100\nslow_start 30\n}"
     notes = run_check(tmp_path, f"virtual_server 10.0.0.9 80 {{\nlb_algo {scheduler}\nprotocol TCP\n{server}\n}}\n", "--offline")
