@@ -37,7 +37,7 @@ def test_heartbeats_detect_a_killed_daemon_and_the_recording_replays_it(tmp_path
         rig.kill("a")
         wait_until(rig.takeovers, 10, "b takes over")
         subprocess.run(relevo("record", str(tmp_path / "b"), "--run-dir", f"{rig.directory}/b.run"), check=True, timeout=60)
-    _, state, reason = replayed(tmp_path / "b")[-1]
+    _, state, reason = [event for event in replayed(tmp_path / "b") if event[0] == "V"][-1]
     assert state == "MASTER"
     assert float(reason.split("timed out after ")[1].split()[0]) < 2  # adverts alone take 3.6 s
 
