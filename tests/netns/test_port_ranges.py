@@ -66,6 +66,8 @@ class Node:
         with self.network.inside("director"), self.log.open("w") as log:
             self._process = subprocess.Popen(daemon_command(self._directory), cwd=source, stdout=log, stderr=log)
         wait_until(lambda: "Entering MASTER" in self.log.read_text(), TIMEOUT_S, "the node is master")
+        # Without another master, the node takes its VIPs after the master-down time, even if the data plane needs longer.
+        wait_until(lambda: "ebpf: inside: " in self.log.read_text(), TIMEOUT_S, "the data plane is attached")
 
     def stop(self) -> None:
         if self._process is not None:
