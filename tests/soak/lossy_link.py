@@ -5,6 +5,7 @@ This provides delay, jitter (which reorders frames), duplication and loss withou
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import heapq
 import json
@@ -79,6 +80,8 @@ class LossyNamespaces(NamespaceBackend):
             try:
                 libc.die_with_parent()
                 libc.set_process_name("soak-wire")
+                with contextlib.suppress(PermissionError):  # a delay of this process would be a fault that no round has injected
+                    os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(1))
                 _forward_frames(list(self._ends.values()), self._child_control, random.Random(self._seed))
             finally:
                 os._exit(1)
