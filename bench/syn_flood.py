@@ -247,7 +247,7 @@ def main(*options: str) -> None:
         prepare(network)
         servers = Servers(network)
         servers.serve("D", Endpoint(VIRTUAL, PORT))
-        with running(network, "bench-shield", Sizes(connections=524_288)) as plane:
+        with running(network, "bench-shield", Sizes(connections=524_288, clients=65_536)) as plane:
             if "--crowd" in options:
                 with network.inside("servers"):
                     server = subprocess.Popen(["taskset", "-c", "0", str(compile_native("crr")), "serve", str(FLOODED_PORT)])

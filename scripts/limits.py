@@ -82,6 +82,12 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
             OVERSIZED,
         ),
         (
+            "NAT connections that need another source port on the `ebpf` data plane, if no service uses FULLNAT",
+            map_sizes.NAT_TRANSLATIONS,
+            "",
+            "further such connections are dropped and logged",
+        ),
+        (
             "listening sockets of the `proxy` data plane, in percent of its limit of open files less a reserve of 256",
             int(100 * control_client.LISTENER_SHARE),
             "",

@@ -124,7 +124,7 @@ def test_full_table_evicts_by_class_then_by_idle_time_and_counts_spilled_entries
             spilled = Counter(
                 home[e.client_port] for slot, e in director.entries() if home[e.client_port] != slot // BUCKET_SLOTS
             )
-            assert [bucket.spilled for _, bucket in director.instance.buckets()] == [spilled[0], spilled[1]]
+            assert [bucket.spilled for _, bucket in director.instance.connection_table.buckets()] == [spilled[0], spilled[1]]
         assert director.instance.reasons()[Reason.COUNT_EVICTED] - evictions == len(newcomers) - 1
         director.delete_all()
 

@@ -133,7 +133,7 @@ def test_buckets_and_tag_of_an_entry_do_not_change(director: Director, family: i
         director.change(slots[-1], protocol=number + 100)  # otherwise the next insertion would update this entry
     for slot in slots:
         director.change(slot, protocol=6)
-    (tag,) = {tag for _, bucket in director.instance.buckets() for tag in bucket.tag if tag}
+    (tag,) = {tag for _, bucket in director.instance.connection_table.buckets() for tag in bucket.tag if tag}
     assert (slots[0] // BUCKET_SLOTS, slots[-1] // BUCKET_SLOTS, tag) == places
 
 

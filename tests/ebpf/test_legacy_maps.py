@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
+from relevo.model.service_table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry
+from relevo.model.services import PersistenceGroup
 from relevo.planes.ebpf.layout import Connection, TcpState, packed, port_to_network
 from relevo.planes.ebpf.load_or_adopt import RENAMED
 from relevo.planes.ebpf.pins import ROOT, remove_pins
@@ -58,3 +59,16 @@ def test_previous_layout_keeps_services_and_connections(path: Path, version: int
     assert (state.service.key, state.servers[0].server.endpoint) == (KEY, SERVER)
     assert (str(found.client), found.server) == ("198.51.100.7:40000", SERVER)
     asyncio.run(restarted.close())
+
+
+def test_previous_layout_keeps_port_ranges_and_persistence_groups(path: Path) -> None:
+    key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 5000), last_port=5999)
+    entry = ServiceEntry(key=key, persistence_timeout_s=60, persistence_group=PersistenceGroup(7, 1000))
+    plane = EbpfPlane(path, SMALL, attach=False)
+    asyncio.run(plane.apply([AddService(entry)]))
+    plane.open()[0].settings.version = max(RENAMED)
+    asyncio.run(plane.close())
+    services = [state.service for state in asyncio.run(plane.observe())]
+    asyncio.run(plane.apply([DeleteService(key)]))
+    asyncio.run(plane.close())
+    assert entry in services

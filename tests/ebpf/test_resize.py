@@ -85,4 +85,4 @@ def test_maps_grow_and_keep_connections_and_counters(network: Network, monkeypat
         connect(1589)
         assert all(map(echoes, clients))
         assert [state.servers[0].active for state in plane.observe() if state.service.key == key(1589)] == [2]
-        assert sorted(file.name.partition("-")[0] for file in plane.path.iterdir()) == ["links", "maps", "programs"]
+        assert sorted(file.name.partition("-")[0] for file in plane.path.iterdir()) == ["links", "maps", "programs", "segments"]

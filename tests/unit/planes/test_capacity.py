@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from relevo.model import Configuration, Endpoint, Protocol, RealServer, VirtualServer
+from msgspec.structs import replace
+
+from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, VirtualServer
+from relevo.model.services import FloodProtectionSettings
 from relevo.planes.capacity import Resource, find_oversized
-from relevo.planes.ebpf.map_sizes import MAX_LIST_ENTRIES, Sizes, grown_sizes, resources_of
+from relevo.planes.ebpf.map_sizes import MAX_LIST_ENTRIES, Sizes, grown_sizes, resources_of, sizes_for
 from relevo.schedulers.maglev import DEFAULT_SIZE
 
 SERVERS = Resource(10, lambda service: len(service.real_servers), "too many servers")
@@ -35,12 +38,22 @@ def grown(count: int, servers: int, scheduler: str, *, lists_full: bool = False,
 
 
 def test_only_the_maps_that_are_nearly_full_grow_and_only_once() -> None:
-    assert grown(11, 2, "mh") == Sizes()
+    assert grown(2, 2, "mh") == Sizes()
     assert grown(20, 2, "mh") == Sizes(server_lists=2 * 20 * (DEFAULT_SIZE + 3))
-    assert grown(4000, 1, "rr") == Sizes(services=8000)
+    assert grown(500, 1, "rr") == Sizes(services=1000)
     assert grown(4, 3999, "rr") == Sizes(servers=32_000)
     assert grown(4, 3999, "rr", current=Sizes(servers=32_000)) == Sizes(servers=32_000)
     assert grown(1, 1, "rr", lists_full=True) == Sizes(server_lists=2 * Sizes().server_lists)
+
+
+def test_maps_of_fullnat_and_flood_protection_grow_when_a_service_needs_them() -> None:
+    nat, fullnat = service(1, 2), replace(service(2, 2), forwarding=Forwarding.FULLNAT)
+    protected = replace(nat, flood_protection=FloodProtectionSettings(syn_proof=0))
+    for each, sizes in ((nat, Sizes()), (fullnat, Sizes(translations=524_288)), (protected, Sizes(clients=65_536))):
+        configuration = Configuration(virtual_servers=(each,))
+        assert sizes_for(configuration) == grown_sizes(Sizes(), configuration, DEFAULT_SIZE, 0, False) == sizes
+        waiting = find_oversized([nat, fullnat], (), resources_of(sizes, DEFAULT_SIZE))
+        assert tuple(waiting) == (() if each is fullnat else fullnat.keys)
 
 
 def test_hash_tables_beyond_the_limit_of_growth_do_not_fit() -> None:

@@ -10,6 +10,7 @@ from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import Connection, SettingFlag
 from relevo.planes.ebpf.loaded_instance import Instance
+from relevo.planes.ebpf.map_sizes import capacity_of
 from relevo.planes.ebpf.ring_buffer import RingBuffer
 
 RING_SIZE: Final = 4 << 20
@@ -32,7 +33,7 @@ class LogMaps:
         if enabled and self.enabled:
             return
         instance.set_flag(SettingFlag.LOG, on=False)
-        starts = (_HASH, Connection.state.offset, 8, maps["translations"].max_entries, _NO_PREALLOC)
+        starts = (_HASH, Connection.state.offset, 8, capacity_of(instance.connection_table.max_buckets), _NO_PREALLOC)
         for name, definition in (("log_starts", starts), ("log_ring", (_RING_BUFFER, 0, 0, RING_SIZE))):
             outer, pin = maps[f"{name}_outer"], instance.path / "maps" / name
             if name in maps:

@@ -16,8 +16,9 @@ from typing import Final
 from relevo.schedulers.base import fold
 from relevo.schedulers.source_hash import hash32
 
-LAYOUT_VERSION: Final = 14
+LAYOUT_VERSION: Final = 15
 BUCKET_SLOTS: Final = 8
+SEGMENT_BUCKETS: Final = 16_384
 FILTER_BITS: Final = 15
 TIMEOUTS: Final = 16
 NOWHERE: Final = 0xFFFFFFFF
@@ -409,8 +410,10 @@ class Settings(_Value):
         ("sync_threshold", c_uint16),
         ("sync_period", c_uint16),
         ("sync_refresh", c_uint32),
-        ("sync_retries", c_uint16),
-        ("tick_shift", c_uint16),
+        ("sync_retries", c_uint8),
+        ("segment_mask", c_uint8),
+        ("tick_shift", c_uint8),
+        ("awaits_crowding", c_uint8),
         ("local_port_first", c_uint16),
         ("local_port_count", c_uint16),
         ("virtual_filter", c_uint8 * (1 << (FILTER_BITS - 3))),

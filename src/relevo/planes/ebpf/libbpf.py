@@ -30,7 +30,7 @@ UNALIGNED_ACCESS_ARCHITECTURES: Final = frozenset(("x86_64", "aarch64"))
 """Architectures that support unaligned access. User-mode Linux is configured without it even on these."""
 SHOWN_LINES: Final = 20
 """Number of verifier log lines to show. The last lines contain the reason."""
-STATISTICS: Final = ("processed ", "verification time ", "stack depth ", "subprog ")
+STATISTICS: Final = ("processed ", "verification time ", "stack depth ", "subprog ", "btf_vmlinux is malformed")
 """Prefixes of verifier log lines that do not explain a rejection."""
 
 _PRINT = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_int, ctypes.c_char_p, ctypes.c_void_p)

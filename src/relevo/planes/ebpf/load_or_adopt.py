@@ -3,6 +3,7 @@
 An instance's directory in the BPF file system contains:
 
     maps/               services, connections and all other state; they persist, so that connections survive a restart
+    segments/           the parts that were added to the connection table (``connection_table.py``)
     programs-4f1c…/     the programs, named by the fingerprint of their build
     links/              the links that attach them to interfaces (``attach.py``) and to netfilter (``netfilter.py``)
     staging/            larger maps and their programs, until they are in use (``resize_maps.py``)
@@ -25,6 +26,7 @@ from typing import Final, NamedTuple
 
 from relevo.errors import PlaneError
 from relevo.planes.ebpf import fullnat_port_range, netfilter, syscall
+from relevo.planes.ebpf.connection_table import SEGMENTS
 from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
 from relevo.planes.ebpf.libbpf import Object, read_object
 from relevo.planes.ebpf.loaded_instance import LINKS, Instance
@@ -63,6 +65,7 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
     instance = Instance(path, build, maps, programs, adopted)
     if not adopted:
         _initialise(instance)
+    instance.connection_table.set_limit(sizes.buckets())
     instance.settings.version = LAYOUT_VERSION  # set last, because it marks the instance as adoptable
     update_links(path / LINKS, programs)
     for directory in path.glob("programs-*"):
@@ -98,7 +101,9 @@ def build_directory(objects: Mapping[str, bytes]) -> str:
 def _pinned_maps(directory: Path) -> dict[str, Map]:
     """Open the pinned maps if they have this layout or can be converted to it; remove them if not."""
     try:
-        if convert(directory, _layout_version(directory)):
+        settings = _pinned_settings(directory)
+        segments = (directory.parent / SEGMENTS / str(number) for number in range(1, settings.segment_mask + 1))
+        if all(map(Path.exists, segments)) and convert(directory, settings.version):
             return _opened_maps(directory)
     except OSError:
         pass  # the maps are missing, incomplete or not Relevo's
@@ -110,12 +115,12 @@ def _opened_maps(directory: Path) -> dict[str, Map]:
     return {file.name: Map.open(str(file)) for file in directory.iterdir()}
 
 
-def _layout_version(directory: Path) -> int:
-    """Return the layout version of the pinned maps, or 0 if the layout is unknown."""
+def _pinned_settings(directory: Path) -> Settings:
+    """Return a copy of the pinned settings. Its version is 0 if the layout is unknown."""
     with contextlib.closing(Map.open(str(directory / "settings"))) as settings:
         if settings.value_size != ctypes.sizeof(Settings):
-            return 0
-        return int(Settings.from_buffer_copy(settings.lookup(bytes(4)) or bytes(settings.value_size)).version)
+            return Settings()
+        return Settings.from_buffer_copy(settings.lookup(bytes(4)) or bytes(settings.value_size))
 
 
 def _pinned_programs(directory: Path) -> dict[str, int]:
@@ -227,9 +232,12 @@ KEPT: Final = frozenset(
         "exits",
         "guards",
         "listings",
+        "segments",
         "server_lists",
         "servers",
+        "service_groups",
         "service_index",
+        "service_ranges",
         "services",
         "settings",
         "snat_addresses",
@@ -237,7 +245,7 @@ KEPT: Final = frozenset(
         "translations",
     )
 )
-"""Maps whose values are the same in every layout of ``RENAMED``."""
+"""Maps whose values are the same in every layout of ``RENAMED`` that has them."""
 RENAMED: Final[dict[int, dict[str, str]]] = {
     4: {"rosters": "server_lists", "locals": "snat_addresses"},
     6: {},
@@ -248,6 +256,7 @@ RENAMED: Final[dict[int, dict[str, str]]] = {
     11: {},
     12: {},
     13: {},
+    14: {},
 }
 """Old names of the kept maps, by the layout version that used them."""
 

@@ -19,6 +19,7 @@ from typing import Final
 
 from relevo.model import PlaneTimeouts
 from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf.connection_table import SEGMENTS, ConnectionTable
 from relevo.planes.ebpf.control_calls import (
     INSERT_MAX,
     AdjustRequest,
@@ -35,7 +36,6 @@ from relevo.planes.ebpf.control_calls import (
 from relevo.planes.ebpf.layout import (
     BUCKET_SLOTS,
     TIMEOUT_S,
-    Bucket,
     Census,
     Connection,
     SettingFlag,
@@ -51,8 +51,6 @@ LINKS: Final = "links"
 """The instance's subdirectory for pinned links."""
 SWEEP_BUCKETS: Final = 64
 """Buckets processed per program run. The kernel repeats the run on the same request, which stores the next bucket."""
-CHUNK: Final = 1024
-"""Buckets read per system call: half a megabyte."""
 _RESULT_PADDING: Final = bytes(8)
 _RESULT: Final = Struct(f"<{ctypes.sizeof(InsertItem) - len(_RESULT_PADDING)}xII")
 """Slot and outcome, after each connection of an ``InsertRequest``."""
@@ -74,17 +72,19 @@ class Instance:
     # These two are memory-mapped, not copies: each assignment is visible to the programs.
     settings: Settings = field(init=False)
     census: Census = field(init=False)
+    connection_table: ConnectionTable = field(init=False)
     _flags_lock: threading.Lock = field(init=False, default_factory=threading.Lock)
 
     def __post_init__(self) -> None:
         self.settings = Settings.from_buffer(self.maps["settings"].mapped())
         self.census = Census.from_buffer(self.maps["censuses"].mapped())
+        self.connection_table = ConnectionTable(self.path, self.maps, self.settings)
 
     # -- control programs --------------------------------------------------------------------------------------
 
     def sweep(self) -> int:
         """Delete expired entries, and count the connections of sources that have limits; return how many were deleted."""
-        runs = math.ceil(self.maps["buckets"].max_entries / SWEEP_BUCKETS)
+        runs = math.ceil(self.connection_table.bucket_count / SWEEP_BUCKETS)
         # Set first, so that this count includes connections that open or close during it.
         self.census.begun = (self.census.done + 1) & 0xFFFFFFFF
         data = syscall.test_run(self.programs["relevo_sweep"], bytes(SweepRequest()), repeat=runs).data
@@ -113,6 +113,7 @@ class Instance:
         size = ctypes.sizeof(InsertRequest)
         begin = InsertRequest.item.offset
         for first in range(0, len(connections), INSERT_MAX):
+            self.connection_table.make_room()
             batch = connections[first : first + INSERT_MAX]
             head = bytes(InsertRequest(count=len(batch)))[:begin]
             request = (head + _RESULT_PADDING.join((*batch, b""))).ljust(size, b"\0")  # leaves space for each result
@@ -126,7 +127,7 @@ class Instance:
 
         The export stops within ``SWEEP_BUCKETS`` buckets after it has written ``limit`` entries.
         """
-        buckets = self.maps["buckets"].max_entries
+        buckets = self.connection_table.bucket_count
         request = SyncExportRequest(next=first, limit=limit, which=which)
         runs = math.ceil((buckets - first) / SWEEP_BUCKETS)
         data = syscall.test_run(self.programs["relevo_sync_export"], bytes(request), repeat=runs).data
@@ -183,22 +184,9 @@ class Instance:
 
     # -- connections -------------------------------------------------------------------------------------------
 
-    def buckets(self) -> list[tuple[int, Bucket]]:
-        """Return copies of the buckets that are not empty, with their indices."""
-        size, tags = ctypes.sizeof(Bucket), Bucket.tag.offset
-        free = bytes(BUCKET_SLOTS)
-        buckets = []
-        for first, memory in self.maps["buckets"].chunks(min(CHUNK, self.maps["buckets"].max_entries)):
-            data = bytes(memory)
-            for index in range(len(data) // size):
-                begin = index * size
-                if data[begin + tags : begin + tags + BUCKET_SLOTS] != free:  # most buckets are usually empty
-                    buckets.append((first + index, Bucket.from_buffer_copy(data, begin)))
-        return buckets
-
     def entries(self) -> Iterator[tuple[int, Connection]]:
         """Yield the slot and a copy of every connection and template, including expired ones."""
-        for number, bucket in self.buckets():
+        for number, bucket in self.connection_table.buckets():
             for slot, tag in enumerate(bucket.tag):
                 if tag:  # 0 is a free slot
                     yield number * BUCKET_SLOTS + slot, bucket.slot[slot]
@@ -214,12 +202,17 @@ class Instance:
         """Pin the maps and programs again whose pins are gone; return whether there were any. No connection is lost."""
         maps = {name: opened.descriptor for name, opened in self.maps.items()}
         restored = False
-        for directory, descriptors in ((self.path / "maps", maps), (self.path / self.build, self.programs)):
+        for subdirectory, descriptors in {
+            SEGMENTS: self.connection_table.descriptors(),
+            "maps": maps,
+            self.build: self.programs,
+        }.items():
+            directory = self.path / subdirectory
             try:
                 pinned = os.listdir(directory)
             except FileNotFoundError:
                 self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-                directory.mkdir()
+                directory.mkdir(exist_ok=True)
                 pinned = []
             for name in descriptors.keys() - pinned:
                 syscall.pin(descriptors[name], str(directory / name))
@@ -228,6 +221,7 @@ class Instance:
 
     def close(self) -> None:
         """Close the descriptors; pinned objects stay."""
+        self.connection_table.close()
         for opened in self.maps.values():
             opened.close()
         for descriptor in self.programs.values():

@@ -22,7 +22,7 @@ from relevo.model import Endpoint, Forwarding, ServiceKey
 from relevo.model.port_ranges import equivalent_endpoints
 from relevo.model.service_table import ServerEntry
 from relevo.planes.ebpf.array_slot_allocator import SlotAllocator
-from relevo.planes.ebpf.layout import BUCKET_SLOTS, NOWHERE, Bucket, ServerValue
+from relevo.planes.ebpf.layout import BUCKET_SLOTS, NOWHERE, ServerValue
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import FORWARDINGS, Server
 from relevo.planes.ebpf.mmap_array import MmapArray
@@ -37,6 +37,7 @@ _ServerKey = tuple[ServiceKey, Endpoint]
 class ServerSlots:
     def __init__(self, instance: Instance) -> None:
         self._maps = instance.maps
+        self._connections = instance.connection_table
         self._values = MmapArray(instance.maps["servers"], ServerValue)
         self._free = SlotAllocator(FIRST, self.capacity, ())
         self._freed: dict[_ServerKey, dict[int, Endpoint]] = {}  # a removed server's slots and their endpoints, until reused
@@ -143,14 +144,13 @@ class ServerSlots:
 
         The programs cannot do this later, because they find a port by the server address in the slot, which is about to change.
         """
-        translations, buckets = self._maps["translations"], self._maps["buckets"]
+        translations = self._maps["translations"]
         remote = bytes(value.address.bytes)
         for key in list(translations.keys()):  # a copy, because the kernel restarts the iteration after a deleted key
             slot = int.from_bytes(translations.lookup(key) or NOWHERE.to_bytes(4, "little"), "little")
             if key[: len(remote)] != remote or slot == NOWHERE:
                 continue
-            data = buckets.lookup((slot // BUCKET_SLOTS).to_bytes(4, "little"))
-            if data and Bucket.from_buffer_copy(data).slot[slot % BUCKET_SLOTS].server == number:
+            if self._connections.bucket(slot // BUCKET_SLOTS).slot[slot % BUCKET_SLOTS].server == number:
                 translations.delete(key)
 
 

@@ -77,9 +77,6 @@ class MemoryInstance(Instance):
     def jiffies(self) -> int:
         return 5_000_000
 
-    def buckets(self) -> list[tuple[int, layout.Bucket]]:
-        return []
-
 
 def instance(*, server_lists: int = 1 << 16, snat_addresses: int = 256) -> Instance:
     """Return a new instance; the caller closes it."""

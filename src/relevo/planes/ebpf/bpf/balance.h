@@ -28,12 +28,12 @@
 #include "rewrite_icmp.h"
 #endif
 
+/* It has no pointer to the entry, because the verifier would check all following code once for each map that holds entries. */
 struct job {
 	struct packet *packet;
 	struct settings *settings;
 	struct route route;
-	struct connection *entry; /* null under one-packet scheduling */
-	__u32 slot_id;            /* the entry's slot */
+	__u32 slot_id;            /* of the connection; NOWHERE under one-packet scheduling */
 	__u32 server;
 	__u32 draining;         /* only replies from the server refresh the connection's timeout */
 };
@@ -151,12 +151,12 @@ INLINE enum reason forward(frame_t *frame, struct job *job, const struct server 
 INLINE enum reason to_server(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
-	struct connection *e = job->entry;
+	struct connection *e = entry_at(job->slot_id);
 	struct server *s = bpf_map_lookup_elem(&servers, &job->server);
 	struct translation t;
 	enum reason reason;
 
-	if (!s)
+	if (!s || (!e && job->slot_id != NOWHERE))
 		return DROP_ORPHAN;
 	if (e) {
 		client_at_server(e, &t.source, &t.source_port);
@@ -199,12 +199,13 @@ INLINE enum reason forward_to_client(frame_t *frame, struct job *job, const stru
 INLINE enum reason to_client(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
-	struct connection *e = job->entry;
+	struct connection *e = entry_at(job->slot_id);
 	struct translation t;
 	enum reason reason;
 
 	if (!e)
 		return PASS_NOT_OURS;
+	job->server = e->server;
 	t.source = e->virtual;
 	t.source_port = e->virtual_port;
 	t.destination = e->client;
@@ -219,17 +220,9 @@ INLINE enum reason to_client(frame_t *frame, struct job *job)
 		end_handshake(job->slot_id, result_of_reply(p), p->now); /* the server has responded, even if the client is unreachable */
 		return reason;
 	}
-	count_traffic(e->server, TO_CLIENT, p->length);
-	advance(job->settings, p, job->slot_id, e, TO_CLIENT);
+	count_traffic(job->server, TO_CLIENT, p->length);
+	advance(job->slot_id, TO_CLIENT);
 	return GO_ON;
-}
-
-/* Loads the entry in slot `slot_id` into the job. Returns false if the slot is empty. */
-INLINE int load_entry(struct job *job, __u32 slot_id)
-{
-	job->slot_id = slot_id;
-	job->entry = entry_at(slot_id);
-	return !!job->entry;
 }
 
 /* Returns the slot for a server's packet, or NOWHERE. */
@@ -241,26 +234,9 @@ GLOBAL __u32 find_server_slot(void)
 
 	if (!s || !p)
 		return NOWHERE;
-	slot_id = find_reverse(s, p, 0);
+	slot_id = find_reverse(s, p);
 	return slot_id == NOWHERE ? find_translation(p) : slot_id;
 }
-
-#ifdef RELEVO_XDP
-
-/* These load the connection of a client's or a server's packet into the job. They return false if there is none. */
-INLINE int load_client_entry(struct job *job)
-{
-	job->slot_id = find_forward(job->settings, job->packet, &job->entry);
-	return job->slot_id != NOWHERE;
-}
-
-INLINE int load_server_entry(struct job *job)
-{
-	job->slot_id = find_reverse(job->settings, job->packet, &job->entry);
-	return job->slot_id != NOWHERE || load_entry(job, find_translation(job->packet));
-}
-
-#else
 
 /*
  * Returns the slot for a client's packet, or NOWHERE. The verifier treats the result of a global function as unknown,
@@ -271,20 +247,15 @@ GLOBAL __u32 find_client_slot(void)
 	struct settings *s = get_settings();
 	struct packet *p = get_packet();
 
-	return s && p ? find_forward(s, p, 0) : NOWHERE;
+	return s && p ? find_forward(s, p) : NOWHERE;
 }
 
-INLINE int load_client_entry(struct job *job)
-{
-	return load_entry(job, find_client_slot());
-}
-
+/* Loads the connection of a server's packet into the job. Returns false if there is none. */
 INLINE int load_server_entry(struct job *job)
 {
-	return load_entry(job, find_server_slot());
+	job->slot_id = find_server_slot();
+	return job->slot_id != NOWHERE;
 }
-
-#endif
 
 /*
  * Whether a UDP flow is being drained from a server with weight 0. UDP has no close, so a client that sends continuously would
@@ -321,9 +292,10 @@ INLINE enum reason find_connection(struct job *job)
 	struct connection *e;
 	struct server *s;
 
-	if (!load_client_entry(job))
+	job->slot_id = find_client_slot();
+	e = entry_at(job->slot_id);
+	if (!e)
 		return PASS_NO_CONNECTION;
-	e = job->entry;
 	job->server = e->server;
 	s = bpf_map_lookup_elem(&servers, &job->server);
 	if (likely(s && s->generation == e->generation &&
@@ -343,7 +315,7 @@ INLINE enum reason find_connection(struct job *job)
 	if (s && s->generation != e->generation && (p->flags & SETTING_KEEP_ORPHANS))
 		return DROP_ORPHAN;
 	delete(job->slot_id, p->source_port, 0);
-	job->entry = 0;
+	job->slot_id = NOWHERE;
 	return p->protocol == IPPROTO_TCP && !(p->tcp_flags & TCP_SYN) ? REFUSED_ORPHAN : PASS_NO_CONNECTION;
 }
 
@@ -397,14 +369,15 @@ INLINE enum reason error_to_server(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
 	struct server *s = bpf_map_lookup_elem(&servers, &job->server);
+	struct connection *e = entry_at(job->slot_id);
 	struct icmp_rewrite *r = get_icmp_rewrite();
 	enum reason reason;
 
-	if (!s || !r || !job->entry || !outer_addresses(frame, p, &r->outer))
+	if (!s || !r || !e || !outer_addresses(frame, p, &r->outer))
 		return PASS_NO_CONNECTION;
 	r->inner.source = s->address; /* as the server sent it */
-	r->inner.source_port = server_port(job->entry, s);
-	client_at_server(job->entry, &r->inner.destination, &r->inner.destination_port);
+	r->inner.source_port = server_port(e, s);
+	client_at_server(e, &r->inner.destination, &r->inner.destination_port);
 	if (s->forwarding == FORWARDING_FULLNAT && needs_nat64(p, &s->address))
 		return forward_error_nat64(frame, job, &r->inner, s->is_local);
 	reason = find_route(frame, p, &any_address, &s->address, &job->route);
@@ -423,7 +396,7 @@ INLINE enum reason error_to_server(frame_t *frame, struct job *job)
 INLINE enum reason error_to_client(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
-	struct connection *e = job->entry;
+	struct connection *e = entry_at(job->slot_id);
 	struct icmp_rewrite *r = get_icmp_rewrite();
 	enum reason reason;
 
@@ -438,7 +411,7 @@ INLINE enum reason error_to_client(frame_t *frame, struct job *job)
 		return forward_error_nat64(frame, job, &r->inner, e->flags & CONNECTION_FROM_HERE);
 	r->outer.source = e->virtual;
 	r->outer.destination = e->client;
-	reason = find_route(frame, p, &e->virtual, &e->client, &job->route);
+	reason = find_route(frame, p, &r->outer.source, &r->outer.destination, &job->route);
 	if (reason != GO_ON)
 		return reason;
 	swap_endpoints(p);
@@ -564,18 +537,14 @@ INLINE void load_new_entry(struct job *job)
 {
 	struct scratch *work = get_scratch(0);
 
-	job->entry = 0;
 	if (!work)
 		return;
 	job->server = work->fresh.server;
-	if (work->slot_id == NOWHERE) {
+	job->slot_id = work->slot_id;
 #ifndef RELEVO_XDP
-		if (unlikely(job->packet->fragment))
-			record_scheduled(job->server);
+	if (unlikely(job->slot_id == NOWHERE && job->packet->fragment))
+		record_scheduled(job->server);
 #endif
-		return;
-	}
-	load_entry(job, work->slot_id);
 }
 
 /* Opens a connection if there is a service for the packet. */
@@ -601,7 +570,7 @@ RARE enum reason begin_connection(frame_t *frame, struct job *job)
 		return reason;
 	if (unlikely(job->packet->fragment && job->packet->scheduled)) {
 		job->server = job->packet->scheduled;
-		job->entry = 0;
+		job->slot_id = NOWHERE;
 		return GO_ON;
 	}
 	if (unlikely(job->packet->flags & SETTING_LIMITS)) {
@@ -616,20 +585,20 @@ RARE enum reason begin_connection(frame_t *frame, struct job *job)
 }
 
 /* Returns GO_ON for a packet of an existing connection, unless a firewall recheck is due. */
-INLINE enum reason recheck_firewall(frame_t *frame, struct job *job)
+INLINE enum reason recheck_firewall(frame_t *frame, struct job *job, struct connection *e)
 {
 	struct packet *p = job->packet;
 
-	if (!job->entry || !is_recheck_due(job->settings, p, job->entry))
+	if (!is_recheck_due(job->settings, p, e))
 		return GO_ON;
 #ifdef RELEVO_XDP
 	return PASS_SLOW;
 #else
 	if (frame->ifindex == LOOPBACK || !is_local_destination(frame, p)) {
-		finish_recheck(job->settings, p, job->entry);
+		finish_recheck(job->settings, p, e);
 		return GO_ON;
 	}
-	job->entry->flags |= CONNECTION_DOUBTED;
+	e->flags |= CONNECTION_DOUBTED;
 	return pass_to_firewall(frame, p, COPY);
 #endif
 }
@@ -642,6 +611,26 @@ INLINE enum reason await_newer_entry(frame_t *frame, struct packet *p, enum grac
 #else
 	return awaits_sync(frame, p, which) ? DROP_AWAITING_SYNC : GO_ON;
 #endif
+}
+
+/* Returns GO_ON if a client's packet may use the connection that was found for it. */
+INLINE enum reason check_connection(frame_t *frame, struct job *job)
+{
+	struct connection *e = entry_at(job->slot_id);
+	struct packet *p = job->packet;
+
+	if (e && unlikely(is_outdated(job->settings, p, e)))
+		return await_newer_entry(frame, p, UNKNOWN_REQUEST);
+	return e && unlikely(p->flags & SETTING_FILTERS) ? recheck_firewall(frame, job, e) : GO_ON;
+}
+
+/* Resets the packet count of a connection that XDP has opened, because TC sends and counts its first packet. */
+INLINE void reset_packet_count(__u32 slot_id)
+{
+	struct connection *e = entry_at(slot_id);
+
+	if (e)
+		e->packets = 0;
 }
 
 /* Whether the packet may be addressed to a VIP or come from a real server. */
@@ -686,18 +675,16 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 		opened = unlikely(reason == PASS_NO_CONNECTION);
 		if (unlikely(opened))
 			reason = begin_connection(frame, job);
-		else if (likely(reason == GO_ON) && job->entry && unlikely(is_outdated(job->settings, p, job->entry)))
-			reason = await_newer_entry(frame, p, UNKNOWN_REQUEST);
-		else if (likely(reason == GO_ON) && unlikely(p->flags & SETTING_FILTERS))
-			reason = recheck_firewall(frame, job);
+		else if (likely(reason == GO_ON))
+			reason = check_connection(frame, job);
 		if (likely(reason == GO_ON)) {
 			reason = to_server(frame, job);
 #ifdef RELEVO_XDP
-			if (unlikely(opened && reason != GO_ON && job->entry))
-				job->entry->packets = 0; /* TC sends and counts the packet */
+			if (unlikely(opened && reason != GO_ON))
+				reset_packet_count(job->slot_id);
 #endif
 			if (likely((reason == GO_ON || reason == PASS_LOCAL) && !opened && !job->draining))
-				advance(job->settings, p, job->slot_id, job->entry, TO_SERVER);
+				advance(job->slot_id, TO_SERVER);
 			return reason;
 		}
 		if (reason != PASS_NOT_OURS)

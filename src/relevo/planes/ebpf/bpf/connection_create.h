@@ -62,17 +62,17 @@ GLOBAL int is_client_tuple(__u32 now)
 {
 	struct settings *settings = get_settings();
 	struct scratch *work = get_scratch(0);
-	struct packet reply = {};
+	struct packet *reply = get_expected_reply();
 
-	if (!settings || !work || likely(!in_filter(settings->virtual_filter, &work->translation.local)))
+	if (!settings || !work || !reply || likely(!in_filter(settings->virtual_filter, &work->translation.local)))
 		return 0;
-	reply.source = work->translation.remote;
-	reply.source_port = work->translation.remote_port;
-	reply.destination = work->translation.local;
-	reply.destination_port = work->translation.local_port;
-	reply.protocol = work->translation.protocol;
-	reply.now = now;
-	return find_forward(settings, &reply, 0) != NOWHERE;
+	reply->source = work->translation.remote;
+	reply->source_port = work->translation.remote_port;
+	reply->destination = work->translation.local;
+	reply->destination_port = work->translation.local_port;
+	reply->protocol = work->translation.protocol;
+	reply->now = now;
+	return find_forward(settings, reply) != NOWHERE;
 }
 
 /*
@@ -127,7 +127,7 @@ GLOBAL int free_translation(__u32 now)
 	int i;
 
 	for (i = 0; settings && i < EVICTION_TRIES; i++) {
-		__u64 victim = best_victim(first_choice(settings, bpf_get_prandom_u32()), now);
+		__u64 victim = best_victim(first_choice(settings, bpf_get_prandom_u32(), settings->segment_mask), now);
 		struct connection *e = entry_at(victim);
 
 		if (e && e->flags & CONNECTION_FULLNAT && victim >> 32 >= JUST_CLOSED << IDLE_BITS)
@@ -214,17 +214,17 @@ GLOBAL int has_collision(__u32 server_number)
 	struct settings *settings = get_settings();
 	struct scratch *work = get_scratch(0);
 	struct packet *p = get_packet();
-	struct packet response = {};
+	struct packet *reply = get_expected_reply();
 
-	if (!s || !settings || !work || !p)
+	if (!s || !settings || !work || !p || !reply)
 		return 0;
-	response.source = s->address;
-	response.source_port = server_port(&work->fresh, s);
-	response.destination = work->fresh.client;
-	response.destination_port = work->fresh.client_port;
-	response.protocol = work->fresh.protocol;
-	response.now = p->now;
-	return find_reverse(settings, &response, 0) != NOWHERE || find_translation(&response) != NOWHERE;
+	reply->source = s->address;
+	reply->source_port = server_port(&work->fresh, s);
+	reply->destination = work->fresh.client;
+	reply->destination_port = work->fresh.client_port;
+	reply->protocol = work->fresh.protocol;
+	reply->now = p->now;
+	return find_reverse(settings, reply) != NOWHERE || find_translation(reply) != NOWHERE;
 }
 
 /* Whether the packet has reached its service by the FTP rule (service.h). */

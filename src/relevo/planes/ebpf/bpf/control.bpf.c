@@ -40,7 +40,7 @@ GLOBAL __u32 sweep_entry(__u32 slot_id, __u32 now)
 /* Returns the number of entries that it has deleted. */
 GLOBAL __u32 sweep_bucket(__u32 bucket, __u32 now)
 {
-	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
+	struct bucket *b = bucket_at(bucket);
 	__u32 deleted = 0, slot;
 
 	if (!b)
@@ -63,7 +63,7 @@ int relevo_sweep(struct __sk_buff *frame)
 		return TC_ACT_SHOT;
 	bucket = request->next;
 	for (i = 0; i < SWEEP_BUCKETS; i++, bucket++) {
-		struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
+		struct bucket *b = bucket_at(bucket);
 
 		if (!b)
 			break;
@@ -183,28 +183,29 @@ INLINE __u32 find_same(const struct settings *settings, struct scratch *work, __
 
 	p.now = now;
 	if (fresh->flags & CONNECTION_TEMPLATE)
-		return find(settings, &p, fresh, template_hash(settings, fresh), TEMPLATE, 0);
+		return find(settings, &p, fresh, template_hash(settings, fresh), TEMPLATE);
 	p.source = fresh->client;
 	p.destination = fresh->virtual;
 	p.source_port = fresh->client_port;
 	p.destination_port = fresh->virtual_port;
 	p.protocol = fresh->protocol;
-	return find_forward(settings, &p, 0);
+	return find_forward(settings, &p);
 }
 
 /* Updates the entry in slot `slot_id` from the scratch's `fresh`, which has the same server. */
 INLINE void update(__u32 slot_id, const struct scratch *work)
 {
 	__u32 bucket = slot_id / BUCKET_SLOTS, slot = slot_id % BUCKET_SLOTS, was, is, number;
-	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
+	struct bucket *b = bucket_at(bucket);
+	struct bpf_spin_lock *lock = lock_of(bucket);
 	const struct connection *fresh = &work->fresh;
 	struct connection *e;
 	struct server *s;
 
-	if (!b)
+	if (!b || !lock)
 		return;
 	e = &b->slot[slot];
-	bpf_spin_lock(&b->lock);
+	bpf_spin_lock(lock);
 	was = e->flags;
 	is = was & ~(CONNECTION_ACTIVE | HANDSHAKE_FLAGS); /* the peer sees the rest of a handshake */
 	is |= (fresh->flags & (CONNECTION_ACTIVE | CONNECTION_ASSURED)) | CONNECTION_FOREIGN;
@@ -214,7 +215,7 @@ INLINE void update(__u32 slot_id, const struct scratch *work)
 	forget_sequence(e);
 	e->state = fresh->state;
 	e->expires = fresh->expires;
-	bpf_spin_unlock(&b->lock);
+	bpf_spin_unlock(lock);
 	number = fresh->server;
 	s = bpf_map_lookup_elem(&servers, &number);
 	if (s && (was ^ is) & CONNECTION_ACTIVE) {
@@ -359,7 +360,7 @@ GLOBAL int export_unless_expired(__u32 number, __u32 now, __u32 which)
 /* Exports a bucket's entries. Returns their number, and EXPORT_FULL if the ring had no room for all of them. */
 GLOBAL __u32 export_bucket(__u32 bucket, __u32 now, __u32 which)
 {
-	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
+	struct bucket *b = bucket_at(bucket);
 	__u32 exported = 0, slot, done;
 
 	if (!b)
@@ -387,7 +388,7 @@ int relevo_sync_export(struct __sk_buff *frame)
 	bucket = request->next;
 	which = request->which;
 	for (i = 0; i < SWEEP_BUCKETS && !full; i++, bucket++) {
-		struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
+		struct bucket *b = bucket_at(bucket);
 
 		if (!b)
 			break;
@@ -468,7 +469,7 @@ GLOBAL int trace(__u32 service_number)
 	if (!settings || !work || !p)
 		return TRACED_NO_SERVICE;
 	__builtin_memset(&work->fresh, 0, sizeof(work->fresh));
-	e = entry_at(find_forward(settings, p, 0));
+	e = entry_at(find_forward(settings, p));
 	if (e) {
 		if (!has_server(e)) {
 			if (p->flags & SETTING_KEEP_ORPHANS)

@@ -94,16 +94,17 @@ INLINE void count_syn(const struct settings *s, const __u32 *server, __u32 now)
 INLINE __u32 change_flags(__u32 slot_id, __u16 clear, __u16 set)
 {
 	__u32 bucket = slot_id / BUCKET_SLOTS, slot = slot_id % BUCKET_SLOTS, was = 0;
-	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
+	struct bucket *b = bucket_at(bucket);
+	struct bpf_spin_lock *lock = lock_of(bucket);
 
-	if (!b)
+	if (!b || !lock)
 		return 0;
-	bpf_spin_lock(&b->lock);
+	bpf_spin_lock(lock);
 	if (b->tag[slot]) {
 		was = b->slot[slot].flags;
 		b->slot[slot].flags = (was & ~clear) | set;
 	}
-	bpf_spin_unlock(&b->lock);
+	bpf_spin_unlock(lock);
 	return was;
 }
 

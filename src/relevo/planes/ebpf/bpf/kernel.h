@@ -17,8 +17,8 @@
 #define SEC(name) __attribute__((section(name), used))
 #define INLINE static __attribute__((always_inline)) inline
 /*
- * A function that the verifier checks only once. Its arguments must be scalars: kernels before 5.12 allow no pointers, and a
- * kernel without its own BTF rejects a context argument.
+ * A function that the verifier checks only once. It must check its pointer arguments for null. It cannot take the frame,
+ * because a kernel without its own BTF rejects a context argument.
  */
 #define GLOBAL __attribute__((noinline))
 #define NOINLINE static __attribute__((noinline))
@@ -26,6 +26,8 @@
 #define unlikely(x) __builtin_expect(!!(x), 0)
 /* Keeps the compiler from moving a check away from the access it guards. */
 #define barrier() __asm__ volatile("" ::: "memory")
+/* Hides the value of `x` from the compiler, which then derives no second loop variable whose bound the verifier would not see. */
+#define OPAQUE(x) __asm__ volatile("" : "+r"(x))
 /* Bounds `x` by `mask` in the register that is used next, so that the verifier sees the bound. */
 #define BOUND(x, mask) __asm__ volatile("%0 &= %1" : "+r"(x) : "i"(mask))
 

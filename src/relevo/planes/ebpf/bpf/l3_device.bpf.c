@@ -83,10 +83,10 @@ INLINE enum step next_step(frame_t *frame, const struct settings *s, const struc
 		return TO_LO;
 	if (p->fragment == LATER_FRAGMENT)
 		return next_step_fragment(p);
-	e = to_virtual ? entry_at(find_forward(s, p, 0)) : 0;
+	e = to_virtual ? entry_at(find_forward(s, p)) : 0;
 	if (e)
 		return next_step_existing(frame, s, p, e);
-	if (from_server && (find_reverse(s, p, 0) != NOWHERE || find_translation(p) != NOWHERE))
+	if (from_server && (find_reverse(s, p) != NOWHERE || find_translation(p) != NOWHERE))
 		return TO_LO;
 	if (to_virtual)
 		return next_step_new(frame, p);

@@ -10,7 +10,7 @@
 #pragma once
 #include <linux/bpf.h>
 
-#define LAYOUT_VERSION 14
+#define LAYOUT_VERSION 15
 
 struct address {
 	__u64 half[2];
@@ -20,6 +20,9 @@ struct address {
 
 /* Eight slots share a lock and 528 bytes: tags in the first cache line decide which slots are compared. */
 #define BUCKET_SLOTS 8
+/* The table grows in segments of 8.7 MB (bucket.h). */
+#define SEGMENT_BUCKETS 16384
+#define MAX_SEGMENTS 256
 
 enum connection_flag {
 	CONNECTION_TEMPLATE = 1 << 0,  /* a persistence template: `client` is masked, no port */
@@ -432,12 +435,14 @@ struct settings {
 	__u32 replies_per_second; /* ICMP errors and resets that each CPU may send */
 	__u32 timeout[TIMEOUTS]; /* jiffies, by state */
 	__u64 key[2];            /* of the connection hash: random, set once */
-	__u32 bucket_mask;       /* number of buckets - 1 */
+	__u32 bucket_mask;       /* size of `buckets` - 1 */
 	__u32 path_mtus;         /* `path_mtus` has entries */
 	__u16 sync_threshold, sync_period; /* sync a connection at this packet count, then once per period (0: never again) */
 	__u32 sync_refresh;      /* jiffies: minimum interval between syncs of a connection; 0: use only the packet count */
-	__u16 sync_retries;      /* retries within that time, each an eighth of it after the last */
-	__u16 tick_shift;        /* `last_sync` counts jiffies >> tick_shift: a tick is about a quarter of a second, the range about an hour */
+	__u8 sync_retries;       /* retries within that time, each an eighth of it after the last */
+	__u8 segment_mask;       /* number of segments of the connection table - 1 */
+	__u8 tick_shift;         /* `last_sync` counts jiffies >> tick_shift: a tick is about a quarter of a second, the range about an hour */
+	__u8 awaits_crowding;    /* the next crowded bucket is reported in `growth_ring` */
 	__u16 local_port_first, local_port_count; /* FULLNAT: below the system's ephemeral port range */
 	__u8 virtual_filter[1 << (FILTER_BITS - 3)]; /* Bloom filter of the VIPs; false positives are harmless */
 	__u8 server_filter[1 << (FILTER_BITS - 3)];

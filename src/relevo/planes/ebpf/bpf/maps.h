@@ -22,6 +22,25 @@ struct {
 	TYPE(value, struct bucket);
 } buckets SEC(".maps");
 
+/* The segments that the daemon has added to `buckets`, from index 1 (bucket.h). */
+struct {
+	NUMBER(type, BPF_MAP_TYPE_ARRAY_OF_MAPS);
+	NUMBER(max_entries, MAX_SEGMENTS);
+	TYPE(key, __u32);
+	struct {
+		NUMBER(type, BPF_MAP_TYPE_ARRAY);
+		NUMBER(max_entries, SEGMENT_BUCKETS);
+		NUMBER(key_size, sizeof(__u32));
+		NUMBER(value_size, sizeof(struct bucket));
+	} *values[];
+} segments SEC(".maps");
+
+/* Wakes the daemon when the connection table may have to grow. */
+struct {
+	NUMBER(type, BPF_MAP_TYPE_RINGBUF);
+	NUMBER(max_entries, 1 << 16); /* bytes: the largest page size */
+} growth_ring SEC(".maps");
+
 struct {
 	NUMBER(type, BPF_MAP_TYPE_HASH);
 	NUMBER(max_entries, 1);

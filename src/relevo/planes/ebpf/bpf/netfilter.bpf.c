@@ -206,12 +206,12 @@ INLINE int first_packet_verdict(struct sk_buff *skb, const struct packet *p, str
 
 NOINLINE __u32 find_client_slot(const struct settings *s, const struct packet *p)
 {
-	return maybe_virtual(s, &p->destination) ? find_forward(s, p, 0) : NOWHERE;
+	return maybe_virtual(s, &p->destination) ? find_forward(s, p) : NOWHERE;
 }
 
 NOINLINE int is_server_reply(const struct settings *s, const struct packet *p)
 {
-	return maybe_server(s, &p->source) && (find_reverse(s, p, 0) != NOWHERE || find_translation(p) != NOWHERE);
+	return maybe_server(s, &p->source) && (find_reverse(s, p) != NOWHERE || find_translation(p) != NOWHERE);
 }
 
 SEC("netfilter")

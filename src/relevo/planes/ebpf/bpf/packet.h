@@ -66,7 +66,7 @@ struct packet {
  */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_PERCPU_ARRAY);
-	NUMBER(max_entries, 1);
+	NUMBER(max_entries, 2);
 	TYPE(key, __u32);
 	TYPE(value, struct packet);
 } packets SEC(".maps");
@@ -74,6 +74,14 @@ struct {
 INLINE struct packet *get_packet(void)
 {
 	__u32 key = 0;
+
+	return bpf_map_lookup_elem(&packets, &key);
+}
+
+/* Space for the addresses and ports that a reply to the current packet would have. */
+INLINE struct packet *get_expected_reply(void)
+{
+	__u32 key = 1;
 
 	return bpf_map_lookup_elem(&packets, &key);
 }

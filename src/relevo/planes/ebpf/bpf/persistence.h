@@ -38,7 +38,7 @@ GLOBAL __u32 find_template(__u32 service_number, __u32 own, __u32 which)
 	if (!service || !settings || !work || !p)
 		return NOWHERE;
 	fill_template(p, service, own ? 0 : group_of(service, service_number), &work->template);
-	return find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE, 0);
+	return find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE);
 }
 
 #define SAME_PORT (1U << 31)
@@ -113,25 +113,26 @@ GLOBAL __u32 template_server(__u32 service_number, __u32 slot_id)
 GLOBAL int rebind_template(__u32 slot_id, __u32 number)
 {
 	__u32 bucket = slot_id / BUCKET_SLOTS, previous;
-	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
+	struct bucket *b = bucket_at(bucket);
+	struct bpf_spin_lock *lock = lock_of(bucket);
 	struct server *s = bpf_map_lookup_elem(&servers, &number), *freed;
 	struct connection *t;
 	int moved;
 
-	if (!b || !s)
+	if (!b || !lock || !s)
 		return 0;
 	t = &b->slot[slot_id % BUCKET_SLOTS];
 	previous = t->server;
 	freed = bpf_map_lookup_elem(&servers, &previous);
 	if (!freed || freed->generation == t->generation)
 		return 0;
-	bpf_spin_lock(&b->lock);
+	bpf_spin_lock(lock);
 	moved = t->server == previous; /* otherwise another CPU has moved it */
 	if (moved) {
 		t->server = number;
 		t->generation = s->generation;
 	}
-	bpf_spin_unlock(&b->lock);
+	bpf_spin_unlock(lock);
 	if (moved) {
 		count_removed(freed, CONNECTION_TEMPLATE);
 		count_added(s, CONNECTION_TEMPLATE);

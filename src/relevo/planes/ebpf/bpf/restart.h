@@ -24,10 +24,10 @@ INLINE int is_restart_expected(void)
 /* Whether the segment belongs to a connection in the table, and the host would not deliver it to the other end. */
 INLINE int would_cause_reset(frame_t *frame, const struct settings *s, const struct packet *p)
 {
-	if (maybe_server(s, &p->source) && (find_reverse(s, p, 0) != NOWHERE || find_translation(p) != NOWHERE))
+	if (maybe_server(s, &p->source) && (find_reverse(s, p) != NOWHERE || find_translation(p) != NOWHERE))
 		return 1;
 	/* If another node has the VIP, the host routes the segment to that node. This node may also be a real server. */
-	return !(p->tcp_flags & TCP_SYN) && find_forward(s, p, 0) != NOWHERE && is_local_destination(frame, p) && !is_expected(frame, p);
+	return !(p->tcp_flags & TCP_SYN) && find_forward(s, p) != NOWHERE && is_local_destination(frame, p) && !is_expected(frame, p);
 }
 
 INLINE int await_restart(frame_t *frame)

@@ -100,7 +100,7 @@ INLINE int finish(frame_t *frame, struct job *job, enum reason reason)
 			bpf_skb_change_type(frame, PACKET_OTHERHOST);
 		return TC_ACT_UNSPEC;
 	}
-	if (reason == AGAIN_CUT && !job->entry)
+	if (reason == AGAIN_CUT && job->slot_id == NOWHERE)
 		keep_scheduled_server(frame, job->packet, job->server);
 	/* In the map, not as arguments: the verifier then checks the rest once, not once for every path that leads here. */
 	job->packet->reason = reason;
@@ -161,7 +161,7 @@ INLINE int is_foreign(frame_t *frame)
 SEC("tc")
 int relevo_tc(struct __sk_buff *frame)
 {
-	struct job job = {};
+	struct job job = {.slot_id = NOWHERE};
 
 	job.packet = get_packet();
 	job.settings = get_settings();

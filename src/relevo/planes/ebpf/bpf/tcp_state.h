@@ -131,16 +131,17 @@ INLINE void mark_assured(const struct connection *e, __u32 master)
 GLOBAL int change_state(__u32 number, __u32 previous, __u32 state)
 {
 	__u32 bucket = number / BUCKET_SLOTS, slot = number % BUCKET_SLOTS, was = 0, is = 0, moved = 0, master = 0;
-	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
+	struct bucket *b = bucket_at(bucket);
+	struct bpf_spin_lock *lock = lock_of(bucket);
 	struct settings *settings = get_settings();
 	struct scratch *work = get_scratch(0);
 	struct connection *e;
 	struct server *server;
 
-	if (!b || !settings || !work)
+	if (!b || !lock || !settings || !work)
 		return 0;
 	e = &b->slot[slot];
-	bpf_spin_lock(&b->lock);
+	bpf_spin_lock(lock);
 	if (b->tag[slot] && e->state == (__u8)previous) {
 		was = e->flags;
 		is = is_active_state(state) ? was | CONNECTION_ACTIVE : was & ~CONNECTION_ACTIVE;
@@ -155,7 +156,7 @@ GLOBAL int change_state(__u32 number, __u32 previous, __u32 state)
 			e->master = 0;
 		moved = 1;
 	}
-	bpf_spin_unlock(&b->lock);
+	bpf_spin_unlock(lock);
 	if (!moved)
 		return 0;
 	if (unlikely(settings->flags & SETTING_LOG))
@@ -240,11 +241,17 @@ INLINE void forget_sequence(struct connection *e)
 }
 
 /* Updates state, timeout and counters for a packet of an existing connection, and exports the connection if due. */
-INLINE void advance(const struct settings *s, const struct packet *p, __u32 slot_id, struct connection *e, enum direction direction)
+GLOBAL int advance(__u32 slot_id, __u32 direction)
 {
-	__u8 state = e->state, next = state;
+	struct connection *e = entry_at(slot_id);
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
+	__u8 state, next;
 	__u32 expires;
 
+	if (!e || !s || !p)
+		return 0;
+	state = next = e->state;
 	if (direction == TO_SERVER && unlikely(!++e->packets))
 		forget_sequence(e);
 	if (p->protocol == IPPROTO_TCP) {
@@ -269,4 +276,5 @@ INLINE void advance(const struct settings *s, const struct packet *p, __u32 slot
 		change_state(slot_id, state, next);
 	if (unlikely(p->flags & SETTING_SYNC) && (direction == TO_SERVER || next != state))
 		maybe_sync(slot_id, next != state);
+	return 0;
 }
