@@ -1,32 +1,44 @@
-"""Cost per packet of an established flow in the XDP program, with NAT and with IPIP, measured by repeated BPF test runs.
+"""Time per packet in the XDP program, with NAT and with IPIP, measured by repeated BPF test runs.
 
-``same`` repeats one flow in a table of 1, 10 000 or 1 000 000 flows. ``round`` visits all flows in scattered order, so that every
-packet causes a cache miss. The benchmark also covers 1 000 services of 10 servers and times a weight change.
+The benchmark opens 1, 10 000 or 1 000 000 TCP connections, and then visits them in scattered order. It also covers 1 000 services
+of 10 servers and times a weight change. ``--against xdp.bpf.o`` alternates with the program of another build.
 """
 
 from __future__ import annotations
 
+import argparse
 import asyncio
+import contextlib
 import ctypes
 import os
 import statistics
+import struct
 import time
+from collections.abc import Mapping
+from functools import cache
+from pathlib import Path
 
 from bench.measure import print_table, save
 from bench.xdp_live_frames import compile_bpf
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, EditServer, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf.layout import packed
 from relevo.planes.ebpf.libbpf import Object
+from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_sizes import Sizes
-from relevo.planes.ebpf.pins import ROOT, remove_pins
+from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.planes.ebpf.syscall import Map
 
-PIN = ROOT / "relevo" / "cost"
-REPEAT = 1_000_000
-ROUNDS = 9
-XDP_DROP, XDP_TX = 1, 3
+REPEAT = 100_000
+ROUNDS = 21
+BATCH = 1000
+"""Connections that are opened at a time."""
+XDP_TX = 3
+LOOPBACK = 1
+"""The interface on which the packets of a test run arrive."""
+MAC = bytes.fromhex("020000000002")
 STRIDES = {1: 0, 1000: 389, 10_000: 7919, 1_000_000: 618_033}
 """Stride between flows, by flow count. It is coprime to the count, so every flow is visited before any repeats."""
 
@@ -34,83 +46,102 @@ STRIDES = {1: 0, 1000: 389, 10_000: 7919, 1_000_000: 618_033}
 class Plan(ctypes.LittleEndianStructure):
     """``struct plan`` of xdp_packet_cost.bpf.c."""
 
-    _fields_ = [
-        *((name, ctypes.c_uint32) for name in ("flows", "next", "step", "server", "generation")),
-        ("frame", ctypes.c_uint8 * 64),
-    ]
+    _fields_ = [("frame", ctypes.c_uint8 * 64), *((name, ctypes.c_uint32) for name in ("flows", "next", "step"))]
+
+
+class Feeder:
+    """Runs XDP programs on the segments of many flows."""
+
+    def __init__(self) -> None:
+        with contextlib.closing(Object(compile_bpf("xdp_packet_cost"))) as feeder:
+            feeder.load()
+            self._programs, maps = feeder.program_descriptors(), feeder.map_descriptors()
+        self._measured = Map(maps["measured"])
+        self.plan = Plan.from_buffer(Map(maps["plans"]).mapped())
+
+    def run(self, program: int, flags: str, first: int, repeat: int) -> float:
+        """Return the nanoseconds of CPU time per packet, from flow ``first`` on."""
+        self._measured.update(bytes(4), program.to_bytes(4, "little"))
+        self.plan.frame[:], self.plan.next = segment(flags), first
+        started = time.thread_time_ns()
+        result = syscall.test_run(self._programs["cost_feed"], segment(flags), repeat=repeat)
+        assert result.value == XDP_TX
+        # The kernel's figure includes preemption, and the CPU time includes the system call.
+        return min(result.duration_ns, (time.thread_time_ns() - started) / repeat)
+
+    def overhead(self, forwarding: Forwarding) -> float:
+        """Return the feeder's own time. Removing an outer header takes half of the time to add and remove it."""
+        names = ("cost_empty", "cost_room") if forwarding is Forwarding.TUN else ("cost_empty",)
+        return statistics.mean(self.run(self._programs[name], "A", 0, REPEAT) for name in names)
 
 
 def services(count: int, servers: int, forwarding: Forwarding = Forwarding.NAT) -> list[Operation]:
     operations: list[Operation] = []
     for number in range(count):
-        key = ServiceKey(Protocol.UDP, Endpoint(f"10.1.{number // 200}.{number % 200 + 1}", 53))
-        operations.append(AddService(ServiceEntry(key=key, scheduler="rr")))
+        key = ServiceKey(Protocol.TCP, Endpoint(f"10.1.{number // 200}.{number % 200 + 1}", 80))
+        operations.append(AddService(ServiceEntry(key=key, scheduler="fo")))
         for server in range(servers):
-            endpoint = Endpoint(f"10.2.{number // 200}.{server + 1}", 5300 + number % 200)
-            operations.append(AddServer(key, ServerEntry(endpoint=endpoint, forwarding=forwarding)))
+            endpoint = Endpoint(f"10.2.{number // 200}.{server + 1}", 8000 + number % 200)
+            operations.append(AddServer(key, ServerEntry(endpoint=endpoint, forwarding=forwarding, weight=servers - server)))
     return operations
 
 
-def packet() -> bytes:
-    from scapy.layers.inet import IP, UDP
-    from scapy.layers.l2 import Ether
+@cache
+def segment(flags: str) -> bytes:
+    from scapy.layers.inet import IP, TCP
 
-    headers = (
-        Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02") / IP(src="10.8.0.0", dst="10.1.0.1") / UDP(sport=1024, dport=53)
-    )
-    return bytes(headers / (b"x" * 22))
+    return MAC + bytes(6) + b"\x08\0" + bytes(IP(src="10.8.0.0", dst="10.1.0.1") / TCP(dport=80, flags=flags) / bytes(10))
 
 
-def measure(flows: int, count: int = 1, servers: int = 1, forwarding: Forwarding = Forwarding.NAT) -> dict[str, float]:
-    remove_pins(PIN)
-    sizes = Sizes(
-        connections=max(flows, 1000), services=max(16, count), servers=max(64, 2 * count * servers), server_lists=1 << 16
-    )
-    plane = EbpfPlane(PIN, sizes, attach=False)
-    started = time.perf_counter()
-    assert asyncio.run(plane.apply(services(count, servers, forwarding))) == []
-    applied = time.perf_counter() - started
-    instance, table = plane.open()
-    first = table.services[ServiceKey(Protocol.UDP, Endpoint("10.1.0.1", 53))].servers[0]
-    bench = Object(compile_bpf("xdp_packet_cost"))
-    bench.reuse({name: shared.descriptor for name, shared in instance.maps.items()})  # share the data plane's maps
-    bench.load()
-    programs = bench.program_descriptors()
-    plan = Plan.from_buffer(Map(bench.map_descriptors()["plans"]).mapped())
-    frame = packet()
-    plan.frame[:] = frame
-    plan.server, plan.generation, plan.flows = first.number, first.value.generation, flows
-    assert syscall.test_run(programs["cost_fill"], frame, repeat=flows).value == XDP_DROP
-    syscall.test_run(programs["cost_neighbour"], frame)
+def add_neighbour(maps: Mapping[str, Map], now: int) -> None:
+    """Write the first server into every entry of ``neighbours``, because no TC program resolves it in this benchmark."""
+    lifetime = 1 << 30
+    entry = struct.pack("<16s16xIII4sH", packed("10.2.0.1"), LOOPBACK, (now + lifetime) % 2**32, lifetime, MAC[2:], 1500)
+    for index in range(maps["neighbours"].max_entries):
+        maps["neighbours"].update(index.to_bytes(4, "little"), entry)
+    maps["devices"].update(LOOPBACK.to_bytes(4, "little"), b"\0" + MAC[3:])
 
-    def run(name: str, step: int, repeat: int = REPEAT) -> syscall.TestRun:
-        plan.next, plan.step = 0, step
-        return syscall.test_run(programs[name], frame, repeat=repeat)
 
-    assert run("cost_forward", 0, 1).value == XDP_TX
-    step = STRIDES[flows]
-    values: dict[str, list[int]] = {name: [] for name in ("empty", "restore", "room", "same", "restore round", "round")}
-    for _ in range(ROUNDS):
-        values["empty"].append(run("cost_empty", 0).duration_ns)
-        values["restore"].append(run("cost_restore", 0).duration_ns)
-        values["room"].append(run("cost_room", 0).duration_ns)
-        values["same"].append(run("cost_forward", 0).duration_ns)
-        values["restore round"].append(run("cost_restore", step).duration_ns)
-        values["round"].append(run("cost_forward", step).duration_ns)
-    result = {name: statistics.median(rounds) for name, rounds in values.items()}
-    # A test run reuses its packet, so each run first restores the frame, and that time is subtracted. A tunnelled packet also has
-    # its outer header removed again, which costs half of the time to add and remove that headroom.
-    decapsulation = (result["room"] - result["restore"]) / 2 if forwarding is Forwarding.TUN else 0.0
-    result["one flow"] = result["same"] - result["restore"] - decapsulation
-    result["all flows"] = result["round"] - result["restore round"] - decapsulation
-    buckets = instance.maps["buckets"]
-    result["bytes per flow"] = buckets.max_entries * buckets.value_size / flows
-    result["apply s"] = applied
-    result["weight ms"] = weight_change(plane, count)
-    bench.close()
-    asyncio.run(plane.close())
-    remove_pins(PIN)
-    return result
+def load_other(path: Path, instance: Instance, sizes: Sizes, stack: contextlib.ExitStack) -> int:
+    """Load another build's program with the services of ``instance``, and with its own connection table in one piece."""
+    other = stack.enter_context(contextlib.closing(Object(path)))
+    other.set_sizes(sizes.entries() | {"buckets": sizes.buckets()})
+    other.reuse({name: instance.maps[name].descriptor for name in ("service_index", "services", "servers", "server_lists")})
+    other.load()
+    programs, descriptors = other.program_descriptors(), other.map_descriptors()
+    for descriptor in (*programs.values(), *descriptors.values()):
+        stack.callback(os.close, descriptor)
+    maps = {name: Map(descriptor) for name, descriptor in descriptors.items()}
+    settings = type(instance.settings).from_buffer_copy(instance.settings)
+    settings.bucket_mask = sizes.buckets() - 1
+    maps["settings"].update(bytes(4), bytes(settings))
+    add_neighbour(maps, instance.jiffies())
+    return programs["relevo_xdp"]
+
+
+def time_packets(
+    feeder: Feeder, instance: Instance, programs: list[int], flows: int, method: Forwarding
+) -> dict[str, list[float]]:
+    """Return the median nanoseconds of each program, by kind of packet."""
+    rounds: dict[str, list[list[float]]] = {"SYN": [], "first ACK": [], "established": []}
+    feeder.plan.flows, feeder.plan.step = flows, 1
+    batch = min(flows, max(BATCH, flows // 50))
+    for first in range(0, flows, batch):
+        instance.connection_table.make_room()
+        for kind, flags in (("SYN", "S"), ("first ACK", "A")):
+            rounds[kind].append([feeder.run(program, flags, first, batch) for program in programs])
+    feeder.plan.step = STRIDES[flows]
+    overheads = []
+    for number in range(ROUNDS):
+        first = number * REPEAT * STRIDES[flows] % flows
+        rounds["established"].append([feeder.run(program, "A", first, REPEAT) for program in programs])
+        overheads.append(feeder.overhead(method))
+    overhead = statistics.median(overheads)
+    return {
+        kind: [statistics.median(times) - overhead for times in zip(*each, strict=True)]
+        for kind, each in rounds.items()
+        if len(each) > 1
+    }
 
 
 def weight_change(plane: EbpfPlane, count: int) -> float:
@@ -127,31 +158,35 @@ def weight_change(plane: EbpfPlane, count: int) -> float:
     return worst * 1000
 
 
-def main() -> None:
-    os.sched_setaffinity(0, {1})  # migrating to another CPU would start with cold caches
-    rows, results = [], {}
-    for flows, count, servers in ((1, 1, 1), (10_000, 1, 1), (1_000_000, 1, 1), (1000, 1, 1), (1000, 1000, 10)):
-        translated, tunnelled = (measure(flows, count, servers, method) for method in (Forwarding.NAT, Forwarding.TUN))
-        results[f"{flows} flows, {count} x {servers}"] = [translated, tunnelled]
-        rows.append(
-            [
-                f"{flows:,}",
-                f"{count:,} x {servers}",
-                f"{translated['one flow']:.0f} ns",
-                f"{translated['all flows']:.0f} ns",
-                f"{tunnelled['one flow']:.0f} ns",
-                f"{tunnelled['all flows']:.0f} ns",
-                f"{translated['bytes per flow']:.0f}",
-                f"{translated['weight ms']:.2f} ms",
-            ]
-        )
-    os.sched_setaffinity(0, {0, 1})
-    header = ["flows", "services x servers", "NAT, one flow", "all flows", "IPIP, one flow", "all flows", "bytes per flow"]
-    print_table(
-        "Cost per packet in the XDP program over an empty program, medians of test runs", rows, [*header, "weight change"]
-    )
+def main(against: Path | None = None) -> None:
+    cpus = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {max(cpus)})  # migrating to another CPU would start with cold caches
+    feeder, rows, results = Feeder(), [], {}
+    for flows, count, servers in ((1, 1, 1), (10_000, 1, 1), (1_000_000, 1, 1), (1000, 1000, 10)):
+        for method in (Forwarding.NAT, Forwarding.TUN):
+            sizes = Sizes(connections=max(flows, 1000), services=count, servers=2 * count * servers)
+            plane = EbpfPlane(ROOT / "relevo" / f"cost-{os.getpid()}", sizes, attach=False)
+            with contextlib.ExitStack() as stack:
+                stack.callback(asyncio.run, plane.remove())
+                assert asyncio.run(plane.apply(services(count, servers, method))) == []
+                instance, _ = plane.open()
+                add_neighbour(instance.maps, instance.jiffies())
+                programs = [instance.programs["relevo_xdp"], *([load_other(against, instance, sizes, stack)] if against else [])]
+                times, weight_ms = time_packets(feeder, instance, programs, flows, method), weight_change(plane, count)
+            results[f"{flows} flows, {count} x {servers}, {method}"] = {**times, "weight ms": [weight_ms]}
+            cells = [formatted(*times[kind]) if kind in times else "" for kind in ("established", "SYN", "first ACK")]
+            rows.append([f"{flows:,}", f"{count:,} x {servers}", str(method), *cells, f"{weight_ms:.2f} ms"])
+    os.sched_setaffinity(0, cpus)
+    header = ["connections", "services x servers", "method", "established", "SYN", "first ACK", "weight change"]
+    print_table("Time per packet in the XDP program over an empty program, medians of test runs", rows, header)
     save("cost", [], cost=results)
 
 
+def formatted(own_ns: float, other_ns: float = 0) -> str:
+    return f"{own_ns:.0f} ns / {other_ns:.0f} ns = {own_ns / other_ns:.2f}" if other_ns else f"{own_ns:.0f} ns"
+
+
 if __name__ == "__main__":
-    main()
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--against", type=Path, help="the xdp.bpf.o of another build")
+    main(parser.parse_args().against)
