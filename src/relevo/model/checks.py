@@ -15,13 +15,17 @@ Example: request a URL every ten seconds.
         }
     }
 
-A new check type needs a class here, an entry in one of the unions below, and a self-registering keyword block in
-``config/services/checkers``. A network check also needs a protocol in ``probes``; the supervisor runs scripts and reads files.
+A new type of network check is one subclass of ``NetworkCheck`` here, and one module in ``probes``. Its keywords, their reference,
+its serialisation and its trial in ``relevo plan`` derive from the class. Only a type with irregular syntax, as most of
+keepalived's have, also needs a parser in ``config/services/checkers``.
 """
 
 from __future__ import annotations
 
-from typing import ClassVar, Final
+from collections.abc import Iterator
+from functools import reduce
+from operator import or_
+from typing import TYPE_CHECKING, ClassVar, Final
 
 import msgspec
 
@@ -57,6 +61,17 @@ class CheckTiming(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return self.delay_loop_s + limit_s + self.retry * (self.delay_before_retry_s + limit_s)
 
 
+class Setting(msgspec.Struct, frozen=True):
+    """A keyword that sets the check's field of the same name. It is a switch, unless it takes the word that ``value`` describes."""
+
+    name: str
+    help: str
+    value: str = ""
+    choices: tuple[str, ...] = ()
+    required: bool = False
+    default_text: str = ""
+
+
 class AnyCheck(msgspec.Struct, frozen=True, kw_only=True):
     """Base class with the properties that all checks provide."""
 
@@ -86,6 +101,13 @@ class NetworkCheck(AnyCheck, frozen=True, kw_only=True, gc=False):
 
     transport: ClassVar[Protocol | None] = Protocol.TCP
     """The protocol with which the check reaches the port of ``connect``; ``None`` if it uses no port."""
+    probe: ClassVar[str]
+    """The module in ``probes`` that implements the protocol."""
+    summary: ClassVar[str] = ""
+    """The description in the keyword reference. If it is set, the type's block is generated from ``settings``."""
+    settings: ClassVar[tuple[Setting, ...]] = ()
+    in_keepalived: ClassVar[bool] = False
+    """Whether keepalived has the generated block too."""
 
     timing: CheckTiming
     connect: Endpoint
@@ -106,6 +128,8 @@ class NetworkCheck(AnyCheck, frozen=True, kw_only=True, gc=False):
 
 class TcpCheck(NetworkCheck, frozen=True, kw_only=True, tag="TCP_CHECK"):
     """Up when a TCP connection to ``connect`` opens within ``connect_timeout_s``."""
+
+    probe = "tcp"
 
     @property
     def attempt(self) -> str:
@@ -149,6 +173,7 @@ class HttpCheck(NetworkCheck, frozen=True, kw_only=True, tag="HTTP_GET"):
     SNI or request host name, if there is one. With ``tls_compliant`` here or in a URL, TLS ends with a close_notify alert.
     """
 
+    probe = "http"
     urls: tuple[Url, ...]
     tls: bool = False
     enable_sni: bool = False
@@ -166,6 +191,7 @@ class HttpCheck(NetworkCheck, frozen=True, kw_only=True, tag="HTTP_GET"):
 class SmtpCheck(NetworkCheck, frozen=True, kw_only=True, tag="SMTP_CHECK"):
     """Up when a mail server sends its greeting, accepts HELO with ``helo_name``, and replies to QUIT."""
 
+    probe = "smtp"
     helo_name: str = "smtpchecker.keepalived.org"
 
 
@@ -179,6 +205,7 @@ class DnsCheck(NetworkCheck, frozen=True, kw_only=True, tag="DNS_CHECK"):
     """Up when a name server answers a query for records of ``domain`` without an error; ``record_type`` is IANA's number."""
 
     transport = Protocol.UDP
+    probe = "dns"
     domain: str = "."
     record_type: int = RECORD_TYPES["SOA"]
 
@@ -190,6 +217,7 @@ class UdpCheck(NetworkCheck, frozen=True, kw_only=True, tag="UDP_CHECK"):
     """
 
     transport = Protocol.UDP
+    probe = "udp"
     payload: bytes = bytes(range(32))
     require_reply: bool = False
     reply: bytes = b""
@@ -206,6 +234,9 @@ class PingCheck(NetworkCheck, frozen=True, kw_only=True, tag="PING_CHECK"):
     """Up when the server answers an ICMP echo request."""
 
     transport = None
+    probe = "ping"
+    summary = "health check that passes if the server answers an ICMP echo request"
+    in_keepalived = True
 
     @property
     def attempt(self) -> str:
@@ -218,6 +249,7 @@ class AgentCheck(NetworkCheck, frozen=True, kw_only=True, tag="AGENT_CHECK"):
     The line ``send`` is sent to the agent, unless it is empty.
     """
 
+    probe = "agent"
     send: str = ""
 
 
@@ -305,8 +337,18 @@ class BfdCheck(AnyCheck, frozen=True, kw_only=True, tag="BFD_CHECK"):
 
 EVENT_DRIVEN: Final = CheckTiming(delay_loop_s=0.0, retry=0, delay_before_retry_s=0.0, warmup_s=0.0, alpha=False)
 
-ProbeCheck = TcpCheck | HttpCheck | SmtpCheck | DnsCheck | UdpCheck | PingCheck | AgentCheck
-"""Checks that probe the server over the network."""
+
+def _tagged_subclasses(base: type[NetworkCheck]) -> Iterator[type[NetworkCheck]]:
+    for kind in base.__subclasses__():
+        yield from (kind,) if kind.__struct_config__.tag else _tagged_subclasses(kind)
+
+
+PROBE_TYPES: Final = tuple(_tagged_subclasses(NetworkCheck))
+"""The types of checks that probe the server over the network."""
+if TYPE_CHECKING:
+    ProbeCheck = NetworkCheck
+else:
+    ProbeCheck = reduce(or_, PROBE_TYPES)  # msgspec decodes a subclass only as a member of a union
 TrackerCheck = FileCheck | BfdCheck
 """The checks whose results are the values of trackers."""
 Check = ProbeCheck | MiscCheck | TrackerCheck

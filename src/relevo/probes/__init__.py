@@ -6,8 +6,10 @@ polls all sockets and enforces the timeouts. Server replies are untrusted input,
 
 from __future__ import annotations
 
-from relevo.probes import agent, dns, http, ping, smtp, tcp, udp  # noqa: F401 - they register their exchanges
+from relevo.model.checks import PROBE_TYPES
 from relevo.probes.engine import Engine, run_probe
-from relevo.probes.probe_protocol import supported_checks
+from relevo.probes.probe_protocol import load_probes, supported_checks
+
+load_probes(PROBE_TYPES)
 
 __all__ = ["Engine", "run_probe", "supported_checks"]

@@ -13,7 +13,8 @@ its own connection and timeout. For example, with a mail server:
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from importlib import import_module
 from typing import Any, ClassVar, Final, Generic, TypeVar, Union
 
 import msgspec
@@ -106,6 +107,12 @@ def exchange_for(kind: type) -> Callable[[E], E]:
         return exchange
 
     return register
+
+
+def load_probes(kinds: Iterable[type[NetworkCheck]]) -> None:
+    """Import the modules that register the exchanges of these check types."""
+    for kind in kinds:
+        import_module(f"relevo.probes.{kind.probe}")
 
 
 def create_exchange(check: NetworkCheck) -> Exchange[Any]:

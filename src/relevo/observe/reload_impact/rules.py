@@ -44,10 +44,6 @@ def _must_agree(block: type[msgspec.Struct]) -> dict[str, Rule]:
     return {field: routers.must_match(", ".join(names)) for field, names in keywords.items()}
 
 
-def _trial_rules(fields: str = "") -> dict[str, Rule]:
-    return _all(checks.covered_by_trial, f"connect connect_timeout_s bind device fwmark proxy_protocol {fields}")
-
-
 RULES: Final[dict[type, dict[str, Rule]]] = {
     Configuration: {
         "vrrp_instances": routers.added_or_removed,
@@ -105,15 +101,10 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         **_all(script, "notify_up notify_down"),
         **_all(no_impact, "display_name smtp_alert"),
     },
-    check.CheckTiming: _all(checks.covered_by_trial, "delay_loop_s retry delay_before_retry_s warmup_s alpha log_all_failures"),
-    check.TcpCheck: _trial_rules(),
-    check.PingCheck: _trial_rules(),
-    check.HttpCheck: _trial_rules("urls enable_sni sni_name verify tls_compliant http_protocol virtualhost"),
-    check.SmtpCheck: _trial_rules("helo_name"),
-    check.DnsCheck: _trial_rules("domain record_type"),
-    check.UdpCheck: _trial_rules("payload require_reply reply ignored min_reply_length max_reply_length"),
-    check.AgentCheck: _trial_rules("send"),
-    check.MiscCheck: _all(checks.covered_by_trial, "script timeout_s dynamic user_optional"),
+    **{
+        kind: dict.fromkeys(kind.__struct_fields__, checks.covered_by_trial)
+        for kind in (check.CheckTiming, check.MiscCheck, *check.PROBE_TYPES)
+    },
 }
 
 FILE_RULES: Final[dict[str, Rule]] = {
