@@ -6,8 +6,8 @@
                  state       UP   RETRYING   DOWN   DOWN   UP
                  then waits  ①    ②          ①      ①      ①        ① delay_loop   ② delay_before_retry
 
-A check starts as up, or as down with ``alpha``. As in keepalived, its first result applies immediately, without retries, and a
-probe that this node could not send changes nothing. The probes themselves are in ``probes``.
+A check starts as up, or as down with ``alpha``. As in keepalived, its first result applies immediately, without retries or
+``rise``, and a probe that this node could not send changes nothing. The probes themselves are in ``probes``.
 """
 
 from __future__ import annotations
@@ -69,6 +69,8 @@ class Failure(enum.StrEnum):
     SESSION = "bfd session"
     AGENT = "agent says"
     LOCAL = "local error"
+    RECOVERING = "recovering"
+    """Not the result of a probe: it restores a check that has passed fewer than ``rise`` times."""
 
 
 class Weight(msgspec.Struct, frozen=True):
@@ -152,6 +154,7 @@ class CheckMachine:
         if up is not None:
             self.state = UP if up else DOWN
         self.failures = 0
+        self.passes = 0  # consecutive ones while the check is down
         self.last: Result | None = None
         self.last_at: float | None = None
         self.not_run_result: Result | None = None  # set if the latest probe was not run; ``last`` is then an earlier result
@@ -166,6 +169,13 @@ class CheckMachine:
     def is_unproven(self) -> bool:
         return self.state in (UNPROVEN_UP, UNPROVEN_DOWN)
 
+    @property
+    def reason(self) -> Reason | None:
+        """Why the check is failing or still down; ``None`` if it passes."""
+        if self.passes:
+            return Reason(ReasonKind.CHECK_RISING, (str(self.passes), str(self.timing.rise)))
+        return self.last.reason if self.last else Reason(ReasonKind.NOT_CHECKED)
+
     def copy(self) -> CheckMachine:
         return copy(self)
 
@@ -174,10 +184,11 @@ class CheckMachine:
         self.timing = timing
         self._due = next_at if self._due is None else min(self._due, next_at)
 
-    def restore(self, result: Result, failures: int, now: float) -> None:
-        """Continue from another process's last result, and its failures since then. The first probe is not postponed."""
-        self.state = DOWN if not result.passed else RETRYING if failures else UP
-        self.failures, self.last, self.last_at, self.since = failures if result.passed else 1, result, now, now
+    def restore(self, result: Result, opposite: int, now: float) -> None:
+        """Continue from another process's result, and the ``opposite`` results since then. The first probe is not postponed."""
+        self.state = DOWN if not result.passed else RETRYING if opposite else UP
+        self.failures, self.passes = (opposite, 0) if result.passed else (0 if opposite else 1, opposite)
+        self.last, self.last_at, self.since = result, now, now
 
     def receive(self, result: Result, now: float) -> list[Effect]:
         self.not_run_result = None if result.asked else result
@@ -209,9 +220,6 @@ class CheckMachine:
         self.state = state
         self._due = now + delay_s
 
-    def _reason(self) -> Reason | None:
-        return self.last.reason if self.last else Reason(ReasonKind.NOT_CHECKED)
-
     def _probe(self, now: float) -> list[Effect]:
         return [_PROBE]
 
@@ -220,7 +228,7 @@ class CheckMachine:
         return []
 
     def _stay_up(self, now: float) -> list[Effect]:
-        self.failures = 0
+        self.failures = self.passes = 0
         self._schedule(now, self.timing.delay_loop_s, UP)
         return []
 
@@ -228,15 +236,22 @@ class CheckMachine:
         self._stay_up(now)
         return [CheckStatus(up=True, reason=None)]
 
+    def _rise(self, now: float) -> list[Effect]:
+        self.failures, self.passes = 0, self.passes + 1
+        if self.passes >= self.timing.rise:
+            return self._go_up(now)
+        self._schedule(now, self.timing.delay_loop_s, DOWN)
+        return []
+
     def _stay_down(self, now: float) -> list[Effect]:
-        self.failures += 1
+        self.failures, self.passes = self.failures + 1, 0
         self._schedule(now, self._down_delay_s(), DOWN)
-        return [ProbeFailed(self.failures, self._reason())]
+        return [ProbeFailed(self.failures, self.reason)]
 
     def _go_down(self, now: float) -> list[Effect]:
         self.failures += 1
         self._schedule(now, self._down_delay_s(), DOWN)
-        return [CheckStatus(up=False, reason=self._reason())]
+        return [CheckStatus(up=False, reason=self.reason)]
 
     def _down_delay_s(self) -> float:
         """Return the delay before a failed server is probed again; shorter while this node itself has no connectivity."""
@@ -248,7 +263,7 @@ class CheckMachine:
             return self._go_down(now)
         self.failures += 1
         self._schedule(now, self.timing.delay_before_retry_s, RETRYING)
-        return [ProbeFailed(self.failures, self._reason())]
+        return [ProbeFailed(self.failures, self.reason)]
 
     TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[CheckMachine, float], list[Effect]]]] = {
         # The first result is not retried.
@@ -271,6 +286,6 @@ class CheckMachine:
         (RETRYING, Symbol.FAILED): Rule(_retry, (RETRYING, DOWN)),
         (DOWN, Symbol.DUE): Rule(_probe, (DOWN,)),
         (DOWN, Symbol.NOT_RUN): Rule(_reschedule, (DOWN,)),
-        (DOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
+        (DOWN, Symbol.PASSED): Rule(_rise, (DOWN, UP)),
         (DOWN, Symbol.FAILED): Rule(_stay_down, (DOWN,)),
     }

@@ -44,9 +44,9 @@ OpenSSH 9.8 and later (sshd_config(5)), MySQL and MariaDB.
 class CheckTiming(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The schedule and failure tolerance of a check (keepalived.conf(5), "real server checkers").
 
-    A server is taken out of service after ``retry`` + 1 failures, ``delay_before_retry_s`` apart, and returns at the first
-    success. ``warmup_s`` limits the random delay before the first check. With ``log_all_failures``, every failure is logged, not
-    only the first and last of a series.
+    A server is taken out of service after ``retry`` + 1 failures, ``delay_before_retry_s`` apart, and returns after ``rise``
+    consecutive successes. ``warmup_s`` limits the random delay before the first check. With ``log_all_failures``, every failure
+    is logged, not only the first and last of a series.
     """
 
     delay_loop_s: float
@@ -55,6 +55,7 @@ class CheckTiming(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     warmup_s: float
     alpha: bool
     log_all_failures: bool = False
+    rise: int = 1
 
     def detection_time_s(self, limit_s: float) -> float:
         """Return the maximum time in seconds to mark an unresponsive server down, given a timeout of ``limit_s``."""
@@ -62,7 +63,7 @@ class CheckTiming(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Setting(msgspec.Struct, frozen=True):
-    """A keyword that sets the check's field of the same name. It is a switch, unless it takes the word that ``value`` describes."""
+    """A keyword that sets the check's field of the same name. ``value`` describes its argument; a switch has none."""
 
     name: str
     help: str

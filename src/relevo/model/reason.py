@@ -150,6 +150,7 @@ class ReasonKind(enum.StrEnum):
     NOT_CHECKED = "not_checked", "not checked yet"
     CHECK_NOT_RUN = "hindered", "not run: {}"
     """The value is the local error that prevented the check."""
+    CHECK_RISING = "rising", "recovering, {} of {} checks passed"
     AGENT_STALE = "silent", "{}; no update since: {}"
     """The values are the last response of an agent, and the reason why there is no newer one."""
     # -- why a server that is up receives no new connections

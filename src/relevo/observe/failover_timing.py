@@ -96,6 +96,7 @@ def _check(check: Check) -> list[Timer]:
     refused_s = loop_s + retries * pause_s  # a refusal is immediate, so no timeout is added
     tries = f" + {retries} * (delay_before_retry {pause_s:g} + connect_timeout {limit_s:g})" if retries else ""
     pauses = f" + {retries} * delay_before_retry {pause_s:g}" if retries else ""
+    passes = f"rise {timing.rise} * " if timing.rise > 1 else ""
     return [
         Timer(f"server removal, connection refused ({check.name})", refused_s, f"delay_loop {loop_s:g}{pauses}"),
         Timer(
@@ -103,5 +104,5 @@ def _check(check: Check) -> list[Timer]:
             timing.detection_time_s(limit_s),
             f"delay_loop {loop_s:g} + connect_timeout {limit_s:g}{tries}",
         ),
-        Timer(f"server return after recovery ({check.name})", loop_s, f"delay_loop {loop_s:g}"),
+        Timer(f"server return after recovery ({check.name})", timing.rise * loop_s, f"{passes}delay_loop {loop_s:g}"),
     ]

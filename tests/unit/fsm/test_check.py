@@ -13,8 +13,8 @@ NO_PORT = Result.not_run("no port")
 REASON = "connection refused"
 
 
-def timing(*, retry=2, alpha=False):
-    return CheckTiming(delay_loop_s=10.0, retry=retry, delay_before_retry_s=3.0, warmup_s=0.0, alpha=alpha)
+def timing(*, retry=2, alpha=False, rise=1):
+    return CheckTiming(delay_loop_s=10.0, retry=retry, delay_before_retry_s=3.0, warmup_s=0.0, alpha=alpha, rise=rise)
 
 
 def probe(machine, result, now):
@@ -211,3 +211,15 @@ def test_status_matches_model_for_random_results(alpha, retry, outcomes):
         assert machine.up is up
         assert [e.up for e in effects if isinstance(e, CheckStatus)] == ([up] if up is not was or first_and_down else [])
         assert machine.deadline() == now + (3.0 if machine.state is State.RETRYING else 10.0)
+
+
+def test_rise_needs_consecutive_passes():
+    machine = after(REFUSED, PASSED, PASSED, REFUSED, PASSED, NO_PORT, PASSED, rise=3)
+    assert (machine.up, str(machine.reason)) == (False, "recovering, 2 of 3 checks passed")
+    assert probe(machine, PASSED, machine.deadline()) == [CheckStatus(up=True, reason=None)]
+    assert machine.reason is None
+
+
+def test_rise_does_not_delay_the_first_result_or_a_retry():
+    assert after(PASSED, alpha=True, rise=3).state is State.UP
+    assert after(PASSED, REFUSED, PASSED, rise=3).state is State.UP

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from relevo.config.language.argument_types import MAX_TIME_S, MAX_UINT, address_with_zone, boolean, integer, interface, seconds
 from relevo.config.language.block_values import Fields
 from relevo.config.language.inheritance import NO_BLOCKS
-from relevo.config.language.registry import Block, Keyword, Role
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Role
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Check, Endpoint
 from relevo.model.checks import EVENT_DRIVEN, CheckTiming
@@ -95,6 +95,13 @@ WARMUP: Final = Keyword(
     inherits=from_server("warmup"),
     default_text="the value of `delay_loop`",
 )
+RISE: Final = Keyword(
+    "rise",
+    integer(1, MAX_UINT, "a count", lenient=False),
+    "number of consecutive passed health checks after which a failed server returns to service",
+    inherits=from_server("rise"),
+    since=RELEVO_ONLY,
+)
 
 
 def timing(*, retry: int = 1, delay_before_retry_s: float | None = 1.0) -> tuple[Keyword[Any], ...]:
@@ -106,6 +113,7 @@ def timing(*, retry: int = 1, delay_before_retry_s: float | None = 1.0) -> tuple
             target="delay_before_retry_s", inherits=from_server("delay_before_retry"), default=delay_before_retry_s,
             default_text="" if delay_before_retry_s is not None else "the value of `delay_loop`",
         ),
+        RISE,
         WARMUP,
         Keyword("delay_loop", DELAY_LOOP, "interval between health checks", target="delay_loop_s", inherits=from_server("delay_loop")),
         Keyword("alpha", boolean(), "keep the real server out of service at startup until this check has passed", inherits=from_server("alpha")),

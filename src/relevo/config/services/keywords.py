@@ -29,7 +29,7 @@ from relevo.config.language.evaluate import in_braces
 from relevo.config.language.no_effect_keywords import SERVICE_KEYWORDS
 from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat, Role
 from relevo.config.services.checkers import CHECK_TYPES
-from relevo.config.services.checks import CHECKS, CONNECT_TIMEOUT, DELAY, DELAY_LOOP
+from relevo.config.services.checks import CHECKS, CONNECT_TIMEOUT, DELAY, DELAY_LOOP, RISE
 from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.flood_protection import FLOOD_PROTECTION_KEYWORDS
 from relevo.config.services.forwarding import METHOD_ARGUMENT, Method
@@ -157,6 +157,7 @@ REAL_SERVER: Final = Block(
         _inherited("alpha", boolean(), "keep the real server out of service at startup until its checks have passed"),
         _inherited("retry", integer(1, MAX_UINT, "a count", lenient=False), "number of retries after a failed health check before the server is taken out of service", default_text="depends on the check type"),
         _inherited("delay_before_retry", DELAY, "delay between a failed health check and its retry", default_text="depends on the check type"),
+        _inherited("rise", RISE.argument, RISE.help, since=RELEVO_ONLY),
         _inherited("warmup", DELAY, "maximum random delay before the first health check"),
         _inherited("connect_timeout", CONNECT_TIMEOUT, "time after which a health check without a response fails"),
         _inherited("delay_loop", DELAY_LOOP, "interval between health checks"),
@@ -363,6 +364,7 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     Keyword("delay_loop", DELAY_LOOP, "interval between health checks", target="delay_loop_s", role=Role.INTERVAL),
     Keyword("retry", integer(1, MAX_UINT, "a count", lenient=False), "number of retries after a failed health check before the server is taken out of service", default_text="depends on the check type"),
     Keyword("delay_before_retry", DELAY, "delay between a failed health check and its retry", default_text="depends on the check type"),
+    Keyword("rise", RISE.argument, RISE.help, since=RELEVO_ONLY),
     Keyword("warmup", DELAY, "maximum random delay before the first health check", role=Role.INTERVAL),
     Keyword("connect_timeout", CONNECT_TIMEOUT, "time after which a health check without a response fails", default=5.0),
     Keyword("virtualhost", host_name("a host name"), "Host header of the HTTP_GET and SSL_GET checks of all real servers"),

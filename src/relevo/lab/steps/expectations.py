@@ -125,12 +125,12 @@ class Expectations:
         return max(warmups_s, default=0.0) / self._speed_up
 
     def removal_bound_s(self, service: VirtualServer) -> float:
-        """Longest time that the health checks may take to detect a dead server."""
+        """Longest time that the health checks may take to detect a dead or recovered server."""
         longest_s = 0.0
         for check in checks_of(service):
             # Worst case: the server fails just after a check, and every attempt of the next check times out.
             retries_s = check.timing.retry * (check.timing.delay_before_retry_s + check.limit_s)
-            longest_s = max(longest_s, check.timing.delay_loop_s / self._speed_up + check.limit_s + retries_s)
+            longest_s = max(longest_s, check.timing.rise * check.timing.delay_loop_s / self._speed_up + check.limit_s + retries_s)
         return longest_s + SLACK_S
 
     def takeover_bound_s(self) -> float:

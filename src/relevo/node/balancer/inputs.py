@@ -44,7 +44,7 @@ class RestoredState(msgspec.Struct, frozen=True, tag="Recalled"):
     results: tuple[tuple[CheckKey, Result], ...]
     with_quorum: frozenset[str]
     retries: tuple[tuple[CheckKey, int], ...] = ()
-    """The checks that are still up, with their consecutive failures."""
+    """The checks that are still up, with their consecutive failures, and those still down, with their consecutive passes."""
     may_fail_open: tuple[CheckKey, ...] = msgspec.field(default=(), name="may_be_kept")
     """The failing checks whose servers ``max_unavailable`` may have kept in service, the likeliest first."""
 

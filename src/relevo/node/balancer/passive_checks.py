@@ -94,7 +94,7 @@ class PassiveChecks:
             if not trigger.is_suspect and now >= trigger.next_at:
                 runner.trigger = None
             trigger.is_suspect = False
-        elif runner.machine.state is checking.DOWN and trigger.is_suspect:
+        elif runner.machine.state is checking.DOWN and trigger.is_suspect and not runner.machine.passes:
             trigger.next_at = now  # the report was correct, so the next one need not wait
             checks.probe_early(runner, now + trigger.recheck_s)
             trigger.recheck_s = min(2 * trigger.recheck_s, runner.check.timing.delay_loop_s)

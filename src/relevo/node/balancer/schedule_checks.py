@@ -102,8 +102,7 @@ class CheckRunner(msgspec.Struct, eq=False):
 
     @property
     def down_reason(self) -> Reason:
-        last = self.machine.last
-        return (last.reason if last is not None else None) or Reason(ReasonKind.NOT_CHECKED)
+        return self.machine.reason or Reason(ReasonKind.NOT_CHECKED)
 
 
 class Checks:
@@ -283,10 +282,10 @@ class Checks:
             runner.machine.receive(result, now)
             runner.weight = result.weight
 
-    def restore(self, key: CheckKey, result: Result, failures: int, now: float) -> None:
+    def restore(self, key: CheckKey, result: Result, opposite: int, now: float) -> None:
         """Initialise a check with its state in a previous balancer."""
         if (runner := self.runners.get(key)) is not None:
-            runner.machine.restore(result, failures, now)
+            runner.machine.restore(result, opposite, now)
             runner.weight, runner.has_result = result.weight, True
 
     def _first_at(self, check: Check, now: float) -> float:

@@ -103,7 +103,7 @@ class Services:
                 if machine.timing.alpha or runner.weight is not None:
                     results[key] = Result(weight=runner.weight)
             elif machine.last is not None:
-                results[key] = machine.last
+                results[key] = Result(checking.Failure.RECOVERING) if machine.passes else machine.last
         return results
 
     # -- inputs ------------------------------------------------------------------------------------------------
@@ -142,7 +142,7 @@ class Services:
         """
         effects: list[Effect] = []
         result = runner.machine.last
-        if result is not None and result.passed:
+        if result is not None and result.passed and runner.machine.up:
             effects += self._apply_weight(runner, result.weight, now)
         service, endpoint, name = runner.key
         pool = self.pools[service]

@@ -51,12 +51,13 @@ class TableRead(msgspec.Struct, frozen=True, tag="TableRead"):
 
 
 class CheckSnapshot(msgspec.Struct, frozen=True):
-    """The state of a check in a snapshot. ``failures`` is the number of consecutive failures."""
+    """The state of a check in a snapshot. ``failures`` are consecutive, as are the ``passes`` of a check that is down."""
 
     key: CheckKey
     state: check.State
     failures: int = 0
     last: Result | None = None
+    passes: int = 0
 
 
 class BalancerStart(BalancerState, frozen=True, kw_only=True, tag="BalancerStart"):
@@ -173,11 +174,11 @@ class BalancerRecorder(Recorder):
 
 
 def _repeats(machine: CheckMachine, result: Result) -> bool:
-    """Whether a result leaves the state of a check unchanged. During retries every result is significant."""
+    """Whether a result leaves the state of a check unchanged. During retries and ``rise``, every result is significant."""
     if machine.not_run_result is not None:
         return machine.not_run_result == result
     last = machine.last
-    if last is None or machine.state not in (check.State.UP, check.State.DOWN):
+    if last is None or machine.passes or machine.state not in (check.State.UP, check.State.DOWN):
         return False
     return last == result or (last.passed and result.passed and last.weight == result.weight)
 
@@ -231,4 +232,4 @@ def _is_simply_up(runner: CheckRunner) -> bool:
 
 
 def _check_snapshot(runner: CheckRunner) -> CheckSnapshot:
-    return CheckSnapshot(runner.key, runner.machine.state, runner.machine.failures, runner.machine.last)
+    return CheckSnapshot(runner.key, runner.machine.state, runner.machine.failures, runner.machine.last, runner.machine.passes)

@@ -102,6 +102,7 @@ def _restored(start: BalancerStart) -> RestoredState:
             elif snapshot.state in (CheckState.UP, CheckState.RETRYING) and not isinstance(check, TrackerCheck):
                 results.append((key, last if last.passed else Result()))
     retries = tuple((snapshot.key, snapshot.failures) for snapshot in start.checks if snapshot.state is CheckState.RETRYING)
+    retries += tuple((snapshot.key, snapshot.passes) for snapshot in start.checks if snapshot.passes)
     with_quorum = frozenset(service.name for service in services) - start.without_quorum
     return RestoredState(tuple(results), with_quorum, retries, tuple(reversed(may_fail_open)))
 

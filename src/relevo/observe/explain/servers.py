@@ -98,7 +98,7 @@ def _check(check: CheckSnapshot, now: float) -> Sentence:
         return Sentence("{kind} has not run yet.", kind=check.kind)
     result = check.structured_reason or check.last_result
     values = {"kind": check.kind, "target": check.target, "result": result, "time": format_duration(now - check.last_at)}
-    if check.up and not check.failures:  # a retrying check is up although its last probe failed
+    if not check.failures:  # not ``up``, which lags behind the last probe during retries and ``rise``
         return Sentence("{kind} {target} succeeded {time} ago: {result}.", **values)
     return Sentence(
         "{kind} {target} failed {time} ago: {result}. Consecutive failures: {failures}.", failures=check.failures, **values
