@@ -35,6 +35,7 @@ def check(rng, endpoint):
     timing = CheckTiming(
         delay_loop_s=rng.choice((2.0, 5.0)),
         retry=rng.randrange(3),
+        rise=rng.choice((1, 1, 2)),
         delay_before_retry_s=1.0,
         warmup_s=rng.choice((0.0, 2.0)),
         alpha=rng.random() < 0.2,

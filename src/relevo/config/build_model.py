@@ -18,7 +18,7 @@ from relevo.config.routes.table_names import table_names
 from relevo.config.services.build_model import is_empty, services
 from relevo.config.services.checkers.bfd import SESSIONS
 from relevo.config.services.checkers.file import FILE_WEIGHTS
-from relevo.config.services.checkers.http import HAS_CA
+from relevo.config.services.checks import HAS_CA
 from relevo.config.services.group_persistence import with_group_persistence
 from relevo.config.services.groups import LOCAL_GROUPS, SERVICE_GROUPS, named_groups
 from relevo.config.services.keywords import SERVICES

@@ -17,7 +17,7 @@ from relevo.daemon.balancer.ipc_messages import DryRunChecks
 from relevo.daemon.component import Daemon
 from relevo.daemon.config.referenced_file_changes import ChangedFile
 from relevo.fsm.check import Result
-from relevo.host.files.tls_files import read_tls_files
+from relevo.host.files.check_files import read_check_files
 from relevo.model import Check, Configuration, Endpoint
 from relevo.model.checks import ProbeCheck
 from relevo.model.reload_plan import Consequence, Step
@@ -37,7 +37,12 @@ async def predict_impact(
     run_checks: bool,
 ) -> list[Consequence]:
     """Predict the impact of a reload that changes ``files`` and takes ``steps``."""
-    changed = changed_checks(previous, new, other_tls_files=any(changed_file.purpose == "SSL" for changed_file in files))
+    changed = changed_checks(
+        previous,
+        new,
+        other_tls_files=any(changed_file.purpose == "SSL" for changed_file in files),
+        changed_files={changed_file.path for changed_file in files},
+    )
     results, snapshot = await asyncio.gather(
         _check_results(daemon, new, select_trials(changed) if run_checks else ()), daemon.snapshot()
     )
@@ -63,7 +68,7 @@ async def predict_impact(
 async def _check_results(daemon: Daemon, new: Configuration, checks: tuple[ProbeCheck, ...]) -> Mapping[Check, Result | None]:
     """Run the checks in the balancer, so that root contacts no server. Return no results if the balancer does not respond."""
     pending = (
-        daemon.find(BalancerComponent).request(lambda number: DryRunChecks(number, checks, read_tls_files(new)))
+        daemon.find(BalancerComponent).request(lambda number: DryRunChecks(number, checks, read_check_files(new)))
         if checks
         else None
     )

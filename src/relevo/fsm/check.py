@@ -68,6 +68,10 @@ class Failure(enum.StrEnum):
     FILE = "number in a file"
     SESSION = "bfd session"
     AGENT = "agent says"
+    LOGIN = "login failed"
+    UNAVAILABLE = "unavailable"
+    ROLE = "wrong role"
+    QUERY = "query failed"
     LOCAL = "local error"
     RECOVERING = "recovering"
     """Not the result of a probe: it restores a check that has passed fewer than ``rise`` times."""
@@ -259,7 +263,8 @@ class CheckMachine:
         return min(self.timing.delay_loop_s, LOCAL_RETRY_S) if local else self.timing.delay_loop_s
 
     def _retry(self, now: float) -> list[Effect]:
-        if self.failures >= self.timing.retry:
+        has_wrong_role = self.last is not None and self.last.failure is Failure.ROLE  # a definite reply, not a transient fault
+        if self.failures >= self.timing.retry or has_wrong_role:
             return self._go_down(now)
         self.failures += 1
         self._schedule(now, self.timing.delay_before_retry_s, RETRYING)

@@ -17,6 +17,7 @@ from relevo.config.text.diagnostics import Diagnostics
 from relevo.config.text.parse_tree import Statement, parse
 from relevo.config.tools.text_edits import Edits
 from relevo.errors import LabError
+from relevo.model.checks import PROBE_TYPES, DatabaseCheck
 
 _NOTIFY: Final = "notify notify_master notify_backup notify_fault notify_stop"
 EXTERNAL_KEYWORDS: Final = {
@@ -33,13 +34,16 @@ EXTERNAL_KEYWORDS: Final = {
     "vrrp_sync_group": _NOTIFY,
     "virtual_server": "discover quorum_up quorum_down",
     "real_server": "notify_up notify_down",
+    "url": "header_file",
+    "TCP_CHECK": "send_file",
     "bgp": "notify",
 }
 """Keywords, by block, that contact other systems, run programs, or write files that a real daemon on this host may use."""
 SITE_KEYWORDS: Final = {
     "vrrp_instance": "track_bfd",
     "vrrp_sync_group": "track_bfd",
-    "url": "digest regex regex_no_match regex_options regex_stack regex_min_offset regex_max_offset",
+    "url": "digest regex regex_no_match regex_options regex_stack regex_min_offset regex_max_offset method body",
+    "TCP_CHECK": "send send_hex expect expect_hex expect_regex tls verify sni_name",
 }
 """Keywords, by block, that would always report a failure, because the lab has neither the site's routers nor its web pages."""
 NAMESPACE_ONLY_KEYWORDS: Final = {
@@ -50,6 +54,7 @@ NAMESPACE_ONLY_KEYWORDS: Final = {
 """Keywords, by block, that need a namespace: they change routes, interfaces, the firewall or IPVS, or name local addresses."""
 LIMIT_KEYWORDS: Final = {"virtual_server": "src_conn_rate src_conn_cur src_ipmask", "real_server": "uthreshold lthreshold"}
 """Keywords, by block, that would refuse the drill's probes: one client opens 200 connections per second to time a failover."""
+_DATABASE_CHECKS: Final = {kind.__struct_config__.tag: kind for kind in PROBE_TYPES if issubclass(kind, DatabaseCheck)}
 
 
 class SanitisedConfig(msgspec.Struct, frozen=True):
@@ -85,6 +90,8 @@ class _Sanitiser:
             self.removed.add(statement.keyword)
         elif (block, statement.keyword) == ("real_server", "MISC_CHECK"):
             self._replace_misc_check(statement, tcp=tcp)
+        elif statement.keyword in _DATABASE_CHECKS:
+            self._replace_database_check(statement)
         else:
             if not self._has_namespace and statement.keyword != "smtp_server":  # smtp_server is always redirected to an inbox
                 _reject_ipv6(statement)
@@ -105,6 +112,15 @@ class _Sanitiser:
         self.edits.replace_word(check, 0, "TCP_CHECK" if tcp else "UDP_CHECK")
         for inner in check.block or ():
             if inner.keyword in ("misc_path", "misc_timeout", "misc_dynamic", "user"):
+                self.edits.remove(inner)
+
+    def _replace_database_check(self, check: Statement) -> None:
+        """Replace a database check by a TCP check with the same timing, because the lab's servers are web servers."""
+        self.removed.add(check.keyword)
+        self.edits.replace_word(check, 0, "TCP_CHECK")
+        settings = {setting.name for setting in _DATABASE_CHECKS[check.keyword].settings}
+        for inner in check.block or ():
+            if inner.keyword.removesuffix("_file") in settings:
                 self.edits.remove(inner)
 
 

@@ -31,6 +31,7 @@ import msgspec
 
 from relevo.model.endpoint import Endpoint, Protocol
 from relevo.model.script import Script
+from relevo.model.secret import Secret
 from relevo.model.trackers import TrackerKind
 
 SUCCESS: Final = (200, 299)
@@ -70,6 +71,8 @@ class Setting(msgspec.Struct, frozen=True):
     value: str = ""
     choices: tuple[str, ...] = ()
     required: bool = False
+    secret: bool = False
+    """Whether the field is a ``Secret``. A second keyword, with the suffix ``_file``, then reads it from a file."""
     default_text: str = ""
 
 
@@ -91,6 +94,21 @@ class AnyCheck(msgspec.Struct, frozen=True, kw_only=True):
         """Maximum duration of the check; 0 if it completes immediately."""
         return 0.0
 
+    @property
+    def secrets(self) -> tuple[Secret, ...]:
+        """The configured data that the check sends, and that no output may show."""
+        return ()
+
+    @property
+    def regexes(self) -> tuple[tuple[str, tuple[str, ...]], ...]:
+        """The check's PCRE2 patterns, each with its options."""
+        return ()
+
+    @property
+    def may_select_primary(self) -> bool:
+        """Whether the check may be meant to pass only on the primary of a database."""
+        return False
+
 
 class NetworkCheck(AnyCheck, frozen=True, kw_only=True, gc=False):
     """Base class of checks that connect over the network.
@@ -104,6 +122,8 @@ class NetworkCheck(AnyCheck, frozen=True, kw_only=True, gc=False):
     """The protocol with which the check reaches the port of ``connect``; ``None`` if it uses no port."""
     probe: ClassVar[str]
     """The module in ``probes`` that implements the protocol."""
+    libraries: ClassVar[tuple[str, ...]] = ()
+    """The optional packages that this module needs. With any, it is imported only if the type is configured."""
     summary: ClassVar[str] = ""
     """The description in the keyword reference. If it is set, the type's block is generated from ``settings``."""
     settings: ClassVar[tuple[Setting, ...]] = ()
@@ -127,10 +147,48 @@ class NetworkCheck(AnyCheck, frozen=True, kw_only=True, gc=False):
         return str(self.connect)
 
 
-class TcpCheck(NetworkCheck, frozen=True, kw_only=True, tag="TCP_CHECK"):
-    """Up when a TCP connection to ``connect`` opens within ``connect_timeout_s``."""
+class TlsCheck(NetworkCheck, frozen=True, kw_only=True):
+    """Base class of checks that can use TLS."""
+
+    settings: ClassVar[tuple[Setting, ...]] = (
+        Setting("tls", "connect with TLS", default_text="{}; on with `verify` or `sni_name`"),
+        Setting(
+            "verify", "verify the certificate, and that it matches any `sni_name`", default_text="{}; on with `SSL { ca … }`"
+        ),
+        Setting("sni_name", "host name to send in the TLS handshake (SNI)", "a name", default_text="none"),
+    )
+    tls: bool = False
+    sni_name: str = ""
+    verify: bool = False
+
+
+class TcpStep(msgspec.Struct, frozen=True):
+    """One step of a TCP check, with one field set: data to ``send``, or text or a PCRE2 pattern that the reply must contain."""
+
+    regex_options: ClassVar = ("multiline",)
+
+    send: Secret | None = None
+    expect: str = ""
+    regex: str = ""
+
+
+class TcpCheck(TlsCheck, frozen=True, kw_only=True, tag="TCP_CHECK"):
+    """Up when a TCP connection to ``connect`` opens, and any ``steps`` complete, within ``connect_timeout_s``.
+
+    With ``half_open``, the server application never sees the connection. ``None`` selects that for servers that ban clients.
+    """
 
     probe = "tcp"
+    steps: tuple[TcpStep, ...] = ()
+    half_open: bool | None = None
+
+    @property
+    def secrets(self) -> tuple[Secret, ...]:
+        return tuple(step.send for step in self.steps if step.send)
+
+    @property
+    def regexes(self) -> tuple[tuple[str, tuple[str, ...]], ...]:
+        return tuple((step.regex, step.regex_options) for step in self.steps if step.regex)
 
     @property
     def attempt(self) -> str:
@@ -143,6 +201,13 @@ REGEX_OPTIONS: Final = (
     "no_start_optimize", "ucp", "ungreedy", "utf", "never_backslash_c", "alt_circumflex", "alt_verbnames", "use_offset_limit",
 )  # fmt: skip
 """Options of PCRE2, in the order of their bits (pcre2.h)."""
+
+
+class Header(msgspec.Struct, frozen=True):
+    """A header of an HTTP request."""
+
+    name: str
+    value: Secret
 
 
 class Url(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -165,9 +230,12 @@ class Url(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     regex_max_offset: int = 0
     regex_stack: int = 0
     tls_compliant: bool = False
+    method: str = "GET"
+    headers: tuple[Header, ...] = ()
+    body: Secret | None = None
 
 
-class HttpCheck(NetworkCheck, frozen=True, kw_only=True, tag="HTTP_GET"):
+class HttpCheck(TlsCheck, frozen=True, kw_only=True, tag="HTTP_GET"):
     """Up when every URL returns the expected response. With ``tls`` (SSL_GET), TLS is used, with ``sni_name`` as SNI if set.
 
     ``enable_sni`` without a name sends the request's host name. With ``verify``, the certificate must be valid and must match the
@@ -176,10 +244,7 @@ class HttpCheck(NetworkCheck, frozen=True, kw_only=True, tag="HTTP_GET"):
 
     probe = "http"
     urls: tuple[Url, ...]
-    tls: bool = False
     enable_sni: bool = False
-    sni_name: str = ""
-    verify: bool = False
     tls_compliant: bool = False
     http_protocol: str = "1.0"
     virtualhost: str = ""
@@ -187,6 +252,14 @@ class HttpCheck(NetworkCheck, frozen=True, kw_only=True, tag="HTTP_GET"):
     @property
     def name(self) -> str:
         return "SSL_GET" if self.tls else "HTTP_GET"
+
+    @property
+    def secrets(self) -> tuple[Secret, ...]:
+        return tuple(data for url in self.urls for data in (*(header.value for header in url.headers), url.body) if data)
+
+    @property
+    def regexes(self) -> tuple[tuple[str, tuple[str, ...]], ...]:
+        return tuple((url.regex, url.regex_options) for url in self.urls if url.regex)
 
 
 class SmtpCheck(NetworkCheck, frozen=True, kw_only=True, tag="SMTP_CHECK"):
@@ -254,6 +327,71 @@ class AgentCheck(NetworkCheck, frozen=True, kw_only=True, tag="AGENT_CHECK"):
     send: str = ""
 
 
+PRIMARY, REPLICA, SYNCED = "primary", "replica", "synced"
+_USER: Final = Setting("user", "account with which the check logs in", "a name", required=True)
+_PASSWORD: Final = Setting("password", "password with which the check logs in", "a password", secret=True, default_text="none")
+_DATABASE: Final = Setting("database", "database to which the check connects", "a name")
+_QUERY: Final = Setting(
+    "query", "SQL query whose first value must not be false, 0, empty or NULL", "a query", default_text="none"
+)
+
+
+def _role(meaning: str, *others: str) -> Setting:
+    return Setting(
+        "role", f"role that the server must have, {meaning}", "a role", (PRIMARY, REPLICA, *others), default_text="any"
+    )
+
+
+class DatabaseCheck(TlsCheck, frozen=True, kw_only=True):
+    """Base class of checks that log in to a database, which must have ``role`` unless that is empty."""
+
+    user: str = ""
+    password: Secret | None = None
+    role: str = ""
+
+    @property
+    def secrets(self) -> tuple[Secret, ...]:
+        return (self.password,) if self.password else ()
+
+    @property
+    def may_select_primary(self) -> bool:
+        return self.role == PRIMARY
+
+
+class SqlCheck(DatabaseCheck, frozen=True, kw_only=True):
+    """Base class of database checks that can also require a true result of ``query``."""
+
+    settings = (*TlsCheck.settings, _USER, _PASSWORD, _DATABASE, _QUERY)
+    database: str = ""
+    query: str = ""
+
+
+class PgsqlCheck(SqlCheck, frozen=True, kw_only=True, tag="PGSQL_CHECK"):
+    probe = "pgsql"
+    libraries = ("pg8000",)
+    summary = "health check that logs in to PostgreSQL, and can require a role or the result of a query"
+    settings = (*SqlCheck.settings, _role("according to `pg_is_in_recovery()`"))
+    database: str = "postgres"
+
+
+class MysqlCheck(SqlCheck, frozen=True, kw_only=True, tag="MYSQL_CHECK"):
+    probe = "mysql"
+    libraries = ("pymysql", "cryptography")
+    summary = "health check that logs in to MySQL or MariaDB, and can require a role or the result of a query"
+    settings = (*SqlCheck.settings, _role("according to `read_only`; `synced` requires a synced Galera node", SYNCED))
+
+
+class RedisCheck(DatabaseCheck, frozen=True, kw_only=True, tag="REDIS_CHECK"):
+    probe = "redis"
+    summary = "health check that logs in to Redis or Valkey and sends PING, and can require a role"
+    settings = (
+        *TlsCheck.settings,
+        Setting("user", "ACL user with which the check logs in", "a name", default_text="the default user"),
+        _PASSWORD,
+        _role("according to `INFO replication`"),
+    )
+
+
 class MiscCheck(AnyCheck, frozen=True, kw_only=True, tag="MISC_CHECK"):
     """Up when ``script`` exits with status 0 within ``timeout_s``.
 
@@ -278,6 +416,10 @@ class MiscCheck(AnyCheck, frozen=True, kw_only=True, tag="MISC_CHECK"):
     @property
     def target(self) -> str:
         return self.script.argv[0]
+
+    @property
+    def may_select_primary(self) -> bool:
+        return True
 
 
 FAULT_WEIGHT: Final = -(2**31)

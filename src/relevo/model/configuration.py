@@ -257,6 +257,11 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     def possible_servers(self) -> Iterator[RealServer]:
         return (server for service in self.virtual_servers for server in service.possible_servers)
 
+    def check_secret_files(self) -> tuple[str, ...]:
+        """Return the paths of the passwords and tokens that health checks send."""
+        secrets = (secret for server in self.possible_servers() for check in server.checks for secret in check.secrets)
+        return tuple({secret.file: None for secret in secrets if secret.file})  # deduplicated
+
     def key_files(self) -> tuple[str, ...]:
         """Return the path of the key file for connection sync, if there is one."""
         daemon = self.global_defs.lvs_sync_daemon

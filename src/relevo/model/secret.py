@@ -21,3 +21,12 @@ class WithSecrets(msgspec.Struct, frozen=True):
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({', '.join(f'{name}={value!r}' for name, value in self.__rich_repr__())})"
+
+
+class Secret(WithSecrets, frozen=True):
+    """Data that a health check sends and that may be a credential: ``secret`` itself, or the only line of ``file``."""
+
+    secrets = ("secret",)
+
+    secret: bytes = b""
+    file: str = ""

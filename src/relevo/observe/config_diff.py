@@ -62,10 +62,14 @@ def _compare(previous: Any, new: Any, path: tuple[str, ...]) -> Iterator[Differe
         if before == after:  # the elements are the same: their order differs
             yield Difference(path, list(before), list(after))
     elif path[-1] in SECRETS:  # report that a secret changed, never its value
-        yield Difference(path, previous and MASK, new and (f"another {MASK}" if previous else MASK))
+        yield Difference(path, _hidden(previous, MASK), _hidden(new, f"another {MASK}" if previous else MASK))
     else:
         # Convert only differing values to built-in types: this runs at every reload, possibly for 10,000 servers.
         yield Difference(path, masked(msgspec.to_builtins(previous)), masked(msgspec.to_builtins(new)))
+
+
+def _hidden(secret: Any, mask: str) -> str | None:
+    return mask if secret else None if secret is None else ""
 
 
 def _fields(value: msgspec.Struct) -> dict[str, Any]:

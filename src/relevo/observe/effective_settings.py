@@ -1,7 +1,7 @@
 """The settings that apply to a virtual or real server, by keyword, with defaults and inheritance resolved.
 
 The keyword tables name the model field of most keywords, so a new keyword appears here without a change. Settings that are off by
-default and still off are omitted. Script arguments, URL queries and agent requests may contain credentials, and are masked.
+default and still off are omitted. Script arguments, URL queries and request data may contain credentials, and are masked.
 """
 
 from __future__ import annotations
@@ -17,9 +17,10 @@ from relevo.config.language.registry import Block, Keyword, SupportLevel
 from relevo.config.services.checkers import CHECK_TYPES
 from relevo.config.services.keywords import REAL_SERVER, VIRTUAL_SERVER
 from relevo.model import Check, Endpoint, RealServer, VirtualServer
-from relevo.model.checks import AgentCheck, FileCheck, HttpCheck, MiscCheck, NetworkCheck, Url
+from relevo.model.checks import AgentCheck, FileCheck, HttpCheck, MiscCheck, NetworkCheck, TcpCheck, TcpStep, Url
 from relevo.model.script import Script
 from relevo.model.secret import MASK
+from relevo.non_utf8 import escape_line
 
 MAX_COMPARED: Final = 200
 """Number of real servers whose checks are compared for a virtual server. The work is done in the supervisor's event loop."""
@@ -65,7 +66,7 @@ def of_server(service: VirtualServer, endpoint: Endpoint) -> list[SettingsBlock]
 
 def _of_check(check: Check, server: RealServer) -> SettingsBlock:
     block = CHECK_TYPES[check.name].block
-    special: dict[str, Any] = {}
+    special: dict[str, Any] = {"rise": check.timing.rise > 1 and check.timing.rise}
     if isinstance(check, NetworkCheck):
         special["connect_ip"] = check.connect.address if check.connect.address != server.endpoint.address else None
         special["connect_port"] = check.connect.port if check.connect.port != server.endpoint.port else None
@@ -77,10 +78,20 @@ def _of_check(check: Check, server: RealServer) -> SettingsBlock:
             special["weight"] = str(check.weight)
         case AgentCheck():
             special["send"] = check.send and MASK
+        case TcpCheck(half_open=False):
+            special["half_open"] = "off"
     settings = _block(block, (check, check.timing), special).settings
     if isinstance(check, HttpCheck):
         settings = (*(setting for url in check.urls for setting in _of_url(url, block)), *settings)
+    if isinstance(check, TcpCheck):
+        settings = (*map(_of_step, check.steps), *settings)
     return SettingsBlock(check.name, settings)
+
+
+def _of_step(step: TcpStep) -> tuple[str, str]:
+    if step.send:
+        return "send", MASK
+    return ("expect_regex", step.regex) if step.regex else ("expect", escape_line(step.expect))
 
 
 def _of_url(url: Url, check: Block) -> Settings:
@@ -88,7 +99,14 @@ def _of_url(url: Url, check: Block) -> Settings:
     assert block is not None
     path, _, query = url.path.partition("?")
     codes = (str(first) if first == last else f"{first}-{last}" for first, last in url.status_codes)
-    return _block(block, (url,), {"path": f"{path}?{MASK}" if query else path, "status_code": " ".join(codes)}).settings
+    special = {
+        "path": f"{path}?{MASK}" if query else path,
+        "method": url.method != "GET" and url.method,
+        "header": ", ".join(f"{header.name} {MASK}" for header in url.headers),
+        "body": url.body and MASK,
+        "status_code": " ".join(codes),
+    }
+    return _block(block, (url,), special).settings
 
 
 def _block(block: Block, models: tuple[Any, ...], special: dict[str, Any]) -> SettingsBlock:
@@ -98,11 +116,13 @@ def _block(block: Block, models: tuple[Any, ...], special: dict[str, Any]) -> Se
 def _settings(block: Block, models: list[msgspec.Struct], special: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the value of each keyword: from ``special`` if the keyword has no model field of its own, otherwise from that."""
     for keyword in block.keywords:
-        if keyword.sets or keyword.alias_of or keyword.secret or keyword.support is not SupportLevel.SUPPORTED:
+        if keyword.sets or keyword.alias_of or keyword.support is not SupportLevel.SUPPORTED:
             continue
         if keyword.name in special:
             if value := special[keyword.name]:
                 yield keyword.name, value if isinstance(value, str) else _format(keyword, value)
+            continue
+        if keyword.secret:
             continue
         field = keyword.target or keyword.name
         value = next((getattr(model, field) for model in models if field in model.__struct_fields__), None)

@@ -15,7 +15,9 @@ def without_secrets(configuration: Configuration) -> Any:
 
 
 def masked(value: Any) -> Any:
-    """Mask the secrets in plain values. An empty secret stays empty, to show that it is not set."""
+    """Mask the secrets in plain values. An empty secret stays empty, to show that it is not set. A ``Secret`` keeps its path."""
     if isinstance(value, dict):
-        return {key: MASK if key in SECRETS and part else masked(part) for key, part in value.items()}
+        return {
+            key: MASK if key in SECRETS and part and not isinstance(part, dict) else masked(part) for key, part in value.items()
+        }
     return [masked(part) for part in value] if isinstance(value, list | tuple) else value

@@ -10,6 +10,6 @@ from relevo.model.checks import PROBE_TYPES
 from relevo.probes.engine import Engine, run_probe
 from relevo.probes.probe_protocol import load_probes, supported_checks
 
-load_probes(PROBE_TYPES)
+load_probes(kind for kind in PROBE_TYPES if not kind.libraries)
 
 __all__ = ["Engine", "run_probe", "supported_checks"]

@@ -6,23 +6,29 @@
 A probe has no task and no stream of its own, which would double the CPU time: ten thousand checks every few seconds are
 thousands of connections a second. Beyond ``MAX_PROBES`` at once, probes wait in a queue. A check with several URLs runs one
 ``ProbeSocket`` after the other, each on its own connection. As in keepalived, the timeout restarts when a probe makes progress.
+Only a probe that uses a blocking client library gets a thread, once it is connected.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import select
+import threading
 from collections import OrderedDict
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
 from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
 
 from relevo.fsm.check import Failure, Result
+from relevo.host.files.key_files import Key
 from relevo.model.certificate import Certificate
-from relevo.model.checks import NetworkCheck
-from relevo.probes.probe_protocol import Exchange, create_exchange
+from relevo.model.checks import NetworkCheck, TlsCheck
+from relevo.probes.banning_servers import BanningServers
+from relevo.probes.probe_protocol import Exchange, InThread, create_exchange, load_error
 from relevo.probes.probe_socket import Outcome, ProbeSocket, connection_error_result, open_error_result
+from relevo.probes.tcp import HalfOpenExchange, UnidentifiedExchange
 from relevo.probes.tls import TlsContexts
 
 MAX_PROBES: Final = 512
@@ -37,6 +43,7 @@ MAX_TIMEOUTS: Final = 10
 """A probe that still makes progress after this many times its timeout is interrupted. keepalived has no such limit."""
 STALLED_S: Final = 0.1
 """A timeout that fires this late means that the process was stalled, and may have missed replies that came in time."""
+_NOT_READ: Final = Key(error="a reload has removed the check's secret file")
 
 K = TypeVar("K", bound=Hashable)
 
@@ -46,7 +53,10 @@ class Engine(Generic[K]):
 
     def __init__(self, finished: Callable[[list[tuple[K, Result]]], None]) -> None:
         self.tls = TlsContexts()
+        self.secrets: Mapping[str, Key] = {}  # the contents of the checks' secret files, by path
         self._finished = finished
+        self._banning = BanningServers()
+        self._in_thread: set[K] = set()
         self._epoll = select.epoll()
         self._loop = asyncio.get_running_loop()
         # asyncio watches only the epoll set, which is readable when any socket in it is ready.
@@ -64,7 +74,7 @@ class Engine(Generic[K]):
     def start(self, key: K, check: NetworkCheck) -> None:
         """Run ``check`` once, as soon as a slot is free. No probe with this key may be in progress."""
         if len(self._running) < MAX_PROBES:
-            self.run(key, create_exchange(check))
+            self._begin(key, check)
         else:
             self._waiting[key] = check
 
@@ -80,6 +90,7 @@ class Engine(Generic[K]):
         for key in list(self._running):
             self.cancel(key)
         self._waiting.clear()
+        self._banning.close()
         for handle in (self._timer, self._reporting, self._tick):
             if handle is not None:
                 handle.cancel()
@@ -88,9 +99,28 @@ class Engine(Generic[K]):
 
     # -- probes -------------------------------------------------------------------------------------------------
 
+    def _begin(self, key: K, check: NetworkCheck) -> None:
+        if error := load_error(check) or self._secrets_error(check):
+            self._add_result(key, Result.not_run(error))
+            return
+        exchange = create_exchange(check)
+        if isinstance(exchange, UnidentifiedExchange) and check.connect in self._banning.endpoints:
+            exchange = HalfOpenExchange(exchange.check)
+        self.run(key, exchange)
+
+    def _secrets_error(self, check: NetworkCheck) -> str:
+        """Return why the check cannot send its secrets, or an empty string."""
+        for secret in check.secrets:
+            if secret.file and (error := self.secrets.get(secret.file, _NOT_READ).error):
+                return error
+            if isinstance(check, TlsCheck) and check.verify and not self.tls.can_verify:
+                return "the CA file is unusable, and credentials are not sent to an unverified server"
+        return ""
+
     def run(self, key: K, exchange: Exchange[Any], certificate: Certificate | None = None) -> None:
         """Run an exchange now. ``certificate`` is carried over from the check's previous exchange."""
         timeout_s = exchange.check.connect_timeout_s
+        exchange.secret_files = self.secrets
         probe = self._running[key] = ProbeSocket(key, exchange, self._loop.time(), self.tls, certificate)
         try:
             probe.open()
@@ -135,26 +165,41 @@ class Engine(Generic[K]):
             outcome = connection_error_result(error)
         except Exception as error:  # a bug in one checker must not stop the polling, and with it all checks
             outcome = Result(Failure.LOCAL, f"{type(error).__name__}: {error}")
-        if outcome is None and probe.has_progressed:
+        if outcome is None and probe.has_progressed and probe.exchange.restarts_timeout:
             outcome = self._restart_timeout(probe)
         if outcome is not None:
             self._conclude(probe, outcome)
         elif probe.interest != interest:
             self._epoll.modify(probe.descriptor, probe.interest)
 
-    def _conclude(self, probe: ProbeSocket[K], outcome: Result | Exchange[Any]) -> None:
+    def _conclude(self, probe: ProbeSocket[K], outcome: Result | Exchange[Any] | InThread) -> None:
         """End a probe with its result, or run the check's next exchange."""
         if isinstance(outcome, Result):
+            self._identify_server(probe, outcome)
             self._finish(probe, outcome)
+        elif isinstance(outcome, InThread):
+            self._start_thread(probe, outcome)
         else:
             self._release(probe)
             self.run(probe.key, outcome, probe.certificate)
+
+    def _identify_server(self, probe: ProbeSocket[K], result: Result) -> None:
+        endpoint = probe.exchange.check.connect
+        if result.failure is Failure.REFUSED:  # another program may listen there next
+            self._banning.forget(endpoint)
+        elif result.passed and isinstance(probe.exchange, UnidentifiedExchange) and self._banning.is_due(endpoint):
+            self._epoll.unregister(probe.descriptor)  # closing does not do that while a duplicate is open
+            with contextlib.suppress(OSError):
+                self._banning.read_greeting(endpoint, probe.duplicate())
 
     def _finish(self, probe: ProbeSocket[K], result: Result) -> None:
         self._release(probe)
         del self._running[probe.key]
         certificate = probe.certificate
-        self._results[probe.key] = result if certificate is None else replace(result, certificate=certificate)
+        self._add_result(probe.key, result if certificate is None else replace(result, certificate=certificate))
+
+    def _add_result(self, key: K, result: Result) -> None:
+        self._results[key] = result
         if self._reporting is None:  # deferred: a probe that cannot open its socket ends inside the caller's `start`
             self._reporting = self._loop.call_soon(self._report)
 
@@ -171,10 +216,40 @@ class Engine(Generic[K]):
             self._reporting = None
         while self._waiting and len(self._running) < MAX_PROBES:
             key = next(iter(self._waiting))
-            self.run(key, create_exchange(self._waiting.pop(key)))
+            self._begin(key, self._waiting.pop(key))
         if self._results:
             results, self._results = self._results, {}
             self._finished(list(results.items()))
+
+    # -- blocking client libraries -----------------------------------------------------------------------------
+
+    def _start_thread(self, probe: ProbeSocket[K], step: InThread) -> None:
+        """Lend the probe's socket to a thread. The probe keeps its slot and its deadline."""
+        if probe.key in self._in_thread:  # a server can request seconds of password hashing, which nothing interrupts
+            self._finish(probe, Result(Failure.TIMEOUT, "the previous login has not finished"))
+            return
+
+        def work() -> None:
+            with sock:
+                result = step.run(sock, context)
+            with contextlib.suppress(RuntimeError):  # the event loop is closed
+                self._loop.call_soon_threadsafe(self._finish_thread, probe, result)
+
+        check: TlsCheck = probe.exchange.check
+        context = self.tls.context(verify=check.verify, check_name=bool(check.sni_name)) if check.tls else None
+        self._epoll.unregister(probe.descriptor)
+        try:
+            sock = probe.lend()
+            threading.Thread(target=work, name="probe", daemon=True).start()
+        except (OSError, RuntimeError) as error:
+            self._finish(probe, Result.not_run(f"cannot start a thread for the check: {error}"))
+        else:
+            self._in_thread.add(probe.key)
+
+    def _finish_thread(self, probe: ProbeSocket[K], result: Result) -> None:
+        self._in_thread.discard(probe.key)
+        if self._running.get(probe.key) is probe:  # it has not timed out or been cancelled
+            self._finish(probe, result)
 
     # -- timeouts ----------------------------------------------------------------------------------------------
 

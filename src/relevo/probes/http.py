@@ -22,11 +22,12 @@ from urllib.parse import urlsplit
 
 import h11
 import msgspec
+from msgspec.structs import replace
 
 from relevo.fsm.check import Failure, Result
 from relevo.model import HttpCheck, Url
 from relevo.model.checks import SUCCESS
-from relevo.non_utf8 import encode_lossless
+from relevo.non_utf8 import decode_lossless, encode_lossless
 from relevo.probes.probe_protocol import READ_SIZE, Exchange, SocketOptions, Step, exchange_for
 from relevo.probes.regex_search import RegexSearch, matches_status_line
 
@@ -75,10 +76,9 @@ class HttpExchange(Exchange[HttpCheck]):
         self._host = self._url.virtualhost or check.virtualhost
         self.response: ProbeResponse | None = None
         """The response, once it is complete."""
-        self._reader: _StrictReader | _LenientReader = _LenientReader(None)
         self._body = _Body(self._url) if self._url.digest or self._url.regex else None
-        if self._body is not None:
-            self._reader = _StrictReader(self._body)
+        is_head = self._url.method == "HEAD"
+        self._reader = _LenientReader(self._body, is_head=is_head) if self._body is None or is_head else _StrictReader(self._body)
 
     @property
     def socket_options(self) -> SocketOptions:
@@ -91,14 +91,26 @@ class HttpExchange(Exchange[HttpCheck]):
         return SocketOptions(tls=True, server_name=name, verify=check.verify, close_notify=close_notify)
 
     def opened(self) -> Step:
-        return _request(self.check, self._url, self._host)
+        check, url = self.check, self._url
+        body = self.reveal(url.body)
+        headers = [("User-Agent", USER_AGENT), ("Host", self._host or str(check.connect))]
+        if check.http_protocol != "1.0":  # 1.0C is keepalived's name for 1.0 with this line
+            headers.append(("Connection", "close"))
+        if body or url.method in ("POST", "PUT", "PATCH"):
+            headers.append(("Content-Length", str(len(body))))
+        if url.headers:
+            replaced = {header.name.lower() for header in url.headers}
+            headers = [(name, value) for name, value in headers if name.lower() not in replaced]
+            headers += [(header.name, decode_lossless(self.reveal(header.value))) for header in url.headers]
+        request_line = f"{url.method} {url.path} HTTP/{'1.1' if check.http_protocol == '1.1' else '1.0'}"
+        return encode_lossless("\r\n".join((request_line, *map(": ".join, headers), "\r\n"))) + body
 
     def received(self, data: bytes) -> Step:
         """Process the next bytes of the response; empty bytes mean its end."""
         try:
             self.response = self._read(data)
         except BadResponse as error:
-            return error.result
+            return replace(error.result, detail=self.quote(str(error))) if self.check.secrets else error.result
         if self.response is None:
             return b""
         return self._conclude(self.response)
@@ -150,17 +162,6 @@ def check_response(url: Url, response: ProbeResponse) -> Result:
     if response.regex_problem:
         return Result(Failure.REGEX, f"{url.path} {response.regex_problem}")
     return Result(detail=f"status {response.status}")
-
-
-def _request(check: HttpCheck, url: Url, host: str) -> bytes:
-    lines = [
-        f"GET {url.path} HTTP/{'1.1' if check.http_protocol == '1.1' else '1.0'}",
-        f"User-Agent: {USER_AGENT}",
-        f"Host: {host or check.connect}",
-    ]
-    if check.http_protocol != "1.0":  # 1.0C is keepalived's name for 1.0 with this line
-        lines.append("Connection: close")
-    return encode_lossless("\r\n".join(lines) + "\r\n\r\n")
 
 
 def _name_of(host: str) -> str:
@@ -260,7 +261,8 @@ class _StrictReader:
 class _LenientReader:
     """Accepts any response with a status line; the body follows the first empty line. Without ``body`` it is discarded."""
 
-    def __init__(self, body: _Body | None) -> None:
+    def __init__(self, body: _Body | None, *, is_head: bool = False) -> None:
+        self._is_head = is_head  # the response to HEAD has a length, but no body
         self._body = body
         self._head = bytearray()
         self._head_size = 0  # including the interim responses, which are dropped from ``_head``
@@ -282,7 +284,7 @@ class _LenientReader:
                 raise BadResponse(Failure.TOO_LARGE, f"more than {MAX_HEADERS} bytes of headers")
             self.status, body_start = status, len(self._head) if end is None else end.end()
             length = _CONTENT_LENGTH.search(self._head, 0, body_start)
-            self.remaining = 0 if self.status in _WITHOUT_BODY else int(length[1]) if length else None
+            self.remaining = 0 if self._is_head or self.status in _WITHOUT_BODY else int(length[1]) if length else None
             part = bytes(self._head[body_start:])
         else:
             part = data

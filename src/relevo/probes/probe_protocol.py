@@ -13,15 +13,21 @@ its own connection and timeout. For example, with a mail server:
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable
+import socket
+import ssl
+from collections.abc import Callable, Iterable, Mapping
 from importlib import import_module
 from typing import Any, ClassVar, Final, Generic, TypeVar, Union
 
 import msgspec
 
 from relevo.fsm.check import Failure, Result
-from relevo.model.checks import NetworkCheck
+from relevo.host.check_libraries import install_command
+from relevo.host.files.key_files import Key
+from relevo.model.checks import NetworkCheck, TlsCheck
 from relevo.model.reason import Reason, ReasonKind
+from relevo.model.secret import Secret
+from relevo.probes.quote_reply import quote_reply
 
 READ_SIZE: Final = 4096
 """Maximum bytes of a stream passed to an exchange at once: a body in one-byte chunks is slow to parse, and blocks the loop."""
@@ -54,11 +60,33 @@ class SocketOptions(msgspec.Struct, frozen=True):
     half_open: bool = False
     close_notify: bool = False
 
+    @classmethod
+    def of(cls, check: TlsCheck, *, server_first: bool = False) -> SocketOptions:
+        """Return the options of a stream that begins with a TLS handshake if the check uses TLS."""
+        return cls(tls=check.tls, server_name=check.sni_name, verify=check.verify, server_first=server_first)
+
+
+class SendLast(msgspec.Struct, frozen=True):
+    """A step that sends ``data``, and ends the probe with ``result`` without waiting for a reply."""
+
+    data: bytes
+    result: Result
+
+
+class InThread(msgspec.Struct, frozen=True):
+    """A step for a blocking client library: a thread calls ``run`` with the connected socket and any TLS context."""
+
+    run: Callable[[socket.socket, ssl.SSLContext | None], Result]
+
 
 class Exchange(Generic[C]):
     """An exchange for ``check``. This base class passes as soon as the socket is open."""
 
     default_options: ClassVar[SocketOptions] = SocketOptions()
+    restarts_timeout: ClassVar[bool] = True
+    """Whether progress restarts the timeout, as in keepalived's checks. Otherwise it limits the whole exchange."""
+    secret_files: Mapping[str, Key] = {}
+    """The contents of the check's secret files. The engine sets this before ``opened``."""
 
     def __init__(self, check: C) -> None:
         self.check = check
@@ -66,6 +94,16 @@ class Exchange(Generic[C]):
     @property
     def socket_options(self) -> SocketOptions:
         return self.default_options
+
+    def reveal(self, secret: Secret | None) -> bytes:
+        if secret is None:
+            return b""
+        return self.secret_files[secret.file].key if secret.file else secret.secret
+
+    def quote(self, reply: bytes | str) -> str:
+        """Return a server's text in a form that is safe for the detail of a result."""
+        data = reply if isinstance(reply, bytes) else reply.encode(errors="replace")
+        return quote_reply(data, [self.reveal(secret) for secret in self.check.secrets])
 
     def opened(self) -> Step:
         """Return the first step, once the connection is open and any TLS handshake is complete."""
@@ -92,9 +130,10 @@ class Exchange(Generic[C]):
         return Result(Failure.TIMEOUT, "the response does not end")
 
 
-Step = Union[bytes, Result, "Exchange[Any]"]
+Step = Union[bytes, Result, SendLast, InThread, "Exchange[Any]"]
 
 _EXCHANGES: dict[type, Callable[[Any], Exchange[Any]]] = {}
+_LOAD_ERRORS: dict[type, str] = {}
 
 E = TypeVar("E", bound=Callable[[Any], Exchange[Any]])
 
@@ -112,7 +151,17 @@ def exchange_for(kind: type) -> Callable[[E], E]:
 def load_probes(kinds: Iterable[type[NetworkCheck]]) -> None:
     """Import the modules that register the exchanges of these check types."""
     for kind in kinds:
-        import_module(f"relevo.probes.{kind.probe}")
+        try:
+            import_module(f"relevo.probes.{kind.probe}")
+        except ImportError as error:
+            if not kind.libraries:
+                raise
+            _LOAD_ERRORS[kind] = f"cannot load the client library ({error}): run '{install_command(kind)}', then reload"
+
+
+def load_error(check: NetworkCheck) -> str:
+    """Return why the exchange of a check is not available, or an empty string."""
+    return "" if type(check) in _EXCHANGES else _LOAD_ERRORS.get(type(check), "the client library is loaded only by a reload")
 
 
 def create_exchange(check: NetworkCheck) -> Exchange[Any]:

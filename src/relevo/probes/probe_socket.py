@@ -13,6 +13,7 @@ event:
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import select
@@ -25,7 +26,7 @@ from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint
 from relevo.model.certificate import Certificate
 from relevo.model.checks import NetworkCheck
-from relevo.probes.probe_protocol import READ_SIZE, Exchange, SocketOptions, Step, Transport
+from relevo.probes.probe_protocol import READ_SIZE, Exchange, InThread, SendLast, SocketOptions, Step, Transport
 from relevo.probes.tls import TlsConnection, TlsContexts
 from relevo.wire.proxy_protocol import header
 
@@ -36,8 +37,8 @@ MAX_UNSENT: Final = 1 << 20
 _IP_BIND_ADDRESS_NO_PORT: Final = 24  # missing from a Python that was built with headers older than Linux 4.2
 _IN, _OUT, _FAILED = select.EPOLLIN, select.EPOLLOUT, select.EPOLLERR | select.EPOLLHUP
 
-Outcome = Result | Exchange[Any] | None
-"""The result of an event: the probe's result, another exchange to run next, or ``None`` to keep waiting."""
+Outcome = Result | Exchange[Any] | InThread | None
+"""The result of an event: the probe's result, another exchange to run next, a blocking step, or ``None`` to keep waiting."""
 
 K = TypeVar("K")
 
@@ -48,6 +49,7 @@ class ProbeSocket(Generic[K]):
     __slots__ = (
         "_connecting",
         "_contexts",
+        "_is_lent",
         "_outcome",
         "_responding",
         "_sock",
@@ -80,6 +82,7 @@ class ProbeSocket(Generic[K]):
         self.has_more = False  # the last read has filled the buffer, so more may be waiting
         self.timeout_extended = False  # the engine has already extended the timeout once
         self._connecting = True
+        self._is_lent = False
         self._responding = False  # the first bytes of a TLS response have arrived
         self._sock: socket.SocketType | None = None
         self._unsent = b""
@@ -120,18 +123,30 @@ class ProbeSocket(Generic[K]):
             return self._receive()
         return None
 
-    def expired(self) -> Result | Exchange[Any]:
+    def expired(self) -> Result | Exchange[Any] | InThread:
         """Return the outcome at the deadline. A server that has replied does not fail because it keeps the connection open."""
         return self.exchange.expired() if self._outcome is None else self._outcome
 
-    def interrupted(self) -> Result | Exchange[Any]:
+    def interrupted(self) -> Outcome:
         """Return the outcome of a probe whose server keeps sending."""
         return self.exchange.interrupted() if self._outcome is None else self._outcome
+
+    def duplicate(self) -> socket.socket:
+        """Return a socket for the same connection, which stays open after ``close``."""
+        return socket.socket(fileno=os.dup(self.descriptor))
+
+    def lend(self) -> socket.socket:
+        """Return a socket for a thread, whose blocking calls ``close`` interrupts."""
+        self._is_lent = True
+        return self.duplicate()
 
     def close(self) -> None:
         """Close the socket. The kernel sends a FIN, or a reset if unread data is left."""
         self.has_more = False
         if self._sock is not None:
+            if self._is_lent:
+                with contextlib.suppress(OSError):
+                    self._sock.shutdown(socket.SHUT_RDWR)
             self._sock.close()
             self._sock = None
 
@@ -243,6 +258,9 @@ class ProbeSocket(Generic[K]):
 
     def _advance(self, step: Step) -> Outcome:
         """Send the bytes that the exchange has returned, or pass its outcome on."""
+        if isinstance(step, SendLast):
+            self._send(step.data)
+            return Result(Failure.TOO_LARGE, "the last data exceeds the socket's buffer") if self._unsent else step.result
         if not isinstance(step, bytes):
             return step
         if step:

@@ -36,13 +36,13 @@ class TlsContexts:
         self.problems = list(files.problems)
         self._files = files
         self._contexts: dict[tuple[bool, bool], ssl.SSLContext] = {}  # by (verify, check_name)
-        self._can_verify = bool(files.ca_certificates)
+        self.can_verify = bool(files.ca_certificates)
         if files != NO_FILES:
             self.context(verify=True, check_name=True)  # so that problems are known before a check needs it
 
     def context(self, *, verify: bool, check_name: bool) -> ssl.SSLContext:
         """Return a context. With ``verify`` it checks the server's certificate, and with ``check_name`` also the name in it."""
-        verify = verify and self._can_verify
+        verify = verify and self.can_verify
         check_name = check_name and verify
         if (verify, check_name) not in self._contexts:
             self._contexts[verify, check_name] = self._make(verify, check_name)
@@ -66,7 +66,7 @@ class TlsContexts:
             context.load_verify_locations(cadata=self._files.ca_certificates.decode("ascii", "ignore"))
         except (ssl.SSLError, ValueError, TypeError) as error:
             self._add_problem(f"cannot load ca: {_reason(error)}; server certificates are not verified")
-            self._can_verify = context.check_hostname = False
+            self.can_verify = context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
 
     def _load_client_certificate(self, context: ssl.SSLContext) -> None:

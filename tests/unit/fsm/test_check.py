@@ -223,3 +223,7 @@ def test_rise_needs_consecutive_passes():
 def test_rise_does_not_delay_the_first_result_or_a_retry():
     assert after(PASSED, alpha=True, rise=3).state is State.UP
     assert after(PASSED, REFUSED, PASSED, rise=3).state is State.UP
+
+
+def test_wrong_role_is_not_retried():
+    assert after(PASSED, Result(Failure.ROLE)).state is State.DOWN

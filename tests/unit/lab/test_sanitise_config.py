@@ -26,6 +26,7 @@ READ_ONLY = {
     *("track_file.file", "auth_hmac.key", "bgp.key", "SSL.ca", "SSL.certificate", "SSL.key", "url.path"),
 }
 REPLACED = {"vrrp_script.script", "MISC_CHECK.misc_path", "bgp.control", "bgp.file"}
+REPLACED |= {f"{kind}_CHECK.password_file" for kind in ("PGSQL", "MYSQL", "REDIS")}
 SERVICE = "virtual_server 10.9.0.125 25 {\nprotocol tcp\nreal_server 10.9.0.25 25 { %s }\n}\n"
 
 
@@ -115,3 +116,11 @@ def test_inbox_uses_another_port_if_director_is_a_mail_server() -> None:
     text = "global_defs {\nsmtp_server 127.0.0.1\n}\nvrrp_instance V {\ninterface eth0\nvirtual_router_id 1\n"
     text += "mcast_src_ip 10.9.0.25\nvirtual_ipaddress { 10.9.0.125 }\n}\n" + SERVICE % ""
     assert plan_topology([("", model(text))]).directors[0].services == [Service("smtp", 25), Service("inbox", 2525)]
+
+
+@pytest.mark.parametrize(
+    "check", ["PGSQL_CHECK {\nuser u\npassword_file /p\nrole primary", "TCP_CHECK {\nsend_file /p\nexpect x"]
+)
+def test_database_check_and_tcp_steps_become_a_plain_tcp_check(check: str) -> None:
+    text = sanitise(SERVICE % f"\n{check}\ntls\nrise 2\n}}\n", has_namespace=True).text
+    assert text.split() == (SERVICE % "TCP_CHECK { rise 2 }").split()

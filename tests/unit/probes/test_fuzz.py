@@ -17,8 +17,8 @@ import pytest
 
 from relevo.fsm.check import Result
 from relevo.model import Endpoint, Url
-from relevo.model.checks import AgentCheck, DnsCheck, NetworkCheck, SmtpCheck, UdpCheck
-from relevo.probes.probe_protocol import READ_SIZE, Exchange, Transport, create_exchange
+from relevo.model.checks import AgentCheck, DnsCheck, NetworkCheck, RedisCheck, SmtpCheck, TcpCheck, TcpStep, UdpCheck
+from relevo.probes.probe_protocol import READ_SIZE, Exchange, SendLast, Transport, create_exchange
 from relevo.wire import dns
 from tests.scale import sized
 from tests.unit.probes.misbehaving_servers import TIMING, http
@@ -47,6 +47,8 @@ KINDS: dict[str, tuple[NetworkCheck, list[bytes]]] = {
     "smtp": (SmtpCheck(**COMMON), [b"220 mail ESMTP\r\n250-mail\r\n250 ok\r\n221 bye\r\n", b"554 no\r\n", b"220-a\r\n220 b\r\n"]),  # type: ignore[arg-type]
     "dns": (DnsCheck(**COMMON, domain="example.org"), [b"\0\0\x81" + dns.query(0, "example.org", 1)[3:]]),  # type: ignore[arg-type]
     "udp": (UdpCheck(**COMMON, require_reply=True, reply=b"\1\2\3", ignored=b"\0\xff\0"), [b"\1\2\3", b""]),  # type: ignore[arg-type]
+    "redis": (RedisCheck(**COMMON, role="primary"), [b"+PONG\r\n$13\r\nrole:master\r\n\r\n", b"-LOADING data\r\n"]),  # type: ignore[arg-type]
+    "steps": (TcpCheck(**COMMON, steps=(TcpStep(expect="+OK"), TcpStep(regex="^a+$"))), [b"+OK\naa\n"]),  # type: ignore[arg-type]
     "agent": (AgentCheck(**COMMON), [b"up 75%\n", b"drain,ready\r\n", b"down#disk full\n", b"maxconn:30 50%\n"]),  # type: ignore[arg-type]
 }
 
@@ -60,6 +62,8 @@ def feed_reply(exchange: Exchange[NetworkCheck], reply: bytes, rng: random.Rando
         step, left = exchange.received(left[:size]), left[size:]
     if isinstance(step, bytes):
         step = exchange.closed() if stream else exchange.expired()
+    if isinstance(step, SendLast):
+        step = step.result
     if isinstance(step, Result):
         assert len(str(step.reason or "")) < 1_000, "a reason must fit into one log line"
         assert str(step.reason or "").isprintable()

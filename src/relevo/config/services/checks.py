@@ -31,6 +31,8 @@ from relevo.model.discovery import ANY
 
 CHECKS: Final = "checks"
 """The key under which a server's block stores its checks of all types, in file order."""
+HAS_CA: Final = "authority"
+"""Key in ``global_defs`` for whether the ``SSL`` block, which may come after the check, has a CA."""
 MAX_DELAY_S: Final = 31 * 86_400.0
 MIN_INTERVAL_S: Final = 0.001
 """Minimum timeout or interval of a check. keepalived accepts one microsecond, which no check can meet."""
@@ -162,6 +164,12 @@ def bind_to(fields: Fields, connect: Endpoint) -> Endpoint | None:
         fields.report(Severity.ERROR, BINDTO.key, message, "use a source address of the same IP version")
         return None
     return Endpoint(address, fields.given(BIND_PORT, 0))
+
+
+def verifies(fields: Fields) -> bool:
+    """Whether a TLS check verifies the server's certificate. Configuring a CA implies verification."""
+    has_ca = fields.enclosing.value((("global_defs", HAS_CA),), False)
+    return bool(fields.get("verify", has_ca or fields.effective(fields.block.table["verify"])))
 
 
 class CheckType(msgspec.Struct, frozen=True):

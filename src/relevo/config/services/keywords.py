@@ -169,7 +169,7 @@ REAL_SERVER: Final = Block(
         Keyword("notify_up", script(), "script to run when the real server comes up", repeat=Repeat.FIRST),
         Keyword("notify_down", script(), "script to run when the real server goes down", repeat=Repeat.FIRST),
         SNMP_NAME,
-        *(Keyword(kind.name, in_braces(kind.block), kind.help, sets=CHECKS, repeat=Repeat.EACH, since=kind.since) for kind in CHECK_TYPES.values()),
+        *(Keyword(kind.name, in_braces(kind.block), kind.help, sets=CHECKS, repeat=Repeat.EACH, since=kind.since) for _, kind in sorted(CHECK_TYPES.items())),
     ),
     models=(RealServer,),
     header=_server_header,

@@ -27,17 +27,17 @@ from relevo.model.tls import TlsClient
 CA: Final = Keyword(
     "ca",
     text("a file"),
-    "file of CA certificates against which SSL_GET verifies the real servers' certificates",
+    "file of CA certificates against which TLS health checks verify the real servers' certificates",
     target="authorities",
     default_text="none: certificates are not verified",
 )
 CERTIFICATE: Final = Keyword(
-    "certificate", text("a file"), "client certificate that SSL_GET checks present to the real servers", default_text="none"
+    "certificate", text("a file"), "client certificate that TLS health checks present to the real servers", default_text="none"
 )
 KEY: Final = Keyword(
     "key",
     text("a file"),
-    "private key of the client certificate for SSL_GET checks",
+    "private key of the client certificate for TLS health checks",
     default_text="read from the certificate file",
 )
 PASSWORD: Final = Keyword(
@@ -47,7 +47,7 @@ PASSWORD: Final = Keyword(
 SSL: Final[Keyword[Any]] = Keyword(
     "SSL",
     in_braces(Block("SSL", (CA, CERTIFICATE, KEY, PASSWORD), (TlsClient,))),
-    "CA and client certificates for SSL_GET checks",
+    "CA and client certificates for SSL_GET and other TLS health checks",
     repeat=Repeat.JOIN,
 )
 

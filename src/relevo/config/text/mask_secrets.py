@@ -30,6 +30,8 @@ _URL_WITH_CREDENTIALS: Final = r"https?://(?=[^/\s]*@)"
 _NOT_A_LETTER = re.compile(r"[^a-z]")
 _SECRET_PARTS: Final = ("pas", "psw", "pwd", "secret", "token", "webhook")
 """A name that contains one of these has a secret as its value. They are short, so that they match misspelt names too."""
+_REQUEST_DATA: Final = ("header", "headers", "headerfile", "hdr", "body", "send", "sendhex", "sendfile", "sendbinary")
+"""The data that a health check sends may contain credentials. HAProxy's names are included as likely mistakes."""
 _HARMLESS_PARTS: Final = ("passive", "authtype", "authentication", "authhmac", "activekey", "bypass")
 MASK: Final = "***"
 MIN_SECRET_LENGTH: Final = 3
@@ -42,6 +44,8 @@ def is_secret(word: str) -> bool:
     name = _NOT_A_LETTER.sub("", word.lower())
     if any(part in name for part in _HARMLESS_PARTS):
         return False
+    if name in _REQUEST_DATA:
+        return True
     return any(part in name for part in _SECRET_PARTS) or name.endswith("key") or name.startswith(("auth", "lvssynck"))
 
 

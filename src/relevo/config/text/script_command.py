@@ -93,7 +93,12 @@ def _as_plain_quotes(match: re.Match[str]) -> str:
 
 def _unquoted(word: str, *, escapes: bool) -> str:
     parts = (part["double"] or part["single"] or part["bare"] or "" for part in re.finditer(_PART_OF_WORD, word))
-    return "".join(re.sub(_ESCAPE, _unescaped, part) if escapes else part for part in parts)
+    return "".join(unescape(part) if escapes else part for part in parts)
+
+
+def unescape(text: str) -> str:
+    """Replace the escapes of C with their characters."""
+    return re.sub(_ESCAPE, _unescaped, text)
 
 
 def _unescaped(escape: re.Match[str]) -> str:

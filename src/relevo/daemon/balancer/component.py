@@ -39,8 +39,9 @@ from relevo.errors import ControlError, HostError, NoResponse
 from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged
 from relevo.fsm.reporting import Incident, Reporter, raise_or_clear
+from relevo.host.check_libraries import missing_libraries, types_with_libraries
+from relevo.host.files.check_files import read_check_files
 from relevo.host.files.key_files import read_keys
-from relevo.host.files.tls_files import read_tls_files
 from relevo.host.network.ping_group_range import PingGroupRange
 from relevo.host.processes import systemd
 from relevo.model import Configuration, GlobalDefs, ServerOverride, ServiceKey, TrackerKind
@@ -158,7 +159,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             self._repair.record_success()
         self._broadcast_failure()  # other instances may have virtual servers now
         keys = read_keys(configuration.key_files())
-        self.send(read_tls_files(configuration))  # before the checks that use them start
+        self.send(read_check_files(configuration))  # before the checks that use them start
         response = self.request(lambda number: Reload(number, adapted, keys))
         self.overrides.configure(configuration)  # after the reload, so that a removed server in maint gets no traffic meanwhile
         self._read_access_files()
@@ -176,8 +177,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             super().start()
 
     def fixed_settings(self) -> object:
-        """Return the data plane's name, which changes with the reload that adds the first virtual server."""
-        return self.daemon.plane.name
+        """Return the data plane's name, which the first virtual server changes, and the libraries to load before the sandbox."""
+        return self.daemon.plane.name, {kind: missing_libraries(kind) for kind in types_with_libraries(self.daemon.configuration)}
 
     def _allow_echo(self, configuration: Configuration) -> None:
         """Allow the balancer to send ICMP echo requests if a PING_CHECK is configured."""

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from relevo.fsm.check import Result
-from relevo.host.files.tls_files import TlsFiles
+from relevo.host.files.check_files import CheckFiles
 from relevo.model.checks import NetworkCheck
 from relevo.probes import Engine
 from relevo.probes.tls import TlsContexts
@@ -17,7 +17,7 @@ DRY_RUN_TIMEOUT_S: Final = 6.0
 """Timeout for all checks together. It exceeds the default ``connect_timeout``, so that an unresponsive server gets a result."""
 
 
-async def run_checks_once(checks: Sequence[NetworkCheck], tls_files: TlsFiles) -> tuple[Result | None, ...]:
+async def run_checks_once(checks: Sequence[NetworkCheck], files: CheckFiles) -> tuple[Result | None, ...]:
     """Return the result of each check, or ``None`` for a check that did not finish in time."""
     results: dict[int, Result] = {}
     progress = asyncio.Event()
@@ -27,7 +27,7 @@ async def run_checks_once(checks: Sequence[NetworkCheck], tls_files: TlsFiles) -
         progress.set()
 
     with contextlib.closing(Engine(finished)) as engine, contextlib.suppress(TimeoutError):
-        engine.tls = TlsContexts(tls_files)
+        engine.tls, engine.secrets = TlsContexts(files.tls), files.secrets
         for number, check in enumerate(checks):
             engine.start(number, check)
         async with asyncio.timeout(DRY_RUN_TIMEOUT_S):

@@ -12,7 +12,7 @@ from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Respo
 from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.fsm.reporting import Reportable
-from relevo.host.files.tls_files import TlsFiles
+from relevo.host.files.check_files import CheckFiles
 from relevo.model import Configuration
 from relevo.model.access_lists import AccessListSummary, AccessPart
 from relevo.model.checks import ProbeCheck
@@ -172,11 +172,11 @@ class CheckEnded(msgspec.Struct, frozen=True, tag=True):
 
 
 class DryRunChecks(msgspec.Struct, frozen=True, tag=True):
-    """Run the checks of a planned configuration once, with its certificates."""
+    """Run the checks of a planned configuration once, with its certificates and passwords."""
 
     number: int
     checks: tuple[ProbeCheck, ...]
-    tls_files: TlsFiles
+    files: CheckFiles
 
 
 class ReadAccess(msgspec.Struct, frozen=True, tag_field="command", tag="readaccess"):
@@ -207,7 +207,7 @@ ToWorker = (
     | Observation
     | TakeSnapshot
     | Reload
-    | TlsFiles
+    | CheckFiles
     | DryRun
     | DryRunChecks
     | Stop

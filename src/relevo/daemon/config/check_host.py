@@ -23,11 +23,12 @@ from relevo.daemon.config.check_network import check_network
 from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_files, check_prefix_lists, permission_note
 from relevo.daemon.config.check_startup import check_startup
 from relevo.errors import HostError, PlaneError
+from relevo.host.check_libraries import install_command, missing_libraries, types_with_libraries
 from relevo.host.network.interfaces import Interfaces
 from relevo.host.network.local_addresses import local_addresses, local_networks
 from relevo.host.processes.resolve_script import missing_identity, needs_shell, prepare, script_of, start_error
-from relevo.model import Configuration, Forwarding, GlobalDefs, HttpCheck, Script
-from relevo.model.checks import MiscCheck
+from relevo.model import Configuration, Forwarding, GlobalDefs, Script
+from relevo.model.checks import MiscCheck, TlsCheck
 from relevo.model.script import DEFAULT_USER
 
 LOOKUP_TIMEOUT_S: Final = 3.0
@@ -74,6 +75,7 @@ class HostChecks:
         self._check_interfaces()
         self._check_scripts()
         self._check_certificates()
+        self._check_libraries()
         self._check_own_addresses()
         self.diagnostics += check_files(self.model)
         if not self._as_keepalived:
@@ -152,12 +154,11 @@ class HostChecks:
     # -- health checks -----------------------------------------------------------------------------------------
 
     def _check_regexes(self) -> None:
-        """Report each invalid regular expression of the HTTP checks once."""
+        """Report each invalid regular expression of the health checks once."""
         expressions: dict[tuple[str, tuple[str, ...]], list_references.KeywordPath] = {}
         for check, path in list_references.checks(self.model):
-            for url in check.urls if isinstance(check, HttpCheck) else ():
-                if url.regex:
-                    expressions.setdefault((url.regex, url.regex_options), path)
+            for expression in check.regexes:
+                expressions.setdefault(expression, path)
         if not expressions:
             return
         from relevo.host import pcre
@@ -169,9 +170,16 @@ class HostChecks:
                 hint = error.hint or "see pcre2pattern(3)"
                 self._add_at(path, Severity.ERROR, f"{error}: the check always fails", hint, "regex")
 
+    def _check_libraries(self) -> None:
+        for kind in types_with_libraries(self.model):
+            if missing := missing_libraries(kind):
+                check, path = next(pair for pair in list_references.checks(self.model) if type(pair[0]) is kind)
+                message = f"{check.name} cannot run: missing Python library {', '.join(missing)}"
+                self._add_at(path, Severity.ERROR, message, install_command(kind), check.name)
+
     def _check_certificates(self) -> None:
         """Report the files of the ``SSL`` block that cannot be used."""
-        if not any(isinstance(check, HttpCheck) and check.tls for check, _ in list_references.checks(self.model)):
+        if not any(isinstance(check, TlsCheck) and check.tls for check, _ in list_references.checks(self.model)):
             return
         from relevo.host.files.tls_files import read_tls_files
         from relevo.probes.tls import TlsContexts

@@ -15,11 +15,11 @@ from typing import Final
 
 from relevo.config import Severity
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
-from relevo.daemon.config.list_references import KeywordPath
+from relevo.daemon.config.list_references import KeywordPath, checks
 from relevo.errors import HostError
 from relevo.host.files import run_dir
 from relevo.host.files.path_security import ForeignLink, guarded, open_file
-from relevo.host.files.secret_files import read_key, read_password, read_token
+from relevo.host.files.secret_files import read_check_secret, read_key, read_password, read_token
 from relevo.host.sockets.unix_socket import MAX_PATH
 from relevo.model import Configuration, Endpoint
 from relevo.model.configuration import is_url
@@ -32,6 +32,7 @@ OFFLINE_HINT: Final = "--offline skips this check"
 def check_files(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     """Yield a diagnostic for each unusable file. ``check_prefix_lists`` and ``check_server_lists`` parse the lists."""
     yield from _check_keys(configuration)
+    yield from _check_credentials(configuration)
     yield from _check_alerts(configuration)
     yield from _check_sources(configuration)
     yield from _check_links(configuration)
@@ -90,6 +91,12 @@ def _check_keys(configuration: Configuration) -> Iterator[ModelDiagnostic]:
             files["vrrp_instance", instance.name, "auth_hmac", str(key.number)] = key.file
     for path, file in files.items():
         yield from _check_secret("the key", file, read_key, path)
+
+
+def _check_credentials(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    files = {secret.file: path for check, path in checks(configuration) for secret in check.secrets}
+    for file, path in files.items():
+        yield from _check_secret("the secret of a health check", file, read_check_secret, path)
 
 
 def _check_alerts(configuration: Configuration) -> Iterator[ModelDiagnostic]:

@@ -71,6 +71,7 @@ def _referenced_files(configuration: Configuration) -> Iterator[ReferencedFile]:
         ("web", () if web is None else (web.certificate, web.key, web.read_token, web.write_token)),
         ("mail", (mail.password_file, mail.webhook.removeprefix("file:") if mail.webhook.startswith("file:") else "")),
         ("SSL", (tls.authorities, tls.certificate, tls.key)),
+        ("checks", configuration.check_secret_files()),
         ("access", (settings.deny_file, settings.allow_file)),
         ("auth_hmac", configuration.advert_key_files()),
         ("lvs_sync_key", () if sync is None else (sync.key_file,)),

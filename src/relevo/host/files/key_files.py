@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-
-import msgspec
+from collections.abc import Callable, Iterable, Mapping
 
 from relevo.errors import HostError
 from relevo.host.files.secret_files import read_key
+from relevo.model.secret import WithSecrets
 
 
-class Key(msgspec.Struct, frozen=True):
+class Key(WithSecrets, frozen=True):
     """The content of a key file, or the error from reading it."""
+
+    secrets = ("key",)
 
     key: bytes = b""
     error: str = ""
@@ -22,12 +23,12 @@ _keys: dict[str, Key] = {}
 """Keys that another process has read for this one, by path."""
 
 
-def read_keys(files: Iterable[str]) -> dict[str, Key]:
+def read_keys(files: Iterable[str], read: Callable[[str], bytes] = read_key) -> dict[str, Key]:
     """Read key files. Errors are returned in the result instead of being raised."""
     keys = {}
     for file in files:
         try:
-            keys[file] = Key(read_key(file))
+            keys[file] = Key(read(file))
         except HostError as error:
             keys[file] = Key(error=str(error), hint=error.hint)
     return keys

@@ -42,7 +42,10 @@ PACKAGES: Final = (
     "typing_extensions",
     "uvicorn",
 )
-"""Relevo and every library that a process of the daemon imports, if it is installed. A test checks that the list is complete."""
+"""Relevo and every library that a process of the daemon imports, if it is installed. A test checks that the list is complete.
+
+The database clients are left out, because their 20 MB would slow every start. The balancer process imports them all at once.
+"""
 DIRECTORY: Final = "/var/tmp"  # noqa: S108 - the file has no name; unlike /tmp and /run, this directory is on a disk
 
 StrPath = str | os.PathLike[str]

@@ -36,6 +36,14 @@ def read_password(path: str, description: str = "the password") -> str:
     return first.rstrip("\r")
 
 
+def read_check_secret(path: str) -> bytes:
+    """Return a password or token for a health check; ``HostError`` as for ``read_password``."""
+    secret = read_password(path, "the secret")
+    if not secret.isprintable() or len(secret.encode()) > MAX_PASSWORD:
+        raise HostError(f"{path}: the secret must be printable text of at most {MAX_PASSWORD} bytes")
+    return secret.encode()
+
+
 def read_token(path: str) -> str:
     """Return the token in a file; ``HostError`` if it is invalid. The file may be world-readable, as in Kubernetes pods."""
     token = as_utf_8(_read(path, "the token", MAX_PASSWORD, private=False)).strip()

@@ -14,8 +14,9 @@ from msgspec.structs import replace
 
 from relevo.host.files.decode_bom_and_newlines import as_utf_8
 from relevo.host.files.open_regular_file import NotRegularFile, open_regular
-from relevo.model import Configuration, HttpCheck
+from relevo.model import Configuration
 from relevo.model.certificate import Certificate
+from relevo.model.checks import TlsCheck
 from relevo.model.secret import WithSecrets
 from relevo.wire.certificate import decode_file
 
@@ -76,7 +77,7 @@ def _certificates(path: str, content: bytes) -> Iterator[Certificate]:
 
 def _verifies(configuration: Configuration) -> bool:
     checks = (check for server in configuration.possible_servers() for check in server.checks)
-    return any(isinstance(check, HttpCheck) and check.verify for check in checks)
+    return any(isinstance(check, TlsCheck) and check.verify for check in checks)
 
 
 def _system_ca_file() -> str:

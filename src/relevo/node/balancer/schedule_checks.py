@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from relevo.fsm import check as checking
 from relevo.fsm.check import CheckMachine, Failure, Result, Weight
 from relevo.model import Check, Endpoint, RealServer, TrackerKind, VirtualServer
-from relevo.model.checks import FAULT_WEIGHT, AgentCheck, BfdCheck, MiscCheck, TrackerCheck
+from relevo.model.checks import FAULT_WEIGHT, AgentCheck, BfdCheck, TrackerCheck
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload_diff import CheckName, check_names
 
@@ -170,21 +170,21 @@ class Checks:
         for affected, effects in changes:
             if result.asked:
                 affected.duration_s = now - runner.started_at
-            if effects and affected.machine.state is checking.UP and isinstance(affected.check, MiscCheck):
+            if effects and affected.machine.state is checking.UP and affected.check.may_select_primary:
                 self._recheck_previous_primary(affected, now)
         return changes
 
     def _recheck_previous_primary(self, recovered: CheckRunner, now: float) -> None:
-        """After a script has brought its server up, rerun the scripts of the only other passing server, if there is just one.
+        """After a script or role check has brought its server up, rerun those of the other passing server, if there is just one.
 
-        Such scripts often pass only for the primary of a database. Until the previous primary is checked again, both would
+        Such checks often pass only for the primary of a database. Until the previous primary is checked again, both would
         receive writes.
         """
         passing = [
             runner
             for key, runner in self.runners.items()
             if key.service == recovered.key.service and key.server != recovered.key.server
-            if isinstance(runner.check, MiscCheck) and runner.machine.up
+            if runner.check.may_select_primary and runner.machine.up
         ]
         if len({runner.key.server for runner in passing}) == 1:
             for runner in passing:

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from relevo.model import Endpoint
+from relevo.model.secret import MASK, Secret
 
 
 def changed_settings(before: msgspec.Struct, after: msgspec.Struct) -> str:
@@ -33,7 +34,7 @@ def _differences(before: Any, after: Any, name: str) -> Iterator[str]:
 
 
 def _is_block(value: Any) -> bool:
-    return isinstance(value, msgspec.Struct) and not isinstance(value, Endpoint)
+    return isinstance(value, msgspec.Struct) and not isinstance(value, Endpoint | Secret)
 
 
 def _value(value: Any) -> str:
@@ -44,6 +45,8 @@ def _value(value: Any) -> str:
             return "on" if value else "off"
         case float():
             return f"{value:g}"
+        case Secret():
+            return value.file or MASK
         case bytes():
             return value.hex()
         case (int(first), int(last)):  # a range of status codes

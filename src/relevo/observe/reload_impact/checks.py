@@ -14,8 +14,8 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from relevo.fsm.check import Failure, Result
-from relevo.model import Check, Configuration, Endpoint, HttpCheck, RealServer, VirtualServer
-from relevo.model.checks import AgentCheck, MiscCheck, ProbeCheck
+from relevo.model import Check, Configuration, Endpoint, RealServer, VirtualServer
+from relevo.model.checks import AgentCheck, MiscCheck, ProbeCheck, TlsCheck
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload_diff import check_names
 from relevo.model.reload_plan import Consequence, Impact
@@ -31,7 +31,9 @@ class ChangedCheck(NamedTuple):
     check: Check
 
 
-def changed_checks(previous: Configuration, new: Configuration, *, other_tls_files: bool) -> list[ChangedCheck]:
+def changed_checks(
+    previous: Configuration, new: Configuration, *, other_tls_files: bool, changed_files: Collection[str] = ()
+) -> list[ChangedCheck]:
     """Return the checks whose previous results will not apply after a reload."""
     previous_checks = {
         (service.name, server.endpoint): server.checks for service in previous.virtual_servers for server in service.real_servers
@@ -43,7 +45,8 @@ def changed_checks(previous: Configuration, new: Configuration, *, other_tls_fil
         for server in service.real_servers
         for check in server.checks
         if check not in previous_checks.get((service.name, server.endpoint), ())
-        or (other_tls and isinstance(check, HttpCheck) and check.tls)
+        or (other_tls and isinstance(check, TlsCheck) and check.tls)
+        or any(secret.file in changed_files for secret in check.secrets)
     ]
 
 

@@ -44,6 +44,10 @@ def _must_agree(block: type[msgspec.Struct]) -> dict[str, Rule]:
     return {field: routers.must_match(", ".join(names)) for field, names in keywords.items()}
 
 
+def _trial_rules(*kinds: type[msgspec.Struct]) -> dict[type, dict[str, Rule]]:
+    return {kind: dict.fromkeys(kind.__struct_fields__, checks.covered_by_trial) for kind in kinds}
+
+
 RULES: Final[dict[type, dict[str, Rule]]] = {
     Configuration: {
         "vrrp_instances": routers.added_or_removed,
@@ -101,16 +105,14 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         **_all(script, "notify_up notify_down"),
         **_all(no_impact, "display_name smtp_alert"),
     },
-    **{
-        kind: dict.fromkeys(kind.__struct_fields__, checks.covered_by_trial)
-        for kind in (check.CheckTiming, check.MiscCheck, *check.PROBE_TYPES)
-    },
+    **_trial_rules(check.CheckTiming, check.MiscCheck, *check.PROBE_TYPES),
 }
 
 FILE_RULES: Final[dict[str, Rule]] = {
     "web": web,
     "mail": no_impact,
     "SSL": checks.covered_by_trial,
+    "checks": checks.covered_by_trial,
     "access": access,
     "auth_hmac": routers.must_match("auth_hmac"),
     "lvs_sync_key": synchronisation,

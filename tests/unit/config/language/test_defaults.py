@@ -133,6 +133,24 @@ virtual_server 192.0.2.1 80 {
         MISC_CHECK {
             misc_path /bin/true
         }
+        PGSQL_CHECK {
+        }
+        PGSQL_CHECK {
+            tls
+        }
+        MYSQL_CHECK {
+        }
+        MYSQL_CHECK {
+            tls
+        }
+        REDIS_CHECK {
+        }
+        REDIS_CHECK {
+            tls
+        }
+        TCP_CHECK {
+            tls
+        }
         PING_CHECK {
         }
         SMTP_CHECK {

@@ -33,7 +33,8 @@ def test_blocks_with_identical_entries_are_listed_together():
     out = run("delay_loop").output
     assert out.count("delay_loop N\n") == 4
     assert (
-        "context   in AGENT_CHECK, DNS_CHECK, HTTP_GET, SSL_GET, MISC_CHECK, PING_CHECK, SMTP_CHECK, TCP_CHECK, UDP_CHECK" in out
+        "context   in AGENT_CHECK, DNS_CHECK, HTTP_GET, MISC_CHECK, MYSQL_CHECK, PGSQL_CHECK, PING_CHECK, REDIS_CHECK, "
+        "SMTP_CHECK, SSL_GET, TCP_CHECK, UDP_CHECK" in out
     )
     assert "default   the value of virtual_server.delay_loop, else 60" in out
 

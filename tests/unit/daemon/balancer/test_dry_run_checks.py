@@ -9,7 +9,7 @@ import pytest
 
 from relevo.daemon.balancer import dry_run_checks
 from relevo.fsm.check import Failure
-from relevo.host.files.tls_files import TlsFiles
+from relevo.host.files.check_files import CheckFiles
 from relevo.model import Endpoint, TcpCheck
 from relevo.model.checks import EVENT_DRIVEN, SmtpCheck
 
@@ -22,5 +22,5 @@ def test_each_check_gets_a_result_and_an_unresponsive_server_times_out(monkeypat
             kind(timing=EVENT_DRIVEN, connect=Endpoint(*sock.getsockname()), connect_timeout_s=600.0)
             for kind, sock in ((TcpCheck, silent), (SmtpCheck, silent), (TcpCheck, closed))
         ]
-        opened, waiting, refused = asyncio.run(dry_run_checks.run_checks_once(checks, TlsFiles()))
+        opened, waiting, refused = asyncio.run(dry_run_checks.run_checks_once(checks, CheckFiles()))
     assert (opened.passed, waiting, refused.failure) == (True, None, Failure.REFUSED)

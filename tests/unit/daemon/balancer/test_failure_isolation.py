@@ -14,7 +14,7 @@ from relevo.daemon.balancer.ipc_messages import PrepareResize, ResizePrepared, S
 from relevo.daemon.balancer.worker import BalancerWorker
 from relevo.daemon.ipc_messages import DryRun, Reload, ReloadSteps, Stop
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
-from relevo.host.files.tls_files import TlsFiles
+from relevo.host.files.check_files import CheckFiles
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
 from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.service_table import AddService, DeleteServer, Operation, RetainedServers
@@ -118,7 +118,7 @@ async def until(condition: Callable[[], object]) -> None:
 async def running(plane: LimitedPlane) -> AsyncIterator[Supervisor]:
     supervisor = Supervisor(plane)
     async with asyncio.timeout(10):
-        task = asyncio.create_task(supervisor.worker.run([], TlsFiles()))
+        task = asyncio.create_task(supervisor.worker.run([], CheckFiles()))
         await until(supervisor.routes)
         plane.batches.clear()
         yield supervisor

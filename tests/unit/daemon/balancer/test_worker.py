@@ -21,7 +21,7 @@ from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.ipc_messages import Reload, ReloadSteps, Stop
 from relevo.errors import PlaneError
 from relevo.host import libc
-from relevo.host.files.tls_files import TlsFiles
+from relevo.host.files.check_files import CheckFiles
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServiceKey, VirtualServer
 from relevo.model.bgp import Bgp, BgpRoute
 from relevo.model.process import PlaneAtStop
@@ -114,7 +114,7 @@ class BadMessageChannel(FakeChannel):
 def run(channel: BadMessageChannel, plane: MemoryPlane) -> None:
     async def work() -> None:
         async with asyncio.timeout(10):
-            await BalancerWorker(Start(Configuration()), cast(Any, channel), plane, bytearray(SIZE)).run([], TlsFiles())
+            await BalancerWorker(Start(Configuration()), cast(Any, channel), plane, bytearray(SIZE)).run([], CheckFiles())
 
     asyncio.run(work())
 

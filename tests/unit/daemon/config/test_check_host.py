@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import sys
 from ipaddress import ip_network
 from pathlib import Path
 from types import SimpleNamespace
@@ -352,3 +353,12 @@ def test_link_of_another_user_that_root_does_not_follow_is_reported(tmp_path, te
         os.lchown(link, owner, owner)
         findings = run_check(tmp_path, text.replace("PATH", f"{link}/file"))
         assert sum("chown -h root" in finding["hint"] for finding in findings) == hints
+
+
+def test_missing_library_password_file_and_invalid_expect_regex_are_reported(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setitem(sys.modules, "pg8000", None)
+    checks = f"PGSQL_CHECK {{\nuser u\npassword_file {tmp_path}/none\n}}\nTCP_CHECK {{\nexpect_regex (\n}}"
+    hints = {each["message"]: each["hint"] for each in run_check(tmp_path, HEAD % "" + SERVICE % (80, "NAT", 80, checks))}
+    assert hints["PGSQL_CHECK cannot run: missing Python library pg8000"] == f"{sys.executable} -m pip install pg8000"
+    assert any(message.startswith("cannot use the secret of a health check: cannot read") for message in hints)
+    assert any(message.endswith("the check always fails") for message in hints)

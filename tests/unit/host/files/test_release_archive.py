@@ -78,8 +78,10 @@ import importlib, pkgutil, sys
 before = set(sys.modules)
 import relevo
 from relevo.daemon.components import ROLES
+from relevo.model.checks import PROBE_TYPES
+optional = {f"relevo.probes.{kind.probe}" for kind in PROBE_TYPES if kind.libraries}
 names = [module.name for module in pkgutil.walk_packages(relevo.__path__, "relevo.", lambda _: None)
-         if module.name.split(".")[1] not in ("__main__", "cli", "lab", "sim")]
+         if module.name.split(".")[1] not in ("__main__", "cli", "lab", "sim") and module.name not in optional]
 for name in (*names, *(module for role in ROLES for module in role.modules)):
     importlib.import_module(name)
 print(*{name.partition(".")[0] for name in sys.modules.keys() - before} - sys.stdlib_module_names - {"__mp_main__"})

@@ -399,6 +399,12 @@ def test_restarted_balancer_restores_check_status(alpha, dead, changes):
     assert len(probes(successor, 21.0)) == 3
 
 
+def test_restarted_balancer_does_not_skip_rise():
+    scenario = Scenario(service(server(1, tcp(1, rise=5, delay_loop_s=10.0))), dead=(at(1),)).wait(30.0)
+    scenario.dead = set()
+    assert list(scenario.wait(20.0).host.balancer.services.results().values()) == [Result(Failure.RECOVERING)]
+
+
 def test_restarted_balancer_restores_retries_and_kept_servers():
     keys = [CheckKey(NAME, at(number), CheckName("TCP_CHECK", 0)) for number in range(1, 6)]
     results = dict(zip(keys, (Result(), Result(), Result(Failure.REFUSED), Result(Failure.TIMEOUT)), strict=False))

@@ -55,7 +55,7 @@ from relevo.wire.vrrp import Advert, Envelope
 from relevo.wire.vrrp import encode as advert
 from tests import recordings
 from tests.sim.service_host import ServiceHost
-from tests.unit.node.balancer.test_balancer import Scenario, at, server, service
+from tests.unit.node.balancer.test_balancer import Scenario, at, server, service, tcp
 
 NETWORK = NetworkState({"eth0": Link("eth0", 1, up=True)}, (ObservedAddress(InterfaceAddress(1, "10.0.0.1", 24)),))
 INSTANCE = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=(VirtualAddress(address="10.0.0.100"),))
@@ -281,6 +281,15 @@ def test_servers_kept_by_max_unavailable_are_restored_from_the_snapshot() -> Non
     scenario.wait(30.0)
     changes = recordings.decisions(recordings.segments(balancer=scenario.host.recording)[1:], ServerChanged)
     assert [(change.server, change.up) for change in changes] == [("[10.0.0.1]:tcp:80", True), ("[10.0.0.2]:tcp:80", False)]
+
+
+def test_passes_towards_rise_are_recorded_and_restored_from_the_snapshot() -> None:
+    scenario = Scenario(service(server(1, tcp(1, rise=5, delay_loop_s=10.0))), dead=(at(1),)).wait(30.0)
+    scenario.dead = set()
+    scenario.wait(20.0).host.recorder.begin(50.0)
+    assert (scenario.wait(20.0).table(), scenario.wait(10.0).table()) == ({}, {at(1): 1})
+    changes = recordings.decisions(recordings.segments(balancer=scenario.host.recording)[1:], ServerChanged)
+    assert [change.up for change in changes] == [True]
 
 
 def test_recording_of_a_release_whose_balancer_received_the_hellos_is_replayed() -> None:

@@ -29,15 +29,16 @@ from typing import Any, Final
 from relevo.config.language.argument_cursor import Cursor, is_decimal
 from relevo.config.language.argument_types import MAX_UINT, Argument, boolean, flag, host_name, integer
 from relevo.config.language.block_values import Fields
-from relevo.config.language.defaults import default_of
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
-from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, from_server, register, timing
+from relevo.config.services.check_arguments import SECRET_FILE, read_escaped
+from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, from_server, register, timing, verifies
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.script_command import script_words
 from relevo.config.text.tokenizer import Quoted
 from relevo.model import HttpCheck, Url
-from relevo.model.checks import REGEX_OPTIONS, SUCCESS, CheckTiming
+from relevo.model.checks import REGEX_OPTIONS, SUCCESS, CheckTiming, Header
+from relevo.model.secret import Secret
 
 Range = tuple[int, int]
 
@@ -172,10 +173,38 @@ _REGEX: Final = (
 TLS_COMPLIANT: Final = Keyword(
     "tls_compliant", boolean(), "end TLS connections with a close_notify alert, and wait until the server closes them"
 )
+
+
+def _token(cursor: Cursor, expected: str) -> str:
+    word = cursor.word(expected)
+    if not re.fullmatch(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", word):  # RFC 9110 §5.6.2
+        raise cursor.reject(f"invalid character in {expected}", "use letters, digits and hyphens, without a colon")
+    return word
+
+
+def _header(cursor: Cursor) -> tuple[Header]:
+    name = _token(cursor, "a header name")
+    if name.lower() in ("content-length", "transfer-encoding"):
+        raise cursor.reject("this header cannot be set: Relevo sends the length of the body", "remove the line")
+    if name.lower() == "host":
+        raise cursor.reject("this header cannot be set here, because TLS also needs its value", "write virtualhost NAME")
+    value = SECRET_FILE.read(cursor) if cursor.statement.keyword == "header_file" else Secret(read_escaped(cursor))
+    if re.search(rb"[\x00-\x08\x0a-\x1f\x7f]", value.secret):
+        raise cursor.reject("the header contains a line break or another control character", "write each header on its own line")
+    return (Header(name, value),)
+
+
+_REQUEST: Final[tuple[Keyword[Any], ...]] = (
+    Keyword("method", Argument(lambda cursor: _token(cursor, "a method").upper(), "METHOD"), "method of the HTTP request", since=RELEVO_ONLY),
+    Keyword("header", Argument(_header, "NAME VALUE"), "header to send with the HTTP request", target="headers", repeat=Repeat.JOIN, since=RELEVO_ONLY),
+    Keyword("header_file", Argument(_header, "NAME FILE"), "header to send with the HTTP request, with its value in a file", sets="header", repeat=Repeat.JOIN, since=RELEVO_ONLY),
+    Keyword("body", Argument(lambda cursor: Secret(read_escaped(cursor)), "TEXT"), "body of the HTTP request, with the escapes of C", default_text="none", since=RELEVO_ONLY),
+)  # fmt: skip
 URL: Final = Block(
     "url",
     (
         PATH,
+        *_REQUEST,
         Keyword(
             "digest",
             Argument(_digest, "MD5"),
@@ -201,8 +230,6 @@ VERIFY: Final = Keyword(
     default_text="{}; on with `SSL { ca … }`",
     since=RELEVO_ONLY,
 )
-HAS_CA: Final = "authority"
-"""Key in ``global_defs`` for whether the ``SSL`` block, which may come after the check, has a CA."""
 _KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     *CONNECTION,
     *timing(delay_before_retry_s=3.0),
@@ -224,6 +251,8 @@ def _url(fields: Fields) -> Url | None:
     if path is None:
         fields.report(Severity.ERROR, "", "the url block has no path: ignored", "add a path, such as: path /")
         return None
+    if fields.get("method") == "HEAD" and ("digest" in fields or REGEX.key in fields):
+        fields.report(Severity.WARNING, "method", "the response to HEAD has no body for digest or regex", "use method GET")
     if REGEX.key not in fields:  # an empty pattern would match every page, or none with regex_no_match
         for keyword_def in (NO_MATCH, OPTIONS, MIN_OFFSET, MAX_OFFSET):
             if keyword_def.key in fields:
@@ -249,17 +278,12 @@ def _build(fields: Fields, common: CommonSettings) -> HttpCheck | None:
         HttpCheck,
         urls=urls,
         tls=tls,
-        verify=tls and _verifies(fields),
+        verify=tls and verifies(fields),
         enable_sni=fields.effective(ENABLE_SNI) or "sni_name" in fields,
         timing=common.timing,
         connect=common.connect,
         bind=common.bind,
     )
-
-
-def _verifies(fields: Fields) -> bool:
-    has_ca = fields.enclosing.value((("global_defs", HAS_CA),), False)  # configuring a CA implies verification
-    return bool(fields.given(VERIFY, has_ca or default_of(SSL_GET, VERIFY)))
 
 
 register(CheckType("HTTP_GET", "health check that passes if every URL returns the expected HTTP response", HTTP_GET, _build))

@@ -1,0 +1,98 @@
+"""The sequence of an SQL check: log in, compare the role, run the query, and log out.
+
+A client library implements the protocol, in a thread. The engine has connected the socket, and shuts it down at the timeout.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from typing import Any, ClassVar
+
+from msgspec.structs import replace
+
+from relevo.fsm.check import Failure, Result
+from relevo.model.checks import SqlCheck
+from relevo.probes.database import DatabaseExchange
+from relevo.probes.limited_socket import MAX_READ, LimitedSocket, LimitedTlsSocket, ReadLimitExceeded, peer_certificate
+from relevo.probes.probe_protocol import InThread, SocketOptions, Step
+from relevo.probes.probe_socket import connection_error_result
+from relevo.probes.tls import parse_certificate
+
+Rows = Sequence[Sequence[Any]]
+
+
+class SqlExchange(DatabaseExchange[SqlCheck], ABC):
+    default_options = SocketOptions(server_first=True)  # without TLS, which both protocols negotiate after their first message
+    product: ClassVar[str]
+    connection: Any = None
+    """The library's connection, after the login."""
+
+    @abstractmethod
+    def log_in(self, sock: socket.socket, context: ssl.SSLContext | None) -> Any:
+        """Return the library's connection."""
+
+    @abstractmethod
+    def read_role(self) -> str: ...
+
+    @abstractmethod
+    def run_query(self, timeout_ms: int) -> Rows:
+        """Run the configured query with a timeout on the server, where abandoned queries would use up the connections."""
+
+    @abstractmethod
+    def describe(self, error: BaseException) -> Result | None:
+        """Return the result for an exception of the library, or ``None`` if it does not identify the cause."""
+
+    def rejection(self, message: str, *, is_unavailable: bool = False) -> Result:
+        """Return the result for an error message from the server."""
+        failure = Failure.UNAVAILABLE if is_unavailable else Failure.LOGIN if self.connection is None else Failure.QUERY
+        return Result(failure, self.quote(message))
+
+    def opened(self) -> Step:
+        return InThread(self._run)
+
+    def _run(self, connected: socket.socket, context: ssl.SSLContext | None) -> Result:
+        if context is not None:
+            context.sslsocket_class = LimitedTlsSocket
+        with LimitedSocket(fileno=connected.detach()) as sock:
+            try:
+                sock.setblocking(True)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                self.connection = self.log_in(sock, context)
+                result = self._evaluate()
+            except Exception as error:  # a malformed reply raises any kind of exception in the libraries
+                result = self._failure(error)
+            if self.connection is not None:
+                with contextlib.suppress(Exception):
+                    self.connection.close()  # without the logout, the server would count an aborted connection
+        certificate = peer_certificate.get()
+        return replace(result, certificate=parse_certificate(certificate)) if certificate else result
+
+    def _evaluate(self) -> Result:
+        result = self.compare_role(self.read_role()) if self.check.role else Result()
+        if result.passed and self.check.query:
+            rows = self.run_query(round(self.check.connect_timeout_s * 1000))
+            if not (rows and rows[0]):
+                return Result(Failure.QUERY, "no row was returned")
+            if not rows[0][0] or rows[0][0] in ("0", b"\0"):  # MySQL returns variables as text, and BIT as bytes
+                return Result(Failure.QUERY, "the first value is false, 0, empty or NULL")
+        return result
+
+    def _failure(self, error: BaseException) -> Result:
+        """Return the result for the first exception in a chain: the libraries wrap it, or fail again when they clean up."""
+        while error.__context__ is not None:
+            error = error.__context__
+        if result := self.describe(error):
+            return result
+        if isinstance(error, OSError):
+            return connection_error_result(error)
+        if isinstance(error, ImportError):
+            return Result.not_run(f"the client library cannot load {error.name}")
+        if self.connection is None:
+            return Result(Failure.REPLY, f"not a {self.product} server")
+        if isinstance(error, ReadLimitExceeded):
+            return Result(Failure.TOO_LARGE, f"more than {MAX_READ} bytes")
+        return Result(Failure.QUERY, f"cannot decode the result: {self.quote(str(error))}")

@@ -1,0 +1,96 @@
+"""PGSQL_CHECK, MYSQL_CHECK and REDIS_CHECK against real servers."""
+
+from __future__ import annotations
+
+import pytest
+
+from relevo.fsm.check import Failure
+from relevo.model import Endpoint
+from tests.conftest import shell
+from tests.databases.servers import PASSWORD, USER, MariaDb, Postgres, Redis, Server, resolving
+from tests.netns.conftest import wait_until
+from tests.unit.probes.certificates import self_signed
+from tests.unit.probes.from_text import outcome, results
+
+pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
+
+LOGIN = (f"user {USER}", f"password {PASSWORD}")
+
+
+def check(server: Server, *lines: str, ca: str = "") -> str:
+    outside = ca and f"SSL {{\nca {ca}\n}}\n"
+    return outcome(server.keyword, Endpoint(server.address, server.port), *LOGIN, *lines, outside=outside)
+
+
+def assert_login_and_tls(server: Server, other_ca: str, *tls: str) -> None:
+    assert check(server) == "ok"
+    assert check(server, "password incorrect").startswith(Failure.LOGIN)
+    assert outcome(server.keyword, Endpoint(server.address, server.port), f"user {USER}").startswith("login failed: ")
+    assert check(server, "role primary") == "primary"
+    assert check(server, "role replica") == f"{Failure.ROLE}: primary, expected replica"
+    (result,) = results(server.keyword, Endpoint(server.address, server.port), *LOGIN, *tls)
+    assert (result.passed, result.certificate.name) == (True, "localhost")
+    assert check(server, *tls, "sni_name localhost", ca=server.certificate) == "ok"
+    assert check(server, *tls, "sni_name other", ca=server.certificate).startswith("tls: certificate: Hostname mismatch")
+    assert check(server, *tls, ca=other_ca).startswith("tls: certificate: ")
+    assert "credentials are not sent" in check(server, *tls, ca="/missing")
+
+
+def assert_queries(server: Server) -> None:
+    assert check(server, """query "SELECT 'a:b%' != '' AS \\"x\\", now()" """) == "ok"
+    for value in ("1 = 2", "NULL", "0", "'0'"):
+        assert check(server, f'query "SELECT {value}"') == "query failed: the first value is false, 0, empty or NULL"
+    assert check(server, 'query "SELECT 1 LIMIT 0"') == "query failed: no row was returned"
+    assert check(server, 'query "SELEKT 1"').startswith(Failure.QUERY)
+    assert check(server, "tls", """query "SELECT repeat('x', 300000)" """) == "too large: more than 262144 bytes"
+    assert check(server, "database missing").startswith("login failed: ")
+
+
+def test_postgresql_login_role_query_and_tls(tmp_path) -> None:
+    with Postgres(tls=True) as primary, Postgres(port=5433, primary=primary) as replica:
+        assert_login_and_tls(primary, self_signed(tmp_path)[0], "tls")
+        assert_queries(primary)
+        assert check(replica, "tls") == "tls: the server does not offer TLS"
+        assert check(replica, "role primary") == "wrong role: replica, expected primary"
+        replica.promote()
+        assert check(replica, "role primary") == "primary"
+        assert "timeout" in check(primary, "connect_timeout 0.5", 'query "SELECT pg_sleep(999)"')
+        wait_until(lambda: not primary.run(f"SELECT 1 FROM pg_stat_activity WHERE usename = '{USER}'"), 30, "the query ends")
+
+
+def test_mariadb_login_role_query_and_tls(tmp_path) -> None:
+    with MariaDb(tls=True) as server:
+        assert_login_and_tls(server, self_signed(tmp_path)[0], "tls")
+        assert_queries(server)
+        assert check(server, "role synced") == "wrong role: not a Galera node, expected synced"
+        server.run("SET GLOBAL read_only = ON")
+        assert check(server, "role replica") == "replica"
+        assert check(server, "connect_timeout 0.5", 'query "SELECT NOT sleep(999)"') != "ok"
+        wait_until(lambda: server.status("Threads_connected") == "1", 30, "the query ends")
+
+
+def test_redis_login_role_and_tls(tmp_path) -> None:
+    with Redis(tls=True) as primary, Redis(port=7000, primary=primary) as replica:
+        assert_login_and_tls(primary, self_signed(tmp_path)[0], "tls", "connect_port 6380")
+        target = Endpoint(replica.address, replica.port)
+        assert outcome("REDIS_CHECK", target).startswith("login failed: NOAUTH")
+        assert outcome("REDIS_CHECK", target, f"password {PASSWORD}", "role replica") == "replica"
+        steps = (rf'send "AUTH {PASSWORD}\r\n"', "expect +OK", r'send "INFO\r\n"', r'expect_regex "^role:master\s"')
+        assert outcome("TCP_CHECK", Endpoint(primary.address, 6380), "tls", *steps) == "ok"
+        replica.run("CONFIG SET replica-serve-stale-data no")
+        primary.kill()
+        wait_until(
+            lambda: check(replica).startswith(f"{Failure.UNAVAILABLE}: MASTERDOWN"), 30, "a replica that rejects reads fails"
+        )
+
+
+@pytest.mark.full
+def test_tcp_check_causes_no_ban_on_a_nonstandard_port(tmp_path) -> None:
+    shell("ip address add 10.9.0.1/24 dev eth0")  # MariaDB never bans the loopback address
+    target = Endpoint("10.9.0.1", 3307)
+    prefix = resolving(tmp_path, target.address)
+    with MariaDb(target.address, target.port, prefix=prefix, options=["--max-connect-errors=50"]) as server:
+        assert all(result.passed for result in results("TCP_CHECK", target, times=300))
+        assert check(server) == "ok"
+        results("TCP_CHECK", target, "half_open off", times=300)
+        assert "is blocked because of many connection errors" in check(server)

@@ -1,0 +1,35 @@
+"""No view of a configuration shows the data that a health check sends."""
+
+import msgspec
+import pytest
+
+from relevo.node.plan.settings import changed_settings
+from relevo.node.recorder.redaction import Redactor
+from relevo.observe.config_diff import differences
+from relevo.observe.effective_settings import of_service
+from relevo.observe.redacted_config import without_secrets
+from tests.unit.config.compile_shortcuts import with_server
+from tests.unit.node.recorder.test_redaction import encodings
+
+SECRET = "Zq7-k9Xw-4Tv"
+URL = "HTTP_GET {\nurl {\npath /\n%s\n}\n}"
+
+
+@pytest.mark.parametrize("previous", ["", f"{SECRET}-old"])
+@pytest.mark.parametrize(
+    ("block", "keyword"),
+    [(URL, "header Cookie"), (URL, "body"), ("TCP_CHECK {\n%s\n}", "send"), ("PGSQL_CHECK {\nuser u\n%s\n}", "password")],
+)
+def test_added_or_changed_secret_is_masked(block: str, keyword: str, previous: str) -> None:
+    old, new = (with_server(block % (value and f"{keyword} {value}")).configuration for value in (previous, SECRET))
+    changes = differences(old, new)
+    views = (
+        new,
+        changes,
+        changed_settings(old, new),
+        without_secrets(new),
+        of_service(new.virtual_servers[0]),
+        Redactor().redact(msgspec.to_builtins(new, builtin_types=(bytes,))),
+    )
+    assert changes
+    assert [view for view in views for form in encodings(SECRET.encode()) if form in repr(view).encode()] == []
