@@ -48,3 +48,10 @@ def test_ipvs_tables_match_keepalived_after_every_event_of_many_scenarios(ran: C
 )  # fmt: skip
 def test_passive_checks_work_with_the_counters_of_ipvs(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
+
+
+@pytest.mark.full
+@pytest.mark.uml(*PYTEST, "tests/netns/test_server_roles.py", "-k", "ipvs")
+def test_single_writer_and_backup_servers_work_on_ipvs(ran: CommandResult) -> None:
+    assert ran.status == 0, ran.output[-6000:]
+    assert "2 passed" in ran.output, ran.output[-6000:]

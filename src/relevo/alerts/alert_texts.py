@@ -128,6 +128,12 @@ def quorum_alert(service: str, up: bool, quorum: int, hysteresis: int, weight: i
     return Alert(f"Virtualserver {service} - DOWN", _body(lost))
 
 
+def failover_alert(service: str, uses_backups: bool) -> Alert:
+    if uses_backups:
+        return Alert(f"Virtualserver {service} - FAILOVER", _body("The backup servers receive the traffic"))
+    return Alert(f"Virtualserver {service} - FAILBACK", _body("The backup servers no longer receive the traffic"))
+
+
 def route_alert(prefix: str, announced: bool, reason: str) -> Alert:
     if announced:
         return Alert(f"BGP route {prefix} - ANNOUNCED", _body("This node may receive traffic for the prefix"))

@@ -17,6 +17,7 @@ from typing import Final, Protocol
 from relevo.alerts.alert_texts import (
     Alert,
     address_conflict_alert,
+    failover_alert,
     peer_alert,
     quorum_alert,
     route_alert,
@@ -26,7 +27,7 @@ from relevo.alerts.alert_texts import (
 )
 from relevo.alerts.fifo import Fifos
 from relevo.alerts.notify_scripts import Notifier
-from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.model import Configuration, Mail, VrrpInstance, VrrpNotify
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.subject import Owners, Subject, SubjectKind
@@ -75,6 +76,7 @@ class Dispatcher:
         self._notified: dict[tuple[str, str], str] = {}  # the same keys → the last state passed to FIFOs and scripts
         self._priorities: dict[str, int] = {}  # by instance name, for ``repeat_states``
         self._quorums: dict[str, bool] = {}  # whether each service was up at its last alert
+        self._on_backups: set[str] = set()  # the services whose last alert was a failover
         self._configuration = Configuration()
         self.configure(Configuration())
 
@@ -237,6 +239,21 @@ class Dispatcher:
         alert = stopping_alert(service) if stopping else quorum_alert(service, up, declared.quorum, declared.hysteresis, weight)
         self._outbox.send(alert, mail=declared.smtp_alert)
 
+    @receive.register
+    def _on_failover_changed(self, event: FailoverChanged) -> None:
+        service, declared = event.service, self._services.get(event.service)
+        if declared is None or event.uses_backups is (service in self._on_backups):
+            return
+        self._on_backups ^= {service}
+        self._record(*(fields := describe_decision(event)))
+        self._fifos.write_service(f"VS {service} {fields.state}")
+        self._notifier.run(display_name(service), declared.failover_up if event.uses_backups else declared.failover_down)
+        self._outbox.send(failover_alert(service, event.uses_backups), mail=declared.smtp_alert)
+
+    @receive.register
+    def _on_writer_changed(self, event: WriterChanged) -> None:
+        self._record(*describe_decision(event))
+
     def shutdown(self, services: Mapping[str, Sequence[str]]) -> None:
         """When the daemon stops, report each service with ``omega`` as down: first its real servers, then its quorum."""
         reason = text_reason("the daemon is stopping")
@@ -244,6 +261,7 @@ class Dispatcher:
             for server in servers:
                 self._on_server_changed(ServerChanged(name, server, up=False, transition=True, check="shutdown", reason=reason))
             self._on_quorum_changed(QuorumChanged(name, up=False, weight=0), stopping=True)
+            self._on_failover_changed(FailoverChanged(name, uses_backups=False, has_quorum=False))
 
     # -- peers and BGP ------------------------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ _RED, _GREEN, _YELLOW, _CYAN = "31", "32", "33", "36"
 """ECMA-48 (SGR) foreground colours, which every terminal supports."""
 _STATES: Final = {
     _GREEN: ("MASTER", "UP", "ACTIVE", "ANNOUNCED"),
-    _CYAN: ("BACKUP",),
+    _CYAN: ("BACKUP", "STANDBY"),
     _YELLOW: ("WARNING", "WITHHELD", "SORRY", "SORRY SERVER", "DRAIN", "MAINT", "KEPT"),
     _RED: ("CRITICAL", "FAULT", "DOWN", "DIFFERENT", "UNREACHABLE", EventState.UNREACHABLE),
 }

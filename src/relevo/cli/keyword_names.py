@@ -62,6 +62,7 @@ DERIVED: Final = {
     ("VirtualServer", "local_addresses"): "laddr_group_name",
     ("VirtualServer", "mark"): "fwmark",
     ("VirtualServer", "sorry_forwarding"): "sorry_server_lvs_method",
+    ("RealServer", "backup"): "backup_real_server",
     ("RealServer", "forwarding"): "lb_kind",
 }
 """The keywords of fields that a model builder computes, so that no ``Keyword.target`` names them."""

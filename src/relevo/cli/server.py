@@ -106,7 +106,9 @@ def _print_remaining_capacity(run_dir: str | None, reply: schema.ServersSet, *, 
         return
     for service in remaining(snapshot, reply.servers) if reduces_capacity else ():
         echo(service)
-        if service.weight < service.quorum:
+        if service.uses_backup_servers:
+            echo(f"relevo: {service.service} is using its backup servers", err=True)
+        elif service.weight < service.quorum:
             sorry = "; traffic goes to the sorry server" if service.uses_sorry_server else ""
             echo(f"relevo: {service.service} is below its quorum{sorry}", err=True)
     if has_peers(snapshot) and not reply.nodes:

@@ -64,6 +64,7 @@ def summary_lines(snapshot: Snapshot) -> list[str]:
         out.append(f"{len(instances)} instances: {', '.join(f'{count} {state}' for state, count in states.items())}")
     if balancer.services:
         out.append(f"{balancer.services_up} of {len(balancer.services)} services are up")
-        out.append(f"{balancer.total('servers_up')} of {balancer.total('server_count')} servers are up")
+        standby = f", {count} on standby" if (count := balancer.total("servers_standby")) else ""
+        out.append(f"{balancer.total('servers_up')} of {balancer.total('server_count')} servers are up{standby}")
         out += node_lines(balancer)
     return [*out, "for details, run relevo status --all or relevo status NAME"]

@@ -22,6 +22,7 @@ from relevo.config.services.checks import HAS_CA
 from relevo.config.services.group_persistence import with_group_persistence
 from relevo.config.services.groups import LOCAL_GROUPS, SERVICE_GROUPS, named_groups
 from relevo.config.services.keywords import SERVICES
+from relevo.config.services.single_writer import with_single_writers
 from relevo.config.services.tls import SSL, tls_client
 from relevo.config.services.unique_names import with_unique_names
 from relevo.config.snmp.keywords import ENABLE_SNMP
@@ -61,6 +62,7 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
     pools = named_groups(root, LOCAL_GROUPS)
     service_groups = named_groups(root, SERVICE_GROUPS)
     virtual_servers, service_blocks = services(root.given(SERVICES, []), defaults, service_groups, pools, positions)
+    virtual_servers = with_single_writers(virtual_servers, service_blocks)
     virtual_servers = with_group_persistence(virtual_servers, service_blocks, defaults)
 
     sync_daemon = defaults.given(SYNC_DAEMON) or instances.sync_daemon

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from relevo.model.endpoint import Endpoint
 from relevo.model.reason import Reason
 from relevo.severity import Severity
 
@@ -37,3 +38,20 @@ class QuorumChanged(msgspec.Struct, frozen=True, tag="QuorumChanged"):
     service: str
     up: bool
     weight: int
+    uses_backups: bool = False
+    """Whether backup servers receive the clients, so that the service works without quorum."""
+
+
+class FailoverChanged(msgspec.Struct, frozen=True, tag="FailoverChanged"):
+    """The backup servers of a virtual server have taken over, or are no longer used."""
+
+    service: str
+    uses_backups: bool
+    has_quorum: bool
+
+
+class WriterChanged(msgspec.Struct, frozen=True, tag="WriterChanged"):
+    """A ``single_writer`` service has another writer, or none."""
+
+    service: str
+    writer: Endpoint | None

@@ -11,6 +11,9 @@ down when it falls below quorum - hysteresis or to 0. Between the two limits the
 
 While the pool is down, the sorry server replaces all its servers. Without a sorry server the remaining servers stay, and only the
 notifications run, as in keepalived. A health check, a reload and ``relevo server`` all cause the same log lines and events.
+
+Backup servers do not count towards the quorum, and are used before the sorry server. With ``single_writer``, only the writer
+counts.
 """
 
 from __future__ import annotations
@@ -23,8 +26,8 @@ import msgspec
 
 from relevo.fsm.base import Rule, Table, earliest, find_rule, ignored
 from relevo.fsm.check import Weight
-from relevo.fsm.events import Log, QuorumChanged, ServerChanged
-from relevo.fsm.pool_entries import desired
+from relevo.fsm.events import FailoverChanged, Log, QuorumChanged, ServerChanged, WriterChanged
+from relevo.fsm.pool_entries import desired, desired_for_writer
 from relevo.fsm.reporting import ProblemLog
 from relevo.fsm.server_health import ServerHealth
 from relevo.model import Endpoint, RealServer, ServerMode, ServerOverride, VirtualServer
@@ -32,6 +35,7 @@ from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.reload_diff import CheckName
 from relevo.model.service_table import Desired
+from relevo.model.writer import WriterChoice
 
 
 class State(enum.StrEnum):
@@ -81,7 +85,7 @@ class WeightsRaised(msgspec.Struct, frozen=True):
     """A slow start has raised weights, so the data plane must be updated."""
 
 
-Effect = Log | ServerChanged | QuorumChanged | WeightsRaised
+Effect = Log | ServerChanged | QuorumChanged | FailoverChanged | WriterChanged | WeightsRaised
 
 
 class PoolMachine:
@@ -108,9 +112,13 @@ class PoolMachine:
                 self.servers[endpoint].awaits_first_result = True
         # Updated incrementally, not summed each time: ten thousand servers may fail one after the other.
         self._live_weight = sum(health.live_weight for health in self.servers.values())
+        self._backups = [health for health in self.servers.values() if health.server.backup]
+        self.uses_backups = False
+        self.choice = WriterChoice()
         # The hysteresis also applies at startup, as in keepalived.
         self.state = State.UP if self._symbol() is Symbol.QUORUM_REACHED else State.DOWN
         self.since = now
+        self.uses_backups = self._needs_backups()
         self._slow_starting: dict[Endpoint, ServerHealth] = {}
         self._last_step_at = now
         self._may_have_fail_open = False  # false only if ``max_unavailable`` keeps no server; this saves a scan of all servers
@@ -131,7 +139,7 @@ class PoolMachine:
                 health.fail_open_since = None
         else:
             # If too many servers fail at once, the fault is more likely in the check or in this node: keep the server.
-            if was_up and self._removable() <= 0:
+            if was_up and not health.server.backup and self._removable() <= 0:
                 health.fail_open_since = health.fail_open_since or now
                 self._may_have_fail_open = True
             health.failing[check] = reason or Reason(ReasonKind.NOT_CHECKED)
@@ -145,9 +153,10 @@ class PoolMachine:
         first_failure = health.awaits_first_result and not update.up
         if first_failure:
             health.awaits_first_result = False
+            if self.service.single_writer:  # all servers but one are expected to fail
+                return []
         changed = self._event(health.server, update.up, check, reason, transition=first_failure)
-        in_maintenance = health.override is not None and health.override.mode is ServerMode.MAINT
-        return [msgspec.structs.replace(changed, in_maintenance=in_maintenance)]
+        return [msgspec.structs.replace(changed, in_maintenance=health.in_maintenance), *self._update_quorum(now)]
 
     def _apply_weight(self, result: CheckWeight, now: float) -> list[Effect]:
         health = self.servers[result.server]
@@ -179,6 +188,15 @@ class PoolMachine:
             return [self._weight_line(health, old_weight), *self._update_quorum(now)]
         return []
 
+    def set_choice(self, choice: WriterChoice, now: float) -> list[Effect]:
+        """Apply the result of the writer selection (``single_writer``)."""
+        before, self.choice, self._desired = self.choice, choice, None
+        if choice.writer == before.writer:
+            return []
+        old, new = (writer.formatted(self.service.protocol) if writer else "none" for writer in (before.writer, choice.writer))
+        line = Log(f"Changing the writer of VS {self.service.label} from {old} to {new}")
+        return [line, WriterChanged(self.service.name, choice.writer), *self._update_quorum(now)]
+
     def _on_server_transition(self, health: ServerHealth, by: CheckName, reason: Reason | None, now: float) -> list[Effect]:
         """Handle a server that entered or left service: begin its slow start, report it, and re-evaluate the quorum."""
         health.record_transition(now)
@@ -193,8 +211,9 @@ class PoolMachine:
         """Return how many more servers the health checks may take out of service."""
         if not self.service.max_unavailable:
             return len(self.servers)
-        limit = max(1, len(self.servers) * self.service.max_unavailable // 100)  # at least one, even in a small pool
-        return limit - sum(not health.up for health in self.servers.values())
+        primaries = self._primaries()
+        limit = max(1, len(primaries) * self.service.max_unavailable // 100)  # at least one, even in a small pool
+        return limit - sum(not health.up for health in primaries)
 
     def _remove_fail_open(self, now: float) -> list[Effect]:
         """Remove as many kept servers as the limit now allows, beginning with the one that failed first."""
@@ -219,18 +238,21 @@ class PoolMachine:
         for endpoint in checked:
             self.servers[endpoint].awaits_first_result = False
         for endpoint in may_fail_open:
-            if self._removable() < 0:
+            if self._removable() < 0 and not self.servers[endpoint].server.backup:
                 self.servers[endpoint].fail_open_since, self._may_have_fail_open = now, True
         self._live_weight, self._desired = sum(health.live_weight for health in self.servers.values()), None
         symbol = self._symbol()
         is_up = had_quorum if symbol is Symbol.WITHIN_HYSTERESIS else symbol is Symbol.QUORUM_REACHED
         self.state = State.UP if is_up else State.DOWN
+        self.uses_backups = self._needs_backups()
 
     def report_initial_state(self) -> list[Effect]:
         """Report the initial state. Like keepalived, report nothing for a pool that starts down and has no sorry server."""
-        if self.state is State.DOWN and not self.uses_sorry:
-            return []
-        return self._quorum_changed()
+        effects = self._quorum_changed() if self.is_serving or self.uses_sorry else []
+        if self.uses_backups:
+            return effects + self._failover_changed()
+        # The backup servers may have been in use when a previous balancer process died.
+        return [*effects, self._failover_event()] if self._backups else effects
 
     def reconfigure(
         self,
@@ -240,17 +262,20 @@ class PoolMachine:
         weights: Mapping[Endpoint, Mapping[CheckName, Weight]] = NO_WEIGHTS,
     ) -> list[Effect]:
         """Apply a reload, given the current check results. The pool keeps its state, so the hysteresis still applies."""
+        effects: list[Effect] = []
+        if service.single_writer is not self.service.single_writer:
+            self.choice = WriterChoice(self._only_passing() if service.single_writer else None)
+            effects.append(WriterChanged(service.name, self.choice.writer))
         self._desired = None
         old_servers, old_sorry = self.servers, self._sorry_in_use()
         self.service = service
         self.servers = {}
-        effects: list[Effect] = []
         for server in service.real_servers:
             old = old_servers.get(server.endpoint)
             health = ServerHealth(server, dict(failing.get(server.endpoint, {})), now, dict(weights.get(server.endpoint, {})))
             if old is not None:
                 health.override = old.override
-                if health.failing:
+                if health.failing and not server.backup:
                     keep = old.up and service.max_unavailable > 0  # provisional: ``_remove_kept`` below applies the limit
                     health.fail_open_since = old.fail_open_since or (now if keep else None)
             effects += self._reload_server(old, health, now)
@@ -261,10 +286,16 @@ class PoolMachine:
 
         self._live_weight = sum(health.live_weight for health in self.servers.values())
         self._slow_starting = {endpoint: health for endpoint, health in self.servers.items() if health.next_step_at() is not None}
+        self._backups = [health for health in self.servers.values() if health.server.backup]
         self._may_have_fail_open = True
         effects += self._remove_fail_open(now)
         effects += self._update_quorum(now, log_sorry=False)  # logged below: the reload may have replaced the sorry server
         return effects + self._reload_sorry(old_sorry)
+
+    def _only_passing(self) -> Endpoint | None:
+        """Return the server that has all clients and has passed its last check, if there is one."""
+        up = [health for health in self.servers.values() if health.up]
+        return up[0].server.endpoint if len(up) == 1 and up[0].recent_checks.endswith("+") else None
 
     def _reload_server(self, previous: ServerHealth | None, health: ServerHealth, now: float) -> list[Effect]:
         """Carry a server's state over a reload, and report its changes. ``before`` is ``None`` for a new server."""
@@ -299,7 +330,9 @@ class PoolMachine:
         quorum_lost = [QuorumChanged(name, up=False, weight=0)] if self.state is State.UP else []
         reason = Reason(ReasonKind.SERVICE_REMOVED)
         servers = [self._event(server, False, BY_RELOAD, reason, transition=True) for server in self._in_plane()]
-        return [Log(f"Removing VS {self.service.label} (removed by a reload)"), *quorum_lost, *servers]
+        failback = [FailoverChanged(name, uses_backups=False, has_quorum=False)] if self.uses_backups else []
+        no_writer = [WriterChanged(name, None)] if self.choice.writer else []
+        return [Log(f"Removing VS {self.service.label} (removed by a reload)"), *quorum_lost, *failback, *no_writer, *servers]
 
     # -- slow starts -------------------------------------------------------------------------------------------
 
@@ -324,17 +357,28 @@ class PoolMachine:
     # -- queries -----------------------------------------------------------------------------------------------
 
     def live_weight(self) -> int:
-        return self._live_weight
+        """Return the weight that counts towards the quorum."""
+        if self.service.single_writer:
+            return sum(health.live_weight for server, health in self.servers.items() if server == self.choice.writer)
+        return self._live_weight - sum(health.live_weight for health in self._backups)
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the pool has its quorum, or its backup servers have taken over."""
+        return self.state is State.UP or self.uses_backups
 
     @property
     def uses_sorry(self) -> bool:
         """Whether the sorry server replaces the pool's servers."""
-        return self.state is State.DOWN and self.service.sorry_server is not None
+        return not self.is_serving and self.service.sorry_server is not None
 
     def desired(self) -> list[Desired]:
         """Return the entries that the data plane must have. They are cached, as they are reconciled every few seconds."""
-        if self._desired is None:
-            self._desired = desired(self.service, self.servers.values(), uses_sorry=self.uses_sorry)
+        service, servers = self.service, self.servers.values()
+        if self._desired is None and service.single_writer:
+            self._desired = desired_for_writer(service, servers, self.choice)
+        elif self._desired is None:
+            self._desired = desired(service, servers, uses_sorry=self.uses_sorry, uses_backups=self.uses_backups)
         return self._desired
 
     def _in_plane(self) -> list[RealServer]:
@@ -359,6 +403,8 @@ class PoolMachine:
         if up and server.slow_start_s:
             detail += f", slow start over {server.slow_start_s:g} s"
         event = self._event(server, up, by, reason, transition=True)
+        if server.backup or self.service.single_writer:  # passing its checks does not put such a server into the table
+            return [Log(f"Service {event.server} of VS {self.service.label} is {'up' if up else 'down'}{detail}"), event]
         return [Log(f"{verb} service {event.server} {preposition} VS {self.service.label}{detail}"), event]
 
     def _report_fail_open(self, server: RealServer, check: CheckName, reason: Reason | None) -> list[Effect]:
@@ -377,26 +423,55 @@ class PoolMachine:
 
     def _quorum_changed(self) -> list[Effect]:
         name, quorum, hysteresis = self.service.name, self.service.quorum, self.service.hysteresis
-        weight, up = self._live_weight, self.state is State.UP
+        weight, up = self.live_weight(), self.state is State.UP
         if up:
             line = Log(f"Gained quorum {quorum}+{hysteresis}={quorum + hysteresis} <= {weight} for VS {self.service.label}")
         else:
             text = f"Lost quorum {quorum}-{hysteresis}={quorum - hysteresis} > {weight} for VS {self.service.label}"
             line = ProblemLog(text, kind=Kind.SERVICE_DOWN)
-        return [line, QuorumChanged(name, up, weight)]
+        return [line, QuorumChanged(name, up, weight, self._needs_backups())]
+
+    # -- backup servers ----------------------------------------------------------------------------------------
+
+    def _primaries(self) -> list[ServerHealth]:
+        return [health for health in self.servers.values() if not health.server.backup]
+
+    def _needs_backups(self) -> bool:
+        """Whether ``failover_threshold`` is reached, or clients would otherwise get the sorry server or no server."""
+        if not any(health.live_weight for health in self._backups):
+            return False
+        primaries = self._primaries()
+        # A server without a first result (``alpha``) neither starts a failover nor ends one.
+        unchecked = 0 if self.uses_backups else sum(health.awaits_first_result for health in primaries)
+        failed = sum(not health.up for health in primaries) - unchecked
+        is_unusable = not self.live_weight() or (self.state is State.DOWN and self.service.sorry_server is not None)
+        return failed * 100 >= self.service.failover_threshold * len(primaries) or (is_unusable and not unchecked)
+
+    def _failover_event(self) -> FailoverChanged:
+        return FailoverChanged(self.service.name, self.uses_backups, has_quorum=self.state is State.UP)
+
+    def _failover_changed(self) -> list[Effect]:
+        line = Log(f"VS {self.service.label} no longer uses its backup servers")
+        if self.uses_backups:
+            line = ProblemLog(f"VS {self.service.label} fails over to its backup servers", kind=Kind.SERVICE_ON_BACKUP_SERVERS)
+        return [line, self._failover_event()]
 
     # -- the quorum --------------------------------------------------------------------------------------------
 
     def _update_quorum(self, now: float, *, log_sorry: bool = True) -> list[Effect]:
         rule = find_rule(self.TRANSITIONS, self.state, self._symbol(), self.service.name)
+        was_serving = self.is_serving
         effects = rule.action(self, now)
         assert self.state in rule.targets
-        if effects and log_sorry and self.service.sorry_server is not None:
+        if self.uses_backups is not self._needs_backups():
+            self.uses_backups, self.since = not self.uses_backups, now
+            effects += self._failover_changed()
+        if self.is_serving is not was_serving and log_sorry and self.service.sorry_server is not None:
             effects.append(self._sorry_line(self.service.sorry_server, self.uses_sorry))
         return effects
 
     def _symbol(self) -> Symbol:
-        weight, quorum, hysteresis = self._live_weight, self.service.quorum, self.service.hysteresis
+        weight, quorum, hysteresis = self.live_weight(), self.service.quorum, self.service.hysteresis
         if weight >= quorum + hysteresis and weight > 0:
             return Symbol.QUORUM_REACHED
         if weight == 0 or weight < quorum - hysteresis:

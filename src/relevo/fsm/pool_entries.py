@@ -5,7 +5,10 @@ A real server has an entry with its weight, an entry with weight 0 (which keeps 
                                      by default    with inhibit_on_failure
     up                               its weight    its weight
     down                             absent        0
-    up, sorry server in use          absent *      0                          * 0 while it is drained
+    up, but replaced                 absent *      0                          * 0 while it is drained
+
+The sorry server replaces all servers, and the primary and backup servers replace each other. With ``single_writer``, only the
+writer has an entry.
 
 These are pure functions of the state in ``pool``.
 """
@@ -17,28 +20,44 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from relevo.fsm.server_health import ServerHealth
-from relevo.model import Endpoint, Forwarding, ServiceKey, VirtualServer
+from relevo.model import Endpoint, Forwarding, RealServer, ServiceKey, VirtualServer
 from relevo.model.service_table import Desired, ServerEntry, ServiceEntry, flag_names
+from relevo.model.writer import WriterChoice
 
 
-def desired(service: VirtualServer, servers: Iterable[ServerHealth], *, uses_sorry: bool) -> list[Desired]:
+def desired(service: VirtualServer, servers: Iterable[ServerHealth], *, uses_sorry: bool, uses_backups: bool) -> list[Desired]:
     """Return the entries of a service: one, or one for each member of its group, all with the same servers."""
-    entries = [entry for health in servers if (entry := _entry(service, health, uses_sorry)) is not None]
+    entries = [
+        _entry(service, health.server, weight)
+        for health in servers
+        if (weight := _weight(health, is_replaced=uses_sorry or health.server.backup is not uses_backups)) is not None
+    ]
     if service.sorry_server is not None and (uses_sorry or service.sorry_server_inhibit):
         entries = _with_sorry(service, service.sorry_server, entries, uses_sorry)
     return [_desired_for_key(service, key, entries) for key in service.keys]
 
 
-def _entry(service: VirtualServer, health: ServerHealth, uses_sorry: bool) -> ServerEntry | None:
-    """Return the entry of a server; ``None`` if it must be absent from the data plane, which ends its connections."""
-    server = health.server
-    if not health.up and not server.inhibit_on_failure:
-        return None
-    if uses_sorry and not (health.is_draining or server.inhibit_on_failure):
-        return None
+def desired_for_writer(service: VirtualServer, servers: Iterable[ServerHealth], choice: WriterChoice) -> list[Desired]:
+    """Return the entries of a ``single_writer`` service."""
+    entries = [
+        _entry(service, health.server, health.weight if choice.writer else 0)
+        for health in servers
+        if health.server.endpoint == choice.writer or health.server.endpoint in choice.undecided
+    ]
+    return [_desired_for_key(service, key, entries) for key in service.keys]
+
+
+def _weight(health: ServerHealth, *, is_replaced: bool) -> int | None:
+    """Return the weight of a server's entry; ``None`` if it must be absent from the data plane, which ends its connections."""
+    if health.up and not is_replaced:
+        return health.current_weight
+    return 0 if health.server.inhibit_on_failure or (health.up and health.is_draining) else None
+
+
+def _entry(service: VirtualServer, server: RealServer, weight: int) -> ServerEntry:
     return ServerEntry(
         endpoint=server.endpoint,
-        weight=health.current_weight if health.up and not uses_sorry else 0,  # weight 0: only existing connections
+        weight=weight,
         forwarding=server.forwarding,
         tunnel=server.tunnel,
         local_addresses=_local_addresses(service, server.endpoint, server.forwarding),

@@ -55,6 +55,10 @@ class ServerHealth(msgspec.Struct):
         return not self.failing
 
     @property
+    def in_maintenance(self) -> bool:
+        return self.override is not None and self.override.mode is ServerMode.MAINT
+
+    @property
     def up(self) -> bool:
         """Whether the server is in service."""
         passes = not self.failing or self.fail_open_since is not None  # ``max_unavailable`` keeps a server that fails

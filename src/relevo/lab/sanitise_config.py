@@ -32,7 +32,7 @@ EXTERNAL_KEYWORDS: Final = {
     "vrrp_track_file": "init_file",
     "vrrp_instance": f"{_NOTIFY} notify_master_rx_lower_pri notify_deleted",
     "vrrp_sync_group": _NOTIFY,
-    "virtual_server": "discover quorum_up quorum_down",
+    "virtual_server": "discover quorum_up quorum_down failover_up failover_down",
     "real_server": "notify_up notify_down",
     "url": "header_file",
     "TCP_CHECK": "send_file",
@@ -44,8 +44,9 @@ SITE_KEYWORDS: Final = {
     "vrrp_sync_group": "track_bfd",
     "url": "digest regex regex_no_match regex_options regex_stack regex_min_offset regex_max_offset method body",
     "TCP_CHECK": "send send_hex expect expect_hex expect_regex tls verify sni_name",
+    "virtual_server": "single_writer backup_real_server failover_threshold",
 }
-"""Keywords, by block, that would always report a failure, because the lab has neither the site's routers nor its web pages."""
+"""Keywords, by block, that the drill cannot test, because the lab lacks the site's routers, web pages and server roles."""
 NAMESPACE_ONLY_KEYWORDS: Final = {
     "": "static_ipaddress static_routes static_rules",
     "global_defs": "lvs_flush lvs_flush_on_stop lvs_flush_onstop lvs_timeouts lvs_sysctls vrrp_strict directors",

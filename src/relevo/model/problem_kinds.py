@@ -203,6 +203,15 @@ class Kind(enum.StrEnum):
     SERVICE_ON_SORRY_SERVER = "service_on_sorry_server", "is using its sorry server"
     """Too few real servers are up to meet the quorum of the virtual server, so clients are sent to its ``sorry_server``. Run
     ``relevo explain`` on the virtual server and restore the failed servers."""
+    SERVICE_ON_BACKUP_SERVERS = "service_on_backup_servers", "is using its backup servers"
+    """Too many primary servers have failed or are disabled, so clients are sent to the ``backup_real_server`` pool. Run ``relevo
+    explain`` on the virtual server and restore the primary servers."""
+    SEVERAL_WRITERS = (
+        "several_writers",
+        "has more than one primary server",
+        "demote the wrong server in the database, or set it to maint with relevo server",
+    )
+    """Several real servers of a ``single_writer`` service pass their checks, usually because a former primary has restarted."""
     SERVERS_DOWN = "servers_down", "is degraded"
     """Some real servers fail their health checks, but the virtual server still has quorum. Run ``relevo explain`` on the virtual
     server and restore the failed servers."""
@@ -275,6 +284,7 @@ REPORTED_AS_STATE_CHANGES: Final = frozenset(
         Kind.INSTANCE_FAULT,
         Kind.SERVICE_DOWN,
         Kind.SERVICE_ON_SORRY_SERVER,
+        Kind.SERVICE_ON_BACKUP_SERVERS,
         Kind.SERVERS_DOWN,
         Kind.UNDER_ATTACK,
         Kind.PEER_UNREACHABLE,

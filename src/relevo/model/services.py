@@ -133,6 +133,8 @@ class RealServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Seconds over which the server's weight ramps up after it enters service."""
     source: str = ""
     """The discovery source that listed the server; empty for a server in the configuration."""
+    backup: bool = False
+    """Whether the server is a ``backup_real_server``, which is used only after the primary servers have failed."""
     checks: tuple[Check, ...] = ()
 
 
@@ -264,6 +266,12 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The service goes up at ``quorum`` + ``hysteresis``, and down below ``quorum`` - ``hysteresis``."""
     quorum_up: Script | None = None
     quorum_down: Script | None = None
+    single_writer: bool = False
+    """Whether exactly one server should pass its checks, and at most one receives connections."""
+    failover_threshold: int = 100
+    """The percentage of failed primary servers at which the backup servers replace them."""
+    failover_up: Script | None = None
+    failover_down: Script | None = None
     sorry_server: Endpoint | None = None
     sorry_server_inhibit: bool = False
     """Whether the sorry server stays installed with weight 0 while it is not needed."""

@@ -312,7 +312,7 @@ def _same_servers(one: VirtualServer, other: VirtualServer) -> bool:
 SERVICE_SETTINGS: Final[tuple[SharedSetting[VirtualServer], ...]] = (
     SharedSetting(
         "real_server",
-        lambda service: {server.endpoint for server in service.real_servers},
+        lambda service: {(server.endpoint, server.backup) for server in service.real_servers},
         _OTHER_SERVER,
         "warning",
         hint="use the same list on both nodes",
@@ -330,6 +330,8 @@ SERVICE_SETTINGS: Final[tuple[SharedSetting[VirtualServer], ...]] = (
         "the real servers must support both methods",
         "warning",
     ),
+    SharedSetting("single_writer", lambda service: "set" if service.single_writer else "not set", "one node can use two writers"),
+    SharedSetting("failover_threshold", lambda service: service.failover_threshold, _OTHER_SERVER, "warning"),
     SharedSetting("persistence_timeout", lambda service: service.persistence_timeout_s, _OTHER_SERVER, "warning"),
     SharedSetting(
         "persistence_granularity",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.model.reason import Reason, ReasonKind
 from relevo.node.balancer.select_bgp_routes import RouteChanged
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, PeerChanged, SessionChanged
@@ -42,6 +42,12 @@ def describe_decision(decision: Decision) -> EventFields:
             return EventFields(EventKind.SERVER, name, state, result, server)
         case QuorumChanged(service=name, up=up, weight=weight):
             return EventFields(EventKind.SERVICE, name, _up_or_down(up), f"weight {weight}")
+        case FailoverChanged(service=name, uses_backups=uses_backups):
+            return EventFields(EventKind.SERVICE, name, EventState.FAILOVER if uses_backups else EventState.FAILBACK)
+        case WriterChanged(service=name, writer=writer):
+            return EventFields(
+                EventKind.SERVICE, name, EventState.WRITER, str(writer) if writer else Reason(ReasonKind.NO_WRITER)
+            )
         case RouteChanged(prefix=prefix, route=route, text=text):
             return EventFields(EventKind.ROUTE, prefix, EventState.WITHDRAWN if route is None else EventState.ANNOUNCED, text)
     raise AssertionError(decision)

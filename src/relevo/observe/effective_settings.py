@@ -47,6 +47,7 @@ def of_service(service: VirtualServer) -> list[SettingsBlock]:
         "lb_kind": service.forwarding.value,
         "persistence_granularity": service.persistence_granularity if service.persistence_timeout_s else None,
         "sorry_server_lvs_method": service.sorry_forwarding and service.sorry_forwarding.value,
+        "failover_threshold": any(server.backup for server in service.real_servers) and service.failover_threshold,
         "discover": ", ".join(map(str, service.discovery.sources)) if service.discovery else None,
     }
     own = _block(VIRTUAL_SERVER, (service, service.flood_protection, service.discovery), special)

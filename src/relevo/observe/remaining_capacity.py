@@ -19,6 +19,7 @@ class RemainingCapacity(NamedTuple):
     quorum: int
     active: int
     uses_sorry_server: bool
+    uses_backup_servers: bool = False
 
     def __str__(self) -> str:
         left = f"{self.service} has total weight {self.weight} in service (quorum {self.quorum})"
@@ -42,9 +43,8 @@ def remaining(snapshot: Snapshot, overrides: Iterable[ServerOverride]) -> list[R
     left: dict[str, RemainingCapacity] = {}
     for virtual, real in overridden_servers(snapshot, overrides):
         active = real.active + (left[virtual.name].active if virtual.name in left else 0)
-        left[virtual.name] = RemainingCapacity(
-            labelled(virtual.display_name, virtual.name), virtual.live_weight, virtual.quorum, active, virtual.uses_sorry_server
-        )
+        label, fallbacks = labelled(virtual.display_name, virtual.name), (virtual.uses_sorry_server, virtual.uses_backup_servers)
+        left[virtual.name] = RemainingCapacity(label, virtual.live_weight, virtual.quorum, active, *fallbacks)
     return list(left.values())
 
 

@@ -103,6 +103,8 @@ def _is_standby(service: ServiceSnapshot, snapshot: Snapshot) -> bool:
 
 def _not_serving_reason(server: ServerSnapshot) -> str:
     """Return why a server is not in service. A failed check counts even while retries keep the server in the table."""
+    if server.standby:
+        return ""
     for check in server.checks:
         if check.awaited:
             return f"{check.kind} has no result yet"

@@ -345,6 +345,12 @@ class ServerSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     """Total time for which the server was down or in maintenance, including a current outage."""
     sorry: bool = False
     """Whether this is the sorry server."""
+    backup: bool = False
+    """Whether this is a ``backup_real_server``."""
+    writer: bool = False
+    """Whether this is the writer of a ``single_writer`` service."""
+    standby: bool = False
+    """Whether this is a backup server that is not needed, or a server of a ``single_writer`` service with another role."""
     source: str = ""
     """The ``discover`` source that listed the server; empty for a server in the configuration."""
     override: str = msgspec.field(default="", name="order")
@@ -401,6 +407,11 @@ class ServerSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
         return ServerStatus.UP if self.up else ServerStatus.DOWN
 
     @property
+    def display_state(self) -> str:
+        """The state for people. Generated API clients reject a new value of ``ServerStatus``."""
+        return "STANDBY" if self.standby else self.state
+
+    @property
     def gets_connections(self) -> bool:
         """Whether the data plane sends new connections to the server."""
         return self.in_plane and self.weight > 0
@@ -440,7 +451,7 @@ class ServiceSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     persistence_granularity: int
     """Prefix length by which clients are grouped for persistence; 32 or 128 means a single address."""
     up: bool
-    """Whether the virtual server has quorum."""
+    """Whether the virtual server has quorum, or its backup servers have taken over."""
     since_at: float
     """When the virtual server last changed between up and down."""
     critical_problem: str = ""
@@ -455,6 +466,12 @@ class ServiceSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     """Whether traffic is sent to the sorry server."""
     sorry_server: str = ""
     """Address and port of the sorry server, whether or not it is in use; empty if none is configured."""
+    uses_backup_servers: bool = False
+    """Whether traffic is sent to the backup servers."""
+    single_writer: bool = False
+    """Whether at most one server receives connections, and the others are expected to fail their checks."""
+    no_writer: Reason | UnsetType = UNSET
+    """Why a ``single_writer`` service has no writer although a server passes; absent otherwise."""
     awaiting_checks: bool = msgspec.field(default=False, name="waits")
     """Whether the service accepts no connections yet because check results are pending (``wait_for_checks``)."""
     listen_error: str = msgspec.field(default="", name="listening")
@@ -489,6 +506,9 @@ class ServiceSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
 
     @property
     def failing_servers(self) -> list[ServerSnapshot]:
+        """The servers whose failed checks are a problem."""
+        if self.single_writer and self.up:
+            return []
         return [server for server in self.real_servers if not server.up and not server.is_disabled]
 
     @property
@@ -499,6 +519,10 @@ class ServiceSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     def servers_up(self) -> int:
         """The number of real servers that are in service for new connections."""
         return sum(server.gets_connections for server in self.real_servers)
+
+    @property
+    def servers_standby(self) -> int:
+        return sum(server.standby for server in self.servers)
 
     @property
     def active(self) -> int:

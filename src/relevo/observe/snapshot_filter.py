@@ -21,7 +21,7 @@ from relevo.observe.resolve import Resolved, SubjectNames, resolve, service_subj
 from relevo.observe.service_names import Matcher, at_named_port, display_name, is_same, is_substring, matcher, server_and_service
 from relevo.observe.snapshot import BgpSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 
-SERVER_KINDS: Final = (Kind.SERVICE_DOWN, Kind.SERVICE_ON_SORRY_SERVER, Kind.SERVERS_DOWN)
+SERVER_KINDS: Final = (Kind.SERVICE_DOWN, Kind.SERVICE_ON_SORRY_SERVER, Kind.SERVICE_ON_BACKUP_SERVERS, Kind.SERVERS_DOWN)
 
 
 def select(snapshot: Snapshot, name: str, *, substrings: bool = True) -> Snapshot | None:

@@ -25,6 +25,7 @@ _SIGNIFICANCE: Final = (
     (EventKind.INSTANCE, EventState.FAULT),
     (EventKind.DIRECTOR, EventState.UNREACHABLE),
     (EventKind.WORKER, EventState.ENDED),
+    (EventKind.SERVICE, EventState.FAILOVER),
     (EventKind.SERVER, EventState.DOWN),
     (EventKind.PROBLEM, EventState.WARNING),
     (EventKind.DAEMON, EventState.STARTED),

@@ -44,6 +44,7 @@ _STATES: Final = {
     Tone.WARN: (
         *("WARNING", "DEGRADED", "SORRY", "KEPT", "SLOW", "RETRYING", "UNSTABLE", "FULL", "FAILING", "WITHHELD", "WITHDRAWN"),
         *("SYN CHALLENGE", "NOTICE", EventState.STOPPING, EventState.RESTARTED, EventState.NOT_IN_SYNC, EventState.CHECK_DOWN),
+        EventState.FAILOVER,
     ),
     Tone.IDLE: ("BACKUP", "STANDBY", "DRAIN", "MAINT"),
     Tone.GOOD: (

@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from relevo.model.reason import Reason
+from relevo.model.writer import WriterClaim
 
 PORT: Final = 8849
 """UDP port, next to the connection sync port."""
@@ -74,6 +75,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """A random number that identifies the VRRP process; 0 from a release without cluster commands (``wire.cluster_command``)."""
     rate: float | None = None
     """New connections per second; ``None`` if unknown, or from a release that does not send it."""
+    writers: tuple[WriterClaim, ...] = ()
+    """The writers of its ``single_writer`` services."""
 
 
 def truncate(text: str, length: int) -> str:

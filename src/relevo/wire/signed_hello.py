@@ -34,6 +34,8 @@ def encode(hello: Hello, key: bytes, sender: str, receiver: str) -> bytes:
         else:
             hello = replace(hello, departures=hello.departures[:-1], ending=hello.ending if hello.departures else None)
         body = _encode(hello)
+    if len(body) > MAX_HELLO - TAG_SIZE:  # the writers need the space, and the prefixes are only displayed
+        body = _encode(replace(hello, announced=()))
     return sign(body, key, sender, receiver)
 
 

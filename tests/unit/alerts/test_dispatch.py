@@ -9,7 +9,7 @@ import pytest
 
 from relevo.alerts.alert_texts import Alert
 from relevo.alerts.dispatch import Dispatcher
-from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged
 from relevo.model import (
     Configuration,
     Endpoint,
@@ -265,6 +265,12 @@ def test_quorum_repeated_by_restarted_balancer_is_not_alerted(harness: Harness) 
         harness.dispatcher.receive(QuorumChanged(SERVICE, True, 3))
         harness.dispatcher.receive(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", because("timeout")))
     assert harness.alerts()[1] == ["quorum-up", "down", "down"]
+
+
+def test_failover_to_backup_servers_is_alerted_once(harness: Harness) -> None:
+    for uses_backups in (False, True, True, False):
+        harness.dispatcher.receive(FailoverChanged(SERVICE, uses_backups, has_quorum=True))
+    assert harness.alerts()[0] == [f"Virtualserver {SERVICE} - FAILOVER", f"Virtualserver {SERVICE} - FAILBACK"]
 
 
 def test_quorum_of_readded_service_is_alerted(harness: Harness) -> None:

@@ -291,6 +291,14 @@ def test_service_with_all_trials_failing_is_reported():
     assert (last.subjects, last.reason.kind) == ((SERVICE,), ReasonKind.ALL_FAIL)
 
 
+def test_single_writer_expects_exactly_one_passing_trial():
+    writer, replica = edited = changed("protocol TCP", "protocol TCP\nsingle_writer")
+    results, down = {writer.check: Result(), replica.check: Result(Failure.STATUS)}, [(SERVICE, replica.server.endpoint)]
+    assert {each.impact for each in checks.trial_impact(edited, results, down)} == {HARMLESS}
+    *_, last = checks.trial_impact(edited, dict.fromkeys(results, Result()), down)
+    assert last.reason.kind == ReasonKind.SEVERAL_PASS
+
+
 def test_trials_exclude_scripts_and_are_limited():
     scripted = changed("HTTP_GET { url { path / } }", "MISC_CHECK { misc_path /bin/true }")
     assert checks.select_trials(scripted) == ()

@@ -6,6 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.model.reason import Reason, ReasonKind, text_reason
+from relevo.model.writer import MAX_CLAIMS, MAX_TERM, Rank, WriterClaim
 from relevo.wire.hello import MAX_HELLO, MAX_MASTERS, MAX_NAME, MAX_PREFIXES, MAX_TEXT, Hello, StepDownReport, truncate
 from relevo.wire.signed_hello import decode, encode
 
@@ -24,12 +25,14 @@ def test_the_longest_message_fits_a_frame() -> None:
     assert decode(sent, b"key", *ADDRESSES) == longest
     explained = replace(longest, structured_reason=Reason(ReasonKind.TEXT, (longest.worst,)))
     assert encode(explained, b"key", *ADDRESSES) == sent  # the receiver would reject a longer one, and consider the node down
+    claiming = replace(longest, writers=(WriterClaim(2**32 - 1, 2**32 - 1, Rank.MASTER, MAX_TERM),) * MAX_CLAIMS)
+    assert decode(encode(claiming, b"key", *ADDRESSES), b"key", *ADDRESSES) == replace(claiming, announced=())
 
 
 def test_older_message_is_decoded_and_unknown_fields_are_skipped() -> None:
     zero_tag = bytes(32)
     assert decode(zero_tag + msgspec.msgpack.encode(FIRST), b"", *ADDRESSES) == Hello(*FIRST)
-    later = (*FIRST, "ok", 0, "", ("VI_1",), None, (), None, False, 0, None, "something new")
+    later = (*FIRST, "ok", 0, "", ("VI_1",), None, (), None, False, 0, None, (), "something new")
     assert decode(zero_tag + msgspec.msgpack.encode(later), b"", *ADDRESSES) == Hello(*FIRST, "ok", 0, "", ("VI_1",))
 
 

@@ -25,7 +25,7 @@ Line = list[Piece]
 
 _STATE_STYLES: Final = {
     **dict.fromkeys(("MASTER", "UP"), Style.GOOD),
-    "BACKUP": Style.INFO,
+    **dict.fromkeys(("BACKUP", "STANDBY"), Style.INFO),
     **dict.fromkeys(("SORRY", "DRAIN", "MAINT", "KEPT", "LEAVING", "HANDING_OVER"), Style.WARN),
     **dict.fromkeys(("DOWN", "FAULT"), Style.BAD),
 }

@@ -39,7 +39,7 @@ class Row(NamedTuple):
 
     @property
     def state(self) -> str:
-        return self.server.state
+        return self.server.display_state
 
     @property
     def reason(self) -> str:
@@ -86,7 +86,7 @@ def _server_name(row: Row) -> str:
 VIRTUAL: Final = Column("v", "virtual server", 27, lambda row: row.service.display_name or title(row.service))
 REAL: Final = Column("n", "real server", 24, _server_name, sort_key=_server_name)
 # UP is sorted last.
-STATE: Final = Column("s", "state", 6, lambda row: row.state, sort_key=lambda row: (row.state == "UP", row.state))
+STATE: Final = Column("s", "state", 7, lambda row: row.state, sort_key=lambda row: (row.state == "UP", row.state))
 WEIGHT: Final = _numeric_column("w", "weight", 7, lambda server: server.weight)
 ACTIVE: Final = _numeric_column("a", "active", 7, lambda server: server.established)
 HALF_OPEN: Final = _numeric_column("f", "half-open", 10, lambda server: server.half_open)

@@ -114,6 +114,8 @@ def with_bgp_settings(declared: Bgp | None, services: Sequence[VirtualServer]) -
 
 
 def _with_bgp_settings(service: VirtualServer) -> VirtualServer:
+    if service.single_writer:  # it waits for its checks anyway, and has one server
+        return service
     changes: dict[str, Any] = {"wait_for_checks": True}  # attract no traffic before every check has a result
     if service.scheduler == "mh":
         # A failed server keeps its slots in the hash table, so only its own clients move to other servers.

@@ -32,6 +32,7 @@ from relevo.config.services.flood_protection import flood_protection_settings
 from relevo.config.services.forwarding import Method
 from relevo.config.services.groups import Group, Member
 from relevo.config.services.keywords import (
+    FAILOVER_KEYWORDS,
     HA_SUSPEND,
     HYSTERESIS,
     IP_FAMILY,
@@ -175,6 +176,7 @@ def _merged(first: VirtualServer, second: VirtualServer, fields: Fields) -> Virt
             sorry_forwarding=second.sorry_forwarding or second.forwarding,
             sorry_tunnel=second.sorry_tunnel if second.sorry_forwarding else second.tunnel,
         )
+    first = msgspec.structs.replace(first, single_writer=first.single_writer or second.single_writer)
     listed = {server.endpoint for server in first.real_servers}
     added = (server for server in second.real_servers if server.endpoint not in listed)
     return msgspec.structs.replace(first, real_servers=(*first.real_servers, *added))
@@ -217,7 +219,10 @@ def _service(
     template = discovered(fields, endpoint, client_ports) if sources else None
     persistence_timeout_s, granularity = persistence(fields, members)
     sources = _with_ports(sources, None if "mark" in fields else protocol, template)
-    quorum, hysteresis = _quorum(fields, () if sources else servers)
+    primaries = tuple(server for server in servers if not server.backup)
+    for key in (keyword.key for keyword in FAILOVER_KEYWORDS if keyword.key in fields and primaries == servers):
+        fields.report(Severity.WARNING, key, f"{key} has no effect without backup servers", "add a backup_real_server block")
+    quorum, hysteresis = _quorum(fields, () if sources else primaries)
     # ``into`` fills every other field from its keyword. Only the values that depend on several lines are passed here.
     return fields.into(
         VirtualServer,

@@ -24,6 +24,7 @@ from relevo.config.services.checks import CHECKS, checks
 from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.forwarding import Method
 from relevo.config.services.keywords import (
+    BACKUP_SERVERS,
     KIND,
     LTHRESHOLD,
     METHOD,
@@ -145,6 +146,7 @@ def _server(fields: Fields, declared: Endpoint, service: Endpoint, defaults: _De
         RealServer,
         slow_start_s=_slow_start(fields, defaults),
         endpoint=endpoint,
+        backup=BACKUP_SERVERS.name in fields,
         forwarding=method.forwarding,
         tunnel=method.tunnel,
         checks=checks(fields, declared, endpoint.port or service.port),

@@ -94,7 +94,9 @@ def _inherited(name: str, argument: Argument[Any], help_text: str, **options: An
 
 
 def _server_header(cursor: Cursor, fields: Fields) -> None:
-    if ANY.address in cursor.statement.args[:1]:  # the template for all servers that ``discover`` finds
+    if cursor.statement.keyword == BACKUP_SERVERS.name:
+        fields[BACKUP_SERVERS.name] = True
+    elif ANY.address in cursor.statement.args[:1]:  # the template for all servers that ``discover`` finds
         cursor.word()
         fields["endpoint"] = Endpoint(ANY.address, cursor.port() if cursor.has_more() else 0)
         return
@@ -343,6 +345,26 @@ REAL_SERVERS: Final[Keyword[Any]] = Keyword(
     repeat=Repeat.EACH,
     role=Role.ENDPOINT,
 )
+BACKUP_SERVERS: Final[Keyword[Any]] = Keyword(
+    "backup_real_server",
+    in_braces(REAL_SERVER),
+    "health-checked server that receives traffic only after the primary servers have failed; it has the keywords of "
+    "`real_server`",
+    repeat=Repeat.EACH,
+    sets=REAL_SERVERS.name,
+    since=RELEVO_ONLY,
+)
+FAILOVER_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
+    Keyword("failover_threshold", integer(1, 100, "a percentage"), "percentage of the primary servers, by count, that must have failed for the backup servers to replace them", since=RELEVO_ONLY),
+    Keyword("failover_up", script(), "script to run when the backup servers take over", repeat=Repeat.FIRST, since=RELEVO_ONLY),
+    Keyword("failover_down", script(), "script to run when the backup servers are no longer used", repeat=Repeat.FIRST, since=RELEVO_ONLY),
+)  # fmt: skip
+SINGLE_WRITER: Final = Keyword(
+    "single_writer",
+    flag(),
+    "expect exactly one real server to pass its checks, such as the primary of a database, and never send connections to two",
+    since=RELEVO_ONLY,
+)
 SCHEDULER_FLAGS: Final = tuple(map(_scheduler_flag, _SCHEDULER_FLAGS))
 
 _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
@@ -390,7 +412,10 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     Keyword("wait_for_checks", flag(), "accept no connections for a new service until each of its health checks has a result", since=RELEVO_ONLY),
     Keyword("separate_ports", flag(), "make each port of a port range a separate service on the ebpf data plane, with its own scheduling, persistence, limits and counters", since=RELEVO_ONLY),
     SNMP_NAME,
+    SINGLE_WRITER,
     REAL_SERVERS,
+    BACKUP_SERVERS,
+    *FAILOVER_KEYWORDS,
     *SERVICE_KEYWORDS,
 )  # fmt: skip
 

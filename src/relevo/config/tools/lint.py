@@ -15,6 +15,7 @@ from typing import Final
 from relevo.config.services.build_real_servers import KEEPS_PORT
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.position import PositionIndex
+from relevo.config.tools.lint_single_writer import weakened_single_writers
 from relevo.config.tools.lint_weights import weights_with_nopreempt
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.model import Configuration, Forwarding, GlobalDefs, VirtualServer, VrrpInstance
@@ -42,6 +43,7 @@ def likely_mistakes(configuration: Configuration, positions: PositionIndex, plan
     yield from _hidden_client_addresses(configuration, plane)
     yield from port_range_limits(configuration, plane, Severity.WARNING)
     yield from _too_many_separate_ports(configuration, plane)
+    yield from weakened_single_writers(configuration, plane)
 
 
 def port_range_limits(configuration: Configuration, plane: str, severity: Severity) -> Iterator[ModelDiagnostic]:

@@ -37,14 +37,14 @@ from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.worker_component import ProcessStarted, WorkerComponent, WorkerGivenUp
 from relevo.errors import ControlError, HostError, NoResponse
 from relevo.fsm.check import Result
-from relevo.fsm.events import QuorumChanged
+from relevo.fsm.events import QuorumChanged, WriterChanged
 from relevo.fsm.reporting import Incident, Reporter, raise_or_clear
 from relevo.host.check_libraries import missing_libraries, types_with_libraries
 from relevo.host.files.check_files import read_check_files
 from relevo.host.files.key_files import read_keys
 from relevo.host.network.ping_group_range import PingGroupRange
 from relevo.host.processes import systemd
-from relevo.model import Configuration, GlobalDefs, ServerOverride, ServiceKey, TrackerKind
+from relevo.model import Configuration, Endpoint, GlobalDefs, ServerOverride, ServiceKey, TrackerKind
 from relevo.model.access_lists import Access, AccessPart
 from relevo.model.checks import PingCheck
 from relevo.model.path_check import PathResult
@@ -52,7 +52,15 @@ from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.effects import StartDiagnosis
 from relevo.node.balancer.flood_protection import FloodProtectionChanged
-from relevo.node.balancer.inputs import DrainRoutes, MasterInstances, PeerDigests, RestoredState, UseConfiguration, UseOverrides
+from relevo.node.balancer.inputs import (
+    DrainRoutes,
+    MasterInstances,
+    PeerDigests,
+    PeerWriters,
+    RestoredState,
+    UseConfiguration,
+    UseOverrides,
+)
 from relevo.node.balancer.resume_state import BalancerState
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained
@@ -107,9 +115,10 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._services: set[ServiceKey] = set()
         self._removed: set[ServiceKey] = set()  # services removed by reloads, which a dead worker has missed
         self._first = True  # true until the first worker starts or the first reload arrives
-        self._had_worker = False  # whether a worker has supplied the next two attributes
+        self._had_worker = False  # whether a worker has supplied the next three attributes
         self._results: dict[CheckKey, Result] = {}
         self._with_quorum: set[str] = set()
+        self._writers: dict[str, Endpoint | None] = {}
 
         # Withdrawal of BGP routes.
         self._withdrawn = False
@@ -121,6 +130,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
 
     def entry_point(self) -> Callable[[socket.socket], None]:
         configuration, plane = self.daemon.configuration, self.daemon.plane
+        restored = RestoredState(tuple(self._results.items()), frozenset(self._with_quorum), writers=dict(self._writers))
         state = BalancerState(
             local=self._local,
             masters=frozenset(self.daemon.find(VrrpComponent).masters),
@@ -128,7 +138,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             overrides=self.overrides.active,
             drained=self._withdrawn,
             removed=None if self._first else frozenset(self._removed),
-            restored=RestoredState(tuple(self._results.items()), frozenset(self._with_quorum)) if self._had_worker else None,
+            restored=restored if self._had_worker else None,
         )
         self._first, self._had_worker = False, True
         self._cancel_resize()  # the new worker must not receive the response
@@ -204,7 +214,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 self.send(event)
             case InstanceChanged():
                 self.send(MasterInstances(frozenset(self.daemon.find(VrrpComponent).masters)))
-            case Observation(kind=TrackerKind.FILE) | PeerDigests():
+            case Observation(kind=TrackerKind.FILE) | PeerDigests() | PeerWriters():
                 self.send(event)
             case ProcessStarted(name="proxy"):
                 self.send(ipc_messages.PlaneRestarted())
@@ -235,8 +245,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                     self._results.pop(key, None)
             case ipc_messages.ReconcileResult(error=error):
                 self._record_reconciliation(error)
-            case QuorumChanged():
-                self._record_quorum(message)
+            case QuorumChanged() | WriterChanged():
+                self._record_pool(message)
             case Drained():
                 self._drained.set()
             case ipc_messages.SyncChanged(in_sync=in_sync):
@@ -284,8 +294,10 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         if self._resize is not None:
             self._resize.cancel()
 
-    def _record_quorum(self, change: QuorumChanged) -> None:
-        if change.up:
+    def _record_pool(self, change: QuorumChanged | WriterChanged) -> None:
+        if isinstance(change, WriterChanged):
+            self._writers[change.service] = change.writer
+        elif change.up:
             self._with_quorum.add(change.service)
         else:
             self._with_quorum.discard(change.service)

@@ -10,7 +10,7 @@ from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, 
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, Stop, TakeSnapshot
 from relevo.fsm.check import Result
-from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.fsm.reporting import Reportable
 from relevo.host.files.check_files import CheckFiles
 from relevo.model import Configuration
@@ -26,6 +26,7 @@ from relevo.node.balancer.inputs import (
     DrainRoutes,
     MasterInstances,
     PeerDigests,
+    PeerWriters,
     UseConfiguration,
     UseOverrides,
 )
@@ -125,6 +126,8 @@ FromWorker = (
     | ServerChanged
     | ServerFound
     | QuorumChanged
+    | FailoverChanged
+    | WriterChanged
     | ServiceFound
     | PlaneReady
     | RouteChanged
@@ -214,6 +217,7 @@ ToWorker = (
     | LocalAddresses
     | MasterInstances
     | PeerDigests
+    | PeerWriters
     | PlaneRestarted
     | ResizePrepared
     | Diagnosed

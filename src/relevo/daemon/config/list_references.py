@@ -114,6 +114,8 @@ def _script_settings(configuration: Configuration) -> Iterator[tuple[Script | No
         of_service = ("virtual_server", service.name)
         yield service.quorum_up, "quorum_up", (*of_service, "quorum_up")
         yield service.quorum_down, "quorum_down", (*of_service, "quorum_down")
+        yield service.failover_up, "failover_up", (*of_service, "failover_up")
+        yield service.failover_down, "failover_down", (*of_service, "failover_down")
         for source in service.discovery.sources if service.discovery is not None else ():
             yield source.command, "discover", (*of_service, "discover")
         for server in service.possible_servers:

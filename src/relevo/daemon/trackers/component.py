@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from relevo.daemon.component import Component, Daemon
 from relevo.errors import HostError
-from relevo.fsm.events import Log, QuorumChanged
+from relevo.fsm.events import FailoverChanged, Log, QuorumChanged
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
 from relevo.host import visibility
 from relevo.host.files import track_files
@@ -80,7 +80,9 @@ class TrackersComponent(Component):
 
     def receive(self, event: object) -> None:
         match event:
-            case QuorumChanged(service=service, up=up) | ServiceFound(service=service, up=up):
+            case QuorumChanged(up=up) | FailoverChanged(has_quorum=up):
+                self._execute(self.trackers.service_changed(event.service, up or event.uses_backups))
+            case ServiceFound(service=service, up=up):
                 self._execute(self.trackers.service_changed(service, up))
             case SessionChanged(name=name, up=up):  # BFD runs in the VRRP process; kept only for its replacement
                 self.trackers.observed[TrackerKind.BFD, name] = int(up)

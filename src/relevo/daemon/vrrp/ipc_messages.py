@@ -7,7 +7,7 @@ import msgspec
 from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, Stop, TakeSnapshot
 from relevo.fsm.reporting import Reportable
 from relevo.model.cluster_commands import PeerOutcome
-from relevo.node.balancer.inputs import PeerDigests
+from relevo.node.balancer.inputs import PeerDigests, PeerWriters
 from relevo.node.vrrp.command_exchange import CommandExecuted, CommandReceived, SendCommand
 from relevo.node.vrrp.effects import (
     Fence,
@@ -65,6 +65,7 @@ FromWorker = (
     | InstanceContested
     | PeerChanged
     | PeerDigests
+    | PeerWriters
     | Amended
     | SessionChanged
     | GroupChanged

@@ -26,7 +26,7 @@ from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
 from relevo.model.stored_names import HEARTBEAT_CHANNEL_SUBJECT
 from relevo.node.balancer.config_consistency import ServiceStatus
-from relevo.node.balancer.inputs import PeerDigests
+from relevo.node.balancer.inputs import PeerDigests, PeerWriters
 from relevo.node.vrrp.command_exchange import (
     CommandEffect,
     CommandExchange,
@@ -160,6 +160,11 @@ class PeerIo:
             self._send_hello(now)
         if isinstance(status, ServiceStatus) and self._engine.configuration.bgp is not None:
             self._send(PeerDigests.of(self._table.hellos(now).values()))
+        self._send_peer_writers(now)
+
+    def _send_peer_writers(self, now: float) -> None:
+        if self.sender.services is not None and self.sender.services.writers:
+            self._send(PeerWriters(tuple(claim for hello in self._table.hellos(now).values() for claim in hello.writers)))
 
     def _send_hello(self, now: float) -> None:
         if self._hellos is not None and (state := self.sender.describe(now)).services:
@@ -186,6 +191,8 @@ class PeerIo:
             for amended in self.takeovers.receive(address, hello, now):  # before the table replaces the previous hello
                 self._send(amended)
             self._feed(HelloReceived(address, hello))
+            if previous is None or previous.writers != hello.writers:
+                self._send_peer_writers(now)
             # Only hellos distinguish a dead peer from one whose heartbeats are blocked. A stopping peer sends no heartbeats.
             if self._heartbeats is not None and hello.heartbeats and hello.ending is None:
                 for problem in self._heartbeats.machine.receive_hello(address, now):

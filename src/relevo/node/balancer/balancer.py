@@ -185,7 +185,7 @@ class RouteAnnouncer:
             ready=self._table.ready,
             plane_error=self._table.error if unresponsive else "",
             remote_vips=AddressIndex((address, address) for address in remote_vips),
-            pending=services.initial_checks.pending.keys() | self._being_added,
+            pending={*filter(services.is_starting, services.pools), *self._being_added},
             undiscovered=undiscovered,
             pools=services.pools,
             refused=self._refused,

@@ -21,6 +21,7 @@ import msgspec
 
 from relevo.model import Configuration
 from relevo.model.service_table import Desired, ServerEntry, ServiceEntry, ServiceState
+from relevo.model.writer import WriterClaim
 from relevo.node.balancer.inputs import PeerDigests
 from relevo.node.vrrp.peer_table import LOST_S
 
@@ -66,8 +67,8 @@ class ConsistencyCheck:
             self.table.digest, self._connections = table_digest(table), sum(state.traffic.connections for state in table)
             self.table.intended_digest = _intended_digest(table, unapplied) if unapplied else ""
 
-    def status(self, announced: Iterable[str], rate: float | None) -> ServiceStatus:
-        return ServiceStatus(self.services.digest, self.table.digest, tuple(announced), self._connections, rate)
+    def status(self, announced: Iterable[str], rate: float | None, writers: tuple[WriterClaim, ...] = ()) -> ServiceStatus:
+        return ServiceStatus(self.services.digest, self.table.digest, tuple(announced), self._connections, rate, writers)
 
     def mismatch(self, now: float) -> str:
         """Return why this node must withdraw its routes; empty if it need not."""
@@ -131,6 +132,9 @@ def declared_digest(configuration: Configuration) -> str:
     for service in configuration.virtual_servers:
         settings = (service.name, service.scheduler, service.persistence_timeout_s, *sorted(service.scheduler_flags))
         servers = [f"{real.endpoint} {real.weight} {real.forwarding}" for real in service.possible_servers if not real.source]
+        # A release that ignores these keywords must have another digest.
+        servers += [f"{real.endpoint} backup {service.failover_threshold}" for real in service.real_servers if real.backup]
+        servers += ["single_writer"] if service.single_writer else []
         sources = service.discovery.sources if service.discovery is not None else ()
         rows.append((*settings, *sorted(servers), *map(str, sources)))
     return _hash(rows)
@@ -149,6 +153,7 @@ class ServiceStatus(msgspec.Struct, frozen=True, tag=True):
     announced: tuple[str, ...] = ()
     connections: int = 0
     rate: float | None = None
+    writers: tuple[WriterClaim, ...] = ()
 
 
 def max_detection_time_s(configuration: Configuration) -> float:

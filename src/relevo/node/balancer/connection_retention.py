@@ -23,8 +23,7 @@ import msgspec
 from relevo.fsm.check import Failure, Result
 from relevo.fsm.pool import PoolMachine
 from relevo.fsm.pool_entries import at_port
-from relevo.fsm.server_health import ServerHealth
-from relevo.model import Endpoint, Protocol, ServerMode
+from relevo.model import Endpoint, Protocol
 from relevo.model.service_table import RetainedServers
 from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner
 
@@ -104,6 +103,7 @@ class ConnectionRetention:
         return frozenset(
             (key, at_port(endpoint, key))
             for name, pool in pools.items()
+            if not pool.service.single_writer  # a former writer must not receive further writes
             for endpoint in _retained_in_pool(pool, self._outages.get(name), runners)
             for key in pool.service.keys
             if key.protocol is Protocol.TCP  # datagrams can move to another server without loss
@@ -115,13 +115,13 @@ def _retained_in_pool(pool: PoolMachine, outage: Outage | None, runners: Mapping
         endpoint for endpoint, health in pool.servers.items() if health.failing and _only_started_as_down(pool, endpoint, runners)
     ]
     if outage is not None:
-        has_alternative = pool.live_weight() or pool.uses_sorry
+        has_alternative = pool.live_weight() or pool.uses_sorry or pool.uses_backups
         retained += [
             endpoint for endpoint, last_failure in outage.failed.items() if last_failure.may_be_link or not has_alternative
         ]
-    retained = [endpoint for endpoint in retained if not _is_in_maintenance(pool.servers[endpoint])]
-    # The sorry server also replaces servers that have not failed yet, or have recovered before the others.
-    if retained and pool.uses_sorry:
+    retained = [endpoint for endpoint in retained if not pool.servers[endpoint].in_maintenance]
+    # The sorry server and the backup servers also replace servers that have not failed yet, or have recovered before the others.
+    if retained and (pool.uses_sorry or pool.uses_backups):
         retained += [endpoint for endpoint, health in pool.servers.items() if health.up]
     return retained
 
@@ -130,7 +130,3 @@ def _only_started_as_down(pool: PoolMachine, server: Endpoint, runners: Mapping[
     """Whether none of the checks that keep a server down has had a result yet."""
     failing = (runners.get(CheckKey(pool.service.name, server, check)) for check in pool.servers[server].failing)
     return all(runner is not None and runner.machine.last is None for runner in failing)
-
-
-def _is_in_maintenance(health: ServerHealth) -> bool:
-    return health.override is not None and health.override.mode is ServerMode.MAINT

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.fsm.reporting import Reportable
 from relevo.model import Check, ServiceKey
 from relevo.model.path_check import PathTarget
@@ -61,6 +61,8 @@ Effect = (
     | ServerChanged
     | ServerFound
     | QuorumChanged
+    | FailoverChanged
+    | WriterChanged
     | ServiceFound
     | PlaneReady
     | RouteChanged

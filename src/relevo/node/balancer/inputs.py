@@ -10,10 +10,11 @@ from collections.abc import Iterable
 import msgspec
 
 from relevo.fsm.check import Result
-from relevo.model import Configuration, ServerOverride, ServiceKey
+from relevo.model import Configuration, Endpoint, ServerOverride, ServiceKey
 from relevo.model.bgp import BgpRoute
 from relevo.model.path_check import ClientSample, PathResult
 from relevo.model.service_table import Operation, ServerKey, ServiceState
+from relevo.model.writer import WriterClaim
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation
@@ -47,6 +48,8 @@ class RestoredState(msgspec.Struct, frozen=True, tag="Recalled"):
     """The checks that are still up, with their consecutive failures, and those still down, with their consecutive passes."""
     may_fail_open: tuple[CheckKey, ...] = msgspec.field(default=(), name="may_be_kept")
     """The failing checks whose servers ``max_unavailable`` may have kept in service, the likeliest first."""
+    writers: dict[str, Endpoint | None] = {}
+    """The writers of the ``single_writer`` services."""
 
 
 class ProbeFinished(msgspec.Struct, frozen=True, tag="ProbeFinished"):
@@ -130,6 +133,12 @@ class PeerDigests(msgspec.Struct, frozen=True, tag="PeerDigests"):
         return cls(tuple(hello.services for hello in voters), tuple(hello.table for hello in voters))
 
 
+class PeerWriters(msgspec.Struct, frozen=True, tag="PeerWriters"):
+    """The claims in the valid hellos of all peers."""
+
+    claims: tuple[WriterClaim, ...] = ()
+
+
 Input = (
     UseConfiguration
     | MasterInstances
@@ -146,4 +155,5 @@ Input = (
     | DrainRoutes
     | RoutesInstalled
     | PeerDigests
+    | PeerWriters
 )

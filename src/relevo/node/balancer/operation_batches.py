@@ -57,7 +57,7 @@ class OperationBatches:
             if operation not in self._refused
             and (not _blocking_reason(operation, oversized) or _removes_failed(operation, pool_of))
         ]
-        groups = _groups(due)
+        groups = _groups(due, pool_of)
         server_counts = {state.service.key: len(state.servers) for state in observed}
         costs = {key: _cost(group, pool_of, server_counts) for key, group in groups.items()}
         if sum(costs.values()) <= BATCH_COST:
@@ -103,9 +103,13 @@ def _blocking_reason(operation: Operation, oversized: Mapping[ServiceKey, str]) 
     return next((oversized[key] for key in keys if key in oversized), "")
 
 
-def _groups(operations: Sequence[Operation]) -> dict[ServiceKey, list[Operation]]:
-    """Group operations by service. A deleted service and the services that inherit its connections form one group."""
-    parents: dict[ServiceKey, ServiceKey] = {}
+def _groups(operations: Sequence[Operation], pools: Mapping[ServiceKey, PoolMachine]) -> dict[ServiceKey, list[Operation]]:
+    """Group operations by service. A deleted service and the services that inherit its connections form one group.
+
+    So do the members of a ``single_writer`` group, which must change their writer together.
+    """
+    first_members = ((key, pool.service.keys[0]) for key, pool in pools.items() if pool.service.single_writer)
+    parents = {key: first for key, first in first_members if key != first}
 
     def root(key: ServiceKey) -> ServiceKey:
         while key in parents:

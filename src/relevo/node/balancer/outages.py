@@ -14,7 +14,6 @@ import math
 from collections.abc import Mapping
 from typing import ClassVar, Final
 
-from relevo.fsm.pool import State
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Protocol, ServiceKey
 from relevo.model.path_check import PathTarget, is_active
@@ -25,8 +24,9 @@ from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.effects import Effect, ReconcileTable, StartDiagnosis
 from relevo.node.balancer.inputs import CountersRead, Diagnosed, Input
 from relevo.node.balancer.outage_evidence import REPEAT_S, ServiceEvidence, Verdict
+from relevo.node.balancer.problem_subjects import explain_command, subject_of
 from relevo.node.balancer.service_pools import Services
-from relevo.node.balancer.traffic_problems import MIN_INTERVAL_S, all_overloaded, explain_command, subject_of
+from relevo.node.balancer.traffic_problems import MIN_INTERVAL_S, all_overloaded
 
 MAX_SERVICES: Final = 32
 MAX_SERVERS: Final = 3
@@ -133,9 +133,7 @@ class OutageMonitor:
             has_servers = (
                 any(server.server.weight for server in state.servers) and not all_overloaded(state) and not state.listen_error
             )
-            if pool is None or not (
-                (pool.state is State.UP or pool.uses_sorry) and has_servers and is_active(key, local, floating)
-            ):
+            if pool is None or not ((pool.is_serving or pool.uses_sorry) and has_servers and is_active(key, local, floating)):
                 candidates[key].reset()
             elif candidates[key].has_served or (key.endpoint.port and not pool.service.port_ranges):
                 expecting[key] = state  # otherwise a scan may have reached ports that no server uses

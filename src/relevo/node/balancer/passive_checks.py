@@ -119,6 +119,6 @@ class PassiveChecks:
             triggers = ((other.leader or other).trigger for other in self._services.checks_of((pool.service.keys[0], endpoint)))
             if any(trigger is not None and trigger.is_suspect and now - trigger.at < COMMON_CAUSE_S for trigger in triggers):
                 found = True
-            elif health.live_weight:
+            elif health.live_weight and health.server.backup is pool.uses_backups:
                 return False
         return found

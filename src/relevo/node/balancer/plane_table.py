@@ -23,8 +23,8 @@ from relevo.fsm.reporting import ProblemLog, raise_or_clear
 from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl, VrrpInstance
 from relevo.model.port_ranges import KeyIndex
 from relevo.model.problem_kinds import Kind
-from relevo.model.service_table import Desired, Operation, RetainedServers, ServiceState, SyncRole, SyncTask
-from relevo.model.sysctls import EXPIRE_QUIESCENT
+from relevo.model.service_table import DeleteServer, Desired, Operation, RetainedServers, ServiceState, SyncRole, SyncTask
+from relevo.model.sysctls import EXPIRE_NODEST_CONN, EXPIRE_QUIESCENT
 from relevo.node.balancer.effects import Effect, ReconcileTable
 from relevo.node.balancer.flood_protection import FloodProtectionMonitor
 from relevo.node.balancer.inputs import Input, MasterInstances, PlaneFailed, TableReconciled
@@ -36,8 +36,6 @@ from relevo.node.vrrp.inputs import PlaneReady
 
 MAX_NAMED: Final = 3
 """Maximum number of services that a problem lists for each cause."""
-EXPIRE_NODEST_CONN: Final = Sysctl("expire_nodest_conn", (1,))
-"""With this sysctl the connections of a removed server are reset immediately, whatever the reason for its removal."""
 
 
 class PlaneTable:
@@ -115,7 +113,7 @@ class PlaneTable:
             problems[f"connection sync failed: {reconciled.problem}"] = Kind.SYNC_FAILS
         effects += [ProblemLog(text, kind=kind) for text, kind in sorted(problems.items()) if text not in self._problems]
         self._problems = set(problems)
-        if not self.ready and not self._services.initial_checks.pending:
+        if not self.ready and not any(map(self._services.is_starting, self._services.pools)):
             self.ready = True
             effects.append(PlaneReady())  # from now on this node may take over VIPs
         return effects
@@ -152,7 +150,13 @@ class PlaneTable:
             # That includes the services that it will replace, if its port range has changed.
             waiting |= {key for state in owned if (key := state.service.key) not in declared and index.overlapping(key)}
             owned = [state for state in owned if state.service.key not in waiting]
-        return reconcile(desired, owned)
+        operations = reconcile(desired, owned)
+        if keys := self.single_writer_keys():  # a former writer leaves all members of a group before the new one enters any
+            operations.sort(key=lambda operation: not (isinstance(operation, DeleteServer) and operation.key in keys))
+        return operations
+
+    def single_writer_keys(self) -> set[ServiceKey]:
+        return {key for selection in self._services.writers.values() for key in selection.pool.service.keys}
 
     def retained(self, sysctls: frozenset[str]) -> RetainedServers:
         """Return the removed servers that keep their connections. ``sysctls`` are those that the data plane supports."""
@@ -214,8 +218,10 @@ class PlaneTable:
     def pending_sysctls(self) -> tuple[Sysctl, ...] | None:
         """Return the IPVS sysctls to set now; ``None`` if they are unchanged since the last call."""
         declared = self._services.configuration.global_defs.lvs_sysctls
-        if EXPIRE_QUIESCENT.name not in {sysctl.name for sysctl in declared}:
-            declared = (*declared, EXPIRE_QUIESCENT)
+        # By default, IPVS lets the connections of a former writer hang.
+        defaults = (EXPIRE_QUIESCENT, EXPIRE_NODEST_CONN) if self._services.writers else (EXPIRE_QUIESCENT,)
+        names = {sysctl.name for sysctl in declared}
+        declared = (*declared, *(sysctl for sysctl in defaults if sysctl.name not in names))
         if declared == self._sysctls:
             return None
         self._sysctls = declared

@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.fsm.events import Log
-from relevo.fsm.pool import PoolMachine, State
+from relevo.fsm.pool import PoolMachine
 from relevo.fsm.reporting import ProblemLog
 from relevo.model.address_index import AddressIndex
 from relevo.model.bgp import Announcement, Bgp, BgpRoute
@@ -121,7 +121,7 @@ class ServingState(msgspec.Struct, frozen=True):
         refused = [name for name in services if name in self.refused]
         if refused and not (announcement.any_service and len(refused) < len(services)):
             return WithholdDecision(WithholdReason.DATA_PLANE, f"{refused[0]}: {self.refused[refused[0]]}")
-        down = [name for name in services if name in self.refused or self.pools[name].state is not State.UP]
+        down = [name for name in services if name in self.refused or not self.pools[name].is_serving]
         if not down or (announcement.any_service and len(down) < len(services)):
             return announcement.route
         failed = [name for name in down if name not in self.undiscovered]

@@ -16,11 +16,13 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from copy import copy
 from typing import ClassVar
 
+from msgspec.structs import replace
+
 from relevo.fsm import check as checking
 from relevo.fsm.base import earliest
 from relevo.fsm.check import Result, Weight
 from relevo.fsm.events import Log
-from relevo.fsm.pool import CheckUpdate, CheckWeight, PoolMachine, State, WeightsRaised
+from relevo.fsm.pool import CheckUpdate, CheckWeight, PoolMachine, WeightsRaised
 from relevo.fsm.pool import Effect as PoolEffect
 from relevo.fsm.reporting import ProblemLog
 from relevo.fsm.server_health import ServerHealth
@@ -30,10 +32,12 @@ from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason
 from relevo.model.reload_diff import CheckName, changes, check_names
 from relevo.model.service_table import ServerKey
+from relevo.model.writer import MAX_CLAIMS, WriterChoice, WriterClaim
 from relevo.node.balancer.connection_retention import ConnectionRetention
 from relevo.node.balancer.effects import CancelProbe, Effect, ReconcileTable, ServerFound, ServiceFound, StartProbe
-from relevo.node.balancer.inputs import Input, ProbeFinished, RestoredState, UseOverrides
+from relevo.node.balancer.inputs import Input, PeerWriters, ProbeFinished, RestoredState, UseOverrides
 from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner, Checks
+from relevo.node.balancer.single_writer import WriterSelection, conflicts_of, rank_of, report_conflicts
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation
 from relevo.node.vrrp.tracker_values import tracked_services
@@ -46,7 +50,7 @@ Weights = dict[str, dict[Endpoint, dict[CheckName, Weight]]]
 class Services:
     """All virtual servers of a configuration. ``draw`` returns a number in [0, 1), for spreading checks in time."""
 
-    INPUTS: ClassVar[tuple[type, ...]] = (Observation, UseOverrides, LocalAddresses, RestoredState)
+    INPUTS: ClassVar[tuple[type, ...]] = (Observation, UseOverrides, LocalAddresses, RestoredState, PeerWriters)
 
     def __init__(self, draw: Callable[[], float]) -> None:
         self.configuration = Configuration()
@@ -54,6 +58,9 @@ class Services:
         self.checks = Checks(draw)
         self.initial_checks = InitialChecks()
         self.retention = ConnectionRetention()
+        self.writers: dict[str, WriterSelection] = {}
+        self.peer_claims: tuple[WriterClaim, ...] = ()
+        self._conflicts: dict[ServiceKey, Reason] = {}  # as last reported
         self.overrides: tuple[ServerOverride, ...] = ()
         self.local_vips: frozenset[str] | None = None
         """The VIPs that this node holds; ``None`` without VRRP, in which case it holds all of them."""
@@ -68,7 +75,12 @@ class Services:
         clone.pools = {name: copy(pool) for name, pool in self.pools.items()}  # shallow: a reload replaces a pool's servers
         clone.checks, clone.initial_checks = self.checks.copy(), copy(self.initial_checks)
         clone.retention = ConnectionRetention()  # a plan does not read it, but ``configure`` would prune a shared one
+        clone.writers = {name: replace(each, pool=clone.pools[name], checks=clone.checks) for name, each in self.writers.items()}
         return clone
+
+    def is_starting(self, name: str) -> bool:
+        """Whether a service accepts no connections yet, because it waits for its first check results."""
+        return name in self.initial_checks.pending or bool(self.pools[name].choice.undecided)
 
     def pool_of(self, key: ServiceKey) -> PoolMachine | None:
         """Return the pool of a service in the data plane; ``None`` if it is not in the configuration."""
@@ -117,10 +129,14 @@ class Services:
                 return effects
             case UseOverrides(overrides=overrides):
                 self.overrides = overrides
-                return [*self._apply_overrides(now), ReconcileTable()]
+                return [*self._apply_overrides(now), *self._choose_writers(self.writers, now), ReconcileTable()]
             case LocalAddresses(addresses=addresses):
                 self.local_vips = addresses
-                return self._suspend(now)
+                self._rank_writers()
+                return [*self._suspend(now), *self._choose_writers(self.writers, now)]
+            case PeerWriters(claims=claims):
+                self.peer_claims = claims
+                return self._choose_writers(self.writers, now)
             case RestoredState():
                 self._restored = observed
                 return []
@@ -165,6 +181,9 @@ class Services:
             pool.servers[endpoint].record_result(passed=result.passed)
         if result is not None and is_new and self.retention.record_result(pool, runner.key, result, now, was_up=was_up):
             effects.append(ReconcileTable())
+        if service in self.writers:
+            effects += self.writers[service].record_result(runner, now, was_up=was_up)
+            effects += self._choose_writers((service,), now)
         return effects
 
     def _apply_weight(self, runner: CheckRunner, weight: Weight | None, now: float) -> list[Effect]:
@@ -201,6 +220,35 @@ class Services:
         lines = [f"Suspending healthcheckers for VS {labels[name]}: its address is on another node" for name in began]
         lines += [f"Activating healthcheckers for VS {labels.get(name, name)}" for name in ended]
         return [Log(line) for line in lines]
+
+    # -- single_writer -----------------------------------------------------------------------------------------
+
+    def claims(self) -> tuple[WriterClaim, ...]:
+        """Return this node's writers, for its hellos."""
+        return tuple(selection.claim() for selection in self.writers.values())[:MAX_CLAIMS]
+
+    def _choose_writers(self, services: Iterable[str], now: float) -> list[Effect]:
+        effects: list[Effect] = []
+        for name in services:
+            pool, choice = self.pools[name], self.writers[name].choose(self.peer_claims, now)
+            if choice != pool.choice:
+                effects += [*self._forward_effects(pool, pool.set_choice(choice, now)), ReconcileTable()]
+        before, self._conflicts = self._conflicts, conflicts_of(self.writers.values())
+        return [*effects, *report_conflicts(before, self._conflicts)]
+
+    def _rank_writers(self) -> None:
+        for selection in self.writers.values():
+            selection.rank = rank_of(selection.pool.service, self.configuration.virtual_addresses(), self.local_vips)
+
+    def _configure_writers(self, now: float) -> list[Effect]:
+        if not self.configuration.directors.addresses:
+            self.peer_claims = ()
+        pools = ((name, pool) for name, pool in self.pools.items() if pool.service.single_writer)
+        self.writers = {name: self.writers.get(name) or WriterSelection(pool, self.checks) for name, pool in pools}
+        for selection in self.writers.values():
+            selection.configure(now)
+        self._rank_writers()
+        return self._choose_writers(self.writers, now)
 
     # -- time --------------------------------------------------------------------------------------------------
 
@@ -253,6 +301,7 @@ class Services:
         ]
         effects += [_ready_line(self._label(name)) for name in ready if name in self.pools]
         effects += self._apply_overrides(now)
+        effects += self._configure_writers(now)
         if starting and configuration.global_defs.rs_init_notifies and self._restored is None:
             effects += self._initial_servers()
         self._restored = None
@@ -288,6 +337,7 @@ class Services:
             runners = self.checks.runners
             checked = [server for server, name, _ in reasons if runners[CheckKey(service.name, server, name)].has_result]
             fail_open = [key.server for key in restored.may_fail_open if key.service == service.name]
+            pool.choice = WriterChoice(restored.writers.get(service.name) if service.single_writer else None)
             pool.restore(checked, fail_open, now, had_quorum=service.name in restored.with_quorum)
         lines = [] if starting else [Log(f"Adding VS {service.label} on reload")]
         return [*lines, *self._forward_effects(pool, pool.report_initial_state())]
@@ -310,7 +360,7 @@ class Services:
         for name in sorted(tracked_services(self.configuration)):
             pool = self.pools.get(name)
             if pool is not None and (name not in tracked_before or pool is not old_pools.get(name)):
-                effects.append(ServiceFound(name, pool.state is State.UP))
+                effects.append(ServiceFound(name, pool.is_serving))
         return effects
 
     def _initial_servers(self) -> list[Effect]:
@@ -334,6 +384,9 @@ class Services:
         server, attempt = self._server_name(runner), runner.check.attempt
         if up:
             return [Log(f"{attempt} to {server} success.")]
+        pool = self.pools[runner.key.service]
+        if pool.service.single_writer and runner.key.server != pool.choice.writer:  # this failure is expected
+            return [Log(f"{attempt} to {server} failed ({reason}).")]
         lines: list[Effect] = [ProblemLog(f"{attempt} to {server} failed ({reason}).", kind=Kind.SERVERS_DOWN)]
         if retry := runner.machine.timing.retry:
             tries = f"{retry} {'retry' if retry == 1 else 'retries'}"

@@ -56,10 +56,13 @@ class ExternalChanges:
         self._omitted: set[Operation] = set()
 
     def select(self, operations: Sequence[Operation], desired: Iterable[Desired]) -> tuple[list[Operation], list[Operation]]:
-        """Return the operations to apply, and those that are omitted for the first time."""
+        """Return the operations to apply, and those that are omitted for the first time.
+
+        All operations on a service that is not in ``desired`` are applied.
+        """
         previous, self._desired = self._desired, {item.service.key: item for item in desired}
         rebuilt = {key_of(operation) for operation in operations if isinstance(operation, AddService | DeleteService)}
-        existing = (set(map(key_of, operations)) - rebuilt) & previous.keys()
+        existing = (set(map(key_of, operations)) - rebuilt) & previous.keys() & self._desired.keys()
         due = self._unapplied.union(*(_changed_entries(previous[key], self._desired[key]) for key in existing))
         own: list[Operation] = []
         omitted: list[Operation] = []

@@ -19,7 +19,7 @@ from typing import ClassVar, Final
 import msgspec
 
 from relevo.fsm import check as checking
-from relevo.fsm.pool import PoolMachine, State
+from relevo.fsm.pool import PoolMachine
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Endpoint, Forwarding, ServiceKey
 from relevo.model.checks import TrackerCheck
@@ -31,6 +31,7 @@ from relevo.model.service_table import Handshakes, ServerKey, ServerState, Servi
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.inputs import CountersRead, Input
+from relevo.node.balancer.problem_subjects import explain_command, subject_of
 from relevo.node.balancer.service_pools import Services
 
 MIN_INTERVAL_S: Final = 4.0
@@ -185,7 +186,7 @@ class TrafficMonitor:
         self, record: _ServiceRecord, pool: PoolMachine, state: ServiceState, counts_refusals: bool, now: float
     ) -> None:
         # A service without quorum has another problem, which also explains the refusals from before its recovery.
-        if pool.state is not State.UP or pool.since >= self._evaluated_at:
+        if not pool.is_serving or pool.since >= self._evaluated_at:
             record.refusal, record.refused_at = None, -math.inf
             return
         is_full = all_overloaded(state) and self._receives_clients(state.service.key)
@@ -243,14 +244,6 @@ def _problems(records: Mapping[ServiceKey, _ServiceRecord]) -> dict[tuple[Kind, 
             if server.is_problem
         ]
     return {(problem.kind, problem.subject): problem for problem in problems}
-
-
-def subject_of(key: ServiceKey) -> str:
-    return f"mark {key.mark}" if key.mark else str(key)
-
-
-def explain_command(key: ServiceKey) -> str:
-    return f"relevo explain '{subject_of(key)}'" if key.mark else f"relevo explain {key.socket_address}"
 
 
 def _name(server: Endpoint) -> str:

@@ -14,11 +14,12 @@ from msgspec.structs import asdict, replace
 
 from relevo.fsm import check
 from relevo.fsm.check import CheckMachine, Result
-from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.fsm.pool import State
-from relevo.model import Configuration
+from relevo.model import Configuration, Endpoint
 from relevo.model.checks import TrackerCheck
 from relevo.model.service_table import Desired, Operation, ServerState, ServiceState, Traffic
+from relevo.model.writer import WriterClaim
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.inputs import (
@@ -27,6 +28,7 @@ from relevo.node.balancer.inputs import (
     DrainRoutes,
     HandshakesFailing,
     Input,
+    PeerWriters,
     ProbeFinished,
     TableReconciled,
     UseConfiguration,
@@ -40,7 +42,7 @@ from relevo.node.recorder.recorder import Recorder
 from relevo.node.recorder.ring_buffer import Memory
 from relevo.node.vrrp.inputs import Observation
 
-Decision = ServerChanged | QuorumChanged | RouteChanged | Operation
+Decision = ServerChanged | QuorumChanged | FailoverChanged | WriterChanged | RouteChanged | Operation
 
 
 class TableRead(msgspec.Struct, frozen=True, tag="TableRead"):
@@ -71,6 +73,8 @@ class BalancerStart(BalancerState, frozen=True, kw_only=True, tag="BalancerStart
     configuration: Configuration = Configuration()
     checks: tuple[CheckSnapshot, ...] = ()
     without_quorum: frozenset[str] = frozenset()
+    writers: dict[str, Endpoint | None] = {}
+    peer_claims: tuple[WriterClaim, ...] = ()
     slow_starts_end_at: float = 0.0
     """When the last running slow start ends. A replay uses the full weights from the beginning."""
     # Part of the format, but set only by releases whose balancer sent the hellos:
@@ -137,6 +141,8 @@ class BalancerRecorder(Recorder):
                 return self._reduced_reconciliation(observed)
             case CountersRead() | Diagnosed() | HandshakesFailing():
                 return None  # the result of an early probe is recorded like any other
+            case PeerWriters(claims=claims) if claims == self.balancer.services.peer_claims:
+                return None
             case DrainRoutes(back=back):
                 self._draining = not back
         return observed
@@ -148,7 +154,9 @@ class BalancerRecorder(Recorder):
             return True  # the probe was cancelled
         if runner.trigger is not None and self.balancer.passive_checks.discards(finished, self._now):
             return True
-        return all(_repeats(affected.machine, finished.result) for affected in (runner, *(runner.followers or ())))
+        writers = self.balancer.services.writers  # their selection also depends on repeated results
+        affected = (runner, *(runner.followers or ()))
+        return all(_repeats(each.machine, finished.result) and each.key.service not in writers for each in affected)
 
     def _reduced_reconciliation(self, reconciled: TableReconciled) -> TableReconciled:
         """Return a reconciliation without counters, and without the servers unless the nodes compare their tables."""
@@ -211,6 +219,8 @@ def snapshot(balancer: Balancer) -> BalancerStart:
         observed=tuple(Observation(kind, number, name) for (kind, name), number in services.checks.tracker_values.items()),
         checks=tuple(_check_snapshot(runner) for runner in services.checks.runners.values() if not _is_simply_up(runner)),
         without_quorum=frozenset(name for name, pool in balancer.pools.items() if pool.state is State.DOWN),
+        writers={name: selection.pool.choice.writer for name, selection in services.writers.items()},
+        peer_claims=services.peer_claims,
         routes=dict(balancer.routes.states),
         slow_starts_end_at=_slow_starts_end_at(balancer),
     )

@@ -26,6 +26,7 @@ from relevo.model.service_table import (
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.inputs import (
     PeerDigests,
+    PeerWriters,
     ProbeFinished,
     RestoredState,
     UseConfiguration,
@@ -54,6 +55,7 @@ class ReplayedBalancer:
         self._balancer.resume(replace(start, restored=_restored(start)) if start.resumed else start, now)
         if start.resumed:
             self.settled_at = max(now, start.slow_starts_end_at) + CATCH_UP_S
+            self._balancer.receive(PeerWriters(start.peer_claims), now)
             self._balancer.receive(UseConfiguration(start.configuration), now)
         return ()
 
@@ -104,7 +106,7 @@ def _restored(start: BalancerStart) -> RestoredState:
     retries = tuple((snapshot.key, snapshot.failures) for snapshot in start.checks if snapshot.state is CheckState.RETRYING)
     retries += tuple((snapshot.key, snapshot.passes) for snapshot in start.checks if snapshot.passes)
     with_quorum = frozenset(service.name for service in services) - start.without_quorum
-    return RestoredState(tuple(results), with_quorum, retries, tuple(reversed(may_fail_open)))
+    return RestoredState(tuple(results), with_quorum, retries, tuple(reversed(may_fail_open)), start.writers)
 
 
 def _apply_operations(table: Sequence[ServiceState], operations: Iterable[Operation]) -> list[ServiceState]:

@@ -22,8 +22,7 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
     yield _state(real, now)
     if real.source:
         yield Sentence("It was discovered through {source}.", source=real.source)
-    if real.sorry:
-        yield Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")
+    yield from _role(real)
     if real.overridden_at is not None:
         yield Sentence("It was {override}.", override=describe_override(real, now))
         yield Sentence("This overrides its health checks until you run relevo server … ready.")
@@ -58,11 +57,22 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
     yield from _certificates(real)
 
 
+def _role(real: ServerSnapshot) -> Iterator[Sentence]:
+    if real.sorry:
+        yield Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")
+    elif real.writer:
+        yield Sentence("It is the writer, and stays the writer for as long as it passes its checks.")
+    elif real.backup:
+        yield Sentence("It is a backup server, which receives traffic after the primary servers have failed.")
+    elif real.standby:
+        yield Sentence("It is not the writer, so its checks are expected to fail (single_writer).")
+
+
 def _state(real: ServerSnapshot, now: float) -> Sentence:
     since_at = real.overridden_at if real.is_disabled else real.since_at
     if since_at is None or real.state in (ServerStatus.KEPT, ServerStatus.SORRY):  # the snapshot has no time for these
         return Sentence("{state}.", state=real.state)
-    return Sentence("{state} for {time}.", state=real.state, time=format_duration(now - since_at))
+    return Sentence("{state} for {time}.", state=real.display_state, time=format_duration(now - since_at))
 
 
 def _check_statistics(real: ServerSnapshot) -> Iterator[Sentence]:
@@ -109,8 +119,9 @@ def _check(check: CheckSnapshot, now: float) -> Sentence:
 
 
 def remarks(real: ServerSnapshot, now: float) -> list[Reason | str]:
-    """Return the remarks for a server's table row: its override, and why it is unused."""
-    candidates = (describe_override(real, now), "" if _is_stopped(real) else real.unused)
+    """Return the remarks for a server's table row: its role, its override, and why it is unused."""
+    role = ReasonKind.IS_WRITER if real.writer else ReasonKind.IS_BACKUP if real.backup and real.gets_connections else None
+    candidates = (role and Reason(role), describe_override(real, now), "" if _is_stopped(real) else real.unused)
     return [remark for remark in candidates if remark]
 
 

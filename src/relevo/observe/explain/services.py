@@ -42,7 +42,15 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
 def _traffic_destination(virtual: ServiceSnapshot) -> Iterator[Sentence]:
     if virtual.awaiting_checks:
         yield Sentence("It accepts no connections until the first health check results are available.")
-    if virtual.uses_sorry_server:
+    if writer := next((real for real in virtual.servers if real.writer), None):
+        yield Sentence("Only the writer, {server}, receives connections (single_writer).", server=server_label(writer))
+    elif virtual.no_writer:
+        yield Sentence("It has no writer: {reason}.", reason=virtual.no_writer)
+    elif virtual.single_writer:
+        yield Sentence("It has no writer until exactly one server passes its checks (single_writer).")
+    elif virtual.uses_backup_servers:
+        yield Sentence("The backup servers receive the traffic until enough primary servers have recovered.")
+    elif virtual.uses_sorry_server:
         yield Sentence("The sorry server receives the traffic.")
     elif not virtual.up and any(real.gets_connections for real in virtual.servers):
         yield Sentence("The remaining servers receive the traffic because there is no sorry server.")

@@ -64,17 +64,24 @@ def trial_impact(
     ``down`` lists the servers that are currently down, each with its service name; a server without a port has port 0.
     """
     failing: defaultdict[str, set[Endpoint]] = defaultdict(set)  # by service; a server that fails two checks counts once
+    passing: defaultdict[str, set[Endpoint]] = defaultdict(set)
     for service, server, check in changed:
         impact, reason = _assess(check, results)
         if reason.kind == ReasonKind.CHECK_PASSES and (service.name, server.endpoint) in down:
             impact, reason = Impact.HAPPENS, Reason(ReasonKind.CHECK_PASSES_AGAIN)
-        yield Consequence(impact, (f"{service.name} {server.endpoint} {check.name}",), reason)
-        if reason.kind == ReasonKind.CHECK_FAILS:
+        if reason.kind in (ReasonKind.CHECK_PASSES, ReasonKind.CHECK_PASSES_AGAIN):
+            passing[service.name].add(server.endpoint)
+        elif reason.kind == ReasonKind.CHECK_FAILS:
             failing[service.name].add(server.endpoint)
+            if service.single_writer and (service.name, server.endpoint) in down:
+                impact, reason = Impact.HARMLESS, Reason(ReasonKind.NOT_A_WRITER, reason.values)
+        yield Consequence(impact, (f"{service.name} {server.endpoint} {check.name}",), reason)
     services = {service.name: service for service, _, _ in changed}
     for name, service in services.items():
         if len(failing[name]) == len(service.real_servers):
             yield Consequence(Impact.HAPPENS, (name,), Reason(ReasonKind.ALL_FAIL))
+        elif service.single_writer and len(passing[name] - failing[name]) > 1:
+            yield Consequence(Impact.NOT_KNOWN, (name,), Reason(ReasonKind.SEVERAL_PASS))
 
 
 def _assess(check: Check, results: Mapping[Check, Result | None]) -> tuple[Impact, Reason]:

@@ -303,7 +303,7 @@ def test_every_alias_names_a_keyword_of_its_block(block):
 
 @every_block
 def test_every_keyword_is_from_keepalived_an_alias_or_a_relevo_extension(block):
-    ours = any(row.since == RELEVO_ONLY and row.argument.block is block for other in ALL for row in other.keywords)
+    ours = {row.since for other in ALL for row in other.keywords if row.argument.block is block} == {RELEVO_ONLY}
     for keyword in block.keywords:
         origins = [bool(added_in(block.name, keyword.name)), ours or keyword.since == RELEVO_ONLY, bool(keyword.alias_of)]
         assert any(origins) and not (origins[0] and origins[1]), keyword.name

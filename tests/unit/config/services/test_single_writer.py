@@ -1,0 +1,39 @@
+"""The diagnostics of ``single_writer`` and of backup servers."""
+
+import pytest
+
+from relevo.config.tools.lint_single_writer import weakened_single_writers
+from tests.unit.config.compile_shortcuts import INSTANCE, messages, with_server
+
+CHECK = "TCP_CHECK {\n}"
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ("single_writer\nsorry_server 10.0.0.9 80", "warning: sorry_server is ignored with single_writer"),
+        ("single_writer\ninhibit_on_failure", "warning: inhibit_on_failure is ignored with single_writer"),
+        ("single_writer\nreal_server 10.0.0.2 80 {\n}", "error: real server 10.0.0.2:80 has no health check"),
+        (f"single_writer\nbackup_real_server 10.0.0.2 80 {{\n{CHECK}\n}}", "warning: with single_writer, a backup_real_server"),
+        ("failover_threshold 50", "warning: failover_threshold has no effect without backup servers"),
+        ("quorum 2\nbackup_real_server 10.0.0.2 80 {\n}", "warning: quorum 2 exceeds the total weight 1"),
+        ("backup_real_server * {\n}", "error: "),
+    ],
+)
+def test_ineffective_setting_is_reported(settings, expected):
+    (message,) = messages(with_server(CHECK, settings))
+    assert message.startswith(expected)
+
+
+@pytest.mark.parametrize(
+    ("settings", "plane", "expected"),
+    [
+        ("", "ebpf", ["without directors"]),
+        ("directors 10.1.0.1 10.1.0.2\nlvs_sync_daemon eth0 VI", "ebpf", []),
+        ("directors 10.1.0.1 10.1.0.2\nlvs_sync_daemon eth0 VI", "ipvs", ["after a failover"]),
+        ("directors 10.1.0.1 10.1.0.2\nlvs_sysctls {\nexpire_nodest_conn 0\n}", "ipvs", ["with expire_nodest_conn 0"]),
+    ],
+)
+def test_global_setting_that_weakens_single_writer_is_reported(settings, plane, expected):
+    declared = with_server(CHECK, "single_writer", f"global_defs {{\n{settings}\n}}\n{INSTANCE}").configuration
+    assert [each.message.partition(",")[0] for each in weakened_single_writers(declared, plane)] == expected
