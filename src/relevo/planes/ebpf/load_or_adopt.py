@@ -21,6 +21,7 @@ import os
 import secrets
 import time
 from collections.abc import Collection, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -37,6 +38,8 @@ from relevo.planes.ebpf.syscall import Map
 from relevo.planes.ephemeral_ports import DEFAULT_RANGE
 
 STAGING: Final = "staging"
+LOADING_THREADS: Final = 2
+"""The verifier needs as long for the TC program as for all others together."""
 CLOCK_MONOTONIC_COARSE: Final = 6
 """The clock that advances once per jiffy. The module ``time`` has no constant for it."""
 REPLIES_PER_SECOND: Final = 1000
@@ -147,21 +150,23 @@ class Loaded(NamedTuple):
 def load(objects: Mapping[str, bytes], sizes: Sizes, reused: Mapping[str, Map], required: Collection[str] = REQUIRED) -> Loaded:
     """Load all objects with shared maps: those in ``reused``, and new ones. Only ``required`` objects raise ``PlaneError``."""
     loaded = Loaded({}, {})
+    shared = {name: opened.descriptor for name, opened in reused.items()}
+    first, *others = objects
     with contextlib.ExitStack() as on_error:
         on_error.callback(loaded.close)
-        for name, content in objects.items():
-            try:
-                _load_object(name, content, sizes, reused, loaded)
-            except PlaneError:
-                if name in required:
-                    raise
+        _load_object(first, objects[first], sizes, shared, loaded)  # it has every map that two objects use
+        shared |= loaded.maps
+        with ThreadPoolExecutor(LOADING_THREADS) as pool:
+            results = {name: pool.submit(_load_object, name, objects[name], sizes, shared, loaded) for name in others}
+        for name, result in results.items():
+            if name in required or not isinstance(result.exception(), PlaneError):
+                result.result()
         on_error.pop_all()
     return loaded
 
 
-def _load_object(name: str, content: bytes, sizes: Sizes, reused: Mapping[str, Map], loaded: Loaded) -> None:
-    """Load an object that shares the maps of ``reused`` and ``loaded``, and add its programs and new maps to ``loaded``."""
-    shared = {map_name: opened.descriptor for map_name, opened in reused.items()} | loaded.maps
+def _load_object(name: str, content: bytes, sizes: Sizes, shared: Mapping[str, int], loaded: Loaded) -> None:
+    """Load an object with the maps in ``shared``, and add its programs and new maps to ``loaded``."""
     with contextlib.closing(Object(object_file(name), content)) as opened:
         opened.set_sizes(sizes.entries())
         opened.reuse(shared)
@@ -172,6 +177,7 @@ def _load_object(name: str, content: bytes, sizes: Sizes, reused: Mapping[str, M
             if map_name in shared or "." in map_name:  # each program has its own .rodata
                 os.close(descriptor)
             else:
+                assert map_name not in loaded.maps, f"the first object must declare the shared map {map_name}"
                 loaded.maps[map_name] = descriptor
         loaded.programs.update(opened.program_descriptors())
 
