@@ -19,10 +19,7 @@
 #include "syn_challenge.h"
 #include "sync_grace.h"
 #include "tcp_state.h"
-#ifdef RELEVO_XDP
-#define RARE NOINLINE /* keeps the fast path for existing connections short */
-#else
-#define RARE INLINE /* TC has no stack left for one more call */
+#ifndef RELEVO_XDP
 #include "nat64_icmp.h"
 #include "fragment.h"
 #include "rewrite_icmp.h"
@@ -32,7 +29,7 @@
 struct job {
 	struct packet *packet;
 	struct settings *settings;
-	struct route route;
+	struct route *route;
 	__u32 slot_id;            /* of the connection; NOWHERE under one-packet scheduling */
 	__u32 server;
 	__u32 draining;         /* only replies from the server refresh the connection's timeout */
@@ -74,7 +71,7 @@ INLINE enum reason route_local(struct route *route)
 /* Finds the route between addresses of the other IP version. `to_local` means that the destination is a local process. */
 INLINE enum reason route_nat64(frame_t *frame, struct job *job, const struct address *from, const struct address *to, int to_local)
 {
-	enum reason reason = to_local ? route_local(&job->route) : find_route(frame, job->packet, from, to, &job->route);
+	enum reason reason = to_local ? route_local(job->route) : find_route(frame, job->packet, from, to, job->route);
 
 	return reason == PASS_LOCAL ? DROP_NO_ROUTE : reason;
 }
@@ -88,7 +85,7 @@ INLINE enum reason forward_translated(frame_t *frame, struct job *job)
 	struct packet *p = job->packet;
 	enum reason reason = route_nat64(frame, job, &p->source, &p->destination, 0);
 
-	return reason == GO_ON && !fits_mtu(frame, p, &job->route, 0) ? AGAIN_CUT : reason;
+	return reason == GO_ON && !fits_mtu(frame, p, job->route, 0) ? AGAIN_CUT : reason;
 }
 
 #endif
@@ -106,7 +103,7 @@ INLINE enum reason forward_nat64(frame_t *frame, struct job *job, const struct t
 		return DROP_REWRITE;
 	r->outer = *t;
 	reason = route_nat64(frame, job, &r->outer.source, &r->outer.destination, to_local);
-	return reason == GO_ON ? translate_nat64(frame, job->packet, &job->route) : reason;
+	return reason == GO_ON ? translate_nat64(frame, job->packet, job->route) : reason;
 #endif
 }
 
@@ -123,20 +120,20 @@ INLINE enum reason forward(frame_t *frame, struct job *job, const struct server 
 			return forward_nat64(frame, job, t, s->is_local);
 		source = t->source;
 	}
-	reason = find_route(frame, p, &source, &s->address, &job->route);
+	reason = find_route(frame, p, &source, &s->address, job->route);
 	if (unlikely(reason != GO_ON))
 		return reason == PASS_LOCAL && !s->is_local ? DROP_NO_ROUTE : reason;
 	if (s->forwarding == FORWARDING_DR)
-		job->route.through_kernel = 0; /* the destination is still the VIP, so the kernel would deliver it locally */
+		job->route->through_kernel = 0; /* the destination is still the VIP, so the kernel would deliver it locally */
 	overhead = s->forwarding == FORWARDING_TUN ? tunnel_overhead(s) : 0;
 	if (unlikely(overhead && job->settings->path_mtus))
-		job->route.mtu = path_mtu(job->server, job->route.mtu);
-	if (unlikely(!fits_mtu(frame, p, &job->route, overhead))) {
-		job->route.mtu -= overhead; /* the MTU to report to the client */
+		job->route->mtu = path_mtu(job->server, job->route->mtu);
+	if (unlikely(!fits_mtu(frame, p, job->route, overhead))) {
+		job->route->mtu -= overhead; /* the MTU to report to the client */
 		return p->dont_fragment ? REFUSED_TOO_BIG : AGAIN_CUT;
 	}
 #ifdef RELEVO_XDP
-	if (job->route.interface != frame->ingress_ifindex && !can_redirect(&job->route))
+	if (job->route->interface != frame->ingress_ifindex && !can_redirect(job->route))
 		return PASS_SLOW;
 #endif
 	if (s->forwarding == FORWARDING_NAT || s->forwarding == FORWARDING_FULLNAT)
@@ -182,14 +179,14 @@ INLINE enum reason to_server(frame_t *frame, struct job *job)
 INLINE enum reason forward_to_client(frame_t *frame, struct job *job, const struct translation *t, int to_local)
 {
 	struct packet *p = job->packet;
-	enum reason reason = to_local ? route_local(&job->route) : find_route(frame, p, &t->source, &t->destination, &job->route);
+	enum reason reason = to_local ? route_local(job->route) : find_route(frame, p, &t->source, &t->destination, job->route);
 
 	if (unlikely(reason != GO_ON))
 		return reason;
-	if (unlikely(!fits_mtu(frame, p, &job->route, 0)))
+	if (unlikely(!fits_mtu(frame, p, job->route, 0)))
 		return p->dont_fragment ? REFUSED_TOO_BIG : AGAIN_CUT;
 #ifdef RELEVO_XDP
-	if (job->route.interface != frame->ingress_ifindex && !can_redirect(&job->route))
+	if (job->route->interface != frame->ingress_ifindex && !can_redirect(job->route))
 		return PASS_SLOW;
 #endif
 	return translate(frame, p, t);
@@ -359,9 +356,9 @@ INLINE enum reason forward_error_nat64(frame_t *frame, struct job *job, const st
 	struct packet *p = job->packet;
 	enum reason reason;
 
-	p->mtu = find_route(frame, p, &p->destination, &p->source, &job->route) == GO_ON ? job->route.mtu : 0; /* of the quoted packet */
+	p->mtu = find_route(frame, p, &p->destination, &p->source, job->route) == GO_ON ? job->route->mtu : 0; /* of the quoted packet */
 	reason = route_nat64(frame, job, &quoted->destination, &quoted->source, to_local);
-	return reason == GO_ON ? nat64_error(frame, p, &job->route) : reason;
+	return reason == GO_ON ? nat64_error(frame, p, job->route) : reason;
 }
 
 /* Forwards a client-side ICMP error to the server whose packet it quotes. `p` is oriented like a client's packet. */
@@ -380,7 +377,7 @@ INLINE enum reason error_to_server(frame_t *frame, struct job *job)
 	client_at_server(e, &r->inner.destination, &r->inner.destination_port);
 	if (s->forwarding == FORWARDING_FULLNAT && needs_nat64(p, &s->address))
 		return forward_error_nat64(frame, job, &r->inner, s->is_local);
-	reason = find_route(frame, p, &any_address, &s->address, &job->route);
+	reason = find_route(frame, p, &any_address, &s->address, job->route);
 	if (reason != GO_ON)
 		return reason;
 	if (s->forwarding == FORWARDING_NAT || s->forwarding == FORWARDING_FULLNAT) {
@@ -411,7 +408,7 @@ INLINE enum reason error_to_client(frame_t *frame, struct job *job)
 		return forward_error_nat64(frame, job, &r->inner, e->flags & CONNECTION_FROM_HERE);
 	r->outer.source = e->virtual;
 	r->outer.destination = e->client;
-	reason = find_route(frame, p, &r->outer.source, &r->outer.destination, &job->route);
+	reason = find_route(frame, p, &r->outer.source, &r->outer.destination, job->route);
 	if (reason != GO_ON)
 		return reason;
 	swap_endpoints(p);
@@ -548,7 +545,7 @@ INLINE void load_new_entry(struct job *job)
 }
 
 /* Opens a connection if there is a service for the packet. */
-RARE enum reason begin_connection(frame_t *frame, struct job *job)
+INLINE enum reason begin_connection(frame_t *frame, struct job *job)
 {
 	enum reason reason;
 	__u32 service;
@@ -675,7 +672,7 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 		opened = unlikely(reason == PASS_NO_CONNECTION);
 		if (unlikely(opened))
 			reason = begin_connection(frame, job);
-		else if (likely(reason == GO_ON))
+		else if (likely(reason == GO_ON) && p->flags & (SETTING_SYNC_GRACE | SETTING_FILTERS))
 			reason = check_connection(frame, job);
 		if (likely(reason == GO_ON)) {
 			reason = to_server(frame, job);

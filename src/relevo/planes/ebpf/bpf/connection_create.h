@@ -307,7 +307,7 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 	if (unlikely(p->flags & SETTING_LOG))
 		log_state_change(slot_id, STATE_CLOSE, work->fresh.state);
 	if (unlikely(p->flags & SETTING_SYNC))
-		maybe_sync(slot_id, 0);
+		maybe_sync(slot_id, 0, p->now);
 	return GO_ON;
 }
 

@@ -26,19 +26,7 @@ INLINE __u32 tunnel_overhead(const struct server *s)
 INLINE int make_room(frame_t *frame, __u32 bytes, int outer_v4, int gue)
 {
 #ifdef RELEVO_XDP
-	struct ethhdr previous;
-	void *begin = frame_begin(frame);
-
-	if (begin + ETHERNET > frame_end(frame))
-		return 0;
-	__builtin_memcpy(&previous, begin, sizeof(previous));
-	if (bpf_xdp_adjust_head(frame, -(int)bytes))
-		return 0;
-	begin = frame_begin(frame);
-	if (begin + ETHERNET > frame_end(frame))
-		return 0;
-	__builtin_memcpy(begin, &previous, sizeof(previous));
-	return 1;
+	return !bpf_xdp_adjust_head(frame, -(int)bytes); /* the outer headers and `transmit` write a new Ethernet header */
 #else
 	__u64 flags = outer_v4 ? BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 : BPF_F_ADJ_ROOM_ENCAP_L3_IPV6;
 
@@ -54,7 +42,7 @@ struct outer {
 	__u8 traffic_class;
 	__u8 ttl;
 	__be16 source_port;     /* of GUE */
-	__be16 identification;  /* of a fragmentable IPv4 packet: the inner ID, mixed with the client's port */
+	__be32 fragment;        /* IPv4's second word: DF, or else for reassembly (RFC 6864) the inner ID mixed with the client's port */
 };
 
 INLINE void write_gue(struct gue *g, const struct outer *o, const struct server *s)
@@ -71,22 +59,21 @@ INLINE void write_gue(struct gue *g, const struct outer *o, const struct server 
 /*
  * Writes an IPv4 header. The words are built in registers, because reading back single-byte stores for the checksum would stall.
  */
-INLINE int write_outer_v4(frame_t *frame, const struct packet *p, const struct outer *o, const struct server *s)
+INLINE int write_outer_v4(frame_t *frame, const struct outer *o, const struct server *s)
 {
 	struct ethhdr *ethernet = frame_begin(frame);
 	__be32 *word = frame_begin(frame) + ETHERNET, source = get_v4(&s->outer_source), destination = get_v4(&s->address);
 	struct gue *g = (void *)(word + 5);
 	__u32 protocol = s->tunnel == TUNNEL_GUE ? IPPROTO_UDP : o->inner_protocol;
 	__u32 length = be32(0x45000000U | (__u32)o->traffic_class << 16 | (__u16)(o->length + tunnel_overhead(s)));
-	__u32 fragment = p->dont_fragment ? be32(0x4000) : o->identification; /* reassembly needs an ID (RFC 6864) */
 	__u32 last = be32((__u32)o->ttl << 24 | protocol << 16);
-	__u32 sum = (__u16)~fold_16((__u64)length + fragment + last + source + destination);
+	__u32 sum = (__u16)~fold_16((__u64)length + o->fragment + last + source + destination);
 
 	if ((void *)(word + 5) > frame_end(frame))
 		return 0;
 	ethernet->h_proto = be16(ETH_P_IP);
 	word[0] = length;
-	word[1] = fragment;
+	word[1] = o->fragment;
 	word[2] = last | sum << 16;
 	word[3] = source;
 	word[4] = destination;
@@ -132,28 +119,37 @@ INLINE __be16 gue_source_port(const struct packet *p)
 	return be16((__u16)(0xc000 | hash_32(flow, 14)));
 }
 
-/* Adds the outer headers for server `s`. */
-NOINLINE enum reason encapsulate(frame_t *frame, const struct packet *p, const struct server *s)
+/* Adds the outer headers for server `s`. The TTL must be decremented already. */
+INLINE enum reason add_outer_headers(frame_t *frame, const struct packet *p, const struct server *s)
 {
 	int outer_v4 = is_v4(&s->address), gue = s->tunnel == TUNNEL_GUE;
-	struct outer o = {.length = p->length, .ttl = p->ttl - 1};
+	struct outer o = {.length = p->length};
 	__be16 *inner = frame_begin(frame) + ETHERNET;
 
-	if ((void *)(inner + 3) > frame_end(frame))
+	if ((void *)(inner + 5) > frame_end(frame))
 		return DROP_REWRITE;
 	if (p->family == 4) {
 		o.inner_protocol = IPPROTO_IPIP;
 		o.traffic_class = (__u8)be16(inner[0]);
-		o.identification = inner[2] ^ p->source_port;
+		o.ttl = (__u8)inner[4];
+		o.fragment = inner[3] & be16(0x4000) ? be32(0x4000) : inner[2] ^ p->source_port;
 	} else {
 		o.inner_protocol = IPPROTO_IPV6;
 		o.traffic_class = (__u8)(be16(inner[0]) >> 4);
+		o.ttl = inner[3] >> 8;
+		o.fragment = be32(0x4000);
 	}
 	if (gue)
 		o.source_port = gue_source_port(p);
 	if (!make_room(frame, tunnel_overhead(s), outer_v4, gue))
 		return DROP_REWRITE;
-	if (outer_v4 ? !write_outer_v4(frame, p, &o, s) : !write_outer_v6(frame, &o, s))
+	if (outer_v4 ? !write_outer_v4(frame, &o, s) : !write_outer_v6(frame, &o, s))
 		return DROP_REWRITE;
 	return GO_ON;
+}
+
+/* One copy of that code for all callers outside the fast path. */
+NOINLINE enum reason encapsulate(frame_t *frame, const struct packet *p, const struct server *s)
+{
+	return add_outer_headers(frame, p, s);
 }

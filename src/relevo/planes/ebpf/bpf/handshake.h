@@ -172,14 +172,10 @@ GLOBAL int repeat_syn(__u32 slot_id, __u32 now)
 }
 
 /* Handles a segment of a connection that is half-open, or that the segment makes half-open. The entry is not updated yet. */
-GLOBAL int track_handshake(__u32 slot_id, __u32 direction)
+INLINE int track_handshake(const struct packet *p, __u32 slot_id, const struct connection *e, enum direction direction)
 {
-	struct connection *e = entry_at(slot_id);
-	struct packet *p = get_packet();
 	enum handshake_result result;
 
-	if (!e || !p)
-		return 0;
 	if (direction == TO_CLIENT) {
 		result = result_of_reply(p);
 	} else if ((p->tcp_flags & (TCP_SYN | TCP_RST)) == TCP_SYN) {

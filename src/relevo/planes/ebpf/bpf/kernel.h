@@ -26,7 +26,7 @@
 #define unlikely(x) __builtin_expect(!!(x), 0)
 /* Keeps the compiler from moving a check away from the access it guards. */
 #define barrier() __asm__ volatile("" ::: "memory")
-/* Hides the value of `x` from the compiler, which then derives no second loop variable whose bound the verifier would not see. */
+/* Hides the value of `x` from the compiler, so that it does not restructure the code that computes `x`. */
 #define OPAQUE(x) __asm__ volatile("" : "+r"(x))
 /* Bounds `x` by `mask` in the register that is used next, so that the verifier sees the bound. */
 #define BOUND(x, mask) __asm__ volatile("%0 &= %1" : "+r"(x) : "i"(mask))

@@ -191,9 +191,21 @@ INLINE void put_v6(void *v6, const struct address *a)
 	word[3] = (__u32)(a->half[1] >> 32);
 }
 
+/* The bits in which two addresses differ. Several comparisons can be ORed, and then cost one branch in `is_zero`. */
+INLINE __u64 address_xor(const struct address *a, const struct address *b)
+{
+	return (a->half[0] ^ b->half[0]) | (a->half[1] ^ b->half[1]);
+}
+
+INLINE int is_zero(__u64 bits)
+{
+	OPAQUE(bits);
+	return !bits;
+}
+
 INLINE int same_address(const struct address *a, const struct address *b)
 {
-	return a->half[1] == b->half[1] && a->half[0] == b->half[0];
+	return is_zero(address_xor(a, b));
 }
 
 INLINE int is_v4(const struct address *a)

@@ -16,17 +16,17 @@ INLINE __u32 checksum_offset(__u8 protocol)
 	return protocol == IPPROTO_TCP ? 16 : 6;
 }
 
+#define TTL_DECREMENT be16(0xfeff) /* the change in the sum of an IPv4 header: the TTL is the upper byte of its word */
+
 INLINE void write_addresses_v4(struct iphdr *ip, const struct translation *t)
 {
 	__be32 source = get_v4(&t->source), destination = get_v4(&t->destination);
 	__u64 difference = (__u64)(__u32)~ip->saddr + source + (__u32)~ip->daddr + destination;
 
-	/* Includes the decremented TTL, the upper byte of its 16-bit word. */
-	difference += (__u16)~be16((__u16)(ip->ttl << 8)) + (__u64)be16((__u16)((ip->ttl - 1) << 8));
 	ip->saddr = source;
 	ip->daddr = destination;
 	ip->ttl -= 1;
-	ip->check = checksum_after(ip->check, difference);
+	ip->check = checksum_after(ip->check, difference + TTL_DECREMENT);
 }
 
 INLINE void write_addresses_v6(struct ipv6hdr *ip, const struct translation *t)
@@ -59,7 +59,8 @@ INLINE int correct_checksum(frame_t *frame, const struct packet *p, __u64 addres
 	/* A partial checksum (offload) covers only the pseudo-header so far. The flag marks this as a pseudo-header change. */
 	if (bpf_l4_csum_replace(frame, at, 0, fold_32(addresses), flags | BPF_F_PSEUDO_HDR))
 		return 0;
-	return ports == 0xffff || !bpf_l4_csum_replace(frame, at, 0, fold_32(ports), flags);
+	/* 0xffff is 0 in one's complement: no change. */
+	return fold_16(ports) == 0xffff || !bpf_l4_csum_replace(frame, at, 0, fold_32(ports), flags);
 #endif
 }
 
@@ -100,18 +101,9 @@ INLINE int write_ports(frame_t *frame, const struct packet *p, const struct tran
 /* Rewrites the packet's addresses and ports to those of `t`, and decrements its TTL. */
 INLINE enum reason translate(frame_t *frame, const struct packet *p, const struct translation *t)
 {
-	__u64 addresses = 0, ports = 0xffff; /* 0xffff is 0 in one's complement: no change */
+	__u64 addresses = address_difference(&p->source, &t->source) + address_difference(&p->destination, &t->destination);
+	__u64 ports = port_difference(p->source_port, t->source_port) + port_difference(p->destination_port, t->destination_port);
 
-	if (!same_address(&p->source, &t->source))
-		addresses += address_difference(&p->source, &t->source);
-	if (!same_address(&p->destination, &t->destination))
-		addresses += address_difference(&p->destination, &t->destination);
-	if (p->fragment != LATER_FRAGMENT) {
-		if (p->source_port != t->source_port || p->destination_port != t->destination_port)
-			ports = port_difference(p->source_port, t->source_port) + port_difference(p->destination_port, t->destination_port);
-		if (!correct_checksum(frame, p, addresses, ports) || !write_ports(frame, p, t))
-			return DROP_REWRITE;
-	}
 	if (p->family == 4) {
 		struct iphdr *ip = frame_begin(frame) + ETHERNET;
 
@@ -125,6 +117,8 @@ INLINE enum reason translate(frame_t *frame, const struct packet *p, const struc
 			return DROP_REWRITE;
 		write_addresses_v6(ip, t);
 	}
+	if (p->fragment != LATER_FRAGMENT && (!write_ports(frame, p, t) || !correct_checksum(frame, p, addresses, ports)))
+		return DROP_REWRITE;
 	return GO_ON;
 }
 
@@ -136,7 +130,7 @@ INLINE enum reason decrement_ttl(frame_t *frame, const struct packet *p)
 
 		if ((void *)(ip + 1) > frame_end(frame))
 			return DROP_REWRITE;
-		ip->check = checksum_after(ip->check, (__u16)~be16((__u16)(ip->ttl << 8)) + (__u64)be16((__u16)((ip->ttl - 1) << 8)));
+		ip->check = checksum_after(ip->check, TTL_DECREMENT);
 		ip->ttl -= 1;
 	} else {
 		struct ipv6hdr *ip = frame_begin(frame) + ETHERNET;

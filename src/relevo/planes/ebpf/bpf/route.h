@@ -16,21 +16,26 @@
 
 #define NEIGHBOUR_LIFETIME_DIVISOR 10 /* of a second */
 
-INLINE struct neighbour *neighbour_of(const struct packet *p, const struct address *source, const struct address *destination)
+INLINE __u32 neighbour_index(const struct packet *p, const struct address *source, const struct address *destination)
 {
 	__u64 both = destination->half[0] ^ destination->half[1] ^ source->half[1];
-	__u32 key = (__u32)(both ^ both >> 32) + p->mac_suffix;
 
-	key = hash_32(key, 11);
 	_Static_assert(NEIGHBOURS == 1 << 11, "the hash width must match NEIGHBOURS");
+	return hash_32((__u32)(both ^ both >> 32) + p->mac_suffix, 11);
+}
+
+INLINE struct neighbour *neighbour_of(const struct packet *p, const struct address *source, const struct address *destination)
+{
+	__u32 key = neighbour_index(p, source, destination);
+
 	return bpf_map_lookup_elem(&neighbours, &key);
 }
 
 INLINE int is_current(const struct neighbour *neighbour, const struct packet *p, const struct address *source,
 		      const struct address *destination)
 {
-	return same_address(&neighbour->destination, destination) && same_address(&neighbour->source, source) &&
-	       neighbour->mac_suffix == p->mac_suffix && neighbour->expires - p->now <= neighbour->lifetime;
+	return is_zero(address_xor(&neighbour->destination, destination) | address_xor(&neighbour->source, source) |
+		       (neighbour->mac_suffix ^ p->mac_suffix)) && neighbour->expires - p->now <= neighbour->lifetime;
 }
 
 /* Assigns the cache entry to these addresses for 0.1 s. */
@@ -60,8 +65,10 @@ INLINE void write_macs(void *ethernet, const struct neighbour *neighbour)
 }
 
 struct route {
+#ifdef RELEVO_XDP
 	struct neighbour *neighbour;
-#ifndef RELEVO_XDP
+#else
+	__u32 neighbour;             /* index in `neighbours` */
 	struct bpf_redir_neigh next; /* when the entry is new: the next hop that the kernel resolves */
 #endif
 	__u32 interface;
@@ -248,7 +255,7 @@ NOINLINE enum reason lookup_neighbour(frame_t *frame, const struct packet *p, co
 {
 	struct bpf_fib_lookup fib;
 	struct settings *settings = get_settings();
-	struct neighbour *neighbour = route->neighbour;
+	struct neighbour *neighbour;
 	long result;
 
 	result = lookup_route(frame, p, source, destination, &fib);
@@ -269,6 +276,7 @@ NOINLINE enum reason lookup_neighbour(frame_t *frame, const struct packet *p, co
 		route->next.ipv4_nh = fib.ipv4_dst;
 	else
 		__builtin_memcpy(route->next.ipv6_nh, fib.ipv6_dst, 16);
+	neighbour = bpf_map_lookup_elem(&neighbours, &route->neighbour);
 	if (result == BPF_FIB_LKUP_RET_SUCCESS && neighbour && settings) {
 		renew(neighbour, settings, p, source, destination);
 		neighbour->interface = fib.ifindex;
@@ -289,12 +297,15 @@ NOINLINE enum reason lookup_neighbour(frame_t *frame, const struct packet *p, co
 INLINE enum reason find_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
 			    struct route *route)
 {
-	route->neighbour = neighbour_of(p, source, destination);
+	struct neighbour *neighbour;
+
+	route->neighbour = neighbour_index(p, source, destination);
 	route->renewed = 0;
-	if (likely(route->neighbour && is_current(route->neighbour, p, source, destination))) {
-		route->mtu = route->neighbour->mtu;
-		route->interface = route->neighbour->interface;
-		route->through_kernel = !!(route->neighbour->flags & THROUGH_KERNEL);
+	neighbour = bpf_map_lookup_elem(&neighbours, &route->neighbour);
+	if (likely(neighbour && is_current(neighbour, p, source, destination))) {
+		route->mtu = neighbour->mtu;
+		route->interface = neighbour->interface;
+		route->through_kernel = !!(neighbour->flags & THROUGH_KERNEL);
 		return GO_ON;
 	}
 	return lookup_neighbour(frame, p, source, destination, route);
@@ -356,17 +367,19 @@ INLINE int transmit(frame_t *frame, struct route *route)
 		return XDP_TX;
 	return bpf_redirect_map(&exits, route->interface, 0);
 #else
+	struct neighbour *neighbour = bpf_map_lookup_elem(&neighbours, &route->neighbour);
+
 	if (unlikely(route->through_kernel))
 		return send_through_stack(frame);
 	if (unlikely(route->needs_fragments))
 		return sign(frame, TRANSLATED) ? bpf_redirect(LOOPBACK, BPF_F_INGRESS) : TC_ACT_SHOT;
 	if (unlikely(route->renewed))
 		return bpf_redirect_neigh(route->interface, &route->next, sizeof(route->next), 0);
-	if (ethernet + ETHERNET > frame_end(frame) || !route->neighbour)
+	if (ethernet + ETHERNET > frame_end(frame) || !neighbour)
 		return TC_ACT_SHOT;
-	write_macs(ethernet, route->neighbour);
+	write_macs(ethernet, neighbour);
 	/* Redirecting to the veth peer avoids a queue and a second softirq, but skips this end's egress programs. */
-	if (route->neighbour->flags & DEVICE_PEER)
+	if (neighbour->flags & DEVICE_PEER)
 		return bpf_redirect_peer(route->interface, 0);
 	return bpf_redirect(route->interface, 0);
 #endif

@@ -296,17 +296,16 @@ INLINE void export_due(__u32 number, struct connection *e, int due)
 }
 
 /* Exports the connection in slot `number`, and its template, if a sync is due. `changed`: the last packet changed its state. */
-GLOBAL int maybe_sync(__u32 number, __u32 changed)
+GLOBAL int maybe_sync(__u32 number, __u32 changed, __u32 now)
 {
 	struct connection *e = entry_at(number), *template;
 	struct settings *settings = get_settings();
-	struct packet *p = get_packet();
 	int due, template_export;
 	__u16 time;
 
-	if (!settings || !p || !e || !can_sync(e, settings->flags & SETTING_SYNC_EAGER))
+	if (!settings || !e || !can_sync(e, settings->flags & SETTING_SYNC_EAGER))
 		return 0;
-	time = last_sync_time(settings, p->now);
+	time = last_sync_time(settings, now);
 	due = connection_due(settings, e, time, changed);
 	template = template_of(e, e->master);
 	if (due != NOT_DUE) {

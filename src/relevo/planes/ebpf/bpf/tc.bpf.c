@@ -4,6 +4,14 @@
 #include "reply.h"
 #include "restart.h"
 
+/* The current packet's route. On the stack, the verifier would check the following code once for each combination of its flags. */
+struct {
+	NUMBER(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	NUMBER(max_entries, 1);
+	TYPE(key, __u32);
+	TYPE(value, struct route);
+} routes SEC(".maps");
+
 /*
  * Handles a packet to a closed service, whose VIP another node holds. Such packets normally pass through. If the VIP is already
  * local, this node is taking over. The local stack would reply with a reset, so the packet is dropped and the client retransmits
@@ -79,7 +87,7 @@ NOINLINE int send_back(frame_t *frame, struct job *job)
 
 	if (frame->ifindex != LOOPBACK && !has_policy(&p->source))
 		return bpf_redirect(frame->ifindex, 0);
-	return find_route(frame, p, &p->destination, &p->source, &job->route) == GO_ON ? transmit(frame, &job->route)
+	return find_route(frame, p, &p->destination, &p->source, job->route) == GO_ON ? transmit(frame, job->route)
 										       : send_through_stack(frame);
 }
 
@@ -87,7 +95,7 @@ NOINLINE int send_back(frame_t *frame, struct job *job)
 INLINE int finish(frame_t *frame, struct job *job, enum reason reason)
 {
 	if (likely(reason == GO_ON))
-		return transmit(frame, &job->route);
+		return transmit(frame, job->route);
 	if (unlikely(reason == PASS_CLOSED))
 		reason = handle_closed_service(frame, job);
 	else if (job->packet->flags & SETTING_SYNC_GRACE && is_in_grace_period(frame, job, reason))
@@ -104,7 +112,7 @@ INLINE int finish(frame_t *frame, struct job *job, enum reason reason)
 		keep_scheduled_server(frame, job->packet, job->server);
 	/* In the map, not as arguments: the verifier then checks the rest once, not once for every path that leads here. */
 	job->packet->reason = reason;
-	job->packet->mtu = job->route.mtu;
+	job->packet->mtu = job->route->mtu;
 	return refuse(frame) == REPLY_READY ? send_back(frame, job) : TC_ACT_SHOT;
 }
 
@@ -165,8 +173,10 @@ int relevo_tc(struct __sk_buff *frame)
 
 	job.packet = get_packet();
 	job.settings = get_settings();
-	if (!job.packet || !job.settings)
+	job.route = bpf_map_lookup_elem(&routes, &(__u32){0});
+	if (!job.packet || !job.settings || !job.route)
 		return TC_ACT_UNSPEC;
+	*job.route = (struct route){};
 	job.packet->origin = likely(frame->ifindex != LOOPBACK) ? EXTERNAL : receive(frame);
 	if (job.packet->origin == FINISHED || is_foreign(frame))
 		return TC_ACT_UNSPEC;

@@ -190,7 +190,7 @@ GLOBAL int count_udp_reply(__u32 slot_id)
 	struct connection *e = entry_at(slot_id);
 	struct packet *p = get_packet();
 
-	if (!e || !p || p->fragment == LATER_FRAGMENT)
+	if (!e || !p)
 		return 0;
 	mark_assured(e, e->master);
 	if (e->flags & CONNECTION_ASSURED) {
@@ -240,6 +240,28 @@ INLINE void forget_sequence(struct connection *e)
 		e->first_sequence = 0;
 }
 
+/* Whether the packet changes neither the state nor the flags of its connection. Most packets only acknowledge or carry data. */
+INLINE int is_plain(const struct packet *p, const struct connection *e, enum direction direction)
+{
+	if (p->protocol == IPPROTO_TCP)
+		return e->state == STATE_ESTABLISHED && (p->tcp_flags & (TCP_RST | TCP_SYN | TCP_FIN | TCP_ACK)) == TCP_ACK;
+	return direction == TO_SERVER || e->flags & CONNECTION_STREAM;
+}
+
+INLINE void count_packet(struct connection *e, enum direction direction)
+{
+	if (direction == TO_SERVER && unlikely(!++e->packets))
+		forget_sequence(e);
+}
+
+INLINE void refresh(const struct settings *s, struct connection *e, __u8 state, __u32 now)
+{
+	__u32 expires = expiry(s, state, now);
+
+	if (e->expires != expires)
+		e->expires = expires; /* write at most once per jiffy, so that the cache line stays shared */
+}
+
 /* Updates state, timeout and counters for a packet of an existing connection, and exports the connection if due. */
 GLOBAL int advance(__u32 slot_id, __u32 direction)
 {
@@ -247,34 +269,28 @@ GLOBAL int advance(__u32 slot_id, __u32 direction)
 	struct settings *s = get_settings();
 	struct packet *p = get_packet();
 	__u8 state, next;
-	__u32 expires;
 
 	if (!e || !s || !p)
 		return 0;
 	state = next = e->state;
-	if (direction == TO_SERVER && unlikely(!++e->packets))
-		forget_sequence(e);
-	if (p->protocol == IPPROTO_TCP) {
-		/* Most segments only acknowledge or carry data, and no table changes an established connection for those. */
-		int is_plain = state == STATE_ESTABLISHED && (p->tcp_flags & (TCP_RST | TCP_SYN | TCP_FIN | TCP_ACK)) == TCP_ACK;
+	count_packet(e, direction);
+	if (!is_plain(p, e, direction) && p->fragment != LATER_FRAGMENT) {
 		enum tcp_view view = direction == TO_CLIENT ? VIEW_OUTPUT : e->flags & CONNECTION_NO_OUTPUT ? VIEW_INPUT_ONLY : VIEW_INPUT;
 
-		if (unlikely(!is_plain) && p->fragment != LATER_FRAGMENT) {
+		if (p->protocol == IPPROTO_TCP) {
 			next = next_tcp_state(s, state, p->tcp_flags, view);
 			if (is_half_open(state) || is_half_open(next))
-				track_handshake(slot_id, direction);
+				track_handshake(p, slot_id, e, direction);
 			if (direction == TO_SERVER)
 				next = check_client_sequence(p, e, next);
+		} else {
+			count_udp_reply(slot_id);
 		}
-	} else if (direction == TO_CLIENT && unlikely(!(e->flags & CONNECTION_STREAM))) {
-		count_udp_reply(slot_id);
 	}
-	expires = expiry(s, next, p->now);
-	if (e->expires != expires)
-		e->expires = expires; /* write at most once per jiffy, so that the cache line stays shared */
+	refresh(s, e, next, p->now);
 	if (unlikely(next != state))
 		change_state(slot_id, state, next);
 	if (unlikely(p->flags & SETTING_SYNC) && (direction == TO_SERVER || next != state))
-		maybe_sync(slot_id, next != state);
+		maybe_sync(slot_id, next != state, p->now);
 	return 0;
 }

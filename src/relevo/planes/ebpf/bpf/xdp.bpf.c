@@ -4,7 +4,7 @@
  * cannot send, or that need a reset or an ICMP error, are passed unchanged to the TC program, which shares all maps.
  */
 #define RELEVO_XDP
-#include "balance.h"
+#include "fast_path.h"
 #include "syn_challenge_reply.h"
 
 /* Whether XDP finishes the packet itself. For all other reasons, TC decides. */
@@ -14,10 +14,10 @@ INLINE int is_final(enum reason reason)
 	       reason == DROP_SOURCE_RATE || reason == DROP_SOURCE_OPEN || reason == REFUSED_STRANGER;
 }
 
-SEC("xdp")
-int relevo_xdp(struct xdp_md *frame)
+NOINLINE int forward_any(frame_t *frame)
 {
-	struct job job = {};
+	struct route route = {};
+	struct job job = {.route = &route};
 	enum reason reason;
 
 	job.packet = get_packet();
@@ -26,12 +26,20 @@ int relevo_xdp(struct xdp_md *frame)
 		return XDP_PASS;
 	reason = balance(frame, &job);
 	if (likely(reason == GO_ON))
-		return transmit(frame, &job.route);
+		return transmit(frame, &route);
 	if (is_final(reason)) {
 		count(reason);
 		return reason == REFUSED_STRANGER ? send_challenge(frame, job.packet) : XDP_DROP;
 	}
 	return XDP_PASS;
+}
+
+SEC("xdp")
+int relevo_xdp(struct xdp_md *frame)
+{
+	int verdict = forward_fast(frame);
+
+	return likely(verdict != NOT_FAST) ? verdict : forward_any(frame);
 }
 
 /* The pass-through program that stays on a NIC after a stop, because some NICs reset their link when XDP is detached. */
