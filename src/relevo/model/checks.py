@@ -234,6 +234,11 @@ class Url(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     headers: tuple[Header, ...] = ()
     body: Secret | None = None
 
+    @property
+    def is_absolute(self) -> bool:
+        """Whether ``path`` is an absolute path or a complete URL, which every server must accept (RFC 9112 §3.2)."""
+        return self.path.lower().startswith(("/", "http://", "https://"))
+
 
 class HttpCheck(TlsCheck, frozen=True, kw_only=True, tag="HTTP_GET"):
     """Up when every URL returns the expected response. With ``tls`` (SSL_GET), TLS is used, with ``sni_name`` as SNI if set.

@@ -69,10 +69,10 @@ class BadResponse(Exception):
 class HttpExchange(Exchange[HttpCheck]):
     """Fetches URL ``number`` of a check on its own connection. If that passes, the exchange for the next URL follows."""
 
-    def __init__(self, check: HttpCheck, number: int = 0) -> None:
+    def __init__(self, check: HttpCheck, number: int = 0, url: Url | None = None) -> None:
         super().__init__(check)
         self._number = number
-        self._url = check.urls[number]
+        self._url = url or check.urls[number]
         self._host = self._url.virtualhost or check.virtualhost
         self.response: ProbeResponse | None = None
         """The response, once it is complete."""
@@ -134,6 +134,8 @@ class HttpExchange(Exchange[HttpCheck]):
         result = check_response(self._url, response)
         if result.passed and self._number + 1 < len(self.check.urls):
             return HttpExchange(self.check, self._number + 1)
+        if response.status in (400, 404) and result.failure is Failure.STATUS and not self._url.is_absolute:
+            return HttpExchange(self.check, self._number, replace(self._url, path=f"/{self._url.path}"))
         return result
 
     def _read(self, data: bytes) -> ProbeResponse | None:

@@ -145,12 +145,6 @@ KNOWN_DIFFERENCES: Final = (
         edit.remove_block, (0.4, 1.1), keepalived_message="checker has no urls specified",
     ),
     KnownDifference(
-        "`path` without a leading `/`",
-        _server("HTTP_GET {; url {; path health; }; }"),
-        "the path has no leading '/': Relevo requests /(.*), whereas keepalived sends it unchanged",
-        replace(r'(path"?\s+"?)(?!/|https?://)({1})', r"\1/\2"), (1.3, 1.6),
-    ),
-    KnownDifference(
         "`version 2` with IPv6 addresses",
         _instance("", "fe80::1").replace("interface", "version 2; interface"),
         "VRRPv2 supports only IPv4: version 3 is used, unlike in keepalived",

@@ -606,3 +606,15 @@ def test_every_failure_kind_is_covered_by_a_test() -> None:
     )
     produced = "".join((here / name).read_text() for name in names)
     assert [failure.name for failure in Failure if f"Failure.{failure.name}" not in produced] == []
+
+
+@pytest.mark.parametrize(
+    ("unchanged", "with_slash", "passes"), [(200, 404, True), (400, 200, True), (503, 200, False), (404, 404, False)]
+)
+def test_relative_path_gets_a_slash_only_after_the_server_has_rejected_it(unchanged: int, with_slash: int, passes: bool) -> None:
+    def respond(sock: socket.socket) -> None:
+        status = {b"health": unchanged, b"/health": with_slash}[read_request(sock).split()[1]]
+        sock.sendall(b"HTTP/1.0 %d Status\r\n\r\n" % status)
+
+    with server(respond) as target:
+        assert probe(http(target, Url(path="health"))).passed is passes

@@ -73,11 +73,11 @@ def _path(cursor: Cursor) -> str:
         raise cursor.reject("the path contains control characters", "percent-encode them, for example as %09")
     if " " in value:
         cursor.warn("the path contains a space: it is sent unchanged, as in keepalived, but most servers reject it", "write %20")
-    if value.lower().startswith(("/", "http://", "https://")):  # servers must accept an absolute URL (RFC 9112 §3.2.2)
+    if Url(path=value).is_absolute:
         return value
-    message = f"the path has no leading '/': Relevo requests /{value}, whereas keepalived sends it unchanged"
+    message = f"the path has no leading '/': it is sent unchanged, as in keepalived, and then as /{value} after status 400 or 404"
     cursor.report(Severity.NOTE, message, f"write /{value}")
-    return f"/{value}"
+    return value
 
 
 def _protocol(cursor: Cursor) -> str:
