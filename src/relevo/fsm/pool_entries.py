@@ -101,6 +101,7 @@ def _desired_for_key(service: VirtualServer, key: ServiceKey, servers: Sequence[
         flood_protection=service.flood_protection,
         persistence_timeout_s=service.persistence_timeout_s,
         persistence_granularity=_granularity(service, key),
+        persistence_netmask="" if key.is_ipv6 else service.persistence_netmask,
         persistence_engine=service.persistence_engine,
         persistence_group=service.persistence_group,
     )

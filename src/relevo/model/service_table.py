@@ -24,7 +24,7 @@ from msgspec.structs import astuple
 from relevo.model.configuration import PlaneTimeouts
 from relevo.model.endpoint import Endpoint, Protocol
 from relevo.model.scheduling import Trait, has_trait
-from relevo.model.services import FloodProtectionSettings, Forwarding, PersistenceGroup, ServiceKey, Tunnel
+from relevo.model.services import FloodProtectionSettings, Forwarding, PersistenceGroup, ServiceKey, Tunnel, VirtualServer
 
 
 def flag_names(scheduler: str) -> tuple[str, ...]:
@@ -32,6 +32,19 @@ def flag_names(scheduler: str) -> tuple[str, ...]:
     if has_trait(scheduler, Trait.SOURCE_HASH):
         return f"{scheduler}-fallback", f"{scheduler}-port", "flag-3"
     return "flag-1", "flag-2", "flag-3"
+
+
+def split_netmask(mask: int) -> tuple[int, str]:
+    """Return the ``persistence_granularity`` and the ``persistence_netmask`` for an IPv4 netmask."""
+    length = mask.bit_count()
+    return length, "" if mask == (1 << 32) - (1 << 32 - length) else ".".join(map(str, mask.to_bytes(4)))
+
+
+def client_mask(service: ServiceEntry | VirtualServer, bits: int) -> int:
+    """Return the netmask of the clients that share a persistence template, for addresses of 32 or 128 ``bits``."""
+    if service.persistence_netmask:
+        return int.from_bytes(map(int, service.persistence_netmask.split(".")))
+    return (1 << bits) - (1 << bits - service.persistence_granularity)
 
 
 class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -51,12 +64,18 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Seconds for which a client stays bound to its server; 0 disables persistence."""
     persistence_granularity: int = 32
     """Prefix length by which clients are grouped for persistence."""
+    persistence_netmask: str = ""
+    """A non-contiguous IPv4 netmask, whose bits ``persistence_granularity`` then counts; empty for a prefix."""
     persistence_engine: str = ""
     """IPVS module that identifies a persistent session, such as ``sip``; empty for the client's address."""
     persistence_group: PersistenceGroup | None = None
     """The group with which the service shares its persistence templates; ``None`` if it has its own."""
     flood_protection: FloodProtectionSettings = msgspec.field(default=FloodProtectionSettings(), name="shield")
     """SYN flood protection and per-source limits."""
+
+    @property
+    def client_mask(self) -> int:
+        return client_mask(self, 128 if self.key.is_ipv6 else 32)
 
 
 class ServerEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):

@@ -251,6 +251,8 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """0 turns persistence off."""
     persistence_granularity: int = 32
     """The prefix length of the clients that share a server; 32 or 128 for a single client."""
+    persistence_netmask: str = ""
+    """A non-contiguous IPv4 netmask, whose bits ``persistence_granularity`` then counts; empty for a prefix."""
     persistence_engine: str = ""
     """The IPVS module that identifies a persistent session, such as ``sip``; empty for the client's address."""
     persistence_group: PersistenceGroup | None = None

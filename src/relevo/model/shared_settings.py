@@ -335,7 +335,7 @@ SERVICE_SETTINGS: Final[tuple[SharedSetting[VirtualServer], ...]] = (
     SharedSetting("persistence_timeout", lambda service: service.persistence_timeout_s, _OTHER_SERVER, "warning"),
     SharedSetting(
         "persistence_granularity",
-        lambda service: f"/{service.persistence_granularity}",
+        lambda service: service.persistence_netmask or f"/{service.persistence_granularity}",
         _OTHER_SERVER,
         "warning",
         applies=lambda one, other: bool(one.persistence_timeout_s and other.persistence_timeout_s),

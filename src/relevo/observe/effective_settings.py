@@ -45,7 +45,9 @@ def of_service(service: VirtualServer) -> list[SettingsBlock]:
         "lb_algo": " ".join((service.scheduler, *service.scheduler_flags)),
         "syn_challenge": None if above is None else f"above {above}" if above else "on",
         "lb_kind": service.forwarding.value,
-        "persistence_granularity": service.persistence_granularity if service.persistence_timeout_s else None,
+        "persistence_granularity": (service.persistence_netmask or service.persistence_granularity)
+        if service.persistence_timeout_s
+        else None,
         "sorry_server_lvs_method": service.sorry_forwarding and service.sorry_forwarding.value,
         "failover_threshold": any(server.backup for server in service.real_servers) and service.failover_threshold,
         "discover": ", ".join(map(str, service.discovery.sources)) if service.discovery else None,

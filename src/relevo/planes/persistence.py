@@ -77,9 +77,8 @@ class Templates(dict[int, Template]):
 
 
 def network_of(client: int, service: ServiceEntry) -> int:
-    """Return the key of a client's template: its address with only the leading ``persistence_granularity`` bits."""
-    host_bits = (128 if service.key.is_ipv6 else 32) - service.persistence_granularity
-    return client >> host_bits << host_bits
+    """Return the key of a client's template: its address with only the bits of ``persistence_granularity``."""
+    return client & service.client_mask
 
 
 def to_connection(service: ServiceEntry, network: int, template: Template, now: float) -> Connection:

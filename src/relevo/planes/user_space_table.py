@@ -169,7 +169,7 @@ class ServiceTable:
             service.scheduler = _scheduler(entry)
             service.scheduler.changed(service.servers)
         # Networks of different sizes can have the same key, so an old template would match unrelated clients.
-        if entry.persistence_granularity != previous.persistence_granularity or not entry.persistence_timeout_s:
+        if entry.client_mask != previous.client_mask or not entry.persistence_timeout_s:
             service.templates.clear()
         if _group_number(entry) != _group_number(previous):
             own, service.templates = service.templates, self._templates_for(entry)

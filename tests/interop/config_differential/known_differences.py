@@ -319,12 +319,6 @@ KNOWN_DIFFERENCES: Final = (
         remove_line, (0.5, 0.6), r"^global_defs/vrrp_strict\s+(?!(on|true|yes|off|false|no)(\s|$))",
     ),
     KnownDifference(
-        "`persistence_granularity` with a non-contiguous netmask",
-        _server("", "persistence_granularity 255.0.255.0"),
-        "netmask '(.*)' is not contiguous: persistence is per address, unlike in keepalived",
-        replace("{1}", "255.255.255.255"), _RARE,
-    ),
-    KnownDifference(
         "`persistence_granularity 24` with IPv4",
         _server("", "persistence_granularity 24"),
         r"(\d+) is treated as a prefix length; keepalived treats it as the netmask 0\.0\.0\.\1",

@@ -248,7 +248,7 @@ def _service(service: VirtualServer, defs: GlobalDefs) -> Objects:
         "flags": {FLAGS[flag] for flag in service.scheduler_flags} - ({3} if service.scheduler in ("sh", "mh") else set()),
         "One packet scheduling": service.one_packet,
         "persistence timeout": service.persistence_timeout_s,
-        "persistence granularity": granularity,
+        "persistence granularity": service.persistence_netmask or granularity,
         "delay_loop": service.delay_loop_s,
         "alpha": service.alpha,
         "omega": service.omega,

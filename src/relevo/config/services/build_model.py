@@ -217,7 +217,7 @@ def _service(
     sorry_method = fields.given(SORRY_METHOD)
     servers = real_servers(fields, server_enclosing, endpoint, client_ports)
     template = discovered(fields, endpoint, client_ports) if sources else None
-    persistence_timeout_s, granularity = persistence(fields, members)
+    persistence_timeout_s, granularity, netmask = persistence(fields, members)
     sources = _with_ports(sources, None if "mark" in fields else protocol, template)
     primaries = tuple(server for server in servers if not server.backup)
     for key in (keyword.key for keyword in FAILOVER_KEYWORDS if keyword.key in fields and primaries == servers):
@@ -239,6 +239,7 @@ def _service(
         local_addresses=_local_addresses(fields, local_groups),
         persistence_timeout_s=persistence_timeout_s,
         persistence_granularity=granularity,
+        persistence_netmask=netmask,
         persistence_engine=persistence_engine(fields, persistence_timeout_s),
         quorum=quorum,
         hysteresis=hysteresis,

@@ -10,16 +10,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from relevo.config.language.argument_cursor import Cursor, is_decimal
 from relevo.config.language.argument_types import Argument, advisory
 from relevo.config.language.block_values import Fields
-from relevo.config.language.defaults import default_of
 from relevo.config.language.registry import Keyword, Role
 from relevo.config.services.groups import Member
 from relevo.config.text.diagnostics import Severity
+from relevo.model.service_table import split_netmask
 
 MAX_PERSISTENCE_S: Final = 31 * 86400
 """keepalived's limit."""
@@ -27,8 +26,7 @@ DEFAULT_PERSISTENCE_S: Final = 360
 """The timeout of ``persistence_timeout`` without a value, as in keepalived."""
 MAX_ENGINE_NAME: Final = 15
 """IP_VS_PENAME_MAXLEN without the terminating zero."""
-_MASK: Final = r"[0-9]{1,10}(\.[0-9]{1,10}){0,3}"
-"""The netmask syntax that keepalived accepts, with any bits set: one to four numbers (inet_aton(3))."""
+_NUMBER: Final = "(0[0-7]{0,11}|[1-9][0-9]{0,9})"
 
 
 def _timeout(cursor: Cursor) -> int:
@@ -40,25 +38,28 @@ def _timeout(cursor: Cursor) -> int:
     return value
 
 
-def _length(cursor: Cursor) -> int:
-    """Return the prefix length that defines one client."""
+def _granularity(cursor: Cursor) -> int | str:
+    """Return the prefix length that defines one client, or a non-contiguous netmask."""
     word = cursor.word("a netmask or prefix length")
     if is_decimal(word, 128):
         return int(word)
-    from ipaddress import IPv4Network
+    if (mask := _mask(word)) is None:
+        raise cursor.reject(f"invalid netmask '{word}'", "write 255.255.255.0 or 24")
+    length, netmask = split_netmask(mask)
+    if netmask:
+        cursor.report(Severity.NOTE, f"netmask {netmask} is not contiguous: it is used, as in keepalived")
+    return netmask or length
 
-    hint = "write 255.255.255.0 or 24"
-    if not re.fullmatch(_MASK, word):
-        raise cursor.reject(f"invalid netmask '{word}'", hint)
-    with suppress(ValueError):
-        network = IPv4Network(f"0.0.0.0/{word}")
-        if str(network.netmask) == word:  # Python also accepts an inverted netmask
-            return network.prefixlen
-    # A non-contiguous mask is not a prefix. Per-address persistence never sends a client to another client's server.
-    message = f"netmask '{word}' is not contiguous: persistence is per address, unlike in keepalived"
-    with cursor.diagnostics.advisory():
-        cursor.report(Severity.ERROR, message, hint)
-    return 128
+
+def _mask(word: str) -> int | None:
+    """Parse one to four numbers, of which the last fills the remaining bytes (inet_aton(3))."""
+    if not re.fullmatch(rf"{_NUMBER}(\.{_NUMBER}){{0,3}}", word):
+        return None
+    *leading, last = (int(part, 8 if part.startswith("0") else 10) for part in word.split("."))
+    try:
+        return int.from_bytes(bytes(leading) + last.to_bytes(4 - len(leading)))
+    except (ValueError, OverflowError):
+        return None
 
 
 def _engine(cursor: Cursor) -> str:
@@ -85,13 +86,13 @@ PERSISTENCE: Final = Keyword(
 )
 GRANULARITY: Final = Keyword(
     "persistence_granularity",
-    Argument(_length, "NETMASK | LENGTH", format=lambda length: "one address" if length in (32, 128) else str(length)),
+    Argument(_granularity, "NETMASK | LENGTH", format=lambda length: "one address" if length in (32, 128) else str(length)),
     "netmask or prefix length of the clients that share one real server; enables persistence",
 )
 
 
-def persistence(fields: Fields, members: Sequence[Member]) -> tuple[int, int]:
-    """Return the persistence timeout (0 if disabled) and the prefix length that defines one client."""
+def persistence(fields: Fields, members: Sequence[Member]) -> tuple[int, int, str]:
+    """Return the persistence timeout (0 if disabled), and the prefix length and non-contiguous netmask that define one client."""
     ipv6 = ":" in members[0].endpoint.address
     timeout_s, length = fields.effective(PERSISTENCE), _declared_length(fields, ipv6=ipv6)
     if not timeout_s and length is not None:
@@ -104,8 +105,8 @@ def persistence(fields: Fields, members: Sequence[Member]) -> tuple[int, int]:
         fields.report(Severity.WARNING, "", message, "add persistence_timeout")
         timeout_s = DEFAULT_PERSISTENCE_S
     if length is None:
-        return timeout_s, 128 if ipv6 else default_of(fields.block, GRANULARITY)
-    return timeout_s, length
+        return timeout_s, 128 if ipv6 else 32, ""
+    return (timeout_s, *split_netmask(_mask(length) or 0)) if isinstance(length, str) else (timeout_s, length, "")
 
 
 def persistence_engine(fields: Fields, timeout_s: int) -> str:
@@ -119,13 +120,13 @@ def persistence_engine(fields: Fields, timeout_s: int) -> str:
     return engine
 
 
-def _declared_length(fields: Fields, *, ipv6: bool) -> int | None:
-    """Return the length from ``persistence_granularity``, or ``None`` if it is absent or invalid for the IP version."""
+def _declared_length(fields: Fields, *, ipv6: bool) -> int | str | None:
+    """Return the value of ``persistence_granularity``, or ``None`` if it is absent or invalid for the IP version."""
     length = fields.given(GRANULARITY)
     if length is None:
         return None
     written = fields.origin[GRANULARITY.key].args[0]
-    is_length = length > 0 and is_decimal(written, 128)
+    is_length = length != 0 and is_decimal(written, 128)
     if ipv6 and not is_length:
         message = f"invalid IPv6 prefix length '{written}': ignored, as in keepalived"
         with fields.diagnostics.advisory():
@@ -134,4 +135,4 @@ def _declared_length(fields: Fields, *, ipv6: bool) -> int | None:
     if not ipv6 and is_length:
         message = f"{length} is treated as a prefix length; keepalived treats it as the netmask 0.0.0.{length}"
         fields.report(Severity.WARNING, GRANULARITY.key, message, "write a netmask such as 255.255.255.0")
-    return length if ipv6 else min(32, length)
+    return length if ipv6 or isinstance(length, str) else min(32, length)

@@ -88,7 +88,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     VirtualServer: {
         "real_servers": services.server_added_or_removed,
         "scheduler": services.scheduler,
-        **_all(services.moves_clients, "persistence_timeout_s persistence_granularity persistence_engine"),
+        **_all(services.moves_clients, "persistence_timeout_s persistence_granularity persistence_netmask persistence_engine"),
         **_all(services.table_only, "quorum hysteresis failover_threshold"),
         "single_writer": always(Impact.NOT_KNOWN, ReasonKind.WRITER_RULE),
         **_all(services.default_forwarding, "forwarding tunnel"),

@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from relevo.model import Endpoint, FloodProtectionSettings, Forwarding, Protocol, ServiceKey, Tunnel
-from relevo.model.service_table import ServerEntry, ServiceEntry, Traffic
+from relevo.model.service_table import ServerEntry, ServiceEntry, Traffic, split_netmask
 from relevo.planes.ebpf.layout import (
     Counters,
     SchedulerNumber,
@@ -160,10 +160,9 @@ def template_key(service: Service) -> tuple[bytes, int, int]:
     return struct.pack("<2Q", group.number, 6 if service.entry.key.is_ipv6 else 4), 0, value.protocol
 
 
-def mask_bytes(prefix: int, ipv6: bool) -> bytes:
+def mask_bytes(entry: ServiceEntry) -> bytes:
     """Return a netmask of 16 bytes. An IPv4 address is mapped into IPv6, so its bits are the last 32."""
-    bits = prefix if ipv6 else 96 + prefix
-    return ((1 << 128) - (1 << (128 - bits))).to_bytes(16, "big")
+    return entry.client_mask.to_bytes(16 if entry.key.is_ipv6 else 4).rjust(16, b"\xff")
 
 
 def is_ipv6(value: ServiceValue) -> bool:
@@ -172,7 +171,7 @@ def is_ipv6(value: ServiceValue) -> bool:
 
 def service_entry(value: ServiceValue, hz: int, flood_protection: FloodProtectionSettings, last_port: int) -> ServiceEntry:
     address = address_text(bytes(value.address.bytes))
-    prefix_length = int.from_bytes(bytes(value.mask.bytes), "big").bit_count()
+    mask = int.from_bytes(bytes(value.mask.bytes))
     scheduler = {SchedulerNumber.SH: "sh", SchedulerNumber.MH: "mh"}.get(value.scheduler, "")
     flags = []
     if value.flags & ServiceFlag.FALLBACK:
@@ -183,6 +182,7 @@ def service_entry(value: ServiceValue, hz: int, flood_protection: FloodProtectio
         key = ServiceKey.of_mark(int(IPv4Address(address)), ipv6=value.family == 6)
     else:
         key = ServiceKey(PROTOCOL_OF[value.protocol], Endpoint(address, port_from_network(value.port)), last_port=last_port)
+    length, netmask = (mask.bit_count(), "") if key.is_ipv6 else split_netmask(mask & 0xFFFFFFFF)
     return ServiceEntry(
         key=key,
         scheduler=SCHEDULER_NAMES[value.scheduler],
@@ -190,7 +190,8 @@ def service_entry(value: ServiceValue, hz: int, flood_protection: FloodProtectio
         one_packet=bool(value.flags & ServiceFlag.ONE_PACKET),
         refuses_by_reset=bool(value.flags & ServiceFlag.RESET),
         persistence_timeout_s=value.persistence // hz,
-        persistence_granularity=prefix_length if key.is_ipv6 else prefix_length - 96,
+        persistence_granularity=length,
+        persistence_netmask=netmask,
         flood_protection=flood_protection,
     )
 

@@ -234,7 +234,7 @@ class Table:
         if (previous.scheduler, previous.scheduler_flags) != (entry.scheduler, entry.scheduler_flags):
             service.value.cursor = service.value.threshold = 0
             self._mark_changed(service)
-        granularity_changed = previous.persistence_granularity != entry.persistence_granularity
+        granularity_changed = previous.client_mask != entry.client_mask
         if previous.persistence_timeout_s and (granularity_changed or not entry.persistence_timeout_s):
             self._delete_templates(service)
         return None
@@ -342,7 +342,7 @@ class Table:
         flags |= self._flood_protection.write(service.number, value.flags, entry.flood_protection, ipv6=key.is_ipv6)
         # Templates store a firewall mark as an address, as IPVS and its sync protocol do: mark 7 is 0.0.0.7.
         value.address.bytes[:] = packed(str(IPv4Address(key.mark)) if key.mark else key.endpoint.address)
-        value.mask.bytes[:] = mask_bytes(entry.persistence_granularity, key.is_ipv6)
+        value.mask.bytes[:] = mask_bytes(entry)
         value.port = port_to_network(key.endpoint.port)
         value.protocol = 0 if key.mark else PROTOCOLS[key.protocol]
         value.family = family_of(key)

@@ -6,13 +6,22 @@ The kernel stores less than an entry contains. Its table is therefore compared w
 
 from __future__ import annotations
 
-from ipaddress import IPv4Network, ip_address
+from ipaddress import ip_address
 from typing import Final
 
 import msgspec
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Tunnel, TunnelChecksum, TunnelKind
-from relevo.model.service_table import Connection, ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic, flag_names
+from relevo.model.service_table import (
+    Connection,
+    ServerEntry,
+    ServerState,
+    ServiceEntry,
+    ServiceState,
+    Traffic,
+    flag_names,
+    split_netmask,
+)
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Counters, Destination, Method, Service, ServiceId, TunnelType
 from relevo.wire.ipvs_proc import ConnectionLine
@@ -66,16 +75,10 @@ def service_of(entry: ServiceEntry) -> Service:
         scheduler=entry.scheduler,
         flags=flags,
         timeout_s=entry.persistence_timeout_s,
-        netmask=netmask(entry.key.is_ipv6, entry.persistence_granularity),
+        # IPv6 has a prefix length. 0 causes EINVAL, even for a non-persistent service (ip_vs_add_service).
+        netmask=max(1, entry.persistence_granularity) if entry.key.is_ipv6 else entry.client_mask,
         engine=entry.persistence_engine,
     )
-
-
-def netmask(ipv6: bool, length: int) -> int:
-    """Return a prefix length as the kernel stores it: a mask for IPv4, a length of at least 1 for IPv6."""
-    if ipv6:
-        return max(1, length)  # 0 causes EINVAL, even for a non-persistent service (ip_vs_add_service)
-    return int(IPv4Network((0, length)).netmask)
 
 
 def destination_of(entry: ServerEntry) -> Destination:
@@ -105,7 +108,7 @@ def key_of(identity: ServiceId) -> ServiceKey | None:
 def entry_of(service: Service, key: ServiceKey) -> ServiceEntry:
     names = flag_names(service.scheduler)
     flags = tuple(name for name, bit in zip(names, wire.SCHEDULER_FLAGS, strict=True) if service.flags & bit)
-    length = service.netmask if key.is_ipv6 else service.netmask.bit_count()
+    length, netmask = (service.netmask, "") if key.is_ipv6 else split_netmask(service.netmask)
     return ServiceEntry(
         key=key,
         scheduler=service.scheduler,
@@ -113,6 +116,7 @@ def entry_of(service: Service, key: ServiceKey) -> ServiceEntry:
         one_packet=bool(service.flags & wire.ONE_PACKET),
         persistence_timeout_s=service.timeout_s if service.flags & wire.PERSISTENT else 0,
         persistence_granularity=length,
+        persistence_netmask=netmask,
         persistence_engine=service.engine,
     )
 

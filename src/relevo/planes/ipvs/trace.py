@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from ipaddress import ip_network
+from ipaddress import ip_address
 from typing import Final
 
 from relevo.model import Endpoint, ServiceKey
@@ -78,7 +78,8 @@ def _template(flow: Flow, state: ServiceState, connections: Sequence[Connection]
     service, key = state.service, state.service.key
     if not service.persistence_timeout_s:
         return None
-    client = str(ip_network(f"{flow.client.address}/{service.persistence_granularity}", strict=False).network_address)
+    address = ip_address(flow.client.address)
+    client = str(type(address)(int(address) & service.client_mask))
     virtual = Endpoint(key.endpoint.address, 0 if key.endpoint.port == FTP_PORT else key.endpoint.port)
     for template in connections:
         if not template.template or template.client.address != client or template.mark != key.mark:

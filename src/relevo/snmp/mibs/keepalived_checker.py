@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, SyncDaemon, Tunnel, TunnelChecksum, TunnelKind, VirtualServer
 from relevo.model.discovery import ANY
+from relevo.model.service_table import client_mask
 from relevo.model.snmp import GroupLine, ServerSettings
 from relevo.observe.keepalived_dumps import effective_weight
 from relevo.observe.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot
@@ -230,7 +231,7 @@ def _is_installed(row: ServiceRow) -> bool:
 def _netmask(row: ServiceRow) -> bytes | None:
     if ":" in row.service.endpoint.address:
         return None
-    return (0xFFFFFFFF00000000 >> row.service.persistence_granularity & 0xFFFFFFFF).to_bytes(4)
+    return client_mask(row.service, 32).to_bytes(4)
 
 
 def _prefix_length(row: ServiceRow) -> int | None:

@@ -64,7 +64,7 @@ def test_every_scheduler_is_accepted(name):
     assert service(f"lb_algo {name}").scheduler == name
 
 
-NON_CONTIGUOUS = "error: netmask '%s' is not contiguous: persistence is per address, unlike in keepalived"
+NON_CONTIGUOUS = "note: netmask %s is not contiguous: it is used, as in keepalived"
 
 
 @pytest.mark.parametrize(
@@ -109,10 +109,10 @@ NON_CONTIGUOUS = "error: netmask '%s' is not contiguous: persistence is per addr
         (
             "persistence_timeout 9\npersistence_granularity 255.0.255.0",
             NON_CONTIGUOUS % "255.0.255.0",
-            "persistence_granularity",
-            32,
+            "persistence_netmask",
+            "255.0.255.0",
         ),
-        ("persistence_timeout 9\npersistence_granularity 129", NON_CONTIGUOUS % "129", "persistence_granularity", 32),
+        ("persistence_timeout 9\npersistence_granularity 129", NON_CONTIGUOUS % "0.0.0.129", "persistence_netmask", "0.0.0.129"),
         ("persistence_granularity none", "error: invalid netmask 'none'", "persistence_timeout_s", 0),
         ("warmup off", "error: 'off' is not a valid time: using 0, as in keepalived", "quorum", 1),
         ("quorum 0", "warning: quorum 0 could never be lost: 1 is used", "quorum", 1),
