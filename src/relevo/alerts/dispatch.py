@@ -28,7 +28,7 @@ from relevo.alerts.alert_texts import (
 from relevo.alerts.fifo import Fifos
 from relevo.alerts.notify_scripts import Notifier
 from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
-from relevo.model import Configuration, Mail, VrrpInstance, VrrpNotify
+from relevo.model import Configuration, Endpoint, Mail, RealServer, VirtualServer, VrrpInstance, VrrpNotify
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.subject import Owners, Subject, SubjectKind
 from relevo.node.balancer.effects import ServerFound
@@ -205,7 +205,7 @@ class Dispatcher:
             return
         self._record(*(fields := describe_decision(event)))
         if event.transition:
-            self._fifos.write_service(f"RS {server} {service} {fields.state}")
+            self._fifos.write_service(_server_line(self._services[service], declared, fields.state))
             subject = str(logged_subject(service, server))
             self._notifier.begin_state(subject)
             self._notifier.run(subject, declared.notify_up if up else declared.notify_down)
@@ -219,7 +219,7 @@ class Dispatcher:
         """Notify the script and the FIFOs of a server that is in service from the start. No email is sent."""
         declared = self._servers.get((event.service, event.server))
         if declared is not None:
-            self._fifos.write_service(f"RS {event.server} {event.service} UP")
+            self._fifos.write_service(_server_line(self._services[event.service], declared, EventState.UP))
             self._notifier.run(str(logged_subject(event.service, event.server)), declared.notify_up)
 
     @receive.register
@@ -233,7 +233,7 @@ class Dispatcher:
         reason = Reason(ReasonKind.WEIGHT_OF_QUORUM, (str(weight), str(declared.quorum)))
         state, script = (EventState.UP, declared.quorum_up) if up else (EventState.DOWN, declared.quorum_down)
         self._record(EventKind.SERVICE, service, state, reason, "")
-        self._fifos.write_service(f"VS {service} {state}")
+        self._fifos.write_service(f"VS {_fifo_name(declared)} {state}")
         self._notifier.begin_state(display_name(service))
         self._notifier.run(display_name(service), script)
         alert = stopping_alert(service) if stopping else quorum_alert(service, up, declared.quorum, declared.hysteresis, weight)
@@ -279,6 +279,16 @@ class Dispatcher:
         script = declared.notify if declared is not None else None
         self._notifier.run(prefix, script, "ROUTE", prefix, state, reason, urgent=True)
         self._outbox.send(route_alert(prefix, announced, reason))
+
+
+def _fifo_name(service: VirtualServer) -> str:
+    """Return keepalived's name, which the readers of FIFOs expect. It is the same for both IP versions of a firewall mark."""
+    return f"FWM {service.mark}" if service.mark else service.name
+
+
+def _server_line(service: VirtualServer, server: RealServer, state: str) -> str:
+    endpoint = Endpoint(server.endpoint.address, server.endpoint.port or server.written_port)
+    return f"RS {endpoint.formatted(service.protocol)} {_fifo_name(service)} {state}"
 
 
 def _update(states: dict[tuple[str, str], str], key: tuple[str, str], state: str) -> bool:

@@ -117,6 +117,8 @@ class RealServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     endpoint: Endpoint
     display_name: str = ""
     """The optional ``name``. It is not part of the server's identity."""
+    written_port: int = 0
+    """The port in the file, if ``endpoint`` has none because packets keep theirs. Notify FIFOs show it."""
     weight: int = 1
     forwarding: Forwarding = DEFAULT_FORWARDING
     tunnel: Tunnel = Tunnel()

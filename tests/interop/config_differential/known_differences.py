@@ -401,7 +401,7 @@ KNOWN_DIFFERENCES: Final = (
     KnownDifference(
         "Port of a DR or TUN real server in a service that uses a group",
         "virtual_server_group G {; 10.0.0.1 80; }; " + _server("", "lb_kind DR", "group G"),
-        ".*: logs, emails and notify FIFOs show DR and TUN servers with port 0; keepalived shows the configured port",
+        ".*: logs and emails show DR and TUN servers with port 0; keepalived shows the configured port",
         edit.correct(edit.clear_direct_ports), (18, 17),
     ),
 )  # fmt: skip

@@ -147,6 +147,7 @@ def _server(fields: Fields, declared: Endpoint, service: Endpoint, defaults: _De
         slow_start_s=_slow_start(fields, defaults),
         endpoint=endpoint,
         backup=BACKUP_SERVERS.name in fields,
+        written_port=0 if endpoint.port else declared.port,
         forwarding=method.forwarding,
         tunnel=method.tunnel,
         checks=checks(fields, declared, endpoint.port or service.port),

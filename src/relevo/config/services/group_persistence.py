@@ -121,7 +121,9 @@ def _with_client_ports(service: VirtualServer, fields: Fields) -> VirtualServer:
             message = f"with nftables_ipvs, real server {server.endpoint} is the same as an earlier one: ignored"
             with fields.diagnostics.advisory():
                 fields.report(Severity.WARNING, "", message, "list each address once, with the checks of all its ports")
-        servers.setdefault(endpoint, replace(server, endpoint=endpoint))
+        servers.setdefault(
+            endpoint, replace(server, endpoint=endpoint, written_port=server.endpoint.port) if keeps_port else server
+        )
     sorry = service.sorry_server
     if sorry is not None and (service.sorry_forwarding or service.forwarding) is Forwarding.NAT and sorry.port in ports:
         sorry = Endpoint(sorry.address)

@@ -155,10 +155,7 @@ def _service_differences(service: VirtualServer) -> Iterator[str]:
                 "quorum to 0"
             )
     if service.group and not _methods(service).isdisjoint(KEEPS_PORT):
-        yield (
-            f"{service.label}: logs, emails and notify FIFOs show DR and TUN servers with port 0; keepalived shows the "
-            "configured port"
-        )
+        yield (f"{service.label}: logs and emails show DR and TUN servers with port 0; keepalived shows the configured port")
 
 
 def _methods(service: VirtualServer) -> set[Forwarding]:

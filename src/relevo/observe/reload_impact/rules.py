@@ -105,7 +105,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         "forwarding": services.method,
         "tunnel": services.forwarding,
         **_all(script, "notify_up notify_down"),
-        **_all(no_impact, "display_name smtp_alert"),
+        **_all(no_impact, "display_name written_port smtp_alert"),
     },
     **_trial_rules(check.CheckTiming, check.MiscCheck, *check.PROBE_TYPES),
 }
