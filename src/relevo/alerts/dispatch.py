@@ -27,9 +27,10 @@ from relevo.alerts.alert_texts import (
 )
 from relevo.alerts.fifo import Fifos
 from relevo.alerts.notify_scripts import Notifier
-from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
+from relevo.fsm.events import BlockQuorumChanged, FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.model import Configuration, Endpoint, Mail, RealServer, VirtualServer, VrrpInstance, VrrpNotify
 from relevo.model.reason import Reason, ReasonKind, text_reason
+from relevo.model.services import QuorumBlock
 from relevo.model.subject import Owners, Subject, SubjectKind
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.vrrp.effects import (
@@ -77,6 +78,7 @@ class Dispatcher:
         self._priorities: dict[str, int] = {}  # by instance name, for ``repeat_states``
         self._quorums: dict[str, bool] = {}  # whether each service was up at its last alert
         self._on_backups: set[str] = set()  # the services whose last alert was a failover
+        self._block_quorums: dict[tuple[str, int], bool] = {}  # the same for the numbered blocks of a service
         self._configuration = Configuration()
         self.configure(Configuration())
 
@@ -92,6 +94,8 @@ class Dispatcher:
         self._groups = {group.name: group for file in configurations for group in file.sync_groups}
         self._services = {service.name: service for file in configurations for service in file.virtual_servers}
         self._quorums = {name: up for name, up in self._quorums.items() if name in self._services}
+        blocks = {(service.name, number) for service in configuration.virtual_servers for number in range(len(service.blocks))}
+        self._block_quorums = {key: up for key, up in self._block_quorums.items() if key in blocks}
         self._servers = {
             (service.name, server.endpoint.formatted(service.protocol)): server  # formatted as in events
             for service in previous.virtual_servers + configuration.virtual_servers
@@ -231,11 +235,10 @@ class Dispatcher:
             return
         self._quorums[service] = up
         reason = Reason(ReasonKind.WEIGHT_OF_QUORUM, (str(weight), str(declared.quorum)))
-        state, script = (EventState.UP, declared.quorum_up) if up else (EventState.DOWN, declared.quorum_down)
-        self._record(EventKind.SERVICE, service, state, reason, "")
-        self._fifos.write_service(f"VS {_fifo_name(declared)} {state}")
-        self._notifier.begin_state(display_name(service))
-        self._notifier.run(display_name(service), script)
+        self._record(EventKind.SERVICE, service, EventState.UP if up else EventState.DOWN, reason, "")
+        if stopping or not declared.blocks:
+            for block in declared.blocks or (declared,):
+                self._notify_quorum(declared, block, up)
         alert = stopping_alert(service) if stopping else quorum_alert(service, up, declared.quorum, declared.hysteresis, weight)
         self._outbox.send(alert, mail=declared.smtp_alert)
 
@@ -246,13 +249,26 @@ class Dispatcher:
             return
         self._on_backups ^= {service}
         self._record(*(fields := describe_decision(event)))
-        self._fifos.write_service(f"VS {service} {fields.state}")
+        self._fifos.write_service(f"VS {_fifo_name(declared)} {fields.state}")
         self._notifier.run(display_name(service), declared.failover_up if event.uses_backups else declared.failover_down)
         self._outbox.send(failover_alert(service, event.uses_backups), mail=declared.smtp_alert)
 
     @receive.register
     def _on_writer_changed(self, event: WriterChanged) -> None:
         self._record(*describe_decision(event))
+
+    @receive.register
+    def _on_block_quorum_changed(self, event: BlockQuorumChanged) -> None:
+        declared, key = self._services.get(event.service), (event.service, event.number)
+        if declared is not None and self._block_quorums.get(key) is not event.up:
+            self._block_quorums[key] = event.up
+            self._notify_quorum(declared, event.block, event.up)
+
+    def _notify_quorum(self, service: VirtualServer, block: VirtualServer | QuorumBlock, up: bool) -> None:
+        self._fifos.write_service(f"VS {_fifo_name(service)} {EventState.UP if up else EventState.DOWN}")
+        if not service.blocks:  # the state of one block does not supersede the scripts of another
+            self._notifier.begin_state(display_name(service.name))
+        self._notifier.run(display_name(service.name), block.quorum_up if up else block.quorum_down)
 
     def shutdown(self, services: Mapping[str, Sequence[str]]) -> None:
         """When the daemon stops, report each service with ``omega`` as down: first its real servers, then its quorum."""

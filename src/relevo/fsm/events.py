@@ -9,6 +9,7 @@ import msgspec
 
 from relevo.model.endpoint import Endpoint
 from relevo.model.reason import Reason
+from relevo.model.services import QuorumBlock
 from relevo.severity import Severity
 
 
@@ -55,3 +56,12 @@ class WriterChanged(msgspec.Struct, frozen=True, tag="WriterChanged"):
 
     service: str
     writer: Endpoint | None
+
+
+class BlockQuorumChanged(msgspec.Struct, frozen=True, tag=True):
+    """The block with this ``number`` in ``VirtualServer.blocks`` gained or lost its quorum."""
+
+    service: str
+    number: int
+    block: QuorumBlock
+    up: bool

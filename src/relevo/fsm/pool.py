@@ -24,10 +24,11 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from relevo.fsm import block_quorums
 from relevo.fsm.base import Rule, Table, earliest, find_rule, ignored
 from relevo.fsm.check import Weight
-from relevo.fsm.events import FailoverChanged, Log, QuorumChanged, ServerChanged, WriterChanged
-from relevo.fsm.pool_entries import desired, desired_for_writer
+from relevo.fsm.events import BlockQuorumChanged, FailoverChanged, Log, QuorumChanged, ServerChanged, WriterChanged
+from relevo.fsm.pool_entries import desired, desired_for_blocks, desired_for_writer
 from relevo.fsm.reporting import ProblemLog
 from relevo.fsm.server_health import ServerHealth
 from relevo.model import Endpoint, RealServer, ServerMode, ServerOverride, VirtualServer
@@ -85,7 +86,7 @@ class WeightsRaised(msgspec.Struct, frozen=True):
     """A slow start has raised weights, so the data plane must be updated."""
 
 
-Effect = Log | ServerChanged | QuorumChanged | FailoverChanged | WriterChanged | WeightsRaised
+Effect = Log | ServerChanged | QuorumChanged | BlockQuorumChanged | FailoverChanged | WriterChanged | WeightsRaised
 
 
 class PoolMachine:
@@ -116,6 +117,7 @@ class PoolMachine:
         self.uses_backups = False
         self.choice = WriterChoice()
         # The hysteresis also applies at startup, as in keepalived.
+        self.blocks_up = block_quorums.with_quorum(service, self.servers, frozenset())
         self.state = State.UP if self._symbol() is Symbol.QUORUM_REACHED else State.DOWN
         self.since = now
         self.uses_backups = self._needs_backups()
@@ -241,6 +243,8 @@ class PoolMachine:
             if self._removable() < 0 and not self.servers[endpoint].server.backup:
                 self.servers[endpoint].fail_open_since, self._may_have_fail_open = now, True
         self._live_weight, self._desired = sum(health.live_weight for health in self.servers.values()), None
+        before = frozenset(range(len(self.service.blocks)) if had_quorum else ())
+        self.blocks_up = block_quorums.with_quorum(self.service, self.servers, before)
         symbol = self._symbol()
         is_up = had_quorum if symbol is Symbol.WITHIN_HYSTERESIS else symbol is Symbol.QUORUM_REACHED
         self.state = State.UP if is_up else State.DOWN
@@ -249,6 +253,8 @@ class PoolMachine:
     def report_initial_state(self) -> list[Effect]:
         """Report the initial state. Like keepalived, report nothing for a pool that starts down and has no sorry server."""
         effects = self._quorum_changed() if self.is_serving or self.uses_sorry else []
+        with_sorry = {number for number, block in enumerate(self.service.blocks) if block.sorry_server is not None}
+        effects += block_quorums.report(self.service, self.blocks_up | with_sorry, self.blocks_up)
         if self.uses_backups:
             return effects + self._failover_changed()
         # The backup servers may have been in use when a previous balancer process died.
@@ -330,9 +336,11 @@ class PoolMachine:
         quorum_lost = [QuorumChanged(name, up=False, weight=0)] if self.state is State.UP else []
         reason = Reason(ReasonKind.SERVICE_REMOVED)
         servers = [self._event(server, False, BY_RELOAD, reason, transition=True) for server in self._in_plane()]
+        blocks = block_quorums.report(self.service, self.blocks_up, frozenset())
+        line = Log(f"Removing VS {self.service.label} (removed by a reload)")
         failback = [FailoverChanged(name, uses_backups=False, has_quorum=False)] if self.uses_backups else []
         no_writer = [WriterChanged(name, None)] if self.choice.writer else []
-        return [Log(f"Removing VS {self.service.label} (removed by a reload)"), *quorum_lost, *failback, *no_writer, *servers]
+        return [line, *quorum_lost, *blocks, *failback, *no_writer, *servers]
 
     # -- slow starts -------------------------------------------------------------------------------------------
 
@@ -377,6 +385,8 @@ class PoolMachine:
         service, servers = self.service, self.servers.values()
         if self._desired is None and service.single_writer:
             self._desired = desired_for_writer(service, servers, self.choice)
+        elif self._desired is None and service.blocks:
+            self._desired = desired_for_blocks(service, self.servers, self.blocks_up)
         elif self._desired is None:
             self._desired = desired(service, servers, uses_sorry=self.uses_sorry, uses_backups=self.uses_backups)
         return self._desired
@@ -459,6 +469,7 @@ class PoolMachine:
     # -- the quorum --------------------------------------------------------------------------------------------
 
     def _update_quorum(self, now: float, *, log_sorry: bool = True) -> list[Effect]:
+        before, self.blocks_up = self.blocks_up, block_quorums.with_quorum(self.service, self.servers, self.blocks_up)
         rule = find_rule(self.TRANSITIONS, self.state, self._symbol(), self.service.name)
         was_serving = self.is_serving
         effects = rule.action(self, now)
@@ -468,9 +479,11 @@ class PoolMachine:
             effects += self._failover_changed()
         if self.is_serving is not was_serving and log_sorry and self.service.sorry_server is not None:
             effects.append(self._sorry_line(self.service.sorry_server, self.uses_sorry))
-        return effects
+        return [*effects, *block_quorums.report(self.service, before ^ self.blocks_up, self.blocks_up)]
 
     def _symbol(self) -> Symbol:
+        if self.service.blocks:
+            return Symbol.QUORUM_REACHED if self.blocks_up else Symbol.BELOW_QUORUM
         weight, quorum, hysteresis = self.live_weight(), self.service.quorum, self.service.hysteresis
         if weight >= quorum + hysteresis and weight > 0:
             return Symbol.QUORUM_REACHED

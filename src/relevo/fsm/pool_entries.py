@@ -15,13 +15,14 @@ These are pure functions of the state in ``pool``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 
 import msgspec
 
 from relevo.fsm.server_health import ServerHealth
 from relevo.model import Endpoint, Forwarding, RealServer, ServiceKey, VirtualServer
 from relevo.model.service_table import Desired, ServerEntry, ServiceEntry, flag_names
+from relevo.model.services import QuorumBlock
 from relevo.model.writer import WriterChoice
 
 
@@ -33,8 +34,21 @@ def desired(service: VirtualServer, servers: Iterable[ServerHealth], *, uses_sor
         if (weight := _weight(health, is_replaced=uses_sorry or health.server.backup is not uses_backups)) is not None
     ]
     if service.sorry_server is not None and (uses_sorry or service.sorry_server_inhibit):
-        entries = _with_sorry(service, service.sorry_server, entries, uses_sorry)
+        entries = _with_sorry(service, service, service.sorry_server, entries, uses_sorry)
     return [_desired_for_key(service, key, entries) for key in service.keys]
+
+
+def desired_for_blocks(service: VirtualServer, servers: Mapping[Endpoint, ServerHealth], up: Set[int]) -> list[Desired]:
+    """Return the entries of a service whose blocks have their own quorums. A server in several blocks has its highest weight."""
+    merged: dict[Endpoint, ServerEntry] = {}
+    for number, block in enumerate(service.blocks):
+        uses_sorry = number not in up and block.sorry_server is not None
+        weights = ((servers[each].server, _weight(servers[each], is_replaced=uses_sorry)) for each in block.servers)
+        entries = [_entry(service, server, weight) for server, weight in weights if weight is not None]
+        if block.sorry_server is not None and (uses_sorry or block.sorry_server_inhibit):
+            entries = _with_sorry(service, block, block.sorry_server, entries, uses_sorry)
+        merged |= {entry.endpoint: entry for entry in entries if entry.weight >= merged.get(entry.endpoint, entry).weight}
+    return [_desired_for_key(service, key, list(merged.values())) for key in service.keys]
 
 
 def desired_for_writer(service: VirtualServer, servers: Iterable[ServerHealth], choice: WriterChoice) -> list[Desired]:
@@ -67,18 +81,20 @@ def _entry(service: VirtualServer, server: RealServer, weight: int) -> ServerEnt
     )
 
 
-def _with_sorry(service: VirtualServer, sorry: Endpoint, entries: list[ServerEntry], uses_sorry: bool) -> list[ServerEntry]:
+def _with_sorry(
+    service: VirtualServer, block: VirtualServer | QuorumBlock, sorry: Endpoint, entries: list[ServerEntry], uses_sorry: bool
+) -> list[ServerEntry]:
     """Return the entries with the sorry server. It may be one of the pool's servers too, and is listed once."""
     if uses_sorry:
         entries = [entry for entry in entries if entry.endpoint != sorry]
     elif any(entry.endpoint == sorry for entry in entries):
         return entries
-    forwarding = service.sorry_forwarding or service.forwarding
+    forwarding = block.sorry_forwarding or service.forwarding
     sorry_entry = ServerEntry(
         endpoint=sorry,
         weight=1 if uses_sorry else 0,
         forwarding=forwarding,
-        tunnel=service.tunnel if service.sorry_forwarding is None else service.sorry_tunnel,
+        tunnel=service.tunnel if block.sorry_forwarding is None else block.sorry_tunnel,
         local_addresses=_local_addresses(service, sorry, forwarding),
     )
     return [*entries, sorry_entry]

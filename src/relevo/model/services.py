@@ -221,6 +221,20 @@ class PersistenceGroup(msgspec.Struct, frozen=True, gc=False):
     """The chain that sets the mark; ``None`` except on the ``ipvs`` data plane."""
 
 
+class QuorumBlock(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """One of several ``virtual_server`` blocks of a service. The fields after ``servers`` are those of ``VirtualServer``."""
+
+    servers: tuple[Endpoint, ...]
+    quorum: int
+    hysteresis: int
+    quorum_up: Script | None
+    quorum_down: Script | None
+    sorry_server: Endpoint | None
+    sorry_server_inhibit: bool
+    sorry_forwarding: Forwarding | None
+    sorry_tunnel: Tunnel
+
+
 class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A virtual service and its pool of real servers."""
 
@@ -282,6 +296,8 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     sorry_forwarding: Forwarding | None = None
     """Forwarding method of the sorry server; ``None`` means that ``forwarding`` applies."""
     sorry_tunnel: Tunnel = Tunnel()
+    blocks: tuple[QuorumBlock, ...] = ()
+    """The blocks that declare the service, if their quorum settings differ. It is then up while any of them has its quorum."""
     ha_suspend: bool = False
     """Whether servers are checked only while the address is on this node."""
     max_unavailable: int = 0

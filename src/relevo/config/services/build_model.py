@@ -55,6 +55,7 @@ from relevo.config.text.position import DeclarationSite, PositionIndex
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
 from relevo.model.discovery import ANY, Discovery, Source, SourceKind
 from relevo.model.port_ranges import KeyIndex
+from relevo.model.services import QuorumBlock
 
 MAX_NAMED_RANGES: Final = 3
 """Maximum number of port ranges in the label of a service, which appears in each of its log lines."""
@@ -97,6 +98,7 @@ class _ServiceTable:
 
     def __init__(self) -> None:
         self.by_declared_keys: dict[frozenset[ServiceKey], VirtualServer] = {}
+        self._declarations: dict[frozenset[ServiceKey], list[VirtualServer]] = {}
         self._owners: dict[ServiceKey, str] = {}  # the name of the service that has each key
         self._ports = KeyIndex()  # the same keys, by port
         self._name_collisions: Counter[tuple[str, int]] = Counter()  # counts services per group and mark, to make names unique
@@ -105,13 +107,16 @@ class _ServiceTable:
         """Add a service and return it as stored, or ``None`` if all its keys belong to earlier services."""
         keys, head = frozenset(service.keys), (service.group, service.mark)
         if keys in self.by_declared_keys:
-            merged = self.by_declared_keys[keys] = _merged(self.by_declared_keys[keys], service, fields)
-            return merged
+            self._declarations[keys].append(service)
+            merged = _merged(self.by_declared_keys[keys], service, fields)
+            self.by_declared_keys[keys] = msgspec.structs.replace(merged, blocks=_quorum_blocks(self._declarations[keys]))
+            return self.by_declared_keys[keys]
         if (service.group or service.mark) and self._name_collisions[head]:
             service = msgspec.structs.replace(service, namesakes=self._name_collisions[head])
         remaining = self._without_conflicts(service, fields)
         if remaining is not None:
             self.by_declared_keys[keys] = remaining
+            self._declarations[keys] = [remaining]
             self._owners.update(dict.fromkeys(remaining.keys, remaining.label))
             for key in remaining.keys:
                 self._ports.add(key)
@@ -160,13 +165,11 @@ def _merged(first: VirtualServer, second: VirtualServer, fields: Fields) -> Virt
     message = f"virtual server {first.label} is declared twice: the real servers of both blocks are merged"
     first = msgspec.structs.replace(first, display_name=first.display_name or second.display_name)
     second = msgspec.structs.replace(second, display_name=second.display_name or first.display_name, namesakes=first.namesakes)
-    same_settings = msgspec.structs.replace(second, real_servers=first.real_servers) == first
+    same_settings = msgspec.structs.replace(second, real_servers=first.real_servers, blocks=first.blocks) == first
     if same_settings:
         fields.report(Severity.NOTE, "", message)
     else:
-        message += (
-            ", but only the first block's scheduler, persistence, quorum and discovery sources apply, and the first sorry server"
-        )
+        message += ", but only the first block's scheduler, persistence and discovery sources apply"
         fields.report(Severity.WARNING, "", message, "put all its real servers in one block")
     if first.sorry_server is None and second.sorry_server is not None:
         first = msgspec.structs.replace(
@@ -180,6 +183,29 @@ def _merged(first: VirtualServer, second: VirtualServer, fields: Fields) -> Virt
     listed = {server.endpoint for server in first.real_servers}
     added = (server for server in second.real_servers if server.endpoint not in listed)
     return msgspec.structs.replace(first, real_servers=(*first.real_servers, *added))
+
+
+def _quorum_blocks(declarations: Sequence[VirtualServer]) -> tuple[QuorumBlock, ...]:
+    """Return a quorum for each block of a service; none if the blocks can share one, or use features that need one."""
+    if any(each.discovery or each.single_writer or any(server.backup for server in each.real_servers) for each in declarations):
+        return ()
+    blocks = tuple(
+        QuorumBlock(
+            servers=tuple(server.endpoint for server in each.real_servers),
+            quorum=each.quorum,
+            hysteresis=each.hysteresis,
+            quorum_up=each.quorum_up,
+            quorum_down=each.quorum_down,
+            sorry_server=each.sorry_server,
+            sorry_server_inhibit=each.sorry_server_inhibit,
+            sorry_forwarding=(each.sorry_forwarding or each.forwarding) if each.sorry_server else None,
+            sorry_tunnel=each.sorry_tunnel if each.sorry_forwarding else each.tunnel,
+        )
+        for each in declarations
+        if each.real_servers
+    )
+    differ = len({msgspec.structs.replace(block, servers=()) for block in blocks}) > 1
+    return blocks if differ else ()
 
 
 def _positions(fields: Fields, service: VirtualServer) -> Iterator[DeclarationSite]:

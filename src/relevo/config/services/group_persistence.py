@@ -26,7 +26,7 @@ from relevo.config.language.registry import Keyword
 from relevo.config.services.groups import MAX_MARK
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, VirtualServer
-from relevo.model.services import MarkChain, PersistenceGroup
+from relevo.model.services import MarkChain, PersistenceGroup, QuorumBlock
 from relevo.non_utf8 import encode_lossless
 
 FIRST_MARK: Final = 1000
@@ -124,10 +124,16 @@ def _with_client_ports(service: VirtualServer, fields: Fields) -> VirtualServer:
         servers.setdefault(
             endpoint, replace(server, endpoint=endpoint, written_port=server.endpoint.port) if keeps_port else server
         )
-    sorry = service.sorry_server
-    if sorry is not None and (service.sorry_forwarding or service.forwarding) is Forwarding.NAT and sorry.port in ports:
-        sorry = Endpoint(sorry.address)
-    changed = replace(service, real_servers=tuple(servers.values()), sorry_server=sorry)
+
+    def sorry(owner: VirtualServer | QuorumBlock) -> Endpoint | None:
+        server, is_nat = owner.sorry_server, (owner.sorry_forwarding or service.forwarding) is Forwarding.NAT
+        return Endpoint(server.address) if server is not None and is_nat and server.port in ports else server
+
+    def renamed(endpoints: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
+        return tuple(dict.fromkeys(each if each in servers else Endpoint(each.address) for each in endpoints))
+
+    blocks = tuple(replace(block, servers=renamed(block.servers), sorry_server=sorry(block)) for block in service.blocks)
+    changed = replace(service, real_servers=tuple(servers.values()), sorry_server=sorry(service), blocks=blocks)
     if changed != service:
         message = "with nftables_ipvs and persistence, each connection keeps its destination port, as in keepalived"
         fields.report(Severity.NOTE, "", message, "a server's port applies only to its health checks")

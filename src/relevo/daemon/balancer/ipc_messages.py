@@ -10,7 +10,7 @@ from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, 
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, Stop, TakeSnapshot
 from relevo.fsm.check import Result
-from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
+from relevo.fsm.events import BlockQuorumChanged, FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.fsm.reporting import Reportable
 from relevo.host.files.check_files import CheckFiles
 from relevo.model import Configuration
@@ -128,6 +128,7 @@ FromWorker = (
     | QuorumChanged
     | FailoverChanged
     | WriterChanged
+    | BlockQuorumChanged
     | ServiceFound
     | PlaneReady
     | RouteChanged

@@ -112,8 +112,9 @@ def _script_settings(configuration: Configuration) -> Iterator[tuple[Script | No
         yield from _notify_scripts(group.notify, "vrrp_sync_group", group.name)
     for service in configuration.virtual_servers:
         of_service = ("virtual_server", service.name)
-        yield service.quorum_up, "quorum_up", (*of_service, "quorum_up")
-        yield service.quorum_down, "quorum_down", (*of_service, "quorum_down")
+        for block in service.blocks or (service,):
+            yield block.quorum_up, "quorum_up", (*of_service, "quorum_up")
+            yield block.quorum_down, "quorum_down", (*of_service, "quorum_down")
         yield service.failover_up, "failover_up", (*of_service, "failover_up")
         yield service.failover_down, "failover_down", (*of_service, "failover_down")
         for source in service.discovery.sources if service.discovery is not None else ():

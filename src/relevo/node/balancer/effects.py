@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
+from relevo.fsm.events import BlockQuorumChanged, FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.fsm.reporting import Reportable
 from relevo.model import Check, ServiceKey
 from relevo.model.path_check import PathTarget
@@ -63,6 +63,7 @@ Effect = (
     | QuorumChanged
     | FailoverChanged
     | WriterChanged
+    | BlockQuorumChanged
     | ServiceFound
     | PlaneReady
     | RouteChanged
