@@ -108,6 +108,7 @@ def _local_addresses(service: VirtualServer, server: Endpoint, forwarding: Forwa
 
 
 def _desired_for_key(service: VirtualServer, key: ServiceKey, servers: Sequence[ServerEntry]) -> Desired:
+    group = service.persistence_group
     entry = ServiceEntry(
         key=key,
         scheduler=service.scheduler,
@@ -119,7 +120,7 @@ def _desired_for_key(service: VirtualServer, key: ServiceKey, servers: Sequence[
         persistence_granularity=_granularity(service, key),
         persistence_netmask="" if key.is_ipv6 else service.persistence_netmask,
         persistence_engine=service.persistence_engine,
-        persistence_group=service.persistence_group,
+        persistence_group=group if group is not None and (service.persistence_timeout_s or group.chain) else None,
     )
     return Desired(entry, tuple(_at_port(server, key) for server in servers))
 

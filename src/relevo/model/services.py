@@ -272,7 +272,7 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     persistence_engine: str = ""
     """The IPVS module that identifies a persistent session, such as ``sip``; empty for the client's address."""
     persistence_group: PersistenceGroup | None = None
-    """Set if persistence applies across all ``members``."""
+    """Set if the ``members`` share their persistence and, on ``ipvs``, their scheduler and connection limits."""
     delay_loop_s: float = 60.0
     alpha: bool = False
     """Whether servers are out of service until their checks succeed."""

@@ -83,17 +83,22 @@ def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterat
     if service.persistence_engine and not capabilities.persistence_engines:
         message = f"{name}: {plane} does not support persistence_engine: persistence is based on the client's address"
         yield UnsupportedFeature("persistence_engine", message, "use data_plane ipvs")
-    if (
-        capabilities.groups_by_mark
-        and service.persistence_group is not None
-        and len(service.keys) + service.has_ranges > 1
-        and service.translates_ports
-    ):
-        message = f"{name}: {plane} cannot translate ports with nftables_ipvs: each address and port has its own persistence"
-        yield UnsupportedFeature("nftables_ipvs", message, "omit the ports of the servers, or use data_plane ebpf")
+    if service.persistence_group is not None and service.port_count > 1:
+        yield from _check_group(service, capabilities)
     if not capabilities.flood_protection:
         yield from _check_flood_protection(service, plane)
     yield from _check_forwarding(service, capabilities)
+
+
+def _check_group(service: VirtualServer, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:
+    subject = f"{service.label}: data plane '{capabilities.name}'"
+    if capabilities.groups_by_mark:
+        if service.persistence_timeout_s and service.translates_ports:
+            message = f"{subject} cannot translate ports with nftables_ipvs: each address and port has its own persistence"
+            yield UnsupportedFeature("nftables_ipvs", message, "omit the ports of the servers, or use data_plane ebpf")
+    elif len(service.keys) > 1 and any(server.upper_threshold for server in service.possible_servers):
+        message = f"{subject} applies uthreshold to each member of the group; keepalived applies it to the whole group"
+        yield UnsupportedFeature("nftables_ipvs", message, "use data_plane ipvs")
 
 
 def _check_flood_protection(service: VirtualServer, plane: str) -> Iterator[UnsupportedFeature]:

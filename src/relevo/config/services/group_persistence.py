@@ -74,7 +74,7 @@ def mark_chain(defaults: Fields) -> MarkChain | None:
 def with_group_persistence(
     services: Sequence[VirtualServer], blocks: Mapping[str, Fields], defaults: Fields
 ) -> tuple[VirtualServer, ...]:
-    """Return the services, with a ``persistence_group`` for each persistent group. ``blocks`` are theirs, by name."""
+    """Return the services, with a ``persistence_group`` for each group. ``blocks`` are theirs, by name."""
     if ENABLE.key not in defaults:
         return tuple(services)
     declared = {key.mark for service in services for key in service.keys}
@@ -91,11 +91,9 @@ def with_group_persistence(
             continue
         if (service.group, service.protocol) not in marks:
             marks[service.group, service.protocol] = next(free_marks)
-        if not service.persistence_timeout_s:
-            result.append(service)
-            continue
         group = PersistenceGroup(_number(service), marks[service.group, service.protocol])
-        result.append(replace(_with_client_ports(service, blocks[service.name]), persistence_group=group))
+        adapted = _with_client_ports(service, blocks[service.name]) if service.persistence_timeout_s else service
+        result.append(replace(adapted, persistence_group=group))
     return tuple(result)
 
 

@@ -52,6 +52,8 @@ def port_range_limits(configuration: Configuration, plane: str, severity: Severi
         if not service.has_ranges or (service.port_count > MAX_EXPANDED_PORTS) is not (severity is Severity.WARNING):
             continue
         effect = f"scheduling{'' if service.persistence_group else ', persistence'} and connection limits apply per port"
+        if plane == "ipvs" and service.persistence_group and not (service.persistence_timeout_s and service.translates_ports):
+            effect = "with nftables_ipvs, they share their scheduler and connection limits"
         if severity is Severity.WARNING:
             effect = "a range that exceeds this limit is not served"
         message = (

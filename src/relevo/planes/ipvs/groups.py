@@ -37,12 +37,15 @@ _COMMENT: Final = "group "
 
 
 def with_mark_chain(configuration: Configuration) -> Configuration:
-    """Return the configuration with the nftables settings in each group. A group whose ports are translated cannot use a mark."""
+    """Return the configuration with the nftables settings in each group. A mark with persistence cannot translate ports."""
     chain = configuration.global_defs.mark_chain
     services = tuple(
         service
         if (group := service.persistence_group) is None
-        else replace(service, persistence_group=None if service.translates_ports else replace(group, chain=chain))
+        else replace(
+            service,
+            persistence_group=None if service.persistence_timeout_s and service.translates_ports else replace(group, chain=chain),
+        )
         for service in configuration.virtual_servers
     )
     return replace(configuration, virtual_servers=services)
@@ -132,7 +135,8 @@ class Groups:
         for key, members in current.items():
             first = read(members[0]) if changed is None or not changed.isdisjoint(members) or key not in self._services else None
             if first is not None:
-                for refused in self._write(reconcile([_marked_service(key, first)], filter(None, [read(key)]))):
+                other = next((read(member) for member in members if member.endpoint.port != members[0].endpoint.port), None)
+                for refused in self._write(reconcile([_marked_service(key, first, other)], filter(None, [read(key)]))):
                     self._report(PlaneEvent(f"cannot update {key} for {members[0]}: {refused.reason}", subject="nftables_ipvs"))
         self._services |= current
         self._install(self._rules(), verify=verify)
@@ -240,18 +244,28 @@ def _merged(elements: Iterable[Element]) -> list[Element]:
     return merged
 
 
-def _marked_service(key: ServiceKey, member: ServiceState) -> Desired:
-    """Return the firewall-mark service for a member. Its servers have no port, because IPVS keeps the client's."""
-    servers = {state.server.endpoint.address: state.server for state in member.servers}
-    entries = tuple(replace(server, endpoint=Endpoint(address)) for address, server in servers.items())
+def _marked_service(key: ServiceKey, member: ServiceState, other: ServiceState | None) -> Desired:
+    """Return the firewall-mark service for a member. ``other`` is a member with another port, if the group has one.
+
+    A server has no port if its connections keep the client's, which they always do with persistence.
+    """
+    in_other = {state.server.endpoint for state in other.servers} if other is not None else set()
+    servers = {}
+    for state in member.servers:
+        endpoint = state.server.endpoint
+        is_translated = endpoint.port != member.service.key.endpoint.port or endpoint in in_other
+        servers[endpoint if is_translated and not member.service.persistence_timeout_s else Endpoint(endpoint.address)] = (
+            state.server
+        )
+    entries = tuple(replace(server, endpoint=endpoint) for endpoint, server in servers.items())
     return Desired(replace(member.service, key=key, persistence_group=None), entries)
 
 
 def _with_counters(member: ServiceState, marked: ServiceState) -> ServiceState:
-    others = {state.server.endpoint.address: state for state in marked.servers}
+    others = {state.server.endpoint: state for state in marked.servers}
     servers = tuple(
         state
-        if (other := others.get(state.server.endpoint.address)) is None
+        if (other := others.get(state.server.endpoint) or others.get(Endpoint(state.server.endpoint.address))) is None
         else replace(
             state,
             active=state.active + other.active,
