@@ -7,11 +7,13 @@ Some tests show what Relevo does in place of a missing keyword. The tests that u
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import resource
 import signal
 import socket
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
@@ -23,6 +25,7 @@ from relevo.config.language.registry import SupportLevel
 from relevo.host.processes import track_processes
 from relevo.model import TrackProcess
 from tests.conftest import program, shell
+from tests.forked import errno_of
 from tests.interop import either_daemon
 from tests.interop.config_differential.keepalived import build_library, run_in_sandbox
 from tests.interop.either_daemon import OWN, VIP, Start, configuration, has_vip, vrrp_pid
@@ -210,6 +213,17 @@ def test_no_accept_blocks_the_vip_in_a_network_namespace(start: Start) -> None:
     with socket.create_server(("", 8080)):
         until(lambda: isinstance(connection_error(VIP), TimeoutError), "packets to the VIP are dropped")
         assert connection_error(OWN) is None
+
+
+def test_no_accept_lets_no_packet_through_during_the_takeover(start: Start) -> None:
+    program("nft")
+    with socket.socket(type=socket.SOCK_DGRAM) as sender:
+        start(configuration("nftables", "no_accept\nadvert_int 0.2"))
+        deadline = time.monotonic() + 60
+        while errno_of(sender.bind, (VIP, 0)):  # this loop notices the VIP sooner than nft can run
+            assert time.monotonic() < deadline
+            time.sleep(0.0005)
+        assert errno_of(sender.sendto, b"from the VIP", (OWN, 8080)) == errno.EPERM
 
 
 # -- files -----------------------------------------------------------------------------------------------------------

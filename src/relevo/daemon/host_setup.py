@@ -161,12 +161,17 @@ class Firewall(Component):
         super().__init__(daemon)
         self._local: frozenset[str] = frozenset()
         self._dropped: frozenset[str] = frozenset()
+        self._absent: frozenset[str] = frozenset()  # those of ``_dropped`` that are on another node
+        self._stopped = False
         self._proxied: frozenset[ServiceKey] = frozenset()
         self._settings = FirewallSettings()  # the settings of the installed rules
         self._failed = False
         self._changing = asyncio.Lock()
         self._changes = NetlinkMonitor(NETFILTER, nftables.CHANGES, self._verify_soon)
         self._verify_pending = False
+
+    async def open(self) -> None:
+        await self._update_rules()  # before the VRRP process can add a VIP
 
     def start(self) -> None:
         self.daemon.start_task(self._update_rules(), "firewall")
@@ -177,7 +182,7 @@ class Firewall(Component):
             self.daemon.start_task(self._update_rules(), "firewall")
 
     async def shutdown(self) -> None:
-        self._local = frozenset()
+        self._stopped = True
         await self._update_rules()
 
     def _verify_soon(self) -> None:
@@ -200,17 +205,18 @@ class Firewall(Component):
     async def _update_rules(self) -> None:
         """Update the rules to match the VIPs that are currently on this node."""
         async with self._changing:  # read the addresses under the lock, so that a delayed call applies the latest
-            addresses = self._to_drop()
+            addresses = frozenset() if self._stopped else self.daemon.configuration.no_accept_addresses()
+            absent = addresses - self._local
             proxied = self._proxied_services(addresses)
             settings, previous = self.daemon.configuration.global_defs.firewall, self._settings
             is_unchanged = (addresses, proxied) == (self._dropped, self._proxied) and (settings == previous or not addresses)
-            if is_unchanged and not self._failed:
+            if is_unchanged and absent == self._absent and not self._failed:
                 return
-            problems = [await firewall.apply(settings, addresses, proxied)]
+            problems = [await firewall.apply(settings, addresses, proxied, absent)]
             if self._dropped and settings.table != previous.table:  # remove the old table last, so that no packet slips through
                 problems.append(await firewall.apply(previous, frozenset()))
             problem = "; ".join(filter(None, problems))
-            self._dropped, self._proxied, self._settings = addresses, proxied, settings
+            self._dropped, self._proxied, self._settings, self._absent = addresses, proxied, settings, absent
             self._failed = bool(problem and addresses)  # retried at the next reload
             if addresses:
                 self._changes.subscribe()
@@ -228,7 +234,3 @@ class Firewall(Component):
         services = registry.adapt(self.daemon.plane.name, self.daemon.configuration).virtual_servers
         keys = (key for service in services for key in service.keys)
         return frozenset(key for key in keys if key.endpoint.address in addresses and key.endpoint.port)
-
-    def _to_drop(self) -> frozenset[str]:
-        no_accept = (instance for instance in self.daemon.configuration.vrrp_instances if not instance.accept)
-        return self._local & {virtual.address for instance in no_accept for virtual in instance.all_addresses}

@@ -236,6 +236,10 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
             return msgspec.structs.replace(self.global_defs.directors, addresses=self.bgp.directors, key_file=self.bgp.key_file)
         return self.global_defs.directors
 
+    def no_accept_addresses(self) -> frozenset[str]:
+        """Return the VIPs whose packets a master drops."""
+        return frozenset(vip.address for instance in self.vrrp_instances if not instance.accept for vip in instance.all_addresses)
+
     def virtual_addresses(self) -> frozenset[str]:
         """Return the addresses that VRRP moves between nodes."""
         return frozenset(virtual.address for instance in self.vrrp_instances for virtual in instance.all_addresses)

@@ -47,10 +47,10 @@ MAPS: Final = {6: f"{NAME}_tcp", 17: f"{NAME}_udp", 132: f"{NAME}_sctp"}
 _SUBSYSTEM: Final = 10  # NFNL_SUBSYS_NFTABLES
 _BATCH_BEGIN, _BATCH_END = 0x10, 0x11
 _NEWTABLE, _DELTABLE, _NEWCHAIN, _DELCHAIN, _NEWRULE, _GETRULE, _DELRULE = 0, 2, 3, 5, 6, 7, 8
-_NEWSET, _DELSET, _NEWSETELEM, _GETSETELEM = 9, 11, 12, 13
+_NEWSET, _DELSET, _NEWSETELEM, _GETSETELEM, _DELSETELEM = 9, 11, 12, 13, 14
 _NLM_F_NONREC: Final = 0x100
 _NFGENMSG: Final = struct.Struct("!BxH")  # the family and the resource id
-_NFPROTO_IPV4, _NFPROTO_IPV6, _NF_INET_LOCAL_IN = 2, 10, 1
+_NFPROTO_INET, _NFPROTO_IPV4, _NFPROTO_IPV6, _NF_INET_LOCAL_IN = 1, 2, 10, 1
 
 # Attribute types. The table is attribute 1 of every object.
 _TABLE, _LIST_ELEM, _DATA_VALUE = 1, 1, 1
@@ -148,6 +148,13 @@ def delete(chain: Chain) -> list[Change]:
 def delete_empty_table(chain: Chain) -> Change:
     """Return the change that deletes the table. It fails with EBUSY if the table is not empty."""
     return Change(_DELTABLE, _NLM_F_NONREC, _table(chain))
+
+
+def renew_element(table: str, name: str, key: bytes) -> list[Change]:
+    """Return the changes that add a key to a set of an ``inet`` table, or restart its timeout if the set has it."""
+    element = nested(_ELEMENTS, nested(_LIST_ELEM, nested(_ELEM_KEY, attribute(_DATA_VALUE, key))))
+    body = _NFGENMSG.pack(_NFPROTO_INET, 0) + text(_TABLE, table) + text(_SET_NAME, name) + element
+    return [Change(_NEWSETELEM, CREATE, body), Change(_DELSETELEM, 0, body), Change(_NEWSETELEM, CREATE, body)]
 
 
 def list_rules(sequence: int, chain: Chain) -> bytes:

@@ -52,7 +52,7 @@ def test_new_no_accept_table_replaces_the_previous_one(tmp_path, monkeypatch):
     """Leftover rules would survive the daemon, and block traffic to the address when it is used later."""
     tables = {}
 
-    async def apply(settings, addresses, proxied=()):
+    async def apply(settings, addresses, proxied=(), absent=()):
         tables[settings.table] = sorted(addresses)
         return ""
 

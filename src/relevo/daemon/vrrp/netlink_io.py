@@ -6,13 +6,16 @@ the engine. It returns a kernel error as an input for the engine, and ``None`` o
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import contextlib
+from collections.abc import Callable, Iterable
 
 from relevo.daemon.vrrp.ipc_messages import LinkCreated
 from relevo.errors import HostError
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, Reportable
+from relevo.host.network import firewall
 from relevo.host.network.addresses import AddressTable
 from relevo.host.network.interfaces import Interfaces, change_monitor, watch_routes
+from relevo.host.network.netlink import NETFILTER, NetlinkSocket
 from relevo.host.network.routes import RouteTable
 from relevo.host.network.virtual_links import VirtualLinks
 from relevo.model import Configuration
@@ -35,6 +38,7 @@ class NetlinkIo:
         self._routes: RouteTable | None = None  # see ``_route_table``
         self.monitor = change_monitor()
         self._promotion_failed = False
+        self._nftables: NetlinkSocket | None = None  # stays open, because closing it waits for the kernel
 
     def observe(self, configuration: Configuration, known: NetworkState) -> NetworkState:
         """Return the network state that a configuration refers to. Anything that cannot be listed is taken from ``known``."""
@@ -80,6 +84,16 @@ class NetlinkIo:
             adding = not isinstance(effect, do.RemoveAddress)
             return AddressOperationFailed(effect.address, adding, f"{error} ({error.hint})" if error.hint else str(error))
         return None
+
+    def enforce_no_accept(self, configuration: Configuration, effects: Iterable[do.Effect]) -> None:
+        """Drop the packets of the ``no_accept`` VIPs that ``effects`` are about to add."""
+        added = {effect.address.address for effect in effects if isinstance(effect, do.AddAddress)}
+        if not added:
+            return
+        with contextlib.suppress(OSError):  # the supervisor restores missing rules, or reports why it cannot
+            for address in added & configuration.no_accept_addresses():
+                self._nftables = self._nftables or NetlinkSocket(NETFILTER)
+                firewall.drop_at_once(self._nftables, configuration.global_defs.firewall, address)
 
     def change_route(self, effect: do.AddRoute | do.RemoveRoute) -> RouteFailed | None:
         try:

@@ -324,6 +324,7 @@ class VrrpWorker:
         self._deadline_is_stale = True
         if self._effects_of_reload is not None:
             self._effects_of_reload += effects
+        self._network.enforce_no_accept(self.engine.configuration, effects)
         results = []
         for effect in effects:
             execute = self._executor_of.get(type(effect), self.channel.send)

@@ -12,6 +12,9 @@ The rules are one table of our own, which ``nft`` replaces in one transaction:
       }
       chain output { … }
     }
+
+``nft`` takes too long to run before a takeover. The same rules therefore exist for the sets ``ip_added`` and ``ip6_added``, to
+which the VRRP process adds each VIP by netlink before it configures the VIP. These elements expire.
 """
 
 from __future__ import annotations
@@ -19,25 +22,37 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+import socket
 from collections.abc import Collection
 from typing import Final
 
 from relevo.errors import HostError
+from relevo.host.network.netlink import NetlinkSocket
 from relevo.host.processes.resolve_script import DEFAULT_PATH
 from relevo.model.configuration import Firewall
 from relevo.model.services import ServiceKey
+from relevo.wire import nftables_marks
 
 TIMEOUT_S: Final = 10.0
+ADDED_TIMEOUT_S: Final = 3
+"""How long the rules drop the packets of an added VIP unless ``nft`` has run."""
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_/\\.-]{0,30}")
 """Table names that nft accepts and that cannot inject commands."""
 
 
-def ruleset(firewall: Firewall, addresses: Collection[str], proxied: Collection[ServiceKey] = ()) -> str:
-    """Return the input for ``nft -f -`` that drops packets to and from these addresses, except for the ``proxied`` services."""
+def ruleset(
+    firewall: Firewall, addresses: Collection[str], proxied: Collection[ServiceKey] = (), absent: Collection[str] = ()
+) -> str:
+    """Return the input for ``nft -f -`` that drops packets to and from these addresses, except for the ``proxied`` services.
+
+    The ``absent`` addresses are on another node, and are not affected until the VRRP process adds them.
+    """
     table = f"table inet {firewall.table}"
-    removal = [table, f"delete {table}"]  # deleting a missing table fails, so the first line creates it
     if not addresses:
-        return "\n".join([*removal, ""])
+        return f"{table}\ndelete {table}\n"  # deleting a missing object fails, so it is created first
+    removal = [table]  # of everything but the added VIPs
+    for hook in ("input", "output"):
+        removal += (f"{verb} chain inet {firewall.table} {hook}" for verb in ("add", "flush", "delete"))
     ipv4, ipv6 = (sorted(address for address in addresses if (":" in address) is version6) for version6 in (False, True))
     counter = "counter " if firewall.counters else ""
     sets = []
@@ -54,11 +69,16 @@ def ruleset(firewall: Firewall, addresses: Collection[str], proxied: Collection[
         too_big = "ip6 daddr {} icmpv6 type packet-too-big" if ":" in address else "ip daddr {} icmp type destination-unreachable"
         chains["input"].append(f"{too_big.format(address)} accept")
     for family, kind, members in (("ip", "ipv4_addr", ipv4), ("ip6", "ipv6_addr", ipv6)):
-        if members:
-            sets.append(f"  set {family}_no_accept {{ type {kind}; elements = {{ {', '.join(members)} }} }}")
-            chains["input"].append(f"{family} daddr @{family}_no_accept {counter}drop")
-            chains["output"].append(f"{family} saddr @{family}_no_accept {counter}drop")
-    lines = [*removal, f"{table} {{", *sets]
+        if not members:
+            continue
+        lasting = f"inet {firewall.table} {family}_no_accept"
+        sets += (f"add set {lasting} {{ type {kind}; }}", f"flush set {lasting}")
+        sets += (f"add element {lasting} {{ {address} }}" for address in members if address not in absent)
+        sets.append(f"add set inet {firewall.table} {family}_added {{ type {kind}; timeout {ADDED_TIMEOUT_S}s; }}")
+        for name in (f"{family}_no_accept", f"{family}_added"):
+            chains["input"].append(f"{family} daddr @{name} {counter}drop")
+            chains["output"].append(f"{family} saddr @{name} {counter}drop")
+    lines = [*removal, *sets, f"{table} {{"]
     for hook, rules in chains.items():
         lines.append(f"  chain {hook} {{")
         lines.append(f"    type filter hook {hook} priority {firewall.priority}; policy accept;")
@@ -73,10 +93,20 @@ async def is_installed(firewall: Firewall) -> bool:
     return " drop" in listed
 
 
-async def apply(firewall: Firewall, addresses: Collection[str], proxied: Collection[ServiceKey] = ()) -> str:
+async def apply(
+    firewall: Firewall, addresses: Collection[str], proxied: Collection[ServiceKey] = (), absent: Collection[str] = ()
+) -> str:
     """Replace the rules; return an error message, or an empty string on success."""
-    _, failure = await _nft(firewall, ruleset(firewall, addresses, proxied))
+    _, failure = await _nft(firewall, ruleset(firewall, addresses, proxied, absent))
     return failure
+
+
+def drop_at_once(sock: NetlinkSocket, firewall: Firewall, address: str) -> None:
+    """Make the installed rules drop the packets of an address for ``ADDED_TIMEOUT_S``. Raise ``OSError`` on failure."""
+    name, family = ("ip6_added", socket.AF_INET6) if ":" in address else ("ip_added", socket.AF_INET)
+    sock.request(
+        nftables_marks.transaction, nftables_marks.renew_element(firewall.table, name, socket.inet_pton(family, address))
+    )
 
 
 def nft_program(firewall: Firewall) -> str:

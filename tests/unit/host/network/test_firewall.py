@@ -17,28 +17,23 @@ def test_empty_address_set_removes_the_table() -> None:
     assert ruleset(Firewall(), ()) == "table inet relevo\ndelete table inet relevo\n"
 
 
+@pytest.mark.usefixtures("lone_host")
 def test_ruleset_drops_only_packets_to_and_from_the_addresses() -> None:
-    assert ruleset(Firewall("ha", -10, True), ("192.0.2.9", "192.0.2.10")) == (
-        "table inet ha\n"
-        "delete table inet ha\n"
-        "table inet ha {\n"
-        "  set ip_no_accept { type ipv4_addr; elements = { 192.0.2.10, 192.0.2.9 } }\n"
-        "  chain input {\n"
-        "    type filter hook input priority -10; policy accept;\n"
-        "    ip daddr @ip_no_accept counter drop\n"
-        "  }\n"
-        "  chain output {\n"
-        "    type filter hook output priority -10; policy accept;\n"
-        "    ip saddr @ip_no_accept counter drop\n"
-        "  }\n"
-        "}\n"
+    program("nft", firewall.DEFAULT_PATH)
+    assert not asyncio.run(firewall.apply(Firewall("ha", -10, True), ("192.0.2.9", "192.0.2.10"), absent=("192.0.2.10",)))
+    assert " ".join(shell("nft -s -y list ruleset").split()) == (
+        "table inet ha { set ip_no_accept { type ipv4_addr elements = { 192.0.2.9 } } set ip_added { type ipv4_addr timeout 3s } "
+        "chain input { type filter hook input priority -10; policy accept; "
+        "ip daddr @ip_no_accept counter drop ip daddr @ip_added counter drop } "
+        "chain output { type filter hook output priority -10; policy accept; "
+        "ip saddr @ip_no_accept counter drop ip saddr @ip_added counter drop } }"
     )
 
 
 def test_neighbour_discovery_passes_before_ipv6_addresses_are_dropped() -> None:
     lines = ruleset(Firewall(), ("2001:db8::9",)).splitlines()
     rules = [line.strip() for line in lines if ("accept" in line and "icmpv6" in line) or "drop" in line]
-    assert [rule.split()[0] for rule in rules] == ["icmpv6", "ip6", "icmpv6", "ip6"]
+    assert [rule.split()[0] for rule in rules] == ["icmpv6", "ip6", "ip6"] * 2
 
 
 def test_table_name_with_injection_is_rejected() -> None:
@@ -54,7 +49,7 @@ def test_ruleset_can_be_replaced_repeatedly() -> None:
         assert not asyncio.run(firewall.apply(Firewall(), addresses))
     listed = shell("nft -j list table inet relevo")
     objects = [next(iter(entry)) for entry in json.loads(listed)["nftables"]]
-    assert objects.count("rule") == 2
+    assert objects.count("rule") == 4
     assert "192.0.2.8" in listed
     assert "192.0.2.9" not in listed
     assert not asyncio.run(firewall.apply(Firewall(), ()))
