@@ -159,9 +159,30 @@ def test_subagent_survives_an_absent_and_a_restarted_snmpd(host: SnmpHost) -> No
     host.start_snmpd()
     host.wait_for(STATE, MASTER)
 
-    refused = host.client("snmpset", f"{VRRP}.3.1.7.1", "i", "200")
-    assert "notWritable" in refused.stderr
-    assert host.get(f"{VRRP}.3.1.7.1") == "INTEGER: 100"
+
+def test_set_changes_an_instance_until_a_reload_and_overrides_a_weight(host: SnmpHost) -> None:
+    priority, effective, preempt, accept = (f"{VRRP}.3.1.{column}.1" for column in (7, 8, 13, 27))
+    weight = f"{CHECK}.4.1.7.1.1"
+    host.start_snmpd()
+    settings = f"{SNMP}\ndata_plane memory\nsnmp_vs_stats_update_interval 0.1"
+    host.start_daemon("relevo", configuration(INSTANCE, many_servers(1, 1), settings=settings))
+    host.wait_for(STATE, MASTER)
+    host.wait_for(weight, "INTEGER: 1")
+    for *assignment, error in (
+        (effective, "i", "5", "notWritable"),
+        (priority, "s", "high", "wrongType"),
+        (priority, "i", "256", "wrongValue"),
+        (weight, "i", "-1", "wrongValue"),
+        (f"{priority}9", "i", "5", "noCreation"),
+    ):
+        assert error in host.client("snmpset", preempt, "i", "2", *assignment).stderr
+    assert host.get(preempt) == "INTEGER: 1", "a rejected SET changes none of its variables"
+    assert not host.client("snmpset", priority, "i", "200", preempt, "i", "2", accept, "i", "2", weight, "i", "7").returncode
+    for oid, value in ((effective, 200), (preempt, 2), (accept, 2), (weight, 7)):
+        host.wait_for(oid, f"INTEGER: {value}")
+    host.wait(lambda: "10.9.0.100" in shell("nft list ruleset"), "packets to the VIP are dropped")
+    host.processes["daemon"].send_signal(signal.SIGHUP)
+    host.wait_for(effective, "INTEGER: 100")
 
 
 @pytest.mark.full

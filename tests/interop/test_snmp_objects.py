@@ -80,7 +80,7 @@ def sample_node() -> SampleNode:
 
 
 async def walk(host: SnmpHost) -> dict[str, str]:
-    subagent = Subagent(sample_node(), partial(agentx_socket.connect, host.agentx), lambda _: None)
+    subagent = Subagent(sample_node(), partial(agentx_socket.connect, host.agentx), lambda _: None, lambda _: None)
     serving = asyncio.create_task(subagent.run())
     try:
         await asyncio.to_thread(host.wait_for, f"{CHECK}.3.1.7.1", "Gauge32: 80")

@@ -8,11 +8,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+from collections.abc import Callable
 from typing import Final
 
 from relevo.fsm.reporting import Incident, Reporter, internal_error
 from relevo.model.problem_kinds import IncidentKind
-from relevo.snmp.requests import respond
+from relevo.snmp.changes import Change
+from relevo.snmp.requests import SetTransaction, respond
 from relevo.snmp.tables import SnapshotOutdated, VariableTree
 from relevo.wire import agentx
 from relevo.wire.agentx import CloseReason, Error, MalformedPdu, Pdu, PduReader, PduType
@@ -32,7 +34,8 @@ class SessionEnded(Exception):
 class Session:
     """Owns a connected, non-blocking socket. ``ended`` receives the reason when the session closes."""
 
-    def __init__(self, sock: socket.socket, tree: VariableTree, report: Reporter) -> None:
+    def __init__(self, sock: socket.socket, tree: VariableTree, report: Reporter, apply: Callable[[Change], None]) -> None:
+        self._transaction = SetTransaction(apply)
         self._socket = sock
         self._tree = tree
         self._report = report
@@ -124,7 +127,7 @@ class Session:
     def _try_to_respond(self, request: Pdu) -> SnapshotOutdated | None:
         """Send the response or an error, unless the request needs a newer snapshot."""
         try:
-            self._send(respond(request, self._tree))
+            self._send(respond(request, self._tree, self._transaction))
         except SnapshotOutdated as outdated:
             return outdated
         except MalformedPdu as error:

@@ -21,6 +21,7 @@ from relevo.fsm.reporting import Incident, Reporter, internal_error, raise_or_cl
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
+from relevo.snmp.changes import Change
 from relevo.snmp.mibs import GLOBAL, enabled_subtrees
 from relevo.snmp.mibs.values import KEEPALIVED
 from relevo.snmp.node_state import NodeState
@@ -47,10 +48,16 @@ SUBJECT: Final = "SNMP subagent"
 
 
 class Subagent:
-    """``connect`` returns a socket that is connected to the configured address, or raises ``HostError``."""
+    """``connect`` returns a socket that is connected to the configured address, or raises ``HostError``.
 
-    def __init__(self, node: NodeState, connect: Callable[[], Awaitable[socket.socket]], report: Reporter) -> None:
+    ``apply`` receives the changes of a SET.
+    """
+
+    def __init__(
+        self, node: NodeState, connect: Callable[[], Awaitable[socket.socket]], report: Reporter, apply: Callable[[Change], None]
+    ) -> None:
         self._node = node
+        self._apply = apply
         self._connect = connect
         self._report = report
         self._session: Session | None = None  # from the connection until its end
@@ -91,6 +98,11 @@ class Subagent:
         (self._node.vrrp if isinstance(event, InstanceChanged | GroupChanged) else self._node.balancer).invalidate()
         self._queue_event(event)
 
+    def _set(self, change: Change) -> None:
+        self._apply(change)
+        self._node.vrrp.invalidate()
+        self._node.balancer.invalidate()
+
     async def flush(self) -> None:
         """Deliver the remaining traps before a stop, and report those that are lost."""
         if self._session is not None and (self._events or self._traps):
@@ -111,7 +123,7 @@ class Subagent:
                 if (address, subtrees) != (self._node.snmp.socket, enabled_subtrees(self._node.configuration)):
                     sock.close()  # a reload has arrived meanwhile
                     continue
-                self._session = Session(sock, VariableTree(subtrees, self._node), self._report)
+                self._session = Session(sock, VariableTree(subtrees, self._node), self._report, self._set)
                 await self._serve(self._session, subtrees)
             except HostError as error:
                 self._set_problem(str(error))

@@ -18,8 +18,9 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 import msgspec
 
 from relevo.model import Configuration
+from relevo.snmp.changes import Change
 from relevo.snmp.node_state import CachedSnapshot, NodeState
-from relevo.wire.agentx import Oid, SearchRange, Syntax, Value, VarBind
+from relevo.wire.agentx import Error, Oid, SearchRange, Syntax, Value, VarBind
 
 VRRP_MAX_AGE_S: Final = 1.0
 """Maximum age of VRRP counters and priorities. A state change invalidates the snapshot immediately."""
@@ -45,6 +46,8 @@ class Column(msgspec.Struct, Generic[R], frozen=True):
     name: str
     syntax: Syntax
     read: Callable[[R], Value]
+    write: Callable[[R, int], Change | None] | None = None
+    """For a writable column, returns the change that sets a value, or ``None`` if the row cannot have that value."""
 
 
 class Table(msgspec.Struct, Generic[R], frozen=True, eq=False):
@@ -98,14 +101,32 @@ class VariableTree:
 
     def get(self, name: Oid) -> VarBind:
         """Return the variable with this OID, or the reason why there is none (RFC 2741 §7.2.3.1)."""
+        column, row = self._find(name)
+        if column is None:
+            return VarBind(name, Syntax.NO_SUCH_OBJECT)
+        value = None if row is None else column.read(row)
+        return VarBind(name, Syntax.NO_SUCH_INSTANCE) if value is None else VarBind(name, column.syntax, value)
+
+    def change(self, name: Oid, value: int | None) -> Change | Error:
+        """Return the change that sets a variable to an INTEGER, or the reason why there is none (RFC 3416 §4.2.5)."""
+        column, row = self._find(name)
+        if column is None or column.write is None:
+            return Error.NOT_WRITABLE
+        if value is None:
+            return Error.WRONG_TYPE
+        if row is None or column.read(row) is None:
+            return Error.NO_CREATION
+        return column.write(row, value) or Error.WRONG_VALUE
+
+    def _find(self, name: Oid) -> tuple[Column[Any] | None, Any]:
+        """Return the column and the row of an OID; each is ``None`` if it does not exist."""
         position = bisect_right(self._oids, name) - 1
         if position < 0 or name[: len(self._oids[position])] != self._oids[position]:
-            return VarBind(name, Syntax.NO_SUCH_OBJECT)
+            return None, None
         (table, column), index = self._columns[position], name[len(self._oids[position]) :]
         indexes, rows, _, _ = self._rows_of(table)
         found = bisect_left(indexes, index)
-        value = column.read(rows[found]) if indexes[found : found + 1] == [index] else None
-        return VarBind(name, Syntax.NO_SUCH_INSTANCE) if value is None else VarBind(name, column.syntax, value)
+        return column, rows[found] if indexes[found : found + 1] == [index] else None
 
     def get_next(self, search: SearchRange) -> VarBind:
         """Return the first variable in a range, or ``END_OF_MIB_VIEW`` (RFC 2741 §7.2.3.2)."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import enum
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from relevo.non_utf8 import encode_lossless
@@ -67,6 +67,9 @@ class Error(enum.IntEnum):
 
     NONE = 0
     GENERAL_ERROR = 5
+    WRONG_TYPE = 7
+    WRONG_VALUE = 10
+    NO_CREATION = 11
     COMMIT_FAILED = 14
     UNDO_FAILED = 15
     NOT_WRITABLE = 17
@@ -169,6 +172,19 @@ def decode_search_ranges(pdu: Pdu) -> list[SearchRange]:
         end, _, offset = _decode_oid(payload, offset, order)
         ranges.append(SearchRange(start, include, end))
     return ranges
+
+
+def decode_assignments(pdu: Pdu) -> Iterator[tuple[Oid, int | None]]:
+    """Yield the names and values of a TestSet PDU, up to the first value that is not an INTEGER, which is ``None``."""
+    offset = 0
+    while offset < len(pdu.payload):
+        (syntax,) = _unpack(f"{offset}xH2x", pdu)
+        name, _, offset = _decode_oid(pdu.payload, offset + 4, pdu.order)
+        if syntax != Syntax.INTEGER:
+            yield name, None
+            return
+        yield name, _unpack(f"{offset}xi", pdu)[0]
+        offset += 4
 
 
 def decode_bulk_counts(pdu: Pdu) -> tuple[int, ...]:

@@ -39,7 +39,7 @@ class Master:
         self.errors: dict[bytes, Error] = {}
         self.is_silent = self.is_down = False
         self.sockets: list[socket.socket] = []
-        self.subagent = Subagent(self.node, self._connect, self.reports.append)
+        self.subagent = Subagent(self.node, self._connect, self.reports.append, self.reports.append)
 
     async def _connect(self) -> socket.socket:
         if self.is_down:

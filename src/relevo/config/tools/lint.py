@@ -115,7 +115,7 @@ def keepalived_differences(configuration: Configuration) -> Iterator[ModelDiagno
             f"{host.address} is resolved for each email; keepalived resolves it only once, and sends no emails if that fails"
         )
         yield ModelDiagnostic(Severity.NOTE, message, "", ("global_defs", "smtp_server"))
-    yield from _interface_differences(configuration)
+    yield from _dbus_differences(configuration)
     for script in configuration.trackers.scripts:
         if script.init_fail:
             message = f"'{script.name}' is treated as failed until its first success; in keepalived, init_fail has no effect"
@@ -130,17 +130,8 @@ def keepalived_differences(configuration: Configuration) -> Iterator[ModelDiagno
             yield ModelDiagnostic(Severity.NOTE, message, "", ("virtual_server", service.name), "virtual_server")
 
 
-def _interface_differences(configuration: Configuration) -> Iterator[ModelDiagnostic]:
-    """Yield the notes about SNMP and D-Bus."""
-    snmp, settings = configuration.snmp, configuration.global_defs
-    if snmp is not None and snmp.vrrp_mib:
-        message = "SNMP is read-only; in keepalived, a SET can change the priority, preemption and accept mode of an instance"
-        hint = "edit the file and reload, or use relevo failover"
-        yield ModelDiagnostic(Severity.NOTE, message, hint, ("global_defs", "enable_snmp_vrrp"))
-    if snmp is not None and snmp.checker_mib:
-        message = "SNMP is read-only; in keepalived, a SET can change the weight of a real server"
-        hint = "use relevo server SERVICE SERVER weight N"
-        yield ModelDiagnostic(Severity.NOTE, message, hint, ("global_defs", "enable_snmp_checker"))
+def _dbus_differences(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    settings = configuration.global_defs
     if settings.enable_dbus and settings.dbus_service_name != GlobalDefs().dbus_service_name:
         message = f"Relevo requests the name {settings.dbus_service_name} as the user relevo-dbus; keepalived does so as root"
         hint = "allow that user to own the name in your bus policy"

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.component import Daemon
@@ -197,7 +198,8 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
             self._servers = servers
             if self._writing is None or self._writing.done():
                 self._writing = asyncio.create_task(self._save(), name="save the discovered servers")
-        self.daemon.configuration = self._discovered.applied(self._declared)
+        instances = self.daemon.configuration.vrrp_instances  # SNMP may have changed them
+        self.daemon.configuration = replace(self._discovered.applied(self._declared), vrrp_instances=instances)
         self.daemon.broadcast(UseConfiguration(self.daemon.configuration))
         self._arm()
 

@@ -1,4 +1,4 @@
-"""The supervisor's side of the SNMP process: connects to snmpd, supplies snapshots, and forwards events.
+"""The supervisor's side of the SNMP process: connects to snmpd, supplies snapshots, forwards events and applies SETs.
 
 Only root may connect to snmpd's default socket. The supervisor therefore connects, and passes the descriptor to the worker
 without reading from it. The worker itself cannot connect to anything.
@@ -11,26 +11,33 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
+from relevo.api import schema
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.child_process import Process
 from relevo.daemon.component import Daemon
 from relevo.daemon.control.snapshot_cache import SnapshotCache
+from relevo.daemon.host_setup import Firewall
 from relevo.daemon.snmp import ENTRY, worker
 from relevo.daemon.snmp.ipc_messages import FromWorker, Reply, Request, Resource, ToWorker, TrackerChanged
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.worker_component import WorkerComponent
-from relevo.errors import HostError
+from relevo.errors import ControlError, HostError
 from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.reporting import Incident
 from relevo.host.processes.hostname import DefaultSender
 from relevo.host.processes.resolve_script import program_file
 from relevo.host.sockets import agentx_socket
-from relevo.model import Configuration, GlobalDefs, Script
-from relevo.model.problem_kinds import Level
+from relevo.model import Configuration, GlobalDefs, Script, ServerMode
+from relevo.model.problem_kinds import IncidentKind, Level
 from relevo.model.process import PlaneAtStop, process_label
 from relevo.node.balancer.effects import ServerFound
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
 from relevo.node.vrrp.inputs import Observation
+from relevo.severity import Severity
+from relevo.snmp.changes import Change, SetFlag, SetPriority, SetWeight
 from relevo.snmp.traps import ServicesStopped
 
 
@@ -70,11 +77,37 @@ class SnmpComponent(WorkerComponent[ToWorker]):
             case UseConfiguration(configuration=configuration):
                 self.configure(configuration)
 
-    def handle_message(self, message: Request) -> None:
+    def handle_message(self, message: Request | Change) -> None:
         process = self.process
-        if process is not None and (process.pid, message.resource) not in self._pending:
+        if isinstance(message, SetPriority):
+            self._set_instance(message.instance, "priority", message.priority)
+        elif isinstance(message, SetFlag):
+            self._set_instance(message.instance, message.flag, message.enabled)
+        elif isinstance(message, SetWeight):
+            self._set_weight(message)
+        elif process is not None and (process.pid, message.resource) not in self._pending:
             self._pending.add((process.pid, message.resource))
             self.daemon.start_task(self._reply(process, message), "SNMP request")
+
+    def _set_instance(self, name: str, field: str, value: int) -> None:
+        """Change a setting of an instance until the next reload, as keepalived does."""
+        daemon, previous = self.daemon, self.daemon.configuration
+        instances = tuple(replace(each, **{field: value}) if each.name == name else each for each in previous.vrrp_instances)
+        if instances == previous.vrrp_instances or daemon.stopping:
+            return
+        daemon.log(f"({name}) SNMP has set {field} to {str(value).lower()} until the next reload", Severity.NOTICE)
+        daemon.configuration = replace(previous, vrrp_instances=instances)
+        daemon.find(VrrpComponent).configure(daemon.configuration)
+        daemon.find(Firewall).start()
+        self.configure(daemon.configuration)
+
+    def _set_weight(self, change: SetWeight) -> None:
+        mode = ServerMode.READY if change.weight is None else ServerMode.WEIGHT
+        request = schema.Server(change.service, change.server, mode, change.weight or 0)
+        try:
+            self.daemon.find(BalancerComponent).overrides.apply(request, self.daemon.configuration, "SNMP")
+        except ControlError as error:  # a reload has just removed the server
+            self.report(Incident(f"SNMP: cannot set a weight: {error}", kind=IncidentKind.IGNORED))
 
     async def _reply(self, process: Process, request: Request) -> None:
         """Reply to the worker that sent the request."""

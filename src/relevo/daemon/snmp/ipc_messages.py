@@ -13,6 +13,7 @@ from relevo.node.balancer.effects import ServerFound
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
 from relevo.observe.snapshot import BalancerSnapshot, VrrpSnapshot
+from relevo.snmp.changes import Change
 from relevo.snmp.traps import ServicesStopped
 
 
@@ -47,5 +48,5 @@ class TrackerChanged(msgspec.Struct, frozen=True, tag=True):
 
 
 TrapEvent = InstanceChanged | GroupChanged | ServerChanged | ServerFound | QuorumChanged | ServicesStopped
-FromWorker = Ready | Reportable | Request
+FromWorker = Ready | Reportable | Request | Change
 ToWorker = Reply | UseConfiguration | TrackerChanged | TrapEvent | Stop

@@ -52,7 +52,7 @@ class _Worker:
             CachedSnapshot(self._balancer_snapshot, BalancerSnapshot()),
             Interfaces(socket.AF_UNIX).find,
         )
-        subagent = Subagent(node, self._connect, self._channel.send)
+        subagent = Subagent(node, self._connect, self._channel.send, self._channel.send)
         self._channel.send(Ready())
         async with asyncio.TaskGroup() as tasks:
             serving = tasks.create_task(subagent.run(), name="subagent")

@@ -14,12 +14,14 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from relevo.fsm.server_health import MAX_WEIGHT
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, SyncDaemon, Tunnel, TunnelChecksum, TunnelKind, VirtualServer
 from relevo.model.discovery import ANY
 from relevo.model.service_table import client_mask
 from relevo.model.snmp import GroupLine, ServerSettings
 from relevo.observe.keepalived_dumps import effective_weight
 from relevo.observe.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot
+from relevo.snmp.changes import Change, SetWeight
 from relevo.snmp.mibs.keepalived_global import scalars
 from relevo.snmp.mibs.values import (
     COUNTER32,
@@ -97,6 +99,7 @@ class ServerRow(TrafficRow, kw_only=True):
     server: RealServer
     settings: ServerSettings
     snapshots: Sequence[ServerSnapshot] = ()
+    service_name: str = ""
     is_sorry: bool = False
     is_replaced: bool = False
     """Whether the sorry server is in use instead of the real servers."""
@@ -152,6 +155,7 @@ def _servers_of(parent: ServiceRow, settings: dict[str, ServerSettings]) -> Iter
         states = snapshots.get((server.endpoint.address, server.endpoint.port), ())
         return ServerRow(
             server=server,
+            service_name=service.name,
             settings=written,
             snapshots=states,
             is_sorry=is_sorry,
@@ -226,6 +230,11 @@ def _is_installed(row: ServiceRow) -> bool:
     """A service without servers does not listen on the proxy data plane, which is not a failure."""
     cannot_listen = any(state.listen_error and any(server.in_plane for server in state.servers) for state in row.snapshots)
     return row.plane_works and not row.snapshots[0].awaiting_checks and not cannot_listen
+
+
+def _set_weight(row: ServerRow, value: int) -> Change | None:
+    weight = None if value == row.server.weight else value
+    return SetWeight(row.service_name, str(row.server.endpoint), weight) if 0 <= value <= MAX_WEIGHT else None
 
 
 def _netmask(row: ServiceRow) -> bytes | None:
@@ -344,7 +353,7 @@ SERVERS: Final = Table[ServerRow]((*CHECK, 4, 1), Source.REAL_SERVERS, _server_r
     Column(4, "realServerAddress", STRING, lambda row: packed(row.server.endpoint.address)),
     Column(5, "realServerPort", GAUGE, lambda row: row.server.endpoint.port or row.settings.port),
     Column(6, "realServerStatus", INTEGER, _unless_sorry(lambda row: truth(row.snapshots[0].up))),
-    Column(7, "realServerWeight", INTEGER, _unless_sorry(lambda row: effective_weight(row.snapshots[0], row.is_replaced))),
+    Column(7, "realServerWeight", INTEGER, _unless_sorry(lambda row: effective_weight(row.snapshots[0], row.is_replaced)), _set_weight),
     Column(8, "realServerUpperConnectionLimit", GAUGE, lambda row: row.server.upper_threshold or None),
     Column(9, "realServerLowerConnectionLimit", GAUGE, lambda row: row.server.lower_threshold or None),
     Column(10, "realServerActionWhenDown", INTEGER, _unless_sorry(lambda row: truth(not row.server.inhibit_on_failure))),

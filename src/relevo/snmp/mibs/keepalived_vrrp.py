@@ -10,10 +10,12 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from relevo.model import SyncDaemon, SyncGroup, VirtualAddress, VrrpInstance
+from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.observe.keepalived_dumps import STATES, has_all_addresses, is_set
 from relevo.observe.keepalived_json import authentication_type
 from relevo.observe.network_entries import Entry, entry_name
 from relevo.observe.snapshot import InstanceSnapshot
+from relevo.snmp.changes import Change, SetFlag, SetPriority
 from relevo.snmp.mibs.values import GAUGE, INTEGER, KEEPALIVED, STRING, address_type, command, numbered, packed, scope_type, truth
 from relevo.snmp.node_state import NodeState
 from relevo.snmp.tables import Column, Source, Table
@@ -44,6 +46,20 @@ class InstanceRow(NamedTuple):
     @property
     def group(self) -> SyncGroup | None:
         return next((group for group in self.node.configuration.sync_groups if self.instance.name in group.members), None)
+
+
+def _set_priority(row: InstanceRow, value: int) -> Change | None:
+    return SetPriority(row.instance.name, value) if 1 <= value <= PRIORITY_OWNER else None
+
+
+def _set_preempt(row: InstanceRow, value: int) -> Change | None:
+    return SetFlag(row.instance.name, "preempt", value == truth(True)) if value in (truth(True), truth(False)) else None
+
+
+def _set_accept(row: InstanceRow, value: int) -> Change | None:
+    """Only VRRPv3 has an accept mode, and the address owner always accepts packets."""
+    is_valid = value == truth(True) or (value == truth(False) and row.instance.priority != PRIORITY_OWNER)
+    return SetFlag(row.instance.name, "accept", value == truth(True)) if is_valid and row.instance.version == 3 else None
 
 
 class GroupRow(NamedTuple):
@@ -154,13 +170,13 @@ INSTANCES: Final = Table[InstanceRow]((*VRRP, 3, 1), Source.VRRP, instance_rows,
     Column(4, "vrrpInstanceState", INTEGER, lambda row: row.state),
     Column(5, "vrrpInstanceInitialState", INTEGER, lambda row: initial_state(row.instance)),
     Column(6, "vrrpInstanceWantedState", INTEGER, lambda row: row.state),
-    Column(7, "vrrpInstanceBasePriority", INTEGER, lambda row: row.instance.priority),
+    Column(7, "vrrpInstanceBasePriority", INTEGER, lambda row: row.instance.priority, _set_priority),
     Column(8, "vrrpInstanceEffectivePriority", INTEGER, lambda row: row.snapshot.priority),
     Column(9, "vrrpInstanceVipsStatus", INTEGER, lambda row: truth(has_all_addresses(row.instance, row.snapshot))),
     Column(10, "vrrpInstancePrimaryInterface", STRING, lambda row: row.instance.advert_link or row.instance.interface or None),
     Column(11, "vrrpInstanceTrackPrimaryIf", INTEGER, lambda row: truth(_tracks_interfaces(row))),
     Column(12, "vrrpInstanceAdvertisementsInt", GAUGE, _advert_interval),
-    Column(13, "vrrpInstancePreempt", INTEGER, lambda row: truth(row.instance.preempt)),
+    Column(13, "vrrpInstancePreempt", INTEGER, lambda row: truth(row.instance.preempt), _set_preempt),
     Column(14, "vrrpInstancePreemptDelay", GAUGE, lambda row: int(row.instance.preempt_delay_s)),
     Column(15, "vrrpInstanceAuthType", INTEGER, lambda row: authentication_type(row.instance)),
     Column(16, "vrrpInstanceLvsSyncDaemon", INTEGER, lambda row: truth(row.sync_daemon)),
@@ -174,7 +190,7 @@ INSTANCES: Final = Table[InstanceRow]((*VRRP, 3, 1), Source.VRRP, instance_rows,
     Column(24, "vrrpInstanceScriptFault", STRING, lambda row: command(row.instance.notify.fault)),
     Column(25, "vrrpInstanceScriptStop", STRING, lambda row: command(row.instance.notify.stop)),
     Column(26, "vrrpInstanceScript", STRING, lambda row: command(row.instance.notify.any)),
-    Column(27, "vrrpInstanceAccept", INTEGER, lambda row: truth(row.instance.accept) if row.instance.version == 3 else 0),
+    Column(27, "vrrpInstanceAccept", INTEGER, lambda row: truth(row.instance.accept) if row.instance.version == 3 else 0, _set_accept),
     Column(28, "vrrpInstancePromoteSecondaries", INTEGER, lambda row: truth(row.instance.promote_secondaries)),
     Column(29, "vrrpInstanceUseLinkbeat", INTEGER, lambda _: truth(False)),
     Column(30, "vrrpInstanceVrrpVersion", INTEGER, lambda row: row.instance.version),
