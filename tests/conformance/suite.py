@@ -169,6 +169,7 @@ class PlaneSuite:
         protocol: Transport = TCP,
         persistence: int = 0,
         granularity: int = 32,
+        netmask: str = "",
         upper: int = 0,
         lower: int = 0,
         group: PersistenceGroup | None = None,
@@ -180,6 +181,7 @@ class PlaneSuite:
             scheduler_flags=flags,
             persistence_timeout_s=persistence,
             persistence_granularity=granularity,
+            persistence_netmask=netmask,
             persistence_group=group,
         )
         weighted = [(name, 1) for name in servers] if isinstance(servers, str) else servers
@@ -454,6 +456,11 @@ class PlaneSuite:
         picks = [plane.connect(key, plane.client(n, h)).server for n, h in ((0, 1), (0, 200), (1, 1), (1, 77), (2, 9), (0, 3))]
         assert picks == ["C", "C", "B", "B", "A", "C"]
         assert [self.server(plane, key, name).persistent for name in "ABC"] == [1, 1, 1]
+
+    def test_non_contiguous_netmask_groups_clients_by_its_bits(self, plane: Adapter) -> None:
+        key = self.add_service(plane, persistence=60, granularity=24, netmask="255.255.0.255")
+        assert [plane.connect(key, plane.client(n, h)).server for n, h in ((0, 1), (1, 1), (0, 2), (2, 2))] == list("CCBB")
+        assert [state.service.persistence_netmask for state in plane.observe()] == ["255.255.0.255"]
 
     def test_template_expires_after_its_timeout(self, plane: Adapter) -> None:
         self.require(plane, OptionalFeature.SHORT_TEMPLATES)

@@ -198,6 +198,17 @@ class TestIpvsPlane(PlaneSuite):
                 shell(f"{iptables} -F INPUT")
         assert self.server(plane, http, "A").active == 2
 
+    def test_group_without_persistence_shares_its_connection_limits(self, plane: IpvsAdapter) -> None:
+        http, https = (self.add_service(plane, "AB", upper=1, group=PersistenceGroup(1, 1000)) for _ in range(2))
+        iptables = "iptables-legacy -w -t mangle"  # the user-mode kernel has no nftables for IPv4
+        with plane.network.inside("director"):
+            shell(f"{iptables} -A INPUT -p tcp -j MARK --set-mark 1000")
+        try:
+            assert [plane.connect(key, plane.client(0, 1)).server for key in (http, https, https)] == ["B", "A", None]
+        finally:
+            with plane.network.inside("director"):
+                shell(f"{iptables} -F INPUT")
+
     def test_next_daemon_adopts_a_group_and_restores_flushed_rules(self, plane: IpvsAdapter) -> None:
         http, https = self.add_group(plane, 2)
         client = plane.client(0, 2)

@@ -266,8 +266,7 @@ class Dispatcher:
 
     def _notify_quorum(self, service: VirtualServer, block: VirtualServer | QuorumBlock, up: bool) -> None:
         self._fifos.write_service(f"VS {_fifo_name(service)} {EventState.UP if up else EventState.DOWN}")
-        if not service.blocks:  # the state of one block does not supersede the scripts of another
-            self._notifier.begin_state(display_name(service.name))
+        self._notifier.begin_state(display_name(service.name))
         self._notifier.run(display_name(service.name), block.quorum_up if up else block.quorum_down)
 
     def shutdown(self, services: Mapping[str, Sequence[str]]) -> None:

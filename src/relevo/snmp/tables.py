@@ -101,32 +101,32 @@ class VariableTree:
 
     def get(self, name: Oid) -> VarBind:
         """Return the variable with this OID, or the reason why there is none (RFC 2741 §7.2.3.1)."""
-        column, row = self._find(name)
+        column, rows = self._find(name)
         if column is None:
             return VarBind(name, Syntax.NO_SUCH_OBJECT)
-        value = None if row is None else column.read(row)
+        value = column.read(rows[0]) if rows else None
         return VarBind(name, Syntax.NO_SUCH_INSTANCE) if value is None else VarBind(name, column.syntax, value)
 
     def change(self, name: Oid, value: int | None) -> Change | Error:
         """Return the change that sets a variable to an INTEGER, or the reason why there is none (RFC 3416 §4.2.5)."""
-        column, row = self._find(name)
+        column, rows = self._find(name)
         if column is None or column.write is None:
             return Error.NOT_WRITABLE
         if value is None:
             return Error.WRONG_TYPE
-        if row is None or column.read(row) is None:
+        if not rows or column.read(rows[0]) is None:
             return Error.NO_CREATION
-        return column.write(row, value) or Error.WRONG_VALUE
+        return column.write(rows[0], value) or Error.WRONG_VALUE
 
-    def _find(self, name: Oid) -> tuple[Column[Any] | None, Any]:
-        """Return the column and the row of an OID; each is ``None`` if it does not exist."""
+    def _find(self, name: Oid) -> tuple[Column[Any] | None, list[Any]]:
+        """Return the column of an OID, and a list with its row if that exists."""
         position = bisect_right(self._oids, name) - 1
         if position < 0 or name[: len(self._oids[position])] != self._oids[position]:
-            return None, None
+            return None, []
         (table, column), index = self._columns[position], name[len(self._oids[position]) :]
         indexes, rows, _, _ = self._rows_of(table)
         found = bisect_left(indexes, index)
-        return column, rows[found] if indexes[found : found + 1] == [index] else None
+        return column, rows[found : bisect_right(indexes, index)]
 
     def get_next(self, search: SearchRange) -> VarBind:
         """Return the first variable in a range, or ``END_OF_MIB_VIEW`` (RFC 2741 §7.2.3.2)."""

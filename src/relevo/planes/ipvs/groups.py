@@ -1,6 +1,6 @@
-"""Persistence across the members of a ``virtual_server_group`` in IPVS (``nftables_ipvs``).
+"""One scheduler, connection limit and persistence for the members of a ``virtual_server_group`` in IPVS (``nftables_ipvs``).
 
-IPVS shares persistence only within one service. A group therefore gets a firewall-mark service with the settings and servers of
+IPVS shares these only within one service. A group therefore gets a firewall-mark service with the settings and servers of
 its first member, and nftables marks the packets of all members. IPVS looks up a mark first. The members keep their own services,
 which serve the ports whenever the mark is missing: in a kernel without nftables, or after ``nft flush ruleset``.
 

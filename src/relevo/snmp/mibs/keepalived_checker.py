@@ -232,6 +232,10 @@ def _is_installed(row: ServiceRow) -> bool:
     return row.plane_works and not row.snapshots[0].awaiting_checks and not cannot_listen
 
 
+def _weight(row: ServerRow) -> int:
+    return effective_weight(row.snapshots[0], row.is_replaced)
+
+
 def _set_weight(row: ServerRow, value: int) -> Change | None:
     weight = None if value == row.server.weight else value
     return SetWeight(row.service_name, str(row.server.endpoint), weight) if 0 <= value <= MAX_WEIGHT else None
@@ -353,7 +357,7 @@ SERVERS: Final = Table[ServerRow]((*CHECK, 4, 1), Source.REAL_SERVERS, _server_r
     Column(4, "realServerAddress", STRING, lambda row: packed(row.server.endpoint.address)),
     Column(5, "realServerPort", GAUGE, lambda row: row.server.endpoint.port or row.settings.port),
     Column(6, "realServerStatus", INTEGER, _unless_sorry(lambda row: truth(row.snapshots[0].up))),
-    Column(7, "realServerWeight", INTEGER, _unless_sorry(lambda row: effective_weight(row.snapshots[0], row.is_replaced)), _set_weight),
+    Column(7, "realServerWeight", INTEGER, _unless_sorry(_weight), _set_weight),
     Column(8, "realServerUpperConnectionLimit", GAUGE, lambda row: row.server.upper_threshold or None),
     Column(9, "realServerLowerConnectionLimit", GAUGE, lambda row: row.server.lower_threshold or None),
     Column(10, "realServerActionWhenDown", INTEGER, _unless_sorry(lambda row: truth(not row.server.inhibit_on_failure))),

@@ -56,6 +56,10 @@ def _set_preempt(row: InstanceRow, value: int) -> Change | None:
     return SetFlag(row.instance.name, "preempt", value == truth(True)) if value in (truth(True), truth(False)) else None
 
 
+def _accept(row: InstanceRow) -> int:
+    return truth(row.instance.accept) if row.instance.version == 3 else 0
+
+
 def _set_accept(row: InstanceRow, value: int) -> Change | None:
     """Only VRRPv3 has an accept mode, and the address owner always accepts packets."""
     is_valid = value == truth(True) or (value == truth(False) and row.instance.priority != PRIORITY_OWNER)
@@ -190,7 +194,7 @@ INSTANCES: Final = Table[InstanceRow]((*VRRP, 3, 1), Source.VRRP, instance_rows,
     Column(24, "vrrpInstanceScriptFault", STRING, lambda row: command(row.instance.notify.fault)),
     Column(25, "vrrpInstanceScriptStop", STRING, lambda row: command(row.instance.notify.stop)),
     Column(26, "vrrpInstanceScript", STRING, lambda row: command(row.instance.notify.any)),
-    Column(27, "vrrpInstanceAccept", INTEGER, lambda row: truth(row.instance.accept) if row.instance.version == 3 else 0, _set_accept),
+    Column(27, "vrrpInstanceAccept", INTEGER, _accept, _set_accept),
     Column(28, "vrrpInstancePromoteSecondaries", INTEGER, lambda row: truth(row.instance.promote_secondaries)),
     Column(29, "vrrpInstanceUseLinkbeat", INTEGER, lambda _: truth(False)),
     Column(30, "vrrpInstanceVrrpVersion", INTEGER, lambda row: row.instance.version),

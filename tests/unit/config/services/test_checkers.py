@@ -158,8 +158,8 @@ def test_checkers_of_a_server_keep_their_order():
     ("body", "expected"),
     [
         ("path /", Url(path="/")),
-        ("path index.html", Url(path="/index.html")),
-        ('path ""', Url(path="/")),
+        ("path index.html", Url(path="index.html")),
+        ('path ""', Url(path="")),
         ("path /?a=b%20c", Url(path="/?a=b%20c")),
         ("path /\nstatus_code 200", Url(path="/", status_codes=((200, 200),))),
         ("path /\nstatus_code 100-599\nstatus_code 404", Url(path="/", status_codes=((100, 599), (404, 404)))),

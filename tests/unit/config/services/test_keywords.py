@@ -563,8 +563,8 @@ def test_ipv6_granularity_must_be_prefix_length(written):
     assert reported == [f"error: invalid IPv6 prefix length '{written}': ignored, as in keepalived"]
 
 
-def test_inverted_netmask_is_not_used_as_granularity():
-    assert service("persistence_granularity 0.0.0.255").persistence_granularity == 32
+def test_inverted_netmask_is_not_read_as_a_prefix():
+    assert service("persistence_granularity 0.0.0.255").persistence_netmask == "0.0.0.255"
 
 
 def test_discovered_servers_inherit_from_the_service_without_a_template_too():

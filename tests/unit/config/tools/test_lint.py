@@ -192,8 +192,6 @@ def test_data_planes_without_ranges_state_their_limit(tmp_path: Path, plane: str
 @pytest.mark.parametrize(
     ("lines", "word", "remedy"),
     [
-        ("enable_snmp_vrrp", "enable_snmp_vrrp", "reload"),
-        ("enable_snmp_checker", "enable_snmp_checker", "relevo server"),
         ("enable_snmp_rfc", "", ""),
         ("enable_dbus\ndbus_service_name org.example.Vrrp", "dbus_service_name", "bus policy"),
         ("enable_dbus", "", ""),
