@@ -160,7 +160,7 @@ def test_subagent_survives_an_absent_and_a_restarted_snmpd(host: SnmpHost) -> No
     host.wait_for(STATE, MASTER)
 
 
-def test_set_changes_an_instance_until_a_reload_and_overrides_a_weight(host: SnmpHost) -> None:
+def test_set_changes_an_instance_and_a_weight_until_a_reload(host: SnmpHost) -> None:
     priority, effective, preempt, accept = (f"{VRRP}.3.1.{column}.1" for column in (7, 8, 13, 27))
     weight = f"{CHECK}.4.1.7.1.1"
     host.start_snmpd()
@@ -183,6 +183,7 @@ def test_set_changes_an_instance_until_a_reload_and_overrides_a_weight(host: Snm
     host.wait(lambda: "10.9.0.100" in shell("nft list ruleset"), "packets to the VIP are dropped")
     host.processes["daemon"].send_signal(signal.SIGHUP)
     host.wait_for(effective, "INTEGER: 100")
+    host.wait_for(weight, "INTEGER: 1")
 
 
 @pytest.mark.full

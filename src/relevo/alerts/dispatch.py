@@ -302,8 +302,8 @@ def _fifo_name(service: VirtualServer) -> str:
 
 
 def _server_line(service: VirtualServer, server: RealServer, state: str) -> str:
-    endpoint = Endpoint(server.endpoint.address, server.endpoint.port or server.written_port)
-    return f"RS {endpoint.formatted(service.protocol)} {_fifo_name(service)} {state}"
+    protocol = "none" if service.mark else service.protocol.lower()
+    return f"RS [{server.endpoint.address}]:{protocol}:{server.endpoint.port or server.written_port} {_fifo_name(service)} {state}"
 
 
 def _update(states: dict[tuple[str, str], str], key: tuple[str, str], state: str) -> bool:

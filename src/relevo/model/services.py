@@ -118,7 +118,7 @@ class RealServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     display_name: str = ""
     """The optional ``name``. It is not part of the server's identity."""
     written_port: int = 0
-    """The port in the file, if ``endpoint`` has none because packets keep theirs. Notify FIFOs show it."""
+    """The port in the file, if ``endpoint`` has none because a group's packets keep theirs. Notify FIFOs show it."""
     weight: int = 1
     forwarding: Forwarding = DEFAULT_FORWARDING
     tunnel: Tunnel = Tunnel()

@@ -121,6 +121,7 @@ class _Defaults(msgspec.Struct):
     port: int
     keeps_port: bool
     client_ports: Set[int]
+    in_group: bool
     plain: RealServer | None = None
     """A server that has only ``_PLAIN_KEYS`` and caused no diagnostic. Further plain servers are copied from it."""
 
@@ -129,7 +130,15 @@ class _Defaults(msgspec.Struct):
         method = service.effective(KIND)
         weight = service.given(WEIGHT, default_of(REAL_SERVER, WEIGHT))
         slow_start_s = service.given(SLOW_START, default_of(REAL_SERVER, SLOW_START))
-        return cls(method, weight, slow_start_s, inherited_port(service, endpoint), method.forwarding in KEEPS_PORT, client_ports)
+        return cls(
+            method,
+            weight,
+            slow_start_s,
+            inherited_port(service, endpoint),
+            method.forwarding in KEEPS_PORT,
+            client_ports,
+            "group" in service,
+        )
 
 
 def _server(fields: Fields, declared: Endpoint, service: Endpoint, defaults: _Defaults) -> RealServer:
@@ -147,7 +156,7 @@ def _server(fields: Fields, declared: Endpoint, service: Endpoint, defaults: _De
         slow_start_s=_slow_start(fields, defaults),
         endpoint=endpoint,
         backup=BACKUP_SERVERS.name in fields,
-        written_port=0 if endpoint.port else declared.port,
+        written_port=declared.port if defaults.in_group and not endpoint.port else 0,
         forwarding=method.forwarding,
         tunnel=method.tunnel,
         checks=checks(fields, declared, endpoint.port or service.port),

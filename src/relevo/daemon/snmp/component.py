@@ -9,7 +9,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -40,6 +40,9 @@ from relevo.severity import Severity
 from relevo.snmp.changes import Change, SetFlag, SetPriority, SetWeight
 from relevo.snmp.traps import ServicesStopped
 
+AUTHOR: Final = "SNMP SET"
+"""Replaces the user name in an override."""
+
 
 class SnmpComponent(WorkerComponent[ToWorker]):
     failure_level = Level.WARNING
@@ -67,6 +70,13 @@ class SnmpComponent(WorkerComponent[ToWorker]):
     def configure(self, configuration: Configuration) -> None:
         if configuration.snmp is not None:
             self.send(UseConfiguration(configuration))
+
+    def reloaded(self) -> None:
+        """Restore the configured weights, as keepalived does."""
+        super().reloaded()
+        for override in self.daemon.find(BalancerComponent).overrides.active:
+            if override.by == AUTHOR:
+                self._set_weight(SetWeight(override.service, override.server, None))
 
     def receive(self, event: object) -> None:
         match event:
@@ -105,7 +115,7 @@ class SnmpComponent(WorkerComponent[ToWorker]):
         mode = ServerMode.READY if change.weight is None else ServerMode.WEIGHT
         request = schema.Server(change.service, change.server, mode, change.weight or 0)
         try:
-            self.daemon.find(BalancerComponent).overrides.apply(request, self.daemon.configuration, "SNMP")
+            self.daemon.find(BalancerComponent).overrides.apply(request, self.daemon.configuration, AUTHOR)
         except ControlError as error:  # a reload has just removed the server
             self.report(Incident(f"SNMP: cannot set a weight: {error}", kind=IncidentKind.IGNORED))
 

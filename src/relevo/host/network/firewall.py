@@ -55,7 +55,7 @@ def ruleset(
         removal += (f"{verb} chain inet {firewall.table} {hook}" for verb in ("add", "flush", "delete"))
     ipv4, ipv6 = (sorted(address for address in addresses if (":" in address) is version6) for version6 in (False, True))
     counter = "counter " if firewall.counters else ""
-    sets = []
+    sets: list[str] = []
     chains: dict[str, list[str]] = {"input": [], "output": []}
     if ipv6:
         for rules in chains.values():

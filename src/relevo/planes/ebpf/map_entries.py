@@ -160,9 +160,10 @@ def template_key(service: Service) -> tuple[bytes, int, int]:
     return struct.pack("<2Q", group.number, 6 if service.entry.key.is_ipv6 else 4), 0, value.protocol
 
 
-def mask_bytes(entry: ServiceEntry) -> bytes:
+def mask_bytes(prefix: int, ipv6: bool) -> bytes:
     """Return a netmask of 16 bytes. An IPv4 address is mapped into IPv6, so its bits are the last 32."""
-    return entry.client_mask.to_bytes(16 if entry.key.is_ipv6 else 4).rjust(16, b"\xff")
+    bits = prefix if ipv6 else 96 + prefix
+    return ((1 << 128) - (1 << (128 - bits))).to_bytes(16, "big")
 
 
 def is_ipv6(value: ServiceValue) -> bool:

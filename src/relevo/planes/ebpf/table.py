@@ -342,7 +342,7 @@ class Table:
         flags |= self._flood_protection.write(service.number, value.flags, entry.flood_protection, ipv6=key.is_ipv6)
         # Templates store a firewall mark as an address, as IPVS and its sync protocol do: mark 7 is 0.0.0.7.
         value.address.bytes[:] = packed(str(IPv4Address(key.mark)) if key.mark else key.endpoint.address)
-        value.mask.bytes[:] = mask_bytes(entry)
+        value.mask.bytes[:] = entry.client_mask.to_bytes(16 if key.is_ipv6 else 4).rjust(16, b"\xff")  # IPv4 is mapped
         value.port = port_to_network(key.endpoint.port)
         value.protocol = 0 if key.mark else PROTOCOLS[key.protocol]
         value.family = family_of(key)

@@ -1,4 +1,4 @@
-"""A service that is declared twice: the table, the scripts and the FIFO lines, from the configuration text."""
+"""Duplicate blocks, firewall marks and groups: the table, the scripts and the FIFO lines, from the configuration text."""
 
 from __future__ import annotations
 
@@ -41,7 +41,13 @@ def test_each_block_has_its_own_quorum_sorry_server_and_scripts() -> None:
         assert (pool.state, harness.alerts()[1]) == (state, scripts)
 
 
-def test_fifo_has_the_written_port_and_one_name_for_both_ip_versions_of_a_mark() -> None:
+def test_fifo_has_one_name_for_both_ip_versions_of_a_mark() -> None:
     harness, pool = start(block("fwmark 5", "", "10.0.0.1") + block("fwmark 5", "lb_kind DR", "fd00::1"))
     check(harness, pool, Endpoint("fd00::1"), up=False)
-    assert harness.pipes.lines == ["RS [fd00::1]:tcp:80 FWM 5 DOWN", "VS FWM 5 DOWN"]
+    assert harness.pipes.lines == ["RS [fd00::1]:none:0 FWM 5 DOWN", "VS FWM 5 DOWN"]
+
+
+def test_fifo_has_the_written_port_of_a_dr_server_in_a_group() -> None:
+    harness, pool = start("virtual_server_group G {\n192.0.2.1 80\n}\n" + block("group G", "lb_kind DR", "10.0.0.1"))
+    check(harness, pool, Endpoint("10.0.0.1"), up=False)
+    assert harness.pipes.lines[0] == "RS [10.0.0.1]:tcp:80 [G]:0 DOWN"
