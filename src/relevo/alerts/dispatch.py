@@ -28,7 +28,7 @@ from relevo.alerts.alert_texts import (
 from relevo.alerts.fifo import Fifos
 from relevo.alerts.notify_scripts import Notifier
 from relevo.fsm.events import BlockQuorumChanged, FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
-from relevo.model import Configuration, Endpoint, Mail, RealServer, VirtualServer, VrrpInstance, VrrpNotify
+from relevo.model import Configuration, Mail, RealServer, VirtualServer, VrrpInstance, VrrpNotify
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.services import QuorumBlock
 from relevo.model.subject import Owners, Subject, SubjectKind
@@ -303,7 +303,9 @@ def _fifo_name(service: VirtualServer) -> str:
 
 def _server_line(service: VirtualServer, server: RealServer, state: str) -> str:
     protocol = "none" if service.mark else service.protocol.lower()
-    return f"RS [{server.endpoint.address}]:{protocol}:{server.endpoint.port or server.written_port} {_fifo_name(service)} {state}"
+    return (
+        f"RS [{server.endpoint.address}]:{protocol}:{server.endpoint.port or server.written_port} {_fifo_name(service)} {state}"
+    )
 
 
 def _update(states: dict[tuple[str, str], str], key: tuple[str, str], state: str) -> bool:

@@ -48,6 +48,8 @@ def test_fifo_has_one_name_for_both_ip_versions_of_a_mark() -> None:
 
 
 def test_fifo_has_the_written_port_of_a_dr_server_in_a_group() -> None:
-    harness, pool = start("virtual_server_group G {\n192.0.2.1 80\n}\n" + block("group G", "lb_kind DR", "10.0.0.1"))
+    harness, pool = start(
+        "virtual_server_group G {\n192.0.2.1 80\n}\n" + block("group G", "protocol TCP\nlb_kind DR", "10.0.0.1")
+    )
     check(harness, pool, Endpoint("10.0.0.1"), up=False)
     assert harness.pipes.lines[0] == "RS [10.0.0.1]:tcp:80 [G]:0 DOWN"

@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, cast
 
 from relevo.config.language.argument_cursor import Cursor, is_decimal
 from relevo.config.language.argument_types import Argument, advisory
 from relevo.config.language.block_values import Fields
+from relevo.config.language.defaults import default_of
 from relevo.config.language.registry import Keyword, Role
 from relevo.config.services.groups import Member
 from relevo.config.text.diagnostics import Severity
@@ -105,7 +106,7 @@ def persistence(fields: Fields, members: Sequence[Member]) -> tuple[int, int, st
         fields.report(Severity.WARNING, "", message, "add persistence_timeout")
         timeout_s = DEFAULT_PERSISTENCE_S
     if length is None:
-        return timeout_s, 128 if ipv6 else 32, ""
+        return timeout_s, 128 if ipv6 else cast(int, default_of(fields.block, GRANULARITY)), ""
     return (timeout_s, *split_netmask(_mask(length) or 0)) if isinstance(length, str) else (timeout_s, length, "")
 
 

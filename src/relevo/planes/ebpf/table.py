@@ -65,7 +65,6 @@ from relevo.planes.ebpf.map_entries import (
     counter_value,
     family_of,
     is_ipv6,
-    mask_bytes,
     server_entry,
     service_entry,
     template_key,

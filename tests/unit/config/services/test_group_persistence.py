@@ -30,7 +30,7 @@ def marks(result: Compiled) -> list[int | None]:
 def test_each_group_and_protocol_gets_a_mark_in_the_order_of_the_file() -> None:
     services = (service("mail", "protocol TCP"), service("web"), service("web", "protocol UDP\npersistence_timeout 60"))
     assert marks(configuration(*services)) == [1000, 1001, 1002]
-    assert marks(configuration(*services, global_defs="nftables_ipvs\nnftables_ipvs_start_fwmark 7")) == [None, 8, 9]
+    assert marks(configuration(*services, global_defs="nftables_ipvs\nnftables_ipvs_start_fwmark 7")) == [7, 8, 9]
     assert marks(configuration(*services, global_defs="nftables_ipvs_start_fwmark 7")) == [None, None, None]
     assert messages(configuration(*services)) == []
 
