@@ -21,6 +21,7 @@ router, which may exist on the LAN, and no advert would refresh it in the switch
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -48,6 +49,10 @@ def with_links(instance: VrrpInstance, fields: Fields, names: LinkNames) -> Vrrp
     links = (*((main,) if main else ()), *placer.links.values())
     if not links and fields.effective(XMIT_BASE):
         fields.report(Severity.WARNING, XMIT_BASE.key, "vmac_xmit_base requires use_vmac: ignored", "remove the line")
+    for link in links:
+        if link.name not in names.reserved and re.search(rf"\.{instance.virtual_router_id}\.\d+$", link.name):
+            message = f"a further interface with this VRID is named {link.name}; keepalived puts the counter before the VRID"
+            fields.report(Severity.NOTE, "", message, "if firewall rules or scripts need the name, write it after use_vmac")
     advert_link = _advert_link(instance, fields, main)
     instance = replace(instance, virtual_links=links, main_link=main.name if main else "", advert_link=advert_link)
     return replace(instance, addresses=addresses, excluded_addresses=excluded)

@@ -2,7 +2,7 @@
 
 A link exists as long as its instance does, but is up only while the instance holds its addresses. So a backup never sends a frame
 with the virtual MAC address, which would make switches send it the master's packets. That includes the kernel's own multicast
-reports, which keepalived suppresses with nftables.
+reports, which keepalived suppresses with nftables. A link is also up while another instance sends through it.
 
 Adverts are received on the base interface, even those of another master, whose source is the MAC address of our own macvlan. This
 needs the mode VEPA. A private macvlan, which keepalived uses, would divert them from its base.
@@ -114,8 +114,17 @@ def is_same(link: VirtualLink, present: Link, base: Link) -> bool:
 
 
 def wanted_links(instances: Iterable[tuple[VrrpInstance, bool]]) -> dict[str, tuple[VirtualLink, bool]]:
-    """Return the links of instances by name, each with whether its instance has its addresses now."""
-    return {link.name: (link, up) for instance, up in instances for link in instance.virtual_links}
+    """Return the links by name, each with whether it must be up. Each instance comes with whether it has its addresses now."""
+    instances = list(instances)
+    links = {link.name: link for instance, _ in instances for link in instance.virtual_links}
+    in_use = set()
+    for instance, has_addresses in instances if links else ():
+        in_use.add(instance.interface)
+        if has_addresses:
+            in_use.update(link.name for link in instance.virtual_links)
+            in_use.update(address.device for address in virtual_addresses(instance))
+            in_use.update(hop.device for route in instance.routes for hop in route.next_hops)
+    return {name: (link, name in in_use) for name, link in links.items()}
 
 
 def links_to_observe(configuration: Configuration, network: NetworkState) -> dict[str, bool]:

@@ -144,7 +144,12 @@ class Router:
         """Return the faults and the effective priority. ``virtual`` are the node's VIPs, which cannot be source addresses."""
         instance = self.instance
         tracked = evaluate(instance.priority, instance.tracked, tracker_values.lookup(network))
-        faults = [*self._interface_faults(network), *links.faults(instance, network), *tracked.faults, *heartbeat_faults]
+        faults = [
+            *self._interface_faults(network, tracker_values.bases),
+            *links.faults(instance, network),
+            *tracked.faults,
+            *heartbeat_faults,
+        ]
         has_interfaces = not any(fault.kind is FaultKind.INTERFACE_MISSING for fault in faults)
         opens_socket_to_resign = self.machine.has_addresses and self.spec is not None and not self.opened
         if has_interfaces and not self._source(network, virtual) and not opens_socket_to_resign:
@@ -157,11 +162,9 @@ class Router:
         faults += [operation.fault for operation in operations if operation.fault is not None]
         return TrackingResult(tuple(dict.fromkeys(faults)), self.address_failures.priority(tracked.priority), tracked.failing)
 
-    def _interface_faults(self, network: NetworkState) -> list[Fault]:
+    def _interface_faults(self, network: NetworkState, bases: dict[str, str]) -> list[Fault]:
         instance = self.instance
         primary = instance.interface
-        # A macvlan is down while its router is backup, so its base interface is checked instead.
-        bases = {link.name: link.base for link in instance.virtual_links}
         devices = [address.device for address in virtual_addresses(instance) if address.tracked]
         required = [bases.get(device, device) or primary for device in devices]
         if not instance.transport.udp_port or instance.track_primary:

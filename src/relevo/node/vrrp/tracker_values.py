@@ -26,10 +26,13 @@ class TrackerValues:
     def __init__(self, observed: Iterable[Observation]) -> None:
         self._values: dict[SourceKey, int | None] = {(source.kind, source.name): source.value for source in observed}
         self._declared: frozenset[SourceKey] = frozenset()
+        self.bases: dict[str, str] = {}
+        """The base interface of each macvlan and ipvlan. It is tracked instead of the link, which is down while it is unused."""
 
     def configure(self, configuration: Configuration) -> None:
         """Forget the sources that the configuration does not declare."""
         self._declared = declared_trackers(configuration)
+        self.bases = {link.name: link.base for instance in configuration.vrrp_instances for link in instance.virtual_links}
         self._values = {key: value for key, value in self._values.items() if key in self._declared}
 
     def update(self, observation: Observation) -> None:
@@ -42,7 +45,7 @@ class TrackerValues:
 
         def value(tracked: Tracked) -> int | None:
             if tracked.kind is TrackerKind.INTERFACE:
-                return int(network.is_up(tracked.name))
+                return int(network.is_up(self.bases.get(tracked.name, tracked.name)))
             return self._values.get((tracked.kind, tracked.name))
 
         return value

@@ -445,6 +445,15 @@ def macvlan(host):
     return host.kernel.links.get("vrrp.51")
 
 
+@pytest.mark.parametrize("device", ["vrrp.51", "eth0"])
+def test_macvlan_of_a_backup_is_no_fault_for_another_instance_and_is_up_only_for_its_vip(device):
+    vip, tracked = VirtualAddress(address="10.0.0.8", device=device), Tracked(TrackerKind.INTERFACE, "vrrp.51")
+    host = started(instance(**ON_MACVLAN), instance("W", virtual_router_id=52, addresses=(vip,), tracked=(tracked,)), settle=1.0)
+    receive_adverts(host, 200, seconds=6)
+    assert addresses(host) == OWN | {(device, "10.0.0.8")}
+    assert macvlan(host).raised is (device == "vrrp.51")
+
+
 def test_reload_removes_a_macvlan_that_is_no_longer_configured():
     host = started(instance(**ON_MACVLAN, priority=255))
     renamed = {**ON_MACVLAN, "virtual_links": (msgspec.structs.replace(MACVLAN, name="vmac"),), "advert_link": "vmac"}
