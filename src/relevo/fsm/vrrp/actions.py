@@ -44,6 +44,7 @@ from relevo.fsm.vrrp.states_and_inputs import (
     StallDetected,
     Start,
     State,
+    Stop,
     Symbol,
     Transition,
     VipClaimed,
@@ -198,8 +199,10 @@ class Actions:
     def stop(self, _: object, now: float) -> list[Effect]:
         return self._enter(State.INIT, now, Reason(ReasonKind.STOPPED))
 
-    def leave(self, _: object, now: float) -> list[Effect]:
+    def leave(self, stop: Stop, now: float) -> list[Effect]:
         """Begin to stop as master: send priority 0, but keep the VIPs until the new master advertises."""
+        if not stop.resign:
+            return self.release(stop, now)
         self._wait_for_new_master(State.LEAVING, self._leaving_wait_s(), now)
         return [*self._resign(), Log(f"({self.instance.name}) sent 0 priority"), Handover(State.INIT)]
 

@@ -125,7 +125,7 @@ class VrrpMachine(Actions):
         (BACKUP, Symbol.FINAL_ADVERT_TIMER): Rule(Actions.send_final_advert, (BACKUP,)),
         **ignored(BACKUP, Symbol.OFFER_TAKEOVER),
         # MASTER: sends adverts; steps down only for a higher priority (RFC 9568 §6.4.3).
-        (MASTER, Symbol.STOP): Rule(Actions.leave, (LEAVING,)),
+        (MASTER, Symbol.STOP): Rule(Actions.leave, (LEAVING, INIT)),
         (MASTER, Symbol.FAIL): Rule(Actions.fail, (FAULT,)),
         (MASTER, Symbol.ADVERT_ZERO): Rule(Actions.reply_to_priority_zero, (MASTER,)),
         (MASTER, Symbol.ADVERT_HIGHER): Rule(Actions.step_down, (BACKUP,)),

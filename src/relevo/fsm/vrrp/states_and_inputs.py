@@ -67,7 +67,9 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class Stop(msgspec.Struct, frozen=True):
-    """Stop gracefully; a second stop is immediate."""
+    """Stop gracefully; a second stop is immediate. Without ``resign``, a master stops at once and sends no advert."""
+
+    resign: bool = True
 
 
 class SetFaults(msgspec.Struct, frozen=True):

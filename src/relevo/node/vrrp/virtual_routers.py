@@ -178,7 +178,7 @@ class VirtualRouters:
             self.kept = frozenset(name for name, router in self._context.routers.items() if self.has_addresses(router))
         self.resume = frozenset()  # their state machines have not started, so only their addresses must be removed
         running = [router for router in self._context.routers.values() if router.machine.state is not State.INIT]
-        effects = [effect for router in running for effect in self.feed(router, vrrp.Stop(), now)]
+        effects = [effect for router in running for effect in self.feed(router, vrrp.Stop(resign=not keep_vips), now)]
         for router in running:
             # Each frame that it sent after the takeover would move the virtual MAC address back to this node's switch port.
             if router.machine.state is State.LEAVING and routes_through_virtual_mac(router.instance, self._context.network):

@@ -38,7 +38,7 @@ from relevo.model.bfd import BfdSession
 from relevo.model.configuration import StaticNetwork
 from relevo.model.link import Link
 from relevo.model.routes import NextHop, Route, Rule
-from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, InstanceNoticed, RemoveAddress, RemoveRoute
+from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, InstanceNoticed, RemoveAddress, RemoveRoute, SendPacket
 from relevo.node.vrrp.engine import VrrpEngine, startup_hold_s
 from relevo.node.vrrp.inputs import (
     AddressClaimed,
@@ -322,6 +322,13 @@ def test_routes_and_rules_are_removed_before_addresses():
     changes = [effect for effect in effects if isinstance(effect, RemoveRoute | RemoveAddress)]
     assert [type(change) for change in changes] == [RemoveRoute, RemoveRoute, RemoveAddress]
     assert changes[0].entry == RULE, "a rule is removed before the table that it uses"
+
+
+def test_master_that_keeps_its_vips_stops_without_an_advert():
+    host = started()
+    effects = host.engine.receive(StopRequested(keep_vips=True), host.simulation.now)
+    assert not [effect for effect in effects if isinstance(effect, SendPacket | RemoveAddress)]
+    assert host.engine.routers["V"].machine.state == "INIT"
 
 
 def test_route_removed_externally_is_restored():
