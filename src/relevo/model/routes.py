@@ -60,6 +60,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     locked: tuple[str, ...] = ()
     congestion_control: str = ""  # `congctl`
     preference: str = ""  # `pref` of IPv6 (RFC 4191): low, medium or high
+    tracked: bool = True  # off with `no_track`: it is not restored after another program has removed it
 
     @property
     def is_ipv6(self) -> bool:
@@ -110,6 +111,7 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True):
     l3mdev: bool = False  # use the table of the packet's VRF
     suppress_prefix_length: int | None = None  # ignore routes whose prefix length is at most this
     suppress_group: int | None = None  # ignore routes whose interface is in this group
+    tracked: bool = True  # off with `no_track`: it is not restored after another program has removed it
 
     def __str__(self) -> str:
         """Format a rule as ip-rule(8) does: ``100: from 10.0.0.0/8 iif eth0 lookup 7``."""

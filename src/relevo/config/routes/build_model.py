@@ -56,7 +56,7 @@ class RouteBuilder:
                 message = f"the route to {route.destination} has no interface: Relevo monitors it, but keepalived does not"
                 hint = "add dev INTERFACE so that keepalived monitors it too" if unicast else ""
                 fields.diagnostics.add(Severity.NOTE, line.at.position(1), message, hint, keyword_def.name)
-            routes[msgspec.structs.replace(route, table=table, next_hops=hops)] = None
+            routes[msgspec.structs.replace(route, table=table, next_hops=hops, tracked="no_track" not in line.at.args)] = None
         return tuple(routes)
 
     def rules(self, fields: Fields, keyword_def: Keyword[tuple[Located[RuleLine], ...]]) -> tuple[Rule, ...]:
@@ -68,7 +68,7 @@ class RouteBuilder:
                 message = f"the rule has no priority: {priority} is used; keepalived may assign a different one"
                 hint = f"write priority {priority}"
                 fields.diagnostics.add(Severity.WARNING, line.at.position(1), message, hint, keyword_def.name)
-            rules[Rule(priority=priority, table=table, **line.value.values)] = None
+            rules[Rule(priority=priority, table=table, tracked="no_track" not in line.at.args, **line.value.values)] = None
         return tuple(rules)
 
     def _lines(self, fields: Fields, keyword_def: Keyword[tuple[Located[Line], ...]]) -> Iterator[tuple[Located[Line], int]]:

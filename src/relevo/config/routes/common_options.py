@@ -16,7 +16,7 @@ Options = dict[str, tuple[str, Callable[[Cursor, str], Any]]]
 """Options that take a value, each with its model field and its parser."""
 
 NO_EFFECT: Final = {
-    "no_track": "",  # only affects the interfaces that an instance tracks
+    "no_track": "",  # the builders read it from the line
     "track_group": "",  # likewise; see ``skip_track_group``
     "protocol": "Relevo always sets keepalived's protocol number, to identify its own entries",
     "expires": "the entry exists for as long as the node needs it",

@@ -10,7 +10,7 @@ failure reverts the update::
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import ClassVar
 
 from msgspec.structs import replace
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from relevo.fsm.base import earliest
 from relevo.fsm.reporting import Incident, RaiseProblem
 from relevo.fsm.vrrp import State
-from relevo.model import LinkDelay, VrrpInstance
+from relevo.model import LinkDelay, VirtualAddress, VrrpInstance
 from relevo.model.link import Link
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.routes import Route, Rule
@@ -29,7 +29,7 @@ from relevo.node.vrrp.effects import AddAddress, AddRoute, Effect, LocalAddresse
 from relevo.node.vrrp.garp import GarpScheduler
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState, own_addresses
 from relevo.node.vrrp.netlink_retry import FAILURE_LIFETIME_S
-from relevo.node.vrrp.reconcile_addresses import desired_addresses, expected_after, static_network, virtual_addresses
+from relevo.node.vrrp.reconcile_addresses import desired_addresses, expected_after, resolve, static_network, virtual_addresses
 from relevo.node.vrrp.reconcile_routes import RouteReconciler
 from relevo.node.vrrp.reconcile_virtual_links import wanted_links
 from relevo.node.vrrp.router import Router
@@ -53,6 +53,7 @@ class NetworkReconciler:
         self._routers = virtual_routers
         self._announcements = announcements
         self._routes = RouteReconciler()
+        self._removed: set[tuple[str, VirtualAddress]] = set()  # see ``_without_removed``; each with the name of its instance
         self._local: LocalAddresses | None = None  # the first state is reported even if it is empty
 
     # -- inputs ------------------------------------------------------------------------------------------------
@@ -100,6 +101,7 @@ class NetworkReconciler:
         entry = failure.entry
         undo = RemoveRoute(entry) if failure.adding else AddRoute(entry)
         self._context.network = reconcile_routes.expected_after(self._context.network, undo)
+        self._routes.forget(entry)
         self._routes.failures.add(entry, failure.reason, now)
         users = self._instances(lambda instance: reconcile_routes.declares(instance, entry))
         return self._report_failure(f"{type(entry).__name__.lower()} {entry}", users, failure.reason, now)
@@ -200,6 +202,7 @@ class NetworkReconciler:
         holders = [router.instance for router in active]
         if not finished:  # static addresses and routes are removed last, when every router has stopped
             holders.insert(0, static)
+        holders = self._without_removed(holders)
         effects: list[Effect] = []
         for operation in context.addresses.operations(context.network, holders, instances, now):
             context.network = expected_after(context.network, operation)
@@ -213,10 +216,36 @@ class NetworkReconciler:
         postponed = self._postponed_routes(holders)
         for change in self._routes.operations(context.network, holders, instances):
             if isinstance(change, AddRoute) and change.entry in postponed:
+                self._routes.forget(change.entry)
                 continue
             context.network = reconcile_routes.expected_after(context.network, change)
             effects.append(change)
         return [*effects, *self._local_addresses(active)]
+
+    def _without_removed(self, holders: list[VrrpInstance]) -> list[VrrpInstance]:
+        """Return the instances without the ``no_track`` addresses that another program has removed since they became master."""
+        context, before, self._removed = self._context, self._removed, set()
+        if not (before or context.addresses.lost) or context.configuration.directors.yields_without_proof:  # VIPs then expire
+            return holders
+        lost, present = context.addresses.lost, {observed.set.key for observed in context.network.addresses}
+
+        def remaining(holder: VrrpInstance, vips: tuple[VirtualAddress, ...]) -> Iterator[VirtualAddress]:
+            for vip in vips:
+                may_stay_absent = not vip.tracked and context.network.is_up(vip.device or holder.interface)
+                address = resolve(vip, holder, context.network) if may_stay_absent else None
+                if address and address.key not in present and (address.key in lost or (holder.name, vip) in before):
+                    self._removed.add((holder.name, vip))
+                else:
+                    yield vip
+
+        return [
+            replace(
+                each,
+                addresses=(*remaining(each, each.addresses),),
+                excluded_addresses=(*remaining(each, each.excluded_addresses),),
+            )
+            for each in holders
+        ]
 
     def _postponed_routes(self, holders: list[VrrpInstance]) -> list[Route | Rule]:
         """Return the routes of the instances that wait to restore an address, through which they may reach their gateways."""

@@ -4,7 +4,8 @@
         network = expected_after(network, operation)
 
 A route is added as soon as the kernel can accept it: its interfaces are up, and its source address exists. The kernel deletes the
-route when either goes, and other programs may delete it too; the next call then adds it again.
+route when either goes, and other programs may delete it too; the next call then adds it again, unless another
+program has deleted one with ``no_track``.
 
 The kernel lists a route with more than was declared, such as the interface of its gateway. So entries are compared by
 ``is_same``, never by ``==``.
@@ -38,6 +39,11 @@ class RouteReconciler:
     def __init__(self) -> None:
         self.failures: FailedOperations[Entry] = FailedOperations()
         self._installed: dict[Entry, None] = {}  # an ordered set
+        self._untracked: set[Entry] = set()  # the desired ``no_track`` entries that have been added
+
+    def forget(self, entry: Entry) -> None:
+        """Record that an operation has failed or was not executed."""
+        self._untracked.discard(entry)
 
     def operations(
         self, network: NetworkState, active: Iterable[VrrpInstance], instances: Iterable[VrrpInstance]
@@ -55,7 +61,8 @@ class RouteReconciler:
         for entry in present:
             if (entry in managed or managed.has_lost_source(entry)) and entry not in to_keep:
                 surplus.append(entry)
-        missing = [entry for entry in desired if entry not in in_kernel]
+        missing = [entry for entry in desired if entry not in in_kernel and entry not in self._untracked]
+        self._untracked = {entry for entry in desired if not entry.tracked and entry not in self.failures}
         # An entry stays in ``_installed`` until the kernel no longer lists it, so that a failed removal is repeated.
         self._installed = dict.fromkeys([*desired, *(entry for entry in self._installed if entry in in_kernel)])
 
@@ -68,7 +75,7 @@ def expected_after(network: NetworkState, operation: Operation) -> NetworkState:
     """Return the network as it will be if the operation succeeds. It is used until the kernel is read again."""
     entry = operation.entry
     if isinstance(entry, Rule):
-        others = tuple(rule for rule in network.rules if rule != entry)
+        others = tuple(rule for rule in network.rules if not is_same(rule, entry))
         return replace(network, rules=(*others, entry) if isinstance(operation, AddRoute) else others)
     routes = tuple(route for route in network.routes if not is_same(route, entry))
     return replace(network, routes=(*routes, entry) if isinstance(operation, AddRoute) else routes)
@@ -113,7 +120,7 @@ def can_install(entry: Entry, network: NetworkState) -> bool:
 def is_same(first: Entry, second: Entry) -> bool:
     """Whether two entries are the same to the kernel, which fills in what a declaration leaves out."""
     if isinstance(first, Rule) or isinstance(second, Rule):
-        return first == second
+        return replace(first, tracked=second.tracked) == second
     if _identity(first) != _identity(second) or dict(first.metrics) != dict(second.metrics):
         return False
     if first.kind not in _KINDS_WITH_HOPS:

@@ -344,6 +344,21 @@ def test_route_removed_externally_is_restored():
     assert host.kernel.entries == [route]
 
 
+def test_no_track_entries_that_another_program_removes_return_only_with_the_next_takeover():
+    route, rule = replace(ROUTE, tracked=False), replace(RULE, tracked=False)
+    optional = VirtualAddress(address="10.0.0.8", tracked=False)
+    host = started(instance(routes=(route,), rules=(rule,), excluded_addresses=(optional,)))
+    complete = list(host.kernel.entries), addresses(host)
+    host.kernel.entries.clear()
+    host.kernel.addresses[:] = [each for each in host.kernel.addresses if each.set.address != "10.0.0.8"]
+    host.observe()
+    wait(host, 10.0)
+    assert (host.kernel.entries, addresses(host)) == ([], OWN | {("eth0", "10.0.0.9")})
+    receive_advert(host, 200)
+    wait(host, 10.0)
+    assert (host.kernel.entries, addresses(host)) == complete
+
+
 def test_rejected_route_is_logged_once_and_retried():
     host = started(instance(routes=(ROUTE,)), settle=1.0)
     host.kernel.add_route = lambda entry: "Invalid argument"
