@@ -18,7 +18,7 @@ ROUTES = """
     virtual_routes {
         src 192.168.6.240 to 10.1.0.0/16 via 192.168.6.250 dev eth0
         10.2.0.0/16 via 192.168.6.250 metric 5 table 100
-        10.3.0.0/16 dev eth0 mtu 1400
+        10.3.0.0/16 dev eth0 mtu 1400 realms 4/5
         blackhole 10.4.0.0/16
         10.5.0.0/16 nexthop via 192.168.6.250 dev eth0 weight 2 nexthop via 192.168.6.249 dev eth0 weight 1
     }

@@ -62,7 +62,7 @@ static_ipaddress {
     10.8.0.1/24 dev spare0
 }
 static_routes {
-    10.7.0.0/16 via 10.8.0.2 dev spare0 metric 5
+    10.7.0.0/16 via 10.8.0.2 dev spare0 metric 5 realms 4/5
 }
 static_rules {
     from 10.6.0.0/16 table 7 priority 100

@@ -37,6 +37,7 @@ class NextHop(msgspec.Struct, frozen=True, kw_only=True):
     weight: int = 1
     onlink: bool = False  # treat the gateway as on-link even if no subnet of the link contains it
     encapsulation: str = ""  # the words after `encap`; tunnel options are in the order of `TUNNEL_OPTIONS`, without zero values
+    realms: int = 0  # as in ``Rule``; not read back, because a kernel without realms ignores them
 
 
 class Route(msgspec.Struct, frozen=True, kw_only=True):

@@ -45,7 +45,7 @@ _ROUTE = struct.Struct("=BBBBBBBBI")
 _HOP = struct.Struct("=HBBi")
 """``rtnexthop``: length, flags, weight minus one, interface index."""
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PRIORITY, _RTA_PREFSRC, _RTA_METRICS = 1, 4, 5, 6, 7, 8
-_RTA_SRC, _RTA_IIF, _RTA_MULTIPATH, _RTA_TABLE, _RTA_PREF = 2, 3, 9, 15, 20
+_RTA_SRC, _RTA_IIF, _RTA_MULTIPATH, _RTA_FLOW, _RTA_TABLE, _RTA_PREF = 2, 3, 9, 11, 15, 20
 _RTNH_F_ONLINK: Final = 4
 _SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_HOST, _SCOPE_NOWHERE = 0, 253, 254, 255
 
@@ -180,7 +180,7 @@ def _scope(route: Route) -> int:
 
 def _hop_attributes(hop: NextHop) -> bytes:
     gateway = attribute(_RTA_GATEWAY, ip_address(hop.gateway).packed) if hop.gateway else b""
-    return gateway + encode_encapsulation(hop.encapsulation)
+    return gateway + (u32(_RTA_FLOW, hop.realms) if hop.realms else b"") + encode_encapsulation(hop.encapsulation)
 
 
 def _hop(hop: NextHop, indices: Indices) -> bytes:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from relevo.config.language.argument_cursor import Cursor, Rejected
+from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal
 from relevo.config.language.argument_types import MAX_INTERFACE_NAME, MAX_UINT
 from relevo.config.text.diagnostics import Severity
 
@@ -67,6 +67,15 @@ def table(cursor: Cursor, option: str) -> int | str:
     word = cursor.value_of(option, "a table")
     value = as_number(word)
     return word if value is None else value
+
+
+def realms(cursor: Cursor, option: str) -> int:
+    text = cursor.value_of(option, "a realm")
+    first, slash, last = text.partition("/")
+    source, destination = (first, last) if slash else ("0", first)
+    if not is_decimal(source, 65535) or not is_decimal(destination, 65535):
+        raise cursor.reject(f"invalid realm '{text}': the line is ignored", "write numbers: [SOURCE/]DESTINATION")
+    return int(source) << 16 | int(destination)  # the kernel stores both in one attribute
 
 
 def skip_option(cursor: Cursor, word: str) -> None:

@@ -28,6 +28,7 @@ from relevo.config.routes.common_options import (
     as_number,
     device,
     number,
+    realms,
     reject_option,
     skip_option,
     table,
@@ -245,6 +246,7 @@ _HOP_OPTIONS: Final[Options] = {
     **dict.fromkeys(("via", "gw"), ("gateway", _gateway)),
     **dict.fromkeys(("dev", "oif"), ("device", device)),
     "weight": ("weight", _weight),
+    "realms": ("realms", realms),
     "onlink": ("onlink", _onlink),
     "encap": ("encapsulation", _encapsulation),
 }

@@ -26,6 +26,7 @@ from relevo.config.routes.common_options import (
     as_number,
     device,
     number,
+    realms,
     reject_option,
     skip_option,
     table,
@@ -79,15 +80,6 @@ def _ip_protocol(cursor: Cursor, option: str) -> int:
     return number(cursor, option, 255)
 
 
-def _realms(cursor: Cursor, option: str) -> int:
-    text = cursor.value_of(option, "a realm")
-    first, slash, last = text.partition("/")
-    source, destination = (first, last) if slash else ("0", first)
-    if not is_decimal(source, 65535) or not is_decimal(destination, 65535):
-        raise cursor.reject(f"invalid realm '{text}': the rule is ignored", "write numbers: [SOURCE/]DESTINATION")
-    return int(source) << 16 | int(destination)  # the kernel stores both in one attribute
-
-
 _OPTIONS: Final[Options] = {
     "from": ("source", _network),
     "to": ("destination", _network),
@@ -96,7 +88,7 @@ _OPTIONS: Final[Options] = {
     **dict.fromkeys(("tos", "dsfield"), ("tos", up_to(255))),
     "fwmark": ("mark", _mark),
     "goto": ("target", number),
-    "realms": ("realms", _realms),
+    "realms": ("realms", realms),
     **dict.fromkeys(("suppress_prefixlength", "sup_pl"), ("suppress_prefix_length", up_to(128))),
     **dict.fromkeys(("suppress_ifgroup", "sup_group"), ("suppress_group", number)),
     **dict.fromkeys(("dev", "iif"), ("incoming", device)),

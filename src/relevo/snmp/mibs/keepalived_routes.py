@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import pairwise
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from relevo.model import VrrpInstance
@@ -13,13 +14,14 @@ from relevo.snmp.mibs.keepalived_vrrp import STATIC, VRRP, instance_rows, is_sta
 from relevo.snmp.mibs.values import GAUGE, INTEGER, STRING, address_type, numbered, packed, prefix_length, scope_type, truth
 from relevo.snmp.node_state import NodeState
 from relevo.snmp.tables import Column, Source, Table
-from relevo.wire.agentx import Oid
+from relevo.wire.agentx import Oid, Syntax, Value
 
 _UNICAST: Final = 1
 _MULTIPATH: Final = 2
 _ROUTE_TYPES: Final = {"blackhole": 3, "multicast": 5, "broadcast": 6, "unreachable": 7, "prohibit": 8, "throw": 9}
 _PREFERENCES: Final = {"low": 1, "medium": 2, "high": 3}
 _RULE_ACTIONS: Final = {"table": 1, "goto": 2, "nop": 3, "blackhole": 6, "unreachable": 7, "prohibit": 8}
+_ENCAPSULATIONS: Final = {"mpls": 2, "ip": 3, "ip6": 5}
 _FULL_MASK: Final = 0xFFFFFFFF
 
 E = TypeVar("E")
@@ -89,6 +91,27 @@ def _fast_open(row: Row[Route]) -> int | None:
     return None if value is None else truth(value)
 
 
+def _realm_and_encapsulation_columns(first: int, prefix: str, hop_of: Callable[[Row[E]], NextHop]) -> list[Column[Row[E]]]:
+    def option(convert: Callable[[str], Value], *names: str) -> Callable[[Row[E]], Value]:
+        return lambda row: next(
+            (convert(value) for name, value in pairwise(hop_of(row).encapsulation.split()) if name in names), None
+        )
+
+    columns: tuple[tuple[str, Syntax, Callable[[Row[E]], Value]], ...] = (
+        ("RealmDst", GAUGE, lambda row: hop_of(row).realms & 0xFFFF or None),
+        ("RealmSrc", GAUGE, lambda row: hop_of(row).realms >> 16 or None),
+        ("EncapType", INTEGER, lambda row: _ENCAPSULATIONS.get(hop_of(row).encapsulation.partition(" ")[0])),
+        ("EncapMplsLabels", STRING, option(str, "mpls")),
+        ("EncapId", Syntax.COUNTER64, option(int, "id")),
+        ("EncapDstAddress", STRING, option(packed, "dst")),
+        ("EncapSrcAddress", STRING, option(packed, "src")),
+        ("EncapTOS", GAUGE, option(int, "tos", "tc")),
+        ("EncapTTL", GAUGE, option(int, "ttl", "hoplimit")),
+        ("EncapFlags", GAUGE, option(int, "flags")),
+    )
+    return [Column(number, prefix + name, syntax, read) for number, (name, syntax, read) in enumerate(columns, first)]
+
+
 _ROUTES: Final = Table[Row[Route]]((*VRRP, 7, 1), Source.VRRP, _route_rows, (
     Column(2, "vrrpRouteAddressType", INTEGER, lambda row: address_type(row.entry.destination)),
     Column(3, "vrrpRouteDestination", STRING, lambda row: packed(row.entry.destination)),
@@ -102,6 +125,8 @@ _ROUTES: Final = Table[Row[Route]]((*VRRP, 7, 1), Source.VRRP, _route_rows, (
     Column(12, "vrrpRouteIfName", STRING, lambda row: _single_hop(row).device or None),
     Column(13, "vrrpRouteRoutingTable", GAUGE, lambda row: row.entry.table),
     Column(14, "vrrpRouteStatus", INTEGER, lambda row: truth(row.is_set)),
+    Column(15, "vrrpRouteFromAddress", STRING, lambda row: packed(row.entry.source_prefix)),
+    Column(16, "vrrpRouteFromAddressMask", GAUGE, lambda row: prefix_length(row.entry.source_prefix)),
     Column(17, "vrrpRouteTos", GAUGE, lambda row: row.entry.tos or None),
     Column(18, "vrrpRouteProtocol", INTEGER, lambda row: row.entry.protocol + 1),  # the MIB's enumeration starts at 1
     Column(19, "vrrpRouteECN", INTEGER, lambda row: truth(_metric(row, "features"))),
@@ -120,6 +145,7 @@ _ROUTES: Final = Table[Row[Route]]((*VRRP, 7, 1), Source.VRRP, _route_rows, (
     _metric_column(41, "vrrpRouteInitRwnd", "initrwnd"),
     Column(42, "vrrpRouteCongCtl", STRING, lambda row: row.entry.congestion_control or None),
     Column(43, "vrrpRoutePref", INTEGER, lambda row: _PREFERENCES.get(row.entry.preference)),
+    *_realm_and_encapsulation_columns(44, "vrrpRoute", _single_hop),
     Column(55, "vrrpRouteFastOpenNoCookie", INTEGER, _fast_open),
 ))  # fmt: skip
 _NEXT_HOPS: Final = Table[Row[NextHop]]((*VRRP, 11, 1), Source.VRRP, _next_hop_rows, (
@@ -129,6 +155,7 @@ _NEXT_HOPS: Final = Table[Row[NextHop]]((*VRRP, 11, 1), Source.VRRP, _next_hop_r
     Column(5, "vrrpRouteNextHopIfName", STRING, lambda row: row.entry.device or None),
     Column(6, "vrrpRouteNextHopWeight", GAUGE, lambda row: row.entry.weight),
     Column(7, "vrrpRouteNextHopOnlink", INTEGER, lambda row: truth(row.entry.onlink)),
+    *_realm_and_encapsulation_columns(8, "vrrpRouteNextHop", lambda row: row.entry),
 ))  # fmt: skip
 
 # -- rules -------------------------------------------------------------------------------------------------------------

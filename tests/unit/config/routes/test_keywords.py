@@ -39,7 +39,7 @@ def route_to(destination, gateway="", device="", **more):
             "10.1.0.0/16 via 192.0.2.9 mtu lock 1400 rtt 1s",
             route_to("10.1.0.0/16", "192.0.2.9", metrics=(("mtu", 1400), ("rtt", 1000)), locked=("mtu",)),
         ),
-        ("10.1.0.0/16 via 192.0.2.9 no_track protocol static", route_to("10.1.0.0/16", "192.0.2.9")),
+        ("10.1.0.0/16 via 192.0.2.9 no_track protocol static", route_to("10.1.0.0/16", "192.0.2.9", tracked=False)),
     ],
 )  # fmt: skip
 def test_route_is_parsed_like_iproute2(line, expected):
