@@ -149,10 +149,7 @@ def _visible_differences(configuration: Configuration) -> Iterator[str]:
             yield "the first success of a MISC_CHECK will not send an email, because its server is already up"
     yield from _service_differences(configuration)
     if configuration.sync_groups and (settings.fifos.everything.path or settings.fifos.vrrp.path):
-        yield (
-            "a notify FIFO may list the members of a sync group in a different order; the group's line follows theirs, "
-            "also at startup"
-        )
+        yield "a notify FIFO may list a sync group and its members in a different order"
     if configuration.trackers.scripts:
         yield "an instance added by a reload will wait for the first result of its track_script, as it does at startup"
     if any(list_references.scripts(configuration)):
