@@ -7,11 +7,15 @@ import json
 import pytest
 from click.testing import CliRunner
 
+from relevo.api import schema
+from relevo.api.client import send_request
 from relevo.cli import connections as cli
+from relevo.daemon.connection_log.records import decode
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from tests.netns.conftest import on_backends
 from tests.netns.test_workers import web
+from tests.unit.in_process_daemon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]
 
@@ -66,3 +70,14 @@ def test_connections_are_listed_filtered_and_dropped(cluster: Cluster) -> None:
             raise ConnectionResetError  # the proxy's reset may arrive as EOF
     assert "add --all" in connections(cluster, "--end", status=2)
     assert "is not ADDRESS" in connections(cluster, "--client", "no-address", status=2)
+
+
+@on_backends("namespaces")
+def test_sandboxed_balancer_starts_to_record_ended_connections_on_request(cluster: Cluster) -> None:
+    directory = cluster.run_dir(cluster.topology.directors[0])
+    watch = schema.Watch(send_request(directory, schema.Watch()).position)
+    (held,) = Client(cluster.backend, cluster.topology.client).open_connections(web(cluster), 1)
+    with held:
+        port = held.getsockname()[1]
+    (record,) = until(lambda: [each for each in decode(send_request(directory, watch).records) if each.client.port == port])
+    assert (record.service, record.duration_s > 0) == (web(cluster), True)

@@ -69,11 +69,15 @@ def test_symbolic_link_and_partial_write_are_reported_and_lost_lines_are_counted
         daemon.wait_for(lambda snapshot: "symbolic links are not allowed" in problem(snapshot))
         resource.prlimit(daemon.pid, resource.RLIMIT_FSIZE, (size + 10, -1))  # a write is cut short, as on a full disk
         target.rename(file)
+        daemon.wait_for(lambda snapshot: not problem(snapshot))
         connect(daemon, served_port)
         daemon.wait_for(lambda snapshot: "No space left" in problem(snapshot))
         resource.prlimit(daemon.pid, resource.RLIMIT_FSIZE, (-1, -1))
-        daemon.wait_for(lambda snapshot: not problem(snapshot))
         assert re.fullmatch(r"[\d-]{10}T\S+ lost=1", lines(file, 2)[1])
+        for count in (3, 4):  # the second poll begins after a successful write
+            connect(daemon, served_port)
+            lines(file, count)
+        assert "No space left" in problem(daemon.wait_for(servers))
 
 
 def test_hung_disk_blocks_neither_clients_nor_the_stop(tmp_path: Path, served_port: int, monkeypatch: pytest.MonkeyPatch) -> None:

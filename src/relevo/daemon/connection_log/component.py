@@ -91,7 +91,7 @@ class ConnectionLogComponent(Component):
         return time.monotonic() < self._watched_until
 
     async def watch(self, after: int | None) -> schema.EndedConnections:
-        if not self._is_supported():
+        if self.daemon.configuration.virtual_servers and not self._is_supported():
             raise ControlError(f"data plane {self.daemon.plane.name} does not report the end of a connection")
         self._gaps += not self._is_watched()  # a client that was suspended must notice the gap
         self._watched_until = time.monotonic() + WATCH_S

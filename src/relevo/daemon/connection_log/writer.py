@@ -23,8 +23,8 @@ from relevo.observe.snapshot import ConnectionLogSnapshot
 CHUNK: Final = 500 * RECORD.size
 """Bytes of records that are formatted at a time, which occupies the event loop for a few milliseconds."""
 PAUSE_S: Final = 0.002
-OVERFLOW_PROBLEM_S: Final = 60.0
-"""Seconds for which a full buffer remains a problem."""
+LOSS_PROBLEM_S: Final = 60.0
+"""Seconds for which a lost line remains a problem. On a nearly full disk, short writes succeed between the failures."""
 
 
 class Writer:
@@ -36,17 +36,20 @@ class Writer:
         self._backlog = bytearray()
         self._written = self._lost = self._lost_in_log = 0
         self._error = ""
-        self._overflowed_at = -math.inf
+        self._lost_at, self._loss_cause = -math.inf, ""
         self._writing = daemon.start_task(self._write_backlog(), "connection log")  # creates the file, or finds the error
 
     def add(self, batch: LogBatch) -> None:
         accepted = batch.records if len(self._backlog) < BUFFER_SIZE else b""
         self._backlog += accepted
         if lost := batch.lost + (len(batch.records) - len(accepted)) // RECORD.size:
-            self._lost += lost
-            self._overflowed_at = time.monotonic()
+            self._record_loss(lost, "connections end faster than they can be logged")
         if self._writing.done() and (self._backlog or self._error or self._lost > self._lost_in_log):
             self._writing = self._daemon.start_task(self._write_backlog(), "connection log")
+
+    def _record_loss(self, count: int, cause: str) -> None:
+        self._lost += count
+        self._lost_at, self._loss_cause = time.monotonic(), cause
 
     async def _write_backlog(self) -> None:
         await self._write_chunk()
@@ -63,16 +66,17 @@ class Writer:
             lines.insert(0, _as_json({"time": now, "lost": lost}) if is_json else f"{_timestamp(now)} lost={lost}")
         self._error = await self._write(lines)
         del self._backlog[: count * RECORD.size]
-        if self._error:
-            self._lost += count
-        else:
+        if not self._error:
             self._written += count
             self._lost_in_log += lost
+        elif count:
+            self._record_loss(count, self._error)
 
     async def _write(self, lines: list[str]) -> str:
         """Return the error, or an empty string."""
         if self.settings.file:
-            return await in_daemon_thread(partial(append_lines, self.settings.file, "\n".join((*lines, "")).encode()))
+            error = await in_daemon_thread(partial(append_lines, self.settings.file, "\n".join((*lines, "")).encode()))
+            return error and f"cannot write to {self.settings.file}: {error}"
         for line in lines:
             self._journal.write(line, process="connections")
             delay_s = PAUSE_S
@@ -82,10 +86,7 @@ class Writer:
         return ""
 
     def problem(self) -> str:
-        if self._error:
-            return f"cannot write to {self.settings.file}: {self._error}"
-        is_recent = time.monotonic() - self._overflowed_at < OVERFLOW_PROBLEM_S
-        return "connections end faster than they can be logged" if is_recent else ""
+        return self._error or (self._loss_cause if time.monotonic() - self._lost_at < LOSS_PROBLEM_S else "")
 
     def snapshot(self) -> ConnectionLogSnapshot:
         return ConnectionLogSnapshot(self.settings.destination, self._written, self._lost)
