@@ -24,7 +24,7 @@ EXTERNAL_KEYWORDS: Final = {
     "": "web net_namespace",
     "global_defs": (
         "webhook smtp_security smtp_user smtp_password startup_script shutdown_script fence_script "
-        "fence_timeout witness no_quorum_policy without_proof "
+        "fence_timeout witness no_quorum_policy without_proof connection_log "
         "notify_fifo notify_fifo_script vrrp_notify_fifo vrrp_notify_fifo_script lvs_notify_fifo lvs_notify_fifo_script "
         "reload_time_file reload_file reload_check_config config_save_dir state_dump_file stats_dump_file json_dump_file"
     ),
