@@ -85,7 +85,7 @@ def max_connections() -> int:
 
 
 def wait_for(rig: Rig, port: int) -> None:
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + 60
     while time.monotonic() < deadline:
         with rig.inside("client"):
             sock = socket.socket()

@@ -19,6 +19,7 @@ from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, connecti
 @pytest.fixture(autouse=True)
 def _fast_polls(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("relevo.daemon.connection_log.component.POLL_S", 0.02)
+    monkeypatch.setattr("relevo.node.problem_registry.FLAP_WINDOW_S", 0)
 
 
 def configuration(port: int, log: object, plane: str = "proxy") -> str:
