@@ -30,6 +30,7 @@ RELAYS = {f"relevo/planes/proxy/objects/relay-{machine}.elf" for machine in ARCH
 
 INSTALL_RUN_AND_PURGE = r"""
 dpkg --install relevo_*.deb >&2
+/usr/lib/relevo/bin/python3 -c 'import relevo.probes.mysql, relevo.probes.pgsql'
 ip link set lo up
 ip link add eth0 up type veth peer name eth1
 ip link set eth1 up
