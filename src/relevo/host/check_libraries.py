@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 from importlib.util import find_spec
 
@@ -21,4 +20,4 @@ def missing_libraries(kind: type[NetworkCheck]) -> list[str]:
 
 
 def install_command(kind: type[NetworkCheck]) -> str:
-    return shlex.join((sys.executable, "-m", "pip", "install", *kind.libraries))
+    return f"{sys.executable} -m pip install {' '.join(kind.libraries)}"

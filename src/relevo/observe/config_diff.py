@@ -53,8 +53,9 @@ def _compare(previous: Any, new: Any, path: tuple[str, ...]) -> Iterator[Differe
         return
     if isinstance(previous, msgspec.Struct) and isinstance(new, msgspec.Struct):
         before, after = _fields(previous), _fields(new)
-        for key in before | after:
-            yield from _compare(before.get(key), after.get(key), (*path, key))
+        for key, value in (before | after).items():
+            if value or (key in before and key in after):  # not an unset field that only one of two check types has
+                yield from _compare(before.get(key), after.get(key), (*path, key))
     elif isinstance(previous, tuple) and isinstance(new, tuple):
         before, after = _by_name(previous), _by_name(new)
         for key in before | after:
