@@ -14,14 +14,16 @@ import select
 import struct
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator, Mapping
+from itertools import compress
 from pathlib import Path
 from typing import Final
 
 from relevo.host import libc
 from relevo.host.available_memory import AvailableMemory
 from relevo.planes.ebpf import syscall
-from relevo.planes.ebpf.layout import BUCKET_SLOTS, SEGMENT_BUCKETS, Bucket, Settings
+from relevo.planes.ebpf.layout import BUCKET_SLOTS, SEGMENT_BUCKETS, Bucket, Connection, Settings, signed
 from relevo.planes.ebpf.ring_buffer import RingBuffer
 from relevo.planes.ebpf.syscall import Map
 from relevo.planes.interface import PlaneEvent
@@ -89,6 +91,21 @@ class ConnectionTable:
                 for index, begin in enumerate(range(0, len(data), BUCKET_SIZE), number * SEGMENT_BUCKETS + first):
                     if data[begin + tags : begin + tags + BUCKET_SLOTS] != free:  # most buckets are usually empty
                         yield index, Bucket.from_buffer_copy(data, begin)
+
+    def count_by_flags(self, now: int) -> Counter[int]:
+        """Count the entries that have not expired. With an object for each, this would delay connection sync for seconds."""
+        counts: Counter[int] = Counter()
+        for segment in self.segments:
+            for _, memory in segment.chunks(min(CHUNK, segment.max_entries)):
+                data = memory.cast("B")
+                for slot in range(BUCKET_SLOTS):
+                    begin = Bucket.slot.offset + slot * ctypes.sizeof(Connection)
+                    tags = data[Bucket.tag.offset + slot :: BUCKET_SIZE]
+                    flags = data[begin + Connection.flags.offset :].cast("H")[:: BUCKET_SIZE // 2]
+                    times = data[begin + Connection.expires.offset :].cast("I")[:: BUCKET_SIZE // 4]
+                    used = compress(zip(flags, times, strict=True), tags)
+                    counts.update(each for each, expires in used if signed(expires - now) > 0)
+        return counts
 
     def _load(self) -> float:
         """Estimate the share of used slots from the first buckets of each segment."""

@@ -20,10 +20,9 @@ STATES: Final[dict[int, str]] = {state: state.name for state in TcpState}
 
 def count_connections(instance: Instance) -> tuple[int, int]:
     """Return the numbers of local entries and of entries received by connection sync."""
-    now = instance.jiffies()
-    flags = [entry.flags for _, entry in instance.entries() if signed(entry.expires - now) > 0]
-    foreign = sum(1 for entry_flags in flags if entry_flags & ConnectionFlag.FOREIGN)
-    return len(flags) - foreign, foreign
+    counts = instance.connection_table.count_by_flags(instance.jiffies())
+    foreign = sum(count for flags, count in counts.items() if flags & ConnectionFlag.FOREIGN)
+    return counts.total() - foreign, foreign
 
 
 def list_connections(instance: Instance, table: Table) -> list[Connection]:
