@@ -47,7 +47,7 @@ def cpu_time_s(daemon: int) -> float:
 def map_bytes(run: Path) -> int:
     """Return the kernel memory of the daemon's eBPF maps."""
     total = 0
-    for pin in (pin_directory(run) / "maps").iterdir():
+    for pin in (*pin_directory(run).glob("maps/*"), *pin_directory(run).glob("segments/*")):
         with contextlib.closing(Map.open(str(pin))) as opened:
             total += int(Path(f"/proc/self/fdinfo/{opened.descriptor}").read_text().split("memlock:")[1].split()[0])
     return total

@@ -16,7 +16,7 @@ from bench.sustained.traffic import CLIENTS, DATA, OPEN, Group
 from relevo.planes.ebpf import syscall
 from relevo.planes.registry import pin_directory
 
-ROUNDS = 31
+ROUNDS = 15
 ENABLE_STATS = 32
 """BPF_ENABLE_STATS: the kernel times every program while the returned descriptor is open."""
 

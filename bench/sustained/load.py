@@ -1,11 +1,14 @@
-"""The phases of one run: steady load, peak load, a crash of the master, and its return as a backup."""
+"""The phases of one run: steady load, peak load, a stall of sync, a crash of the master, and its return as a backup."""
 
 from __future__ import annotations
 
 import math
+import os
+import signal
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from tests.netns.master_change.rig import wait_until
 
@@ -16,7 +19,8 @@ from bench.sustained.traffic import DATA, FIN, OPEN, Connections, Group
 from relevo.model.service_table import TraceDecision
 
 IDLE = 10_000
-PEAK_S = 4.0
+PEAK_S = 3.0
+STALL_S = 1.0
 AFTER_FAILOVER_S = 5.0
 MAX_SYNC_S = 40.0
 MAX_LAG_S = 3.0
@@ -37,7 +41,10 @@ def run(pair: Pair, rate: int, seconds: float) -> None:
     idle = {"idle connections": _open_idle(pair, rate), "idle connections with a forged FIN": _open_idle(pair, rate)}
     traffic.repeat(idle["idle connections with a forged FIN"], Group.FORGED, FIN, offset=1 << 30)
     _steady(pair, rate, seconds)
-    idle["idle connections from the peak"] = _peak(pair, rate)
+    _peak(pair, rate)
+    if pair.path == "ebpf":
+        idle["idle connections from the stall"] = _stall(pair, rate)
+    _show_loss(pair, Group.PEAK, "from the peak on")
     _probe(pair, idle, "on the master")
     if not pair.daemons:
         return
@@ -90,7 +97,7 @@ def _sync_lag(pair: Pair, seconds: float) -> Series:
         time.sleep(1)
         client, since = pair.traffic.await_established()
         while pair.trace("b", client) is not TraceDecision.CONNECTION and time.monotonic() < since + MAX_LAG_S:
-            time.sleep(0.005)
+            time.sleep(0.01)
         lag = time.monotonic() - since
         lags.values.append(1000 * lag if lag < MAX_LAG_S else math.inf)
     return lags
@@ -109,18 +116,24 @@ def _change_route(pair: Pair, delay_s: float) -> float:
     return last_at - changed_at
 
 
-def _peak(pair: Pair, rate: int) -> Connections:
-    """Saturate one CPU, and then return to ``rate``. Return idle connections that were opened in the middle."""
-    traffic = pair.traffic
+def _peak(pair: Pair, rate: int) -> None:
+    """Saturate one CPU, which runs the clients, the forwarding and the servers."""
     started, cpu = time.monotonic(), time.thread_time()
-    opened = traffic.saturate(rate, PEAK_S / 2)
-    idle = traffic.open(min(IDLE, rate), Group.IDLE, OPEN)
-    opened += traffic.saturate(rate, PEAK_S / 2)
+    opened = pair.traffic.saturate(rate // 10, PEAK_S)
     show("peak", f"{opened / (time.monotonic() - started):.0f}/s, {opened / (time.thread_time() - cpu):.0f} per CPU second")
-    if pair.path == "ebpf":
-        show("sync problems", [pair.sync(node).problem for node in pair.daemons])
-        show("in sync again after", f"{_load_until(pair, Group.PEAK, rate, lambda: pair.is_in_sync('a', 'b')):.0f} s")
-    _show_loss(pair, Group.PEAK, "at the peak")
+    show("sync problems", [pair.sync(node).problem for node in pair.daemons])
+
+
+def _stall(pair: Pair, rate: int) -> Connections:
+    """Stop the master's balancer process until its sync ring overflows. Return idle connections that were opened then."""
+    (balancer,) = (pid for pid in process_tree(pair.daemons["a"].pid) if "balancer" in Path(f"/proc/{pid}/comm").read_text())
+    os.kill(balancer, signal.SIGSTOP)
+    pair.traffic.load(Group.PEAK, rate, STALL_S)
+    idle = pair.traffic.open(min(IDLE, rate), Group.IDLE, OPEN)
+    pair.traffic.load(Group.PEAK, rate, STALL_S)
+    os.kill(balancer, signal.SIGCONT)
+    show("sync problem after a stall", pair.sync("a").problem or "none")
+    show("in sync again after", f"{_load_until(pair, Group.PEAK, rate, lambda: pair.is_in_sync('a', 'b')):.0f} s")
     return idle
 
 

@@ -102,6 +102,7 @@ class Pair(contextlib.ExitStack):
                 *(f"neighbour add {each} lladdr {_mac(each).hex(':')} dev {link}" for each in neighbours),
             )
             self._ip("outside", f"link set {peer} up")
+            self.run(node, "tc", "qdisc", "add", "dev", link, "root", "pfifo")  # otherwise TC bypasses the peer's XDP program
             with self._namespaces.inside("outside"):
                 self.traffic.generator.attach(program, socket.if_nametoindex(peer))
             if self.path != "ebpf":  # a veth receives frames from XDP only if it has an XDP program
@@ -164,6 +165,7 @@ class Pair(contextlib.ExitStack):
         try:
             return send_request(self.directory / node, schema.Status(), LIMIT_S).balancer
         except ControlError:  # it is starting
+            assert self.daemons[node].poll() is None, (self.directory / f"{node}.log").read_text()
             return BalancerSnapshot()
 
     def sync(self, node: str) -> SyncState:
