@@ -171,4 +171,5 @@ def test_daemon_that_is_killed_at_any_step_of_growth_leaves_all_connections(dire
         table.set_limit(0)
         assert outcomes(director, connections) == {Outcome.UPDATED}
         assert len(list((director.path / SEGMENTS).iterdir())) == len(table.segments) - 1
+        assert director.instance.maps["segments"].lookup(len(table.segments).to_bytes(4, "little")) is None
     assert 5 < step < 99

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -67,10 +68,11 @@ def test_listeners_leave_descriptors_for_the_clients_of_other_services(tmp_path:
 @pytest.mark.usefixtures("ebpf")
 def test_reload_resizes_the_ebpf_maps_of_a_sandboxed_balancer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(in_process_daemon, "TIMEOUT_S", 30.0)
+    subprocess.run(["ip", "address", "add", "10.0.0.2/24", "dev", "lo"], check=True)  # a source address for FULLNAT
     settings = "global_defs {\ndata_plane ebpf\n}\n"
     with RunningDaemon(tmp_path, settings + others(1, "mh", "192.0.2.1", "10.0.0.1")) as daemon:
         wait_until_healthy(daemon)
-        daemon.file.write_text(settings + others(20, "mh", "192.0.2.1", "10.0.0.1"))
+        daemon.file.write_text(settings + others(20, "mh\nlb_kind FULLNAT\nsrc_conn_cur 9", "192.0.2.1", "10.0.0.1"))
         assert [daemon.relevo(command).status for command in ("plan", "reload")] == [0, 0]
         snapshot = daemon.wait_for(lambda _: "ebpf: resized the maps" in daemon.log())
         assert [(each.servers[0].in_plane, each.listen_error) for each in snapshot.balancer.services] == [(True, "")] * 20

@@ -56,7 +56,7 @@ class ConnectionTable:
         self._directory, self._maps, self._settings = path / SEGMENTS, maps, settings
         names = [str(number) for number in range(1, settings.segment_mask + 1)]
         self.segments = [maps["buckets"], *(Map.open(str(self._directory / name)) for name in names)]
-        self._remove_unused_pins()
+        self._free_unused_segments()
         self.max_buckets = self._reported_buckets = self.bucket_count
         self._memory = AvailableMemory()
         self._lock = threading.Lock()  # held while the table grows
@@ -144,7 +144,7 @@ class ConnectionTable:
             raise OSError(errno.ENOMEM, f"less than {needed / 1e6:.0f} MB of memory is available")
         numbers, words = range(count, 2 * count), struct.Struct(f"<{count}I")
         with contextlib.ExitStack() as on_error:
-            on_error.callback(self._remove_unused_pins)
+            on_error.callback(self._free_unused_segments)
             added = [on_error.enter_context(contextlib.closing(Map.create(*_SEGMENT))) for _ in numbers]
             self._directory.mkdir(exist_ok=True)
             for number, segment in zip(numbers, added, strict=True):
@@ -155,11 +155,12 @@ class ConnectionTable:
         self.segments += added
         self._settings.segment_mask = 2 * count - 1
 
-    def _remove_unused_pins(self) -> None:
-        """Remove the pins that an interrupted attempt to grow has left."""
+    def _free_unused_segments(self) -> None:
+        """Free the segments that an interrupted attempt to grow has left."""
         used = self.descriptors()
-        for file in self._directory.glob("*"):
+        for file in self._directory.glob("[0-9]*"):
             if file.name not in used:
+                self._maps["segments"].delete(int(file.name).to_bytes(4, "little"))
                 file.unlink()
 
     def events(self) -> list[PlaneEvent]:
