@@ -10,6 +10,7 @@ import argparse
 import asyncio
 import contextlib
 import ctypes
+import itertools
 import os
 import statistics
 import struct
@@ -35,6 +36,7 @@ REPEAT = 100_000
 ROUNDS = 21
 BATCH = 1000
 """Connections that are opened at a time."""
+KINDS = ("established", "reopened", "SYN", "first ACK")
 XDP_TX = 3
 LOOPBACK = 1
 """The interface on which the packets of a test run arrive."""
@@ -123,19 +125,23 @@ def time_packets(
     feeder: Feeder, instance: Instance, programs: list[int], flows: int, method: Forwarding
 ) -> dict[str, list[float]]:
     """Return the median nanoseconds of each program, by kind of packet."""
-    rounds: dict[str, list[list[float]]] = {"SYN": [], "first ACK": [], "established": []}
+    rounds: dict[str, list[list[float]]] = {kind: [] for kind in KINDS}
     feeder.plan.flows, feeder.plan.step = flows, 1
     batch = min(flows, max(BATCH, flows // 50))
     for first in range(0, flows, batch):
         instance.connection_table.make_room()
         for kind, flags in (("SYN", "S"), ("first ACK", "A")):
             rounds[kind].append([feeder.run(program, flags, first, batch) for program in programs])
-    feeder.plan.step = STRIDES[flows]
     overheads = []
-    for number in range(ROUNDS):
-        first = number * REPEAT * STRIDES[flows] % flows
-        rounds["established"].append([feeder.run(program, "A", first, REPEAT) for program in programs])
-        overheads.append(feeder.overhead(method))
+    for kind in ("established", "reopened") if len(instance.connection_table.segments) > 1 else ("established",):
+        feeder.plan.step = STRIDES[flows]
+        if kind == "reopened":  # no entry is then left in the bucket that it had in a smaller table
+            for program, flags in itertools.product(programs, "RSA"):
+                feeder.run(program, flags, 0, flows)
+        for number in range(ROUNDS):
+            first = number * REPEAT * STRIDES[flows] % flows
+            rounds[kind].append([feeder.run(program, "A", first, REPEAT) for program in programs])
+            overheads.append(feeder.overhead(method))
     overhead = statistics.median(overheads)
     return {
         kind: [statistics.median(times) - overhead for times in zip(*each, strict=True)]
@@ -174,10 +180,10 @@ def main(against: Path | None = None) -> None:
                 programs = [instance.programs["relevo_xdp"], *([load_other(against, instance, sizes, stack)] if against else [])]
                 times, weight_ms = time_packets(feeder, instance, programs, flows, method), weight_change(plane, count)
             results[f"{flows} flows, {count} x {servers}, {method}"] = {**times, "weight ms": [weight_ms]}
-            cells = [formatted(*times[kind]) if kind in times else "" for kind in ("established", "SYN", "first ACK")]
+            cells = [formatted(*times[kind]) if kind in times else "" for kind in KINDS]
             rows.append([f"{flows:,}", f"{count:,} x {servers}", str(method), *cells, f"{weight_ms:.2f} ms"])
     os.sched_setaffinity(0, cpus)
-    header = ["connections", "services x servers", "method", "established", "SYN", "first ACK", "weight change"]
+    header = ["connections", "services x servers", "method", *KINDS, "weight change"]
     print_table("Time per packet in the XDP program over an empty program, medians of test runs", rows, header)
     save("cost", [], cost=results)
 

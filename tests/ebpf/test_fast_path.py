@@ -11,12 +11,13 @@ import pytest
 
 from relevo.model import Forwarding, Protocol
 from relevo.planes.ebpf import syscall
-from relevo.planes.ebpf.layout import SettingFlag
+from relevo.planes.ebpf.layout import PathMtu, SettingFlag, packed
 from relevo.planes.ebpf.ring_buffer import RingBuffer
 from tests.ebpf.packets import (
     CLIENT,
     FAMILIES,
     LOCAL,
+    NOW,
     OUTSIDE_MAC,
     PORT,
     REDIRECT,
@@ -67,7 +68,7 @@ def frame_of(packet: PacketFields) -> bytes:
 
 
 def random_frame(rng: random.Random, packet: PacketFields) -> bytes:
-    payload, ttl = rng.randbytes(rng.choice((0, 1, 40, 40, 1450, 1480))), rng.choice((1, 2, 64, 64, 64, 255))
+    payload, ttl = rng.randbytes(rng.choice((0, 1, 40, 40, 1300, 1450, 1480))), rng.choice((1, 2, 64, 64, 64, 255))
     packet = replace(packet, flags=rng.choice(TCP_FLAGS), ttl=ttl, payload=payload, without_checksum=rng.random() < 0.2)
     if packet.flags & SYN:  # if a connection's first packet cannot be sent, only TC counts it
         packet = replace(packet, ttl=64, payload=b"")
@@ -90,6 +91,7 @@ def test_random_connection_gets_the_same_result_with_and_without_xdp(
     request = PacketFields(family, TRANSPORTS[protocol], CLIENT[family], VIRTUAL[family], port, PORT, flags=SYN)
     peer = LOCAL if forwarding is Forwarding.FULLNAT else CLIENT
     reply = PacketFields(family, TRANSPORTS[protocol], SERVER[family], peer[family], SERVER_PORT, port)
+    director.instance.maps["path_mtus"].update(packed(SERVER[family]), bytes(PathMtu(expires=NOW + 1, mtu=1280)))
     rng, in_xdp = random.Random(FRESH), []
 
     def with_xdp(frame: bytes) -> tuple[int, bytes]:
@@ -100,7 +102,7 @@ def test_random_connection_gets_the_same_result_with_and_without_xdp(
     for _ in range(sized(40, 1000)):
         frames = [random_frame(rng, rng.choice((request, request, reply))) for _ in range(8)]
         weight, flag = rng.choice((0, 1, 1, 1)), sum(rng.sample(SETTINGS, 2))
-        results = []
+        director.settings.path_mtus, results = rng.randrange(2), []
         for run in (director.run, with_xdp):
             director.server(key).weight, director.settings.flags = 1, flag
             reset(director)

@@ -127,7 +127,7 @@ INLINE enum reason forward(frame_t *frame, struct job *job, const struct server 
 		job->route->through_kernel = 0; /* the destination is still the VIP, so the kernel would deliver it locally */
 	overhead = s->forwarding == FORWARDING_TUN ? tunnel_overhead(s) : 0;
 	if (unlikely(overhead && job->settings->path_mtus))
-		job->route->mtu = path_mtu(job->server, job->route->mtu);
+		job->route->mtu = path_mtu(job->server, job->route->mtu, p->now);
 	if (unlikely(!fits_mtu(frame, p, job->route, overhead))) {
 		job->route->mtu -= overhead; /* the MTU to report to the client */
 		return p->dont_fragment ? REFUSED_TOO_BIG : AGAIN_CUT;

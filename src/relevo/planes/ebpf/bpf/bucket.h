@@ -90,6 +90,18 @@ INLINE __u64 first_match(__u64 matches)
 	return slot;
 }
 
+#define PREFETCHED_SLOTS 4 /* these hold most entries; reading more slots costs more than it saves */
+
+/* Reads a word of the first entries, so that their cache misses overlap with that of the tags. BPF has no prefetch instruction. */
+INLINE void prefetch_entries(const struct bucket *b)
+{
+	int slot;
+
+#pragma unroll
+	for (slot = 0; slot < PREFETCHED_SLOTS; slot++)
+		(void)*(volatile const __u32 *)&b->slot[slot].generation;
+}
+
 #define CROWDED_SLOTS 6 /* from this many entries in its first choice, a new entry takes the emptier of its two buckets */
 
 /* Notifies the daemon of a crowded bucket, so that it checks whether the table must grow. */

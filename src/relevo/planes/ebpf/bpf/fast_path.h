@@ -21,17 +21,13 @@ INLINE struct address in_family(const struct packet *p, const struct address *a)
 	return result;
 }
 
-/*
- * Reads a packet that has no IP options or extension headers. Each step reads it again, and the compiler keeps only the fields that
- * the step uses. That is faster than saving them, because BPF preserves only four registers across calls.
- */
+/* Reads a packet that has no IP options or extension headers. Reading it again after a call is cheaper than saving its fields. */
 INLINE void read_headers(const void *ip, struct packet *p)
 {
 	const struct ipv6hdr *v6 = ip;
 	const struct iphdr *v4 = ip;
 	const struct ports *ports = ip + p->l4 - ETHERNET;
 
-	barrier();
 	if (p->family == 4) {
 		set_v4(&p->source, v4->saddr);
 		set_v4(&p->destination, v4->daddr);
@@ -101,6 +97,7 @@ INLINE struct connection *find_fast(const void *ip, const struct settings *s, st
 
 	if (!b)
 		return 0;
+	prefetch_entries(b);
 	tags = match_tags(b, tag_of(hash));
 	slot = first_match(tags);
 	*slot_id = bucket * BUCKET_SLOTS + slot;
@@ -195,8 +192,6 @@ INLINE int fast_to_server(frame_t *frame, const void *ip, const struct settings 
 	if (!s || s->generation != e->generation || !s->weight)
 		return NOT_FAST;
 	if (s->forwarding == FORWARDING_TUN) {
-		if (unlikely(settings->path_mtus))
-			return NOT_FAST;
 		overhead = tunnel_overhead(s);
 	} else if (unlikely(s->forwarding == FORWARDING_FULLNAT)) {
 		if (needs_nat64(p, &s->address))
@@ -206,6 +201,11 @@ INLINE int fast_to_server(frame_t *frame, const void *ip, const struct settings 
 	}
 	if (!route_fast(frame, ip, p, &source, &s->address, overhead, &route))
 		return XDP_PASS;
+	if (unlikely(overhead && settings->path_mtus)) {
+		route.mtu = path_mtu(e->server, route.mtu, p->now);
+		if (!fits_mtu(frame, p, &route, overhead))
+			return XDP_PASS;
+	}
 	account(ip, settings, p, slot_id, e, TO_SERVER);
 	if (s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN)
 		return send_rewritten(frame, &route, decrement_ttl(frame, p) ?: overhead ? add_outer_headers(frame, p, s) : GO_ON);
@@ -217,8 +217,7 @@ INLINE int fast_to_server(frame_t *frame, const void *ip, const struct settings 
 		read_headers(ip, p);
 		return send_rewritten(frame, &route, translate(frame, p, &t));
 	}
-	read_headers(ip, p);
-	t.source = p->source;
+	t.source = p->source; /* a second copy of `translate`, in which the source is known to stay */
 	t.source_port = p->source_port;
 	return send_rewritten(frame, &route, translate(frame, p, &t));
 }
@@ -253,7 +252,6 @@ INLINE int forward_family(frame_t *frame, __u8 family, __u16 header)
 
 	if (!s || !is_ordinary(ip, frame_end(frame), &p))
 		return NOT_FAST;
-	read_headers(ip, &p);
 	if (maybe_virtual(s, &p.destination) && (e = find_fast(ip, s, &p, TO_SERVER, &slot_id)))
 		return fast_to_server(frame, ip, s, &p, slot_id, e);
 	read_headers(ip, &p);

@@ -314,16 +314,15 @@ INLINE enum reason find_route(frame_t *frame, const struct packet *p, const stru
 #endif
 
 /* The path MTU to the tunnel endpoint, server `number`: `mtu`, that of the first hop, or less if a router reported less. */
-GLOBAL __u32 path_mtu(__u32 number, __u32 mtu)
+GLOBAL __u32 path_mtu(__u32 number, __u32 mtu, __u32 now)
 {
 	struct server *s = bpf_map_lookup_elem(&servers, &number);
-	struct packet *p = get_packet();
 	struct path_mtu *path;
 
-	if (!s || !p)
+	if (!s)
 		return mtu;
 	path = bpf_map_lookup_elem(&path_mtus, &s->address);
-	return path && !has_expired(path->expires, p->now) && (!mtu || path->mtu < mtu) ? path->mtu : mtu;
+	return path && !has_expired(path->expires, now) && (!mtu || path->mtu < mtu) ? path->mtu : mtu;
 }
 
 /* Whether the packet with `added` more bytes fits the route's MTU; of a GSO packet, each segment must fit. */
