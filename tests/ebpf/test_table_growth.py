@@ -15,6 +15,7 @@ from unittest import mock
 import pytest
 
 from relevo.host.available_memory import AvailableMemory
+from relevo.host.network.inspect_firewall_and_routing import kernel_version
 from relevo.model import Forwarding, Protocol
 from relevo.planes.ebpf import connection_table, syscall
 from relevo.planes.ebpf.connection_table import GROW_AT, MEMORY_RESERVE, SEGMENT_SIZE, SEGMENTS, ConnectionTable
@@ -69,6 +70,7 @@ def outcomes(director: Director, connections: list[bytes]) -> set[Outcome]:
     return {outcome for outcome, _ in director.instance.insert(connections)}
 
 
+@pytest.mark.skipif(kernel_version() < (6, 4), reason="this kernel reports the maximum size of a map, not its allocated memory")
 def test_default_maps_take_at_most_30_megabytes(director: Director) -> None:
     total = 0
     for opened in director.instance.maps.values():
