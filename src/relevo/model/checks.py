@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import reduce
 from operator import or_
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
 import msgspec
 
@@ -63,7 +63,7 @@ class CheckTiming(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return self.delay_loop_s + limit_s + self.retry * (self.delay_before_retry_s + limit_s)
 
 
-class Setting(msgspec.Struct, frozen=True):
+class Setting(NamedTuple):
     """A keyword that sets the check's field of the same name. ``value`` describes its argument; a switch has none."""
 
     name: str
