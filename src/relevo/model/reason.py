@@ -173,7 +173,7 @@ class ReasonKind(enum.StrEnum):
     STANDS_BY = "stands_by", "it is the sorry server, and the virtual server has quorum"
     BACKUP_STANDS_BY = "backup_stands_by", "it is a backup server, and the primary servers are in use"
     BACKUPS_INSTEAD = "backups_instead", "the backup servers receive the traffic"
-    OTHER_WRITER = "other_writer", "{} is the writer"
+    OTHER_WRITER = "other_writer", "the writer is {}"
     # -- the writer of a ``single_writer`` service
     IS_WRITER = "is_writer", "writer"
     NO_WRITER = "no_writer", "no writer"

@@ -43,7 +43,6 @@ def _service(service: VirtualServer, fields: Fields) -> VirtualServer:
         service,
         real_servers=tuple(map(_server, service.real_servers)),
         discovered=service.discovered and _server(service.discovered),
-        alpha=True,
         wait_for_checks=False,  # it would leave the table of a previous daemon in use
         **{keyword: value for keyword, (value, _) in _IGNORED.items()},
     )

@@ -12,6 +12,7 @@ import pytest
 
 from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint, GlobalDefs, Protocol, ServerMode, ServerOverride, Sysctl
+from relevo.model.sysctls import EXPIRE_NODEST_CONN
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.effects import Effect, ReconcileTable, StartProbe
 from relevo.node.balancer.inputs import ProbeFinished, UseConfiguration, UseOverrides
@@ -128,3 +129,11 @@ def test_alpha_servers_retain_connections_until_a_check_fails(changes: dict[str,
             assert kept - {SORRY} == {at(2), at(3)} | unchecked
     assert not unchecked
     assert not retained
+
+
+def test_sysctl_for_a_single_writer_does_not_end_the_retention_of_other_services() -> None:
+    pool = Pool(lambda _, now: Failure.TIMEOUT if now > 20 else None)
+    database = service(server(4), endpoint=Endpoint("192.0.2.2", 5432), single_writer=True)
+    pool.deliver(UseConfiguration(configuration_of(*pool.balancer.configuration.virtual_servers, database)))
+    assert EXPIRE_NODEST_CONN in pool.balancer.table.pending_sysctls()
+    assert pool.run(60) == {}

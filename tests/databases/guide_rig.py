@@ -1,0 +1,101 @@
+"""Runs the examples of the guide "Databases" on the LAN of ``maintenance_rig``, with clients that write."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, NamedTuple
+
+from pg8000.native import Connection, Error
+
+from tests.databases.servers import LIMIT_S, PASSWORD, USER, Server
+from tests.netns.conftest import wait_until
+from tests.netns.maintenance_rig import VIP, Rig
+from tests.unit.docs.test_guides import ROOT, blocks
+
+WRITE_INTERVAL_S, CLIENT_TIMEOUT_S = 0.05, 2.0
+
+
+def start_example(rig: Rig, node: str, plane: str, check: str) -> None:
+    """Start a node with the example that has this check. Only the addresses and the credentials differ from the guide."""
+    (example,) = (block for block in blocks(ROOT / "docs/guides/databases.md") if check in block)
+    (password := rig.directory / "password").touch(0o600)
+    password.write_text(PASSWORD)
+    changes = {"192.0.2.80": VIP, "10.0.0.": "10.73.0.1", "user relevo": f"user {USER}", "/etc/relevo/check.password": password}
+    for old, new in changes.items():
+        example = example.replace(old, str(new))
+    rig.start(node, plane, edit=lambda text: text.partition("virtual_server")[0] + example)
+
+
+@contextlib.contextmanager
+def database_servers(rig: Rig, kind: type[Server]) -> Iterator[list[Any]]:
+    """Start a server on each host of the rig; the first is the primary."""
+    with contextlib.ExitStack() as stack:
+        servers: list[Server] = []
+        for host in rig.servers:
+            inside = partial(rig.namespaces.inside, host.address)
+            servers.append(stack.enter_context(kind(host.address, primary=servers[0] if servers else None, inside=inside)))
+        yield servers
+
+
+def write_postgres(sock: socket.socket, value: str) -> Iterator[str]:
+    """Yield the address of the server, and then write the value."""
+    with Connection("postgres", sock=sock, ssl_context=False) as connection:
+        yield connection.run("SELECT host(inet_server_addr())")[0][0]
+        connection.run("INSERT INTO writes VALUES (:value)", value=value)
+
+
+def write_redis(sock: socket.socket, value: str) -> Iterator[str]:
+    sock.sendall(f"AUTH {PASSWORD}\r\nCONFIG GET bind\r\nSADD writes {value}\r\nQUIT\r\n".encode())
+    with sock.makefile() as reply:
+        lines = reply.read().splitlines()
+    yield from lines[5:6]
+    if lines[6:7] != [":1"]:
+        raise ConnectionError(lines)
+
+
+class Write(NamedTuple):
+    value: str
+    server: str
+    at: float
+
+
+class WritingClient(threading.Thread):
+    """Opens a connection for each write. ``reached`` has the server of every connection, even if its write has failed."""
+
+    def __init__(self, rig: Rig, port: int, write: Callable[[socket.socket, str], Iterator[str]]) -> None:
+        super().__init__()
+        self.reached: list[str] = []
+        self.acknowledged: list[Write] = []
+        self._rig, self._port, self._write, self._done = rig, port, write, threading.Event()
+        self.start()
+
+    def run(self) -> None:
+        values = (f"{self._port}-{number}" for number in itertools.count())
+        with self._rig.namespaces.inside("client"):
+            while not self._done.wait(WRITE_INTERVAL_S):
+                with contextlib.suppress(OSError, Error), socket.create_connection((VIP, self._port), CLIENT_TIMEOUT_S) as sock:
+                    for server in self._write(sock, value := next(values)):
+                        self.reached.append(server)
+                    self.acknowledged.append(Write(value, self.reached[-1], time.monotonic()))
+
+    def close(self) -> None:
+        self._done.set()
+        self.join()
+
+    def await_writes(self, count: int, server: str = "") -> None:
+        """Wait for this many further writes; with ``server``, for consecutive ones on that server."""
+        start = len(self.acknowledged)
+
+        def has_written() -> bool:
+            return sum(server in ("", write.server) for write in self.acknowledged[start:][-count:]) == count
+
+        wait_until(has_written, LIMIT_S, f"{count} writes on {server or 'any server'} through port {self._port}")
+
+    def successive_servers(self) -> list[str]:
+        return [server for server, _ in itertools.groupby(self.reached)]
