@@ -24,16 +24,16 @@ def main() -> None:
     parser.add_argument("--addresses", action="store_true", help="only compare the time per packet with that for one address")
     options = parser.parse_args()
     for forwarding in options.forwarding:
-        for path in ["ebpf"] if options.addresses else options.path:
+        if options.addresses:
+            addresses.run(forwarding)
+            continue
+        for path in options.path:
             print(f"{path}, {forwarding}", flush=True)
             if (path == "nftables" and forwarding != "NAT") or (path == "ipvs" and not has_ipvs()):
                 print("  not available")
                 continue
             with Pair(path, forwarding, key=not options.no_key) as pair:
-                if options.addresses:
-                    addresses.run(pair)
-                else:
-                    load.run(pair, options.rate, options.seconds)
+                load.run(pair, options.rate, options.seconds)
 
 
 if __name__ == "__main__":

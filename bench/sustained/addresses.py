@@ -12,7 +12,7 @@ from tests.netns.master_change.rig import wait_until
 
 from bench.measure import HEADER, Comparison, print_table, round_order
 from bench.sustained.pair import Pair
-from bench.sustained.traffic import CLIENTS, DATA, OPEN, Group
+from bench.sustained.traffic import CLIENTS, DATA, OPEN, Connections, Group, Traffic
 from relevo.planes.ebpf import syscall
 from relevo.planes.registry import pin_directory
 
@@ -31,21 +31,30 @@ def _counters(program: int) -> list[int]:
     return [time.thread_time_ns(), *map(int, re.findall(r"run_(?:time_ns|cnt):\s+(\d+)", text))]
 
 
-def run(pair: Pair) -> None:
+def _prepare(pair: Pair, clients: int) -> tuple[Traffic, Connections, int]:
+    """Open the connections from ``clients`` addresses. The last result is the descriptor of the XDP program."""
     pair.start("a")
     pair.send_to("a")
-    traffic = pair.traffic
-    sets = {"ours": traffic.open(CLIENTS, Group.IDLE, OPEN), "theirs": traffic.open(CLIENTS, Group.IDLE, OPEN, clients=1)}
-    traffic.finish()
+    connections = pair.traffic.open(CLIENTS, Group.IDLE, OPEN, clients)
+    pair.traffic.finish()
     wait_until(lambda: not pair.sync("a").problem, "connection sync is idle")
-    program = pair.enter_context(syscall.opened(next(pin_directory(pair.directory / "a").glob("programs-*/relevo_xdp"))))
-    pair.callback(os.close, syscall.bpf(ENABLE_STATS, _StatsAttr(), "enable statistics"))
+    (pin,) = pin_directory(pair.directory / "a").glob("programs-*/relevo_xdp")
+    return pair.traffic, connections, pair.enter_context(syscall.opened(pin))
+
+
+def run(forwarding: str) -> None:
+    """Each side has its own node, because entries take longer to find if the table has grown after their insertion."""
     rows = [Comparison(name, "ns", "one address", "≤ 1.2") for name in ("with drivers and endpoints", "XDP program")]
-    for number in range(ROUNDS):
-        for side in round_order(sets, number):
-            before = _counters(program)
-            traffic.repeat(sets[side], Group.PROBE, DATA)
-            *times, packets = (new - old for new, old in zip(_counters(program), before, strict=True))
-            for row, nanoseconds in zip(rows, times, strict=True):
-                getattr(row, side).values.append(nanoseconds / packets)
-    print_table(f"Time per packet; {traffic.lost(Group.PROBE)} packets were lost", [row.row() for row in rows], HEADER)
+    with Pair("ebpf", forwarding) as many, Pair("ebpf", forwarding) as one:
+        sides = {"ours": _prepare(many, CLIENTS), "theirs": _prepare(one, 1)}
+        one.callback(os.close, syscall.bpf(ENABLE_STATS, _StatsAttr(), "enable statistics"))
+        for number in range(ROUNDS):
+            for side in round_order(sides, number):
+                traffic, connections, program = sides[side]
+                before = _counters(program)
+                traffic.repeat(connections, Group.PROBE, DATA)
+                *times, packets = (new - old for new, old in zip(_counters(program), before, strict=True))
+                for row, nanoseconds in zip(rows, times, strict=True):
+                    getattr(row, side).values.append(nanoseconds / packets)
+        lost = many.traffic.lost(Group.PROBE) + one.traffic.lost(Group.PROBE)
+    print_table(f"Time per packet with {forwarding}; {lost} packets were lost", [row.row() for row in rows], HEADER)

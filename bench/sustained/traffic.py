@@ -164,8 +164,7 @@ class Traffic:
         if len(connections.steps) == len(KEPT_ALIVE) - 3:
             self._newest = numbers.start, time.monotonic()
             self._established.set()
-        network = int(NETWORK) + (0 if clients == CLIENTS else CLIENTS)
-        run = Run(numbers.start, numbers.stop, connections.offset, network, clients, self.plan.vip, step.flags, group)
+        run = Run(numbers.start, numbers.stop, connections.offset, int(NETWORK), clients, self.plan.vip, step.flags, group)
         cpus = os.sched_getaffinity(0)
         os.sched_setaffinity(0, {max(cpus)})  # a veth queue of 256 frames overflows if one CPU fills it and another drains it
         error = self._sender.send_run(self._socket.fileno(), self._ethernet, ctypes.byref(run))
