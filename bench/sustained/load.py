@@ -22,7 +22,7 @@ IDLE = 10_000
 PEAK_S = 3.0
 STALL_S = 1.0
 AFTER_FAILOVER_S = 5.0
-MAX_SYNC_S = 40.0
+MAX_SYNC_S = 60.0
 MAX_LAG_S = 3.0
 """Less than the lifetime of a kept-alive connection, after which the backup would never show it."""
 
@@ -51,12 +51,14 @@ def run(pair: Pair, rate: int, seconds: float) -> None:
     pair.crash("a")
     pair.send_to("b")
     traffic.load(Group.AFTER_FAILOVER, rate, AFTER_FAILOVER_S)
+    _show_loss(pair, Group.AFTER_FAILOVER, "after the failover")
     _probe(pair, idle, "after the failover")
     if pair.has_key:
         pair.start("a")
         elapsed = _load_until(pair, Group.AFTER_FAILOVER, rate, lambda: pair.is_in_sync("b", "a"))
         show("start and full sync of a backup under load", f"{elapsed:.0f} s")
-    _show_loss(pair, Group.AFTER_FAILOVER, "after the failover")
+        _show_loss(pair, Group.AFTER_FAILOVER, "until then")
+        show("node b", pair.balancer("b").packets)
 
 
 def _open_idle(pair: Pair, rate: int) -> Connections:
@@ -72,6 +74,7 @@ def _steady(pair: Pair, rate: int, seconds: float) -> None:
         lag = pool.submit(_sync_lag, pair, seconds) if pair.path == "ebpf" else None
         route = pool.submit(_change_route, pair, seconds / 2) if pair.forwarding == "NAT" else None
         show("new connections", f"{pair.traffic.load(Group.STEADY, rate, seconds):.0f}/s for {seconds:g} s")
+        _show_loss(pair, Group.STEADY, "under steady load")
     for node, pids in processes.items():
         balancer = pair.balancer(node)
         usage = f"{(sum(map(cpu_s, pids)) - used[node]) / seconds:.0%} of a CPU, processes {sum(map(pss, pids)) / 1e6:.0f} MB"
@@ -87,7 +90,6 @@ def _steady(pair: Pair, rate: int, seconds: float) -> None:
         show("requests in XDP", f"{pair.xdp_share('front'):.2%}")
         if route:
             show("replies in XDP", f"{pair.xdp_share('back'):.2%}")
-    _show_loss(pair, Group.STEADY, "under steady load")
 
 
 def _sync_lag(pair: Pair, seconds: float) -> Series:
@@ -132,18 +134,29 @@ def _stall(pair: Pair, rate: int) -> Connections:
     idle = pair.traffic.open(min(IDLE, rate), Group.IDLE, OPEN)
     pair.traffic.load(Group.PEAK, rate, STALL_S)
     os.kill(balancer, signal.SIGCONT)
-    show("sync problem after a stall", pair.sync("a").problem or "none")
-    show("in sync again after", f"{_load_until(pair, Group.PEAK, rate, lambda: pair.is_in_sync('a', 'b')):.0f} s")
+    with ThreadPoolExecutor() as pool:
+        state = pool.submit(pair.sync, "a")
+        pair.traffic.load(Group.PEAK, rate, STALL_S)
+    show("sync problem after a stall", state.result().problem or "none")
+    show("in sync again after", f"{STALL_S + _load_until(pair, Group.PEAK, rate, lambda: pair.is_in_sync('a', 'b')):.0f} s")
     return idle
 
 
 def _load_until(pair: Pair, group: Group, rate: int, condition: Callable[[], bool]) -> float:
+    """Return the seconds until the condition holds. Another thread polls it, because the clients must not pause."""
     started = time.monotonic()
-    while time.monotonic() < started + MAX_SYNC_S:
-        pair.traffic.load(group, rate, 2)  # a backup takes up to two seconds to notice a gap
-        if condition():
-            return time.monotonic() - started
-    return math.inf
+
+    def poll() -> float:
+        while time.monotonic() < started + MAX_SYNC_S:
+            time.sleep(1)
+            if condition():
+                return time.monotonic() - started
+        return math.inf
+
+    with ThreadPoolExecutor() as pool:
+        elapsed = pool.submit(poll)
+        pair.traffic.load(group, rate, math.inf, elapsed.done)
+    return elapsed.result()
 
 
 def _show_loss(pair: Pair, group: Group, when: str) -> None:

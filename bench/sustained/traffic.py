@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import enum
 import os
@@ -9,7 +10,7 @@ import socket
 import threading
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import NamedTuple
@@ -73,6 +74,19 @@ class Connections:
     due_at: float = 0.0
 
 
+@contextlib.contextmanager
+def _own_cpu() -> Iterator[None]:
+    """Run before other processes, as a NIC does, and on one CPU: a veth queue overflows if another CPU has to drain it."""
+    cpus = os.sched_getaffinity(0)
+    os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(1))
+    os.sched_setaffinity(0, {max(cpus)})
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, cpus)
+        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+
+
 class Traffic:
     """The clients and servers. The clients send from the namespace in which this object is created."""
 
@@ -108,14 +122,16 @@ class Traffic:
             self._active.append(connections)
         return connections
 
+    @_own_cpu()
     def repeat(self, connections: Connections, group: Group, flags: int, offset: int = 0) -> None:
         """Send one segment on open connections, ``offset`` bytes after their next sequence number."""
         self._send(Connections(connections.numbers, group, [Step(flags)], connections.clients, connections.offset + offset))
 
-    def load(self, group: Group, rate: float, seconds: float) -> float:
+    @_own_cpu()
+    def load(self, group: Group, rate: float, seconds: float, is_done: Callable[[], bool] = bool) -> float:
         """Open short and kept-alive connections. Return the rate that was reached, which is lower if the CPU is saturated."""
         started, opened = time.monotonic(), 0
-        while (elapsed := time.monotonic() - started) < seconds:
+        while (elapsed := time.monotonic() - started) < seconds and not is_done():
             count = int(min(rate * (elapsed + TICK_S) - opened, rate * MAX_TICK_S))
             kept_alive = round(count * KEPT_ALIVE_SHARE)
             self.open(count - kept_alive, group, SHORT)
@@ -124,6 +140,7 @@ class Traffic:
             self._tick()
         return opened / elapsed
 
+    @_own_cpu()
     def saturate(self, at_once: int, seconds: float) -> int:
         """Open and close short connections without a pause; return how many."""
         until, first = time.monotonic() + seconds, self._opened
@@ -140,6 +157,7 @@ class Traffic:
         number, since = self._newest
         return Endpoint(str(NETWORK + number % CLIENTS), 1024 + number // CLIENTS), since
 
+    @_own_cpu()
     def finish(self, tick_s: float = TICK_S) -> None:
         """Send all remaining segments."""
         while self._active:
@@ -165,11 +183,7 @@ class Traffic:
             self._newest = numbers.start, time.monotonic()
             self._established.set()
         run = Run(numbers.start, numbers.stop, connections.offset, int(NETWORK), clients, self.plan.vip, step.flags, group)
-        cpus = os.sched_getaffinity(0)
-        os.sched_setaffinity(0, {max(cpus)})  # a veth queue of 256 frames overflows if one CPU fills it and another drains it
-        error = self._sender.send_run(self._socket.fileno(), self._ethernet, ctypes.byref(run))
-        os.sched_setaffinity(0, cpus)
-        if error:
+        if error := self._sender.send_run(self._socket.fileno(), self._ethernet, ctypes.byref(run)):
             raise OSError(error, f"cannot send the clients' segments: {os.strerror(error)}")
         connections.offset += {ACK: 0, DATA: PAYLOAD}.get(step.flags, 1)
         connections.due_at = time.monotonic() + step.pause_s
