@@ -185,6 +185,11 @@ def test_missing_key_file_is_a_problem_until_it_is_restored(director: Director, 
 # -- overload ----------------------------------------------------------------------------------------------------------
 
 
+def hellos(peer: socket.socket) -> list[Hello]:
+    messages = [verify(each, KEY.encode()) for each in datagrams(peer)]
+    return [each.body for each in messages if isinstance(each, Message) and isinstance(each.body, Hello)]
+
+
 def fill_ring(director: Director) -> None:
     """Overflow the ring with the entries of the connection from port 1."""
     director.settings.sync_threshold, director.settings.sync_period = 0, 1
@@ -232,19 +237,25 @@ def test_hellos_announce_an_overflow_until_a_scan_succeeds(
 ) -> None:
     director.serve()
 
-    def announced() -> list[bool]:
-        messages = [verify(each, KEY.encode()) for each in datagrams(peer)]
-        return [each.body.behind for each in messages if isinstance(each, Message) and isinstance(each.body, Hello)]
-
     async def scenario(daemon: SyncDaemon) -> None:
         with monkeypatch.context() as patch:
             patch.setitem(director.instance.programs, "relevo_sync_export", peer.fileno())
             fill_ring(director)
             for _ in range(2):
-                await until(lambda: True in announced())
-        await until(lambda: False in announced())
+                await until(lambda: any(hello.behind for hello in hellos(peer)))
+        await until(lambda: any(not hello.behind for hello in hellos(peer)))
 
     run(director, task(peer, key_file=str(key_file)), scenario)
+
+
+def test_hello_announces_a_backlog_in_the_receive_buffer(director: Director, peer: socket.socket, key_file: Path) -> None:
+    async def scenario(daemon: SyncDaemon) -> None:
+        for _ in range(2000):
+            peer.sendto(bytes(1400), ("127.0.0.2", task(peer).port))
+        for busy in (True, False):
+            await until(lambda busy=busy: any(hello.busy is busy for hello in hellos(peer)))
+
+    run(director, task(peer, BACKUP, str(key_file)), scenario)
 
 
 def test_messages_lost_in_the_socket_buffer_are_a_problem_without_a_key(

@@ -76,7 +76,7 @@ class BatchTracker:
         if number > self._first_missing:
             self._ahead[number] = batch
             return [batch]
-        return [batch, *self._take_ahead()]
+        return [batch, *self._take_ahead(number)]
 
     def end_resync(self, first: int) -> None:
         """Record the end of a resync that began with batch ``first``. Earlier batches are no longer needed."""
@@ -95,14 +95,14 @@ class BatchTracker:
 
     def _drop_up_to(self, number: int) -> int:
         """Give up the missing batches up to ``number``; return the highest number given up, or 0."""
-        last = 0
+        first, last = self._first_missing, 0
         while self._missing and self._first_missing <= number:
             last, _ = self._missing.popitem(last=False)
         if last:
-            self._take_ahead()
+            self._take_ahead(first)
         return last
 
-    def _take_ahead(self) -> list[bytes]:
-        """Remove and return, in order, the buffered batches that no longer follow a gap."""
-        gap = self._first_missing
-        return [self._ahead.pop(number) for number in sorted(self._ahead) if number < gap]
+    def _take_ahead(self, closed: int) -> list[bytes]:
+        """Remove and return, in order, the buffered batches between the former first gap ``closed`` and the next gap."""
+        numbers = range(closed + 1, min(self._first_missing, closed + MAX_UNACKED + 1))
+        return [self._ahead.pop(number) for number in numbers if number in self._ahead]

@@ -45,7 +45,7 @@ from relevo.fsm.sync_states import (
     Refused,
     Send,
     SendEntries,
-    SetBehind,
+    SetLoad,
     SetMaster,
     StartSync,
     State,
@@ -86,7 +86,7 @@ class SyncPeers:
         self.sync_id = sync_id
         self.peers: dict[bytes, Peer] = {}
         self.master = False
-        self._behind = False
+        self._load = SetLoad()
         self.in_sync = False
         self.sent = 0  # batches
         self._unacked: deque[bytes] = deque(maxlen=MAX_UNACKED)  # the last batches, which a peer may request again
@@ -110,8 +110,8 @@ class SyncPeers:
             case SetMaster(master=master):
                 changed, self.master = master != self.master, master
                 return [self._hello()] if changed else []  # immediately: backups request the table of a new master
-            case SetBehind(behind=behind):
-                self._behind = behind
+            case SetLoad():
+                self._load = event
                 return []
             case PrepareFailover():  # after a partition, the hello starts the verification
                 return [self._hello(), *self._queue_sync(StartSync(full=not self._peers_have_table, half_open=True))]
@@ -138,6 +138,11 @@ class SyncPeers:
     def acked(self) -> int:
         """The number of batches that every verified peer has acknowledged."""
         return min((peer.acked for peer in self.peers.values() if peer.state is not UNVERIFIED), default=self.sent)
+
+    @property
+    def has_busy_peer(self) -> bool:
+        """Whether a verified peer reads messages more slowly than they arrive."""
+        return any(peer.busy and peer.state is not UNVERIFIED for peer in self.peers.values())
 
     @property
     def _peers_have_table(self) -> bool:
@@ -182,7 +187,7 @@ class SyncPeers:
         """Update the peer's counters from a message, and return the message's symbol."""
         match body:
             case Hello(master=master, sent=sent, seen=seen):
-                peer.resends, peer.behind = body.resends, body.behind
+                peer.resends, peer.behind, peer.busy = body.resends, body.behind, body.busy
                 peer.batches.expect(sent, now)
                 acked = dict(seen)
                 if self.session not in acked:
@@ -225,7 +230,8 @@ class SyncPeers:
 
     def _hello(self) -> Send:
         seen = tuple((peer.session, peer.batches.received_up_to) for peer in self.peers.values())
-        return self._send(Hello(self.master, self.sent, seen, self._running is not None, resends=True, behind=self._behind))
+        running, load = self._running is not None, self._load
+        return self._send(Hello(self.master, self.sent, seen, running, resends=True, behind=load.behind, busy=load.busy))
 
     def _send(self, body: Body) -> Send:
         self._sequence += 1
@@ -418,6 +424,7 @@ class Peer(msgspec.Struct):
     """Whether its hellos announce support for ``RetransmitRequest``."""
     behind: bool = False
     """Whether its last hello announced connections that it has not sent yet."""
+    busy: bool = False
     batches: BatchTracker = msgspec.field(default_factory=BatchTracker)
     acked: int = 0
     """How many of this node's batches the peer has received without a gap."""

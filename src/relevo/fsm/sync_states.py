@@ -65,10 +65,11 @@ class SetMaster(msgspec.Struct, frozen=True):
     master: bool
 
 
-class SetBehind(msgspec.Struct, frozen=True):
-    """Whether this node has connections that it could not send in time. Its peers are then not in sync."""
+class SetLoad(msgspec.Struct, frozen=True):
+    """The flags for the next hellos. If this node is ``behind``, its peers are not in sync. If it is ``busy``, they slow down."""
 
-    behind: bool
+    behind: bool = False
+    busy: bool = False
 
 
 class SendEntries(msgspec.Struct, frozen=True):
@@ -85,7 +86,7 @@ class SyncComplete(msgspec.Struct, frozen=True):
     done: bool = True
 
 
-Input = MessageReceived | SetMaster | SetBehind | SendEntries | PrepareFailover | SyncComplete
+Input = MessageReceived | SetMaster | SetLoad | SendEntries | PrepareFailover | SyncComplete
 
 
 # -- effects ----------------------------------------------------------------------------------------------------------

@@ -40,7 +40,7 @@ MAX_SEEN: Final = 32
 """Maximum number of sessions in a hello."""
 MAX_MISSING: Final = 64
 """Maximum numbers in a ``RetransmitRequest``: the replies come in a burst, and a socket buffer may hold barely a hundred."""
-_MASTER, _SYNC_RUNNING, _RESENDS, _BEHIND = 1, 2, 4, 8
+_MASTER, _SYNC_RUNNING, _RESENDS, _BEHIND, _BUSY = _FLAGS = 1, 2, 4, 8, 16
 
 
 class MessageDropReason(enum.StrEnum):
@@ -63,6 +63,7 @@ class Hello(msgspec.Struct, frozen=True):
     sync_running: bool = False  # the sender is answering a ``ResyncRequest``
     resends: bool = False  # the sender responds to ``RetransmitRequest``; older releases do not, and ignore this flag
     behind: bool = False  # the sender has connections that it could not send in time; older releases ignore this flag
+    busy: bool = False  # messages are queueing up in the sender's receive buffer; older releases ignore this flag
 
 
 class Entries(msgspec.Struct, frozen=True):
@@ -139,8 +140,8 @@ def _tag(data: bytes, key: bytes) -> bytes:
 
 def _encode_body(body: Body) -> bytes:
     match body:
-        case Hello(master=master, sent=sent, seen=seen, sync_running=sync_running, resends=resends, behind=behind):
-            flags = _MASTER * master | _SYNC_RUNNING * sync_running | _RESENDS * resends | _BEHIND * behind
+        case Hello(master=master, sent=sent, seen=seen, sync_running=sync_running, resends=resends, behind=behind, busy=busy):
+            flags = _MASTER * master | _SYNC_RUNNING * sync_running | _RESENDS * resends | _BEHIND * behind | _BUSY * busy
             return _HELLO.pack(flags, len(seen), sent) + b"".join(_SEEN.pack(session, number) for session, number in seen)
         case Entries(number=number, ipvs_message=ipvs_message):
             return _NUMBER.pack(number) + ipvs_message
@@ -159,8 +160,8 @@ def _decode_body(kind: type[Body], data: bytes) -> Body | None:
         if len(data) != _HELLO.size + count * _SEEN.size or count > MAX_SEEN:
             return None
         seen = tuple(_SEEN.iter_unpack(data[_HELLO.size :]))
-        master, sync_running, resends, behind = (bool(flags & flag) for flag in (_MASTER, _SYNC_RUNNING, _RESENDS, _BEHIND))
-        return Hello(master, sent, seen, sync_running, resends, behind)
+        master, sync_running, resends, behind, busy = (bool(flags & flag) for flag in _FLAGS)
+        return Hello(master, sent, seen, sync_running, resends, behind, busy)
     if kind is Entries and len(data) >= _NUMBER.size:
         return Entries(_NUMBER.unpack_from(data)[0], data[_NUMBER.size :])
     if kind is ResyncRequest and len(data) == SESSION_BYTES:

@@ -103,6 +103,13 @@ def test_backup_is_not_in_sync_while_the_master_is_behind_and_requests_no_resync
     assert one.receive(Hello(True, 0, KNOWN), now=61.0) == [InSync(True)]
 
 
+def test_only_the_latest_hello_of_a_verified_peer_slows_down_a_sync():
+    one = OnePeer()
+    for seen, busy, expected in (((), True, False), (KNOWN, True, True), (KNOWN, False, False)):
+        one.receive(Hello(False, 0, seen, busy=busy))
+        assert one.machine.has_busy_peer is expected
+
+
 # -- verification ------------------------------------------------------------------------------------------------------
 
 

@@ -19,7 +19,10 @@ BUFFER: Final = 8 << 20
 """Bytes of each socket buffer: room for some hundred thousand connections."""
 _MAX_DATAGRAM: Final = 65_535
 _SO_MEMINFO: Final = 55
-_MEMINFO_DROPS: Final = struct.Struct("=32xI")
+_MEMINFO: Final = struct.Struct("=II24xI")
+"""The queued bytes, the size of the receive buffer, and the number of dropped messages."""
+_BACKLOG_SHARE: Final = 1 / 16
+"""The rest of the buffer lasts until a sender has slowed down."""
 _MULTICAST_ALL, _MULTICAST_ALL_6 = 49, 29
 """IP_MULTICAST_ALL and IPV6_MULTICAST_ALL; off, a socket receives only the groups that it has joined itself."""
 
@@ -118,8 +121,15 @@ class SyncReceiver:
     def has_new_drops(self) -> bool:
         """Return whether the kernel has dropped messages since the last call, because of a full buffer or of ``limit``."""
         before = self._drops
-        (self._drops,) = _MEMINFO_DROPS.unpack(self._socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO_DROPS.size))
-        return bool(self._drops != before)
+        _, _, self._drops = self._memory_info()
+        return self._drops != before
+
+    def has_backlog(self) -> bool:
+        queued, size, _ = self._memory_info()
+        return queued > size * _BACKLOG_SHARE
+
+    def _memory_info(self) -> tuple[int, ...]:
+        return _MEMINFO.unpack(self._socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO.size))
 
     def limit(self, senders: Sequence[str] | None, sample: int) -> None:
         """Make the kernel drop all but one in ``sample`` messages that are not from ``senders``; ``None`` removes the filter.

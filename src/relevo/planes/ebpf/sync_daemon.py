@@ -65,7 +65,7 @@ class SyncDaemon:
         self._interface_index = 0
         self._open_problem = self._send_problem = self._sync_problem = ""
         # Sending.
-        self._exporter = Exporter(instance, self._assemble, self._send)
+        self._exporter = Exporter(instance, self._assemble, self._send, self._has_busy_peer)
         self._sender: SyncSender | None = None
         self._sent_at: float | None = None
         # Receiving.
@@ -184,6 +184,9 @@ class SyncDaemon:
         if self._peers is not None:
             length -= sync_messages.OVERHEAD
         return list(ipvs_sync.assemble(self.task.sync_id, entries, length))
+
+    def _has_busy_peer(self) -> bool:
+        return self._peers is not None and self._peers.has_busy_peer
 
     def _send(self, message: bytes) -> None:
         if self._peers is None:
@@ -361,7 +364,8 @@ class SyncDaemon:
         self._timer = asyncio.get_running_loop().call_later(pause, self._expire, peers)
 
     def _expire(self, peers: SyncPeers) -> None:
-        self._perform(peers.receive(sync_states.SetBehind(self._exporter.is_behind), time.monotonic()))
+        load = sync_states.SetLoad(self._exporter.is_behind, any(receiver.has_backlog() for receiver in self._receivers))
+        self._perform(peers.receive(load, time.monotonic()))
         self._perform(peers.expire(time.monotonic()))
         self._update_grace()
         self._schedule_peers(peers)

@@ -26,6 +26,8 @@ READ_LIMIT: Final = 2048
 BURST_ENTRIES: Final = 640
 BURST_PAUSE_S: Final = 0.01
 """A full sync is sent in bursts, because a receiver's socket buffer may hold barely a hundred messages."""
+BUSY_PAUSE_S: Final = 0.1
+"""The pause while a peer cannot keep up. It would otherwise lose messages, and request one full sync after another."""
 RETRY_S: Final = 1.0
 """The pause after a scan of the table has failed."""
 
@@ -34,10 +36,14 @@ class Exporter:
     """Drains an instance's sync ring while enabled. ``assemble`` packs entries into messages, and ``send`` sends a message."""
 
     def __init__(
-        self, instance: Instance, assemble: Callable[[Sequence[bytes]], list[bytes]], send: Callable[[bytes], None]
+        self,
+        instance: Instance,
+        assemble: Callable[[Sequence[bytes]], list[bytes]],
+        send: Callable[[bytes], None],
+        has_busy_peer: Callable[[], bool],
     ) -> None:
         self._instance = instance
-        self._assemble, self._send = assemble, send
+        self._assemble, self._send, self._has_busy_peer = assemble, send, has_busy_peer
         self._ring = RingBuffer(instance.maps["sync_ring"])
         self._left_over = bool(instance.settings.flags & SettingFlag.SYNC)  # set by a worker that crashed
         self._timer: asyncio.TimerHandle | None = None
@@ -150,7 +156,7 @@ class Exporter:
                 bucket = await in_thread(self._instance.export_connections, bucket, BURST_ENTRIES, which | part)
                 self._flush()
                 if bucket is not None:
-                    await asyncio.sleep(BURST_PAUSE_S)
+                    await asyncio.sleep(BUSY_PAUSE_S if self._has_busy_peer() else BURST_PAUSE_S)
 
     def _flush(self) -> None:
         """Send the entries that are in the ring now. Under load, the ring may never become empty."""
