@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from ipaddress import ip_address
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Final
 
 import msgspec
@@ -155,13 +155,13 @@ class SyncImport(msgspec.Struct):
         return target
 
     def _insert(self, connections: Sequence[bytes]) -> None:
-        for outcome, _ in self.instance.insert(connections):
+        for outcome, count in Counter(map(itemgetter(0), self.instance.insert(connections))).items():
             if outcome is Outcome.NO_ROOM:
-                self.refused[NO_ROOM] += 1
+                self.refused[NO_ROOM] += count
             elif outcome is Outcome.IGNORED:
-                self.refused[SUPERSEDED] += 1
+                self.refused[SUPERSEDED] += count
             else:
-                self.inserted += 1
+                self.inserted += count
 
     def table_changed(self, now: float) -> None:
         """Insert the waiting entries whose server has been added, with their remaining timeout."""
