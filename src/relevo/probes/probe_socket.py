@@ -96,18 +96,21 @@ class ProbeSocket(Generic[K]):
         self.descriptor = sock.fileno()
         if check.fwmark:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, check.fwmark)
-        if check.device:  # before `bind`, which looks up the address in the table of the device's VRF
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, check.device.encode())
+        # Python ignores the zone of an address such as fe80::1%eth0, so the socket is bound to that interface instead.
+        remote, _, zone = check.connect.address.partition("%")
+        local, _, local_zone = (check.bind.address if check.bind is not None else "").partition("%")
+        if device := check.device or zone or local_zone:  # before `bind`, which looks up the address in the device's VRF
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
         if check.bind is not None:
             # A probe closes first, so its port stays in TIME_WAIT for a minute.
             if check.bind.port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             else:  # let `connect` choose the port: `bind` reserves it for all servers, which allows only 28 000 a minute
                 sock.setsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT, 1)
-            sock.bind((check.bind.address, check.bind.port))
+            sock.bind((local, check.bind.port))
         # Datagram sockets connect too: only then does the kernel report ICMP errors, and drop packets of other hosts.
         # `connect_ex` saves the exception that `connect` raises for every connection in progress.
-        error = sock.connect_ex((check.connect.address, check.connect.port))
+        error = sock.connect_ex((remote, check.connect.port))
         if error not in (0, errno.EINPROGRESS):
             raise OSError(error, os.strerror(error))
 

@@ -16,6 +16,7 @@ from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint
 from relevo.probes import Engine, engine, probe_socket, run_probe
 from relevo.probes.probe_socket import connection_error_result
+from tests.conftest import shell
 from tests.unit.planes.proxy.harness import wait_until
 from tests.unit.probes.misbehaving_servers import ADDRESS, http, server, tcp
 from tests.unit.reasons import because
@@ -251,3 +252,10 @@ async def test_cancelled_probe_has_no_result_and_frees_its_slot(monkeypatch: pyt
                 await asyncio.sleep(0.001)
     running.close()
     assert done == [("second", Result()), ("fourth", Result())]
+
+
+@pytest.mark.usefixtures("lone_host")
+def test_link_local_server_is_reached_through_the_interface_in_its_address() -> None:
+    shell("ip address add fe80::7/64 dev eth0 nodad")
+    with socket.create_server(("::", 8080), family=socket.AF_INET6):
+        assert probe(tcp(Endpoint("fe80::7%eth0", 8080))) == Result()
