@@ -83,7 +83,8 @@ class Pattern:
     def __init__(self, text: str, options: tuple[str, ...]) -> None:
         library, encoded = _library(), text.encode("utf-8", "surrogateescape")
         bits = sum(1 << REGEX_OPTIONS.index(option) for option in options)  # the list is in the order of the bits
-        if "utf" in options:  # keepalived also searches a page that is not valid UTF-8
+        self._is_utf = "utf" in options
+        if self._is_utf:  # keepalived also searches a page that is not valid UTF-8
             bits |= _MATCH_INVALID_UTF
         number, offset = ctypes.c_int(), ctypes.c_size_t()
         self._code = library.pcre2_compile_8(encoded, len(encoded), bits, ctypes.byref(number), ctypes.byref(offset), None)
@@ -103,6 +104,9 @@ class Pattern:
         """
         if start > len(subject):
             return None
+        # This comes first, because the interpreter's limit restarts at each position: a long page could take minutes.
+        if (matches := self._matches_with_jit(subject, start)) is not None:
+            return self._offset() if matches else None
         library = _library()
         frames = min(stack_bytes // JIT_FRAME_BYTES, MATCH_LIMIT)  # each frame takes a step
         library.pcre2_set_heap_limit_8(_limits(), max(HEAP_LIMIT_KB, frames * self._frame_bytes // 1024))
@@ -110,24 +114,32 @@ class Pattern:
         result = library.pcre2_match_8(self._code, subject, len(subject), start, _NO_JIT, self._data, _limits())
         if result == _NO_MATCH:
             return None
-        if result < 0 and not self._matches_with_jit(subject, start):
+        if result < 0:
             raise SearchAborted(f"regex search aborted: {_message(result)}")
         return self._offset()
 
-    def _matches_with_jit(self, subject: bytes, start: int) -> bool:
-        """Search as keepalived does. Its small buffer bounds the work that the JIT-compiled code does not count as steps."""
+    def _matches_with_jit(self, subject: bytes, start: int) -> bool | None:
+        """Search as keepalived does. Its small buffer bounds the work that the JIT-compiled code does not count as steps.
+
+        Return ``None`` if a match may have been missed, because it exceeds the buffer or the stack.
+        """
         library, deadline = _library(), time.thread_time() + JIT_TIME_S
-        if library.pcre2_jit_compile_8(self._code, _JIT_COMPLETE_AND_PARTIAL_HARD):
-            return False
+        if start == len(subject) or library.pcre2_jit_compile_8(self._code, _JIT_COMPLETE_AND_PARTIAL_HARD):
+            return None
+        is_complete = not self._is_utf  # a buffer may end inside a character
         library.pcre2_set_match_limit_8(_limits(), JIT_MATCH_LIMIT)
-        while start < len(subject) and time.thread_time() < deadline:
+        while start < len(subject):
+            if time.thread_time() > deadline:
+                raise SearchAborted("regex search aborted: match limit exceeded")
             end = min(start + JIT_BUFFER, len(subject))
             options = _PARTIAL_HARD if end < len(subject) else 0
             result = library.pcre2_match_8(self._code, subject, end, start, options, self._data, _limits())
             if result >= 0:
                 return True
-            start = self._offset() if result == _PARTIAL and self._offset() > start else end
-        return False
+            continues = result == _PARTIAL and self._offset() > start
+            is_complete &= continues or result == _NO_MATCH
+            start = self._offset() if continues else end
+        return False if is_complete else None
 
     def _offset(self) -> int:
         return int(_library().pcre2_get_ovector_pointer_8(self._data)[0])

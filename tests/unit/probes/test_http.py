@@ -17,6 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from relevo.fsm.check import Failure, Result
+from relevo.host import pcre
 from relevo.model import Endpoint, HttpCheck, Url
 from relevo.probes import Engine, run_probe
 from relevo.probes.engine import MAX_TIMEOUTS
@@ -618,3 +619,9 @@ def test_relative_path_gets_a_slash_only_after_the_server_has_rejected_it(unchan
 
     with server(respond) as target:
         assert probe(http(target, Url(path="health"))).passed is passes
+
+
+@pytest.mark.parametrize(("end", "offset"), [(b"<a><b>UP", 9680), (b"UP", None)])
+def test_page_of_lines_that_backtrack_is_searched_without_the_interpreter(monkeypatch, end: bytes, offset: int | None) -> None:
+    monkeypatch.setattr(pcre, "MATCH_LIMIT", 1)  # with its real limit, the interpreter would block the checks for seconds
+    assert pcre.Pattern("<.*>.*<.*>UP", ()).search((b"<a>" + b"<x>y" * 120 + b"\n") * 20 + end) == offset
