@@ -204,7 +204,7 @@ class TestIpvsPlane(PlaneSuite):
         with plane.network.inside("director"):
             shell(f"{iptables} -A INPUT -p tcp -j MARK --set-mark 1000")
         try:
-            assert [plane.connect(key, plane.client(0, 1)).server for key in (http, https, https)] == ["B", "A", None]
+            assert [plane.connect(key, plane.client(0, 1)).server for key in (http, https, https)] == ["B", "A", "refused"]
         finally:
             with plane.network.inside("director"):
                 shell(f"{iptables} -F INPUT")
