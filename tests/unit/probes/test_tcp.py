@@ -257,5 +257,6 @@ async def test_cancelled_probe_has_no_result_and_frees_its_slot(monkeypatch: pyt
 @pytest.mark.usefixtures("lone_host")
 def test_link_local_server_is_reached_through_the_interface_in_its_address() -> None:
     shell("ip address add fe80::7/64 dev eth0 nodad")
+    wait_until(lambda: "fe80::7 " in shell("ip -6 route show table local"), "the kernel to add the local route")
     with socket.create_server(("::", 8080), family=socket.AF_INET6):
         assert probe(tcp(Endpoint("fe80::7%eth0", 8080))) == Result()
