@@ -25,7 +25,7 @@ NO_UTF8: Final = "the server accepts only ASCII addresses (no SMTPUTF8 support)"
 
 
 class _Utf8Unsupported(Exception):
-    """An address is not ASCII, and the server does not support SMTPUTF8 (RFC 6531)."""
+    """A server without SMTPUTF8 (RFC 6531) has rejected an address that is not ASCII."""
 
 
 class Delivery(msgspec.Struct, frozen=True):
@@ -78,7 +78,7 @@ def _classify_error(error: Exception, queue_number: int, mail: Mail, sender: str
             reason = "; ".join(f"{reply.recipient}: {reply.code} {reply.message}" for reply in replies)
             return Failed(queue_number, reason, permanent=bool(replies) and all(reply.code >= 500 for reply in replies))
         case _Utf8Unsupported():
-            only_recipients_at_fault = parseaddr(sender)[1].isascii()
+            only_recipients_at_fault = str(error) != parseaddr(sender)[1]
             return Failed(queue_number, f"{error}: {NO_UTF8}", permanent=only_recipients_at_fault)
         case aiosmtplib.SMTPSenderRefused():  # a server also rejects an oversized email at this step (RFC 1870 §6.1)
             return Failed(queue_number, f"sender {error.sender}: {error.code} {error.message}", permanent=error.code == TOO_LARGE)
@@ -114,11 +114,11 @@ async def _send(
         if mail.user:
             await client.login(mail.user, password)
         sender = parseaddr(sender)[1]
-        international = ", ".join(address for address in (sender, *recipients) if not address.isascii())
+        options = [] if all(map(str.isascii, (sender, *recipients))) else ["SMTPUTF8"]
         try:
-            replies, _ = await client.sendmail(sender, list(recipients), text, mail_options=["SMTPUTF8"] if international else [])
+            replies, _ = await client.sendmail(sender, list(recipients), text, mail_options=options)
         except aiosmtplib.SMTPNotSupported:
-            raise _Utf8Unsupported(international) from None
+            replies = await _send_without_smtputf8(client, text, recipients, sender)
         try:
             await client.quit()
         except (aiosmtplib.SMTPException, OSError):
@@ -126,3 +126,27 @@ async def _send(
         return replies
     finally:
         client.close()
+
+
+async def _send_without_smtputf8(
+    client: aiosmtplib.SMTP, text: bytes, recipients: Sequence[str], sender: str
+) -> dict[str, aiosmtplib.SMTPResponse]:
+    """Send non-ASCII addresses unchanged, as keepalived does, because some servers accept them."""
+    refused = []
+    try:
+        await client.mail(sender, encoding="utf-8")
+    except aiosmtplib.SMTPSenderRefused as error:
+        if error.code >= 500 and not sender.isascii():
+            raise _Utf8Unsupported(sender) from None
+        raise
+    for recipient in recipients:
+        try:
+            await client.rcpt(recipient, encoding="utf-8")
+        except aiosmtplib.SMTPRecipientRefused as error:
+            if error.code >= 500 and not recipient.isascii():  # such a recipient is the only one of its email
+                raise _Utf8Unsupported(recipient) from None
+            refused.append(error)
+    if len(refused) == len(recipients):
+        raise aiosmtplib.SMTPRecipientsRefused(refused)
+    await client.data(text)
+    return {error.recipient: aiosmtplib.SMTPResponse(error.code, error.message) for error in refused}

@@ -213,3 +213,17 @@ async def test_only_non_ascii_recipient_requires_smtputf8(tmp_path: Path, offere
     assert f"To: {DAY}\r\n".encode() in inbox.raw[0]
     assert (f"To: {other}, {DAY}".encode() in inbox.raw[-1]) == offered
     assert (f"{other}: the server accepts only ASCII addresses" in log.text) != offered
+
+
+async def test_non_ascii_recipient_is_tried_if_the_server_does_not_announce_smtputf8(tmp_path: Path) -> None:
+    class LenientInbox(SelectiveInbox):
+        async def handle_EHLO(self, server, session, envelope, hostname, responses):
+            session.host_name = hostname
+            return [line for line in responses if "SMTPUTF8" not in line]
+
+    inbox, other = LenientInbox(), "jörg@example.com"
+    async with mail_server(inbox, enable_SMTPUTF8=True) as server:
+        box, _ = outbox(tmp_path, server, recipients=(other,))
+        send(box, "a")
+        await until(lambda: not box.waiting, "the queue is empty")
+    assert (inbox.received_by(other), [envelope.smtp_utf8 for envelope in inbox.envelopes]) == (["a"], [False])

@@ -72,7 +72,7 @@ def _validate_address(cursor: Cursor, word: str, consequence: str) -> bool:
     """Whether ``word`` can be a recipient. A name without a domain may be local to the mail server, and only gets a note."""
     if looks_like_address(word):
         if not word.rpartition("<")[2].isascii():  # RFC 2047 can encode the display name, but not the address
-            message = f"'{word}' is not ASCII: the mail server must support SMTPUTF8"
+            message = f"'{word}' is not ASCII: a mail server without SMTPUTF8 may reject it"
             cursor.report(Severity.NOTE, message, "test delivery with relevo alert test")
         return True
     if looks_like_address(f"{word}@localhost"):
