@@ -74,7 +74,7 @@ def mark_chain(defaults: Fields) -> MarkChain | None:
 def with_group_persistence(
     services: Sequence[VirtualServer], blocks: Mapping[str, Fields], defaults: Fields
 ) -> tuple[VirtualServer, ...]:
-    """Return the services, with a ``persistence_group`` for each group. ``blocks`` are theirs, by name."""
+    """Return the services, with a ``persistence_group`` where persistence or limits need one. ``blocks`` are theirs, by name."""
     if ENABLE.key not in defaults:
         return tuple(services)
     declared = {key.mark for service in services for key in service.keys}
@@ -91,6 +91,9 @@ def with_group_persistence(
             continue
         if (service.group, service.protocol) not in marks:
             marks[service.group, service.protocol] = next(free_marks)
+        if not service.persistence_timeout_s and not any(server.upper_threshold for server in service.possible_servers):
+            result.append(service)  # on ``ipvs``, a group would lose the separate counters of its members
+            continue
         group = PersistenceGroup(_number(service), marks[service.group, service.protocol])
         adapted = _with_client_ports(service, blocks[service.name]) if service.persistence_timeout_s else service
         result.append(replace(adapted, persistence_group=group))

@@ -29,8 +29,8 @@ def marks(result: Compiled) -> list[int | None]:
 
 def test_each_group_and_protocol_gets_a_mark_in_the_order_of_the_file() -> None:
     services = (service("mail", "protocol TCP"), service("web"), service("web", "protocol UDP\npersistence_timeout 60"))
-    assert marks(configuration(*services)) == [1000, 1001, 1002]
-    assert marks(configuration(*services, global_defs="nftables_ipvs\nnftables_ipvs_start_fwmark 7")) == [7, 8, 9]
+    assert marks(configuration(*services)) == [None, 1001, 1002]
+    assert marks(configuration(*services, global_defs="nftables_ipvs\nnftables_ipvs_start_fwmark 7")) == [None, 8, 9]
     assert marks(configuration(*services, global_defs="nftables_ipvs_start_fwmark 7")) == [None, None, None]
     assert messages(configuration(*services)) == []
 
@@ -77,3 +77,7 @@ def test_ipvs_gets_the_chain_and_reports_what_it_cannot_share() -> None:
         for plane in ("ipvs", "ebpf")
     }
     assert reported == {"ipvs": ["nftables_ipvs", "nftables_ipvs_priority"], "ebpf": []}
+
+
+def test_group_with_uthreshold_gets_a_mark_without_persistence() -> None:
+    assert marks(configuration(service("web", "protocol TCP\nreal_server 10.0.0.2 {\nuthreshold 5\n}"))) == [1000]
