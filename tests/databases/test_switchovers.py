@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import subprocess
-import threading
 import time
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from statistics import median
@@ -22,14 +21,14 @@ from tests.databases.guide_rig import WritingClient, database_servers, start_exa
 from tests.databases.servers import LIMIT_S, PASSWORD, Postgres, Redis, Server
 from tests.netns.conftest import wait_until
 from tests.netns.maintenance_rig import DIRECTORS, Rig
-from tests.netns.test_server_roles import await_state
+from tests.netns.test_server_roles import await_state, role_endpoint
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
 
 SWITCHOVERS = 20
 WRITES_WITH_TWO_PRIMARIES = 100
 HAPROXY_CHECKS = {  # with the interval, the retries and the rise of the guide's examples
-    Postgres: "option httpchk\ndefault-server port 8008 rise 1",
+    Postgres: "option httpchk GET /\ndefault-server port 8008 rise 1",
     Redis: rf"""
         option tcp-check
         tcp-check send AUTH\ {PASSWORD}\r\n
@@ -55,24 +54,11 @@ def haproxy(rig: Rig, node: str, servers: list[Server]) -> Iterator[None]:
             process.kill()
 
 
-@contextlib.contextmanager
-def role_endpoint(rig: Rig, server: Postgres) -> Iterator[None]:
-    """HAProxy's own PostgreSQL check cannot see the role, so its recipes query it through HTTP."""
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_OPTIONS(self) -> None:
-            with contextlib.suppress(Error, OSError):
-                self.send_response_only(503 if server.run("SELECT pg_is_in_recovery()") == [[True]] else 200)
-                self.end_headers()
-
-    with rig.namespaces.inside(server.address):
-        endpoint = HTTPServer(("", 8008), Handler)
-    with endpoint:
-        threading.Thread(target=endpoint.serve_forever).start()
-        try:
-            yield
-        finally:
-            endpoint.shutdown()
+def is_primary(server: Postgres) -> bool:
+    """HAProxy's own PostgreSQL check cannot see the role, so its recipes run this query behind an HTTP endpoint."""
+    with contextlib.suppress(Error, OSError):
+        return server.run("SELECT pg_is_in_recovery()") == [[False]]
+    return False
 
 
 def switch_over(primary: Server, replica: Postgres | Redis, *, crashes: bool) -> None:
@@ -114,7 +100,7 @@ def test_two_servers_never_get_new_connections_during_switchovers(tmp_path: Path
                 rules = server.data / "pg_hba.conf"
                 rules.write_text(f"host all postgres all trust\n{rules.read_text()}")  # SCRAM would slow the clients down
                 server.run("SELECT pg_reload_conf()")
-                stack.enter_context(role_endpoint(rig, server))
+                stack.enter_context(role_endpoint(rig, server.address, partial(is_primary, server)))
         for node in DIRECTORS:
             stack.enter_context(haproxy(rig, node, servers))
             start_example(rig, node, plane, kind.keyword)

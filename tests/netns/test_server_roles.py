@@ -8,7 +8,9 @@ import re
 import signal
 import socket
 import subprocess
+import threading
 from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -30,17 +32,38 @@ pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest
 A, B = "10.73.0.11", "10.73.0.12"
 
 
+@contextlib.contextmanager
+def role_endpoint(rig: Rig, address: str, is_primary: Callable[[], bool]) -> Iterator[None]:
+    """Report the role of a server on port 8008, as Patroni does."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response_only(200 if is_primary() else 503)
+            self.end_headers()
+
+    with rig.namespaces.inside(address):
+        endpoint = HTTPServer(("", 8008), Handler)
+    with endpoint:
+        threading.Thread(target=endpoint.serve_forever).start()
+        try:
+            yield
+        finally:
+            endpoint.shutdown()
+
+
 @pytest.fixture
 def rig(tmp_path: Path) -> Iterator[Rig]:
     with contextlib.closing(Rig(tmp_path, 2)) as built:
         (tmp_path / A).touch()
-        yield built
+        with role_endpoint(built, A, (tmp_path / A).exists), role_endpoint(built, B, (tmp_path / B).exists):
+            yield built
 
 
 def with_settings(rig: Rig, settings: str) -> Callable[[str], str]:
     def edit(text: str) -> str:
-        check = rf'\1 {PORT} {{\nMISC_CHECK {{\nmisc_timeout 30\nmisc_path "/usr/bin/test -e {rig.directory}/\1"'
-        text = re.sub(rf"(\S+) {PORT} {{\nTCP_CHECK {{\nconnect_timeout 1", check, text)
+        text = text.replace(
+            "TCP_CHECK {\nconnect_timeout 1", "HTTP_GET {\nconnect_port 8008\nconnect_timeout 30\nurl {\npath /\n}"
+        )
         return text.replace("lb_algo rr", f"lb_algo rr\n{settings}").replace("router_id lb", "script_user root\nrouter_id lb")
 
     return edit
@@ -62,7 +85,7 @@ def await_state(rig: Rig, node: str, servers: list[str], *kinds: Kind) -> None:
 
 
 def output(rig: Rig, *words: str) -> str:
-    return CliRunner().invoke(relevo, [*words, "--run-dir", str(rig.directory / "lb1")]).output
+    return CliRunner().invoke(relevo, [*words, "--run-dir", str(rig.directory / "lb1")], catch_exceptions=False).output
 
 
 def assert_reset(sock: socket.socket) -> None:
