@@ -7,7 +7,7 @@ import re
 import socket
 import sys
 import time
-from collections import Counter
+from collections import Counter, deque
 from pathlib import Path
 
 from bench.measure import process_tree
@@ -15,24 +15,25 @@ from bench.proxy import wait_for
 from bench.rig import SERVERS, VIP, Rig
 
 RATE = 5000
-BURST = 50
+CONCURRENCY = 400
 
 
 def connect(rig: Rig, count: int) -> Counter[int]:
     """Send HTTP requests at ``RATE``, each on its own connection; return how often each source port was used."""
     ports: Counter[int] = Counter()
+    pending: deque[socket.socket] = deque()
     started = time.monotonic()
     with rig.inside("client"):
-        for sent in range(0, count, BURST):
-            time.sleep(max(0, started + sent / RATE - time.monotonic()))
-            burst = [socket.socket() for _ in range(BURST)]
-            for sock in burst:
-                sock.connect((VIP, 80))
-                sock.send(b"GET / HTTP/1.0\r\n\r\n")
-            for sock in burst:
-                ports[sock.getsockname()[1]] += 1
-                assert sock.recv(4096, socket.MSG_WAITALL).endswith(b"hello\n")
-                sock.close()
+        for sent in range(1, count + 1):
+            if (ahead_s := started + sent / RATE - time.monotonic()) > 0:
+                time.sleep(ahead_s)
+            pending.append(socket.socket())
+            pending[-1].connect((VIP, 80))
+            pending[-1].send(b"GET / HTTP/1.0\r\n\r\n")
+            while len(pending) > min(CONCURRENCY, count - sent):
+                with pending.popleft() as sock:
+                    ports[sock.getsockname()[1]] += 1
+                    assert sock.recv(4096, socket.MSG_WAITALL).endswith(b"hello\n")
     return ports
 
 
