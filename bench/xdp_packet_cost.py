@@ -28,10 +28,11 @@ from relevo.planes.ebpf.layout import packed
 from relevo.planes.ebpf.libbpf import Object
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_sizes import Sizes
-from relevo.planes.ebpf.pins import ROOT
+from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.planes.ebpf.syscall import Map
 
+PIN = ROOT / "relevo" / f"cost-{os.getpid()}"
 REPEAT = 100_000
 ROUNDS = 21
 BATCH = 1000
@@ -171,8 +172,9 @@ def main(against: Path | None = None) -> None:
     for flows, count, servers in ((1, 1, 1), (10_000, 1, 1), (1_000_000, 1, 1), (1000, 1000, 10)):
         for method in (Forwarding.NAT, Forwarding.TUN):
             sizes = Sizes(connections=max(flows, 1000), services=count, servers=2 * count * servers)
-            plane = EbpfPlane(ROOT / "relevo" / f"cost-{os.getpid()}", sizes, attach=False)
+            plane = EbpfPlane(PIN, sizes, attach=False)
             with contextlib.ExitStack() as stack:
+                stack.callback(remove_pins, PIN)
                 stack.callback(asyncio.run, plane.remove())
                 assert asyncio.run(plane.apply(services(count, servers, method))) == []
                 instance, _ = plane.open()
