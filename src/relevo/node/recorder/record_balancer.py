@@ -154,9 +154,13 @@ class BalancerRecorder(Recorder):
             return True  # the probe was cancelled
         if runner.trigger is not None and self.balancer.passive_checks.discards(finished, self._now):
             return True
-        writers = self.balancer.services.writers  # their selection also depends on repeated results
         affected = (runner, *(runner.followers or ()))
-        return all(_repeats(each.machine, finished.result) and each.key.service not in writers for each in affected)
+        return all(_repeats(each.machine, finished.result) and not self._needs_every_result(each.key) for each in affected)
+
+    def _needs_every_result(self, key: CheckKey) -> bool:
+        """Whether a repeated result matters: it can select a writer, or be a new server's first result of a shared check."""
+        pool = self.balancer.pools[key.service]
+        return pool.service.single_writer or pool.servers[key.server].awaits_first_result
 
     def _reduced_reconciliation(self, reconciled: TableReconciled) -> TableReconciled:
         """Return a reconciliation without counters, and without the servers unless the nodes compare their tables."""
