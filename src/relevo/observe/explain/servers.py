@@ -108,7 +108,8 @@ def _check(check: CheckSnapshot, now: float) -> Sentence:
         return Sentence("{kind} has not run yet.", kind=check.kind)
     result = check.structured_reason or check.last_result
     values = {"kind": check.kind, "target": check.target, "result": result, "time": format_duration(now - check.last_at)}
-    if not check.failures:  # not ``up``, which lags behind the last probe during retries and ``rise``
+    is_rising = isinstance(result, Reason) and result.kind == ReasonKind.CHECK_RISING
+    if is_rising or (check.up and not check.failures):  # ``up`` lags behind the last probe during ``rise`` and retries
         return Sentence("{kind} {target} succeeded {time} ago: {result}.", **values)
     return Sentence(
         "{kind} {target} failed {time} ago: {result}. Consecutive failures: {failures}.", failures=check.failures, **values
