@@ -54,5 +54,6 @@ def _value(value: Any) -> str:
         case tuple():
             return " ".join(map(_value, value))
         case _ if _is_block(value):
-            return " ".join(_value(part) for part in msgspec.structs.astuple(value) if part)
+            parts = ((getattr(value, field.name), field.default) for field in msgspec.structs.fields(value))
+            return " ".join(_value(part) for part, default in parts if part and part != default)
     return str(value)
