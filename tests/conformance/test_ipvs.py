@@ -162,7 +162,7 @@ class TestIpvsPlane(PlaneSuite):
         (service,) = compile_text(
             f"virtual_server 10.1.0.240 5060 {{\n{settings}\n{servers}}}", "f"
         ).configuration.virtual_servers
-        entry = desired(service, (), uses_sorry=False)[0].service
+        entry = desired(service, (), uses_sorry=False, uses_backups=False)[0].service
         plane.apply(
             AddService(entry), *(AddServer(entry.key, ServerEntry(endpoint=each.endpoint)) for each in service.real_servers)
         )

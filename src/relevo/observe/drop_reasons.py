@@ -47,6 +47,6 @@ DESCRIPTIONS: Final = {
     "again_from_stack": "fragments passed by the firewall, or from an interface without the program; reinjected by the daemon",
     "count_evicted": "new connections that evicted a closing or half-open connection or a short UDP flow",
     "count_sync_lost": "connections that were synchronised to peers late or not at all",
-    "count_log_lost": "connections missing from the connection log because its ring buffer was full",
     "count_template_full": "clients without persistence because the template table was full",
+    "count_log_lost": "connections missing from the connection log because its ring buffer was full",
 }
