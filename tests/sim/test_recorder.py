@@ -81,7 +81,7 @@ class Servers:
         self.host.run(self.host.now + services.SETTLED_S)
 
 
-@pytest.mark.parametrize("seed", seeds(40, 3000))
+@pytest.mark.parametrize("seed", sorted({*seeds(40, 3000), 1378}))  # 1378: a reload changes the leader of a shared check
 def test_balancer_replay_gives_same_decisions(seed: int) -> None:
     servers = Servers(seed)
     servers.run_random_events()

@@ -324,6 +324,15 @@ class Checks:
                 if runner.machine.last is None and leader.has_result:
                     self._catch_up(runner, leader, now, is_new=runner.key in added)
 
+    def promote(self, follower: CheckRunner) -> None:
+        """Make a follower the leader of its equal checks, and cancel the probe of the former leader."""
+        former = follower.leader
+        assert former is not None
+        follower.leader, former.followers, former.running = None, None, False
+        for runner in self.runners.values():
+            if former in (runner, runner.leader):
+                self._follow(runner, follower)
+
     def _choose_leaders(self) -> dict[Check, CheckRunner]:
         """Return the leader for each distinct check. All lists of followers are cleared."""
         leaders: dict[Check, CheckRunner] = {}

@@ -77,16 +77,17 @@ class ReplayedBalancer:
         return self._balancer.receive(observed, now)
 
     def _finish(self, finished: ProbeFinished, now: float) -> Sequence[Any]:
-        """Pass a result to the leader of the identical checks, which may be a different check in the replay.
+        """Pass a result to its check. The replay may have chosen another leader, which would change the order of the events.
 
         The probe is marked as running first: without the results that changed nothing, the replay may not have started it.
         """
         runner = self._balancer.services.checks.runners.get(finished.key)
         if runner is None:
             return ()
-        leader = runner.leader or runner
-        leader.running = True
-        return self._balancer.receive(replace(finished, key=leader.key), now)
+        if runner.leader is not None:
+            self._balancer.services.checks.promote(runner)
+        runner.running = True
+        return self._balancer.receive(finished, now)
 
 
 def _restored(start: BalancerStart) -> RestoredState:
