@@ -33,10 +33,8 @@ EXAMPLES = {
 
 def assert_not_worse(numbers: list[int]) -> list[Trial]:
     trials = list(run_trials(numbers))
-    worse = [trial.report(timeline=True) for trial in trials if trial.verdict == "worse"]
+    worse = [trial.report(timeline=True) for trial in trials if trial.result.differences]
     assert not worse, "\n".join(worse)
-    if any(trial.verdict == "inconclusive" for trial in trials):
-        pytest.skip("this host is too busy to time a takeover")
     return trials
 
 
@@ -51,7 +49,7 @@ def test_partition_with_dedicated_heartbeat_network_is_not_worse() -> None:
 def test_random_scenarios_are_not_worse_with_heartbeats(part: int, check_usage) -> None:
     usage = DifferenceUsage("heartbeat", LIMITS)
     for trial in assert_not_worse(seeds(0, 40)[part::PARTS]):
-        usage.add_case(trial.results[0].trade_offs)
+        usage.add_case(trial.result.trade_offs)
     check_usage(usage)
 
 
@@ -59,4 +57,4 @@ def test_random_scenarios_are_not_worse_with_heartbeats(part: int, check_usage) 
 @pytest.mark.alone
 def test_trade_offs_allow_the_costs_of_their_examples() -> None:
     for trial in assert_not_worse(list(EXAMPLES)):
-        assert EXAMPLES[trial.seed] in trial.results[0].trade_offs, trial.report(timeline=True)
+        assert EXAMPLES[trial.seed] in trial.result.trade_offs, trial.report(timeline=True)

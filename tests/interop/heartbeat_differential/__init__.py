@@ -5,7 +5,7 @@
     clients     probes the VIPs, and holds TCP connections to them
     real_pair   runs a scenario with two daemons in network namespaces
     compare     compares two runs, and applies the trade-offs that docs/guides/failover-and-split-brain.md states
-    run_seeds   runs scenarios in parallel, and repeats those that differ or were disturbed by host load
+    run_seeds   runs scenarios in parallel
 
 ``python -m tests.interop.heartbeat_differential --seeds 0-99`` takes about 12 minutes. It requires root.
 """

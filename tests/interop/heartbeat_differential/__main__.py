@@ -25,18 +25,15 @@ def main() -> int:
     trials = []
     for trial in run_trials((seed for group in options.seeds for seed in group), options.source.resolve(), options.at_once):
         trials.append(trial)
-        print(trial.report(timeline=options.timelines or trial.verdict == "worse"), flush=True)  # noqa: T201
+        print(trial.report(timeline=options.timelines or bool(trial.result.differences)), flush=True)  # noqa: T201
     print(_summary(trials))  # noqa: T201
-    return 1 if any(trial.verdict in ("worse", "inconclusive") for trial in trials) else 0
+    return 1 if any(trial.result.differences for trial in trials) else 0
 
 
 def _summary(trials: list[Trial]) -> str:
-    verdicts = Counter(trial.verdict for trial in trials)
-    results = [trial.results[-1] for trial in trials if trial.results]
-    trade_offs = Counter(name for result in results for name in result.trade_offs)
+    trade_offs = Counter(name for trial in trials for name in trial.result.trade_offs)
     return (
-        f"{len(trials)} seeds: "
-        + ", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("not worse", "worse", "not confirmed", "inconclusive"))
+        f"{sum(bool(trial.result.differences) for trial in trials)} of {len(trials)} seeds failed"
         + f"; {sum(trial.discarded for trial in trials)} runs were repeated because of host load"
         + "".join(f"\n{trade_offs[name]:6} {name}" for name in TradeOff)
     )

@@ -1,6 +1,6 @@
 """Runs scenarios in parallel because they mostly sleep, each with and without heartbeats side by side.
 
-To tolerate a busy host, a run is discarded if the test process itself was delayed, and a kind of difference must occur twice.
+The test process forwards all packets. A run in which the host has delayed it is replaced, without a look at its result.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor, as_completed
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from multiprocessing import get_context
 from pathlib import Path
 
@@ -27,26 +27,15 @@ STAGGER_S = 3.0
 
 @dataclass
 class Trial:
-    """The results of the valid runs of a seed, and the number of the other runs."""
+    """The result of the first valid run of a seed, and the number of runs before it."""
 
     seed: int
-    results: list[Result] = field(default_factory=list)
-    discarded: int = 0
-
-    @property
-    def verdict(self) -> str:
-        kinds = [{kind for kind, _ in result.differences} for result in self.results]
-        if kinds and not kinds[0]:
-            return "not worse"
-        if len(kinds) < 2:
-            return "inconclusive"
-        return "worse" if kinds[0] & kinds[1] else "not confirmed"
+    result: Result
+    discarded: int
 
     def report(self, *, timeline: bool) -> str:
-        lines = [f"seed {self.seed}: {self.verdict}; {generate(self.seed)}"]
-        for result in self.results[:1]:
-            lines += [f"  {text}" for _, text in result.differences] + [result.timeline] * timeline
-        return "\n".join(lines)
+        title = f"seed {self.seed}: {'failed' if self.result.differences else 'not worse'}; {generate(self.seed)}"
+        return "\n".join([title, *(f"  {text}" for _, text in self.result.differences)] + [self.result.timeline] * timeline)
 
 
 def run_trials(seeds: Iterable[int], source: Path = SOURCE, parallel: int = 6) -> Iterator[Trial]:
@@ -60,14 +49,10 @@ def run_trials(seeds: Iterable[int], source: Path = SOURCE, parallel: int = 6) -
 
 
 def _run_trial(seed: int, source: Path) -> Trial:
-    trial, scenario = Trial(seed), generate(seed)
-    for _ in range(MAX_RUNS):
+    scenario = generate(seed)
+    for discarded in range(MAX_RUNS):
         with ProcessPoolExecutor(2, get_context("fork")) as pool:
             plain, ours = pool.map(run, [scenario] * 2, (False, True), [source] * 2)
         if max(plain.max_delay_s, ours.max_delay_s) < MAX_DELAY_S:
-            trial.results.append(compare(scenario, plain, ours))
-        else:
-            trial.discarded += 1
-        if trial.verdict != "inconclusive":
-            break
-    return trial
+            return Trial(seed, compare(scenario, plain, ours), discarded)
+    return Trial(seed, Result([("host", "this host is too busy to time a takeover")]), MAX_RUNS)
