@@ -38,7 +38,7 @@ from relevo.daemon.worker_component import ProcessStarted, WorkerComponent, Work
 from relevo.errors import ControlError, HostError, NoResponse
 from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged, WriterChanged
-from relevo.fsm.reporting import Incident, Reporter, raise_or_clear
+from relevo.fsm.reporting import Incident, Reportable, Reporter, raise_or_clear
 from relevo.host.check_libraries import missing_libraries, types_with_libraries
 from relevo.host.files.check_files import read_check_files
 from relevo.host.files.key_files import read_keys
@@ -314,9 +314,14 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
 
     async def _send_access_files(self) -> None:
         """Reload the prefix lists into the data plane. Concurrent reloads run one after the other."""
+
+        def report(item: Reportable) -> None:
+            if not self.daemon.stopping:  # a stop interrupts the transfer, which is no failure
+                self.report(item)
+
         async with self._access_files:
             settings = self.daemon.configuration.global_defs
-            await send_access_files(settings, lambda request: self.call(request, READ_ACCESS_TIMEOUT_S), self.report)
+            await send_access_files(settings, lambda request: self.call(request, READ_ACCESS_TIMEOUT_S), report)
 
     def _send_overrides(self, overrides: tuple[ServerOverride, ...]) -> None:
         self.send(UseOverrides(overrides))

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import msgspec
+import pytest
 
 from relevo.config import compile_text
 from relevo.daemon.balancer.component import BalancerComponent
@@ -134,3 +135,11 @@ async def test_reload_without_a_balancer_reports_no_prefix_list_problem(tmp_path
     BalancerComponent(daemon).configure(Configuration())
     await asyncio.gather(*daemon._tasks)
     assert daemon.lines == []
+
+
+@pytest.mark.parametrize(("stopping", "problems"), [(False, 2), (True, 0)])
+async def test_interrupted_prefix_lists_are_problems_except_during_a_stop(tmp_path, stopping, problems) -> None:
+    daemon = FakeDaemon(tmp_path)
+    daemon.stopping = stopping
+    await BalancerComponent(daemon)._send_access_files()
+    assert len(daemon.lines) == problems
