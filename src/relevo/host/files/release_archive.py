@@ -85,12 +85,8 @@ class _Archive:
         paths = map(os.fsdecode, self._index().split(b"\0")[1::2])
         return [os.path.basename(path) for path in paths if os.path.dirname(path) == os.fspath(directory)]
 
-    def is_unchanged(self, path: StrPath) -> bool:
-        entry = self._entry(path)
-        try:
-            return entry[1:] == _identity(os.stat(path))
-        except OSError:
-            return False
+    def identity(self, path: StrPath) -> tuple[int, ...]:
+        return self._entry(path)[1:]
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
         """Find a module of the copied packages. Raise ``ImportError`` if this release has none, so that no other finder runs."""
@@ -100,9 +96,11 @@ class _Archive:
         if self.descriptor is None:
             raise ImportError(f"cannot import {name} in the sandbox: add it to the modules of the process's role", name=name)
         stem = os.path.join(self._parents[package], *name.split("."))
-        index = self._index()
+        # The index is searched only once, because a start imports hundreds of modules.
+        present = {rest[: rest.index(0)] for rest in self._index().split(b"\0" + os.fsencode(stem))[1:]}
         for suffix in ("/__init__.py", *EXTENSION_SUFFIXES, ".py"):
-            if b"\0%s\0" % os.fsencode(file := stem + suffix) in index:
+            if suffix.encode() in present:
+                file = stem + suffix
                 if suffix in EXTENSION_SUFFIXES:
                     library = library_path(file)
                     return spec_from_file_location(name, library, loader=ExtensionFileLoader(name, library))
@@ -113,10 +111,11 @@ class _Archive:
 class _SourceLoader(SourceFileLoader):
     def get_code(self, fullname: str) -> CodeType | None:
         assert _archive is not None
-        if _archive.is_unchanged(self.path):
+        identity = _archive.identity(self.path)
+        if _has_identity(self.path, identity):
             with contextlib.suppress(OSError, SyntaxError):  # an upgrade may begin at this moment
                 code = super().get_code(fullname)
-                if _archive.is_unchanged(self.path):
+                if _has_identity(self.path, identity):
                     return code
         return self.source_to_code(_archive.read(self.path), self.path)
 
@@ -191,6 +190,13 @@ def _identity(status: os.stat_result) -> tuple[int, int, int]:
     return status.st_size, status.st_ino, status.st_mtime_ns
 
 
+def _has_identity(path: StrPath, identity: tuple[int, ...]) -> bool:
+    try:
+        return _identity(os.stat(path)) == identity
+    except OSError:
+        return False
+
+
 # -- files other than modules ------------------------------------------------------------------------------------------
 
 
@@ -210,7 +216,7 @@ def read_directory(directory: StrPath) -> dict[str, bytes]:
 
 def library_path(path: StrPath) -> str:
     """Return a path from which dlopen(3) can load a shared library of this release. Raises ``OSError`` if there is none."""
-    if _archive is None or _archive.is_unchanged(path):
+    if _archive is None or _has_identity(path, _archive.identity(path)):
         os.stat(path)
         return os.fspath(path)
     # The descriptor stays open: dlopen would return this library for another one with the same path.
