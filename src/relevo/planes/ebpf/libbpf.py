@@ -44,6 +44,7 @@ _SIGNATURES: Final = {
     "bpf_program__name": (ctypes.c_char_p, [_POINTER]),
     "bpf_program__flags": (ctypes.c_uint32, [_POINTER]),
     "bpf_program__set_flags": (ctypes.c_int, [_POINTER, ctypes.c_uint32]),
+    "bpf_program__set_autoload": (ctypes.c_int, [_POINTER, ctypes.c_bool]),
     "bpf_program__set_type": (ctypes.c_int, [_POINTER, ctypes.c_int]),
     "bpf_program__set_expected_attach_type": (ctypes.c_int, [_POINTER, ctypes.c_int]),
     "bpf_program__fd": (ctypes.c_int, [_POINTER]),
@@ -129,6 +130,13 @@ class Object:
         self._library.bpf_program__set_type(handle, program_type)
         self._library.bpf_program__set_expected_attach_type(handle, attach_type)
 
+    def create_maps(self) -> None:
+        """Like ``load``, but without the programs."""
+        for handle in self._programs().values():
+            self._library.bpf_program__set_autoload(handle, False)
+        if result := self._library.bpf_object__load(self._handle):
+            raise self._load_error(-result)
+
     def load(self) -> None:
         """Create maps and load programs; ``PlaneError`` with the end of the verifier's log when the kernel rejects one."""
         for name, handle in self._programs().items():
@@ -137,8 +145,7 @@ class Object:
             self._library.bpf_program__set_log_level(handle, LOG_LEVEL_STATS)
             if os.uname().machine in UNALIGNED_ACCESS_ARCHITECTURES:
                 self._library.bpf_program__set_flags(handle, self._library.bpf_program__flags(handle) | ANY_ALIGNMENT)
-        result = self._library.bpf_object__load(self._handle)
-        if result:
+        if result := self._library.bpf_object__load(self._handle):
             raise self._load_error(-result)
 
     def _load_error(self, number: int) -> PlaneError:

@@ -20,7 +20,7 @@ import hashlib
 import os
 import secrets
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -39,7 +39,7 @@ from relevo.planes.ephemeral_ports import DEFAULT_RANGE
 
 STAGING: Final = "staging"
 LOADING_THREADS: Final = 2
-"""The verifier needs as long for the TC program as for all others together."""
+"""Each verifier that runs needs memory, and the TC program alone takes more than a third of the time."""
 CLOCK_MONOTONIC_COARSE: Final = 6
 """The clock that advances once per jiffy. The module ``time`` has no constant for it."""
 REPLIES_PER_SECOND: Final = 1000
@@ -151,13 +151,14 @@ def load(objects: Mapping[str, bytes], sizes: Sizes, reused: Mapping[str, Map], 
     """Load all objects with shared maps: those in ``reused``, and new ones. Only ``required`` objects raise ``PlaneError``."""
     loaded = Loaded({}, {})
     shared = {name: opened.descriptor for name, opened in reused.items()}
-    first, *others = objects
     with contextlib.ExitStack() as on_error:
         on_error.callback(loaded.close)
-        _load_object(first, objects[first], sizes, shared, loaded)  # it has every map that two objects use
+        with _open_object("control", objects["control"], sizes, shared) as opened:  # it has every map that two objects use
+            opened.create_maps()
+            _add_new_maps(opened, shared, loaded)
         shared |= loaded.maps
         with ThreadPoolExecutor(LOADING_THREADS) as pool:
-            results = {name: pool.submit(_load_object, name, objects[name], sizes, shared, loaded) for name in others}
+            results = {name: pool.submit(_load_object, name, objects[name], sizes, shared, loaded) for name in objects}
         for name, result in results.items():
             if name in required or not isinstance(result.exception(), PlaneError):
                 result.result()
@@ -165,21 +166,31 @@ def load(objects: Mapping[str, bytes], sizes: Sizes, reused: Mapping[str, Map], 
     return loaded
 
 
-def _load_object(name: str, content: bytes, sizes: Sizes, shared: Mapping[str, int], loaded: Loaded) -> None:
-    """Load an object with the maps in ``shared``, and add its programs and new maps to ``loaded``."""
+@contextlib.contextmanager
+def _open_object(name: str, content: bytes, sizes: Sizes, shared: Mapping[str, int]) -> Iterator[Object]:
     with contextlib.closing(Object(object_file(name), content)) as opened:
         opened.set_sizes(sizes.entries())
         opened.reuse(shared)
+        yield opened
+
+
+def _load_object(name: str, content: bytes, sizes: Sizes, shared: Mapping[str, int], loaded: Loaded) -> None:
+    """Load an object with the maps in ``shared``, and add its programs and new maps to ``loaded``."""
+    with _open_object(name, content, sizes, shared) as opened:
         if name == "filters":
             opened.set_type("relevo_filters", syscall.NETFILTER_PROGRAM, syscall.NETFILTER_ATTACH)
         opened.load()
-        for map_name, descriptor in opened.map_descriptors().items():
-            if map_name in shared or "." in map_name:  # each program has its own .rodata
-                os.close(descriptor)
-            else:
-                assert map_name not in loaded.maps, f"the first object must declare the shared map {map_name}"
-                loaded.maps[map_name] = descriptor
+        _add_new_maps(opened, shared, loaded)
         loaded.programs.update(opened.program_descriptors())
+
+
+def _add_new_maps(opened: Object, shared: Mapping[str, int], loaded: Loaded) -> None:
+    for name, descriptor in opened.map_descriptors().items():
+        if name in shared or "." in name:  # each program has its own .rodata
+            os.close(descriptor)
+        else:
+            assert name not in loaded.maps, f"the control programs must declare the shared map {name}"
+            loaded.maps[name] = descriptor
 
 
 def _load_and_pin(objects: Mapping[str, bytes], maps: Path, programs: Path, sizes: Sizes, reused: Mapping[str, Map]) -> None:
