@@ -95,7 +95,10 @@ class LoopbackBackend(Backend):
             host.address = self._address(host.address)
             self._local_addresses |= {link.address: host.address for link in host.other_links}
             host.interface, host.other_links = LOOPBACK, []
-            host.services = [replace(service, port=self._port(service.port)) for service in host.services]
+            host.services = [
+                replace(each, port=self._port(each.port), check_ports=tuple(map(self._port, each.check_ports)))
+                for each in host.services
+            ]
         return topology
 
     def _address(self, address: str) -> str:

@@ -33,7 +33,7 @@ http {{
   access_log off; keepalive_requests 1000000; default_type text/plain;
   client_body_temp_path {directory}/body; proxy_temp_path {directory}/proxy; fastcgi_temp_path {directory}/fastcgi;
   uwsgi_temp_path {directory}/uwsgi; scgi_temp_path {directory}/scgi;
-  server {{ listen {address}:{port}; location / {{ return 200 "{name}\\n"; }} }}
+  server {{ {listen} location / {{ return 200 "{name}\\n"; }} }}
 }}
 """
 
@@ -51,7 +51,8 @@ def serve(service: Service, name: str, address: str, directory: Path) -> NoRetur
     if binary is not None:
         file = directory / "nginx.conf"
         user = "user root;" if os.geteuid() == 0 else ""  # a user namespace has no other user
-        file.write_text(_NGINX.format(user=user, directory=directory, address=address, port=service.port, name=name))
+        listen = " ".join(f"listen {address}:{port};" for port in (*service.check_ports, service.port))
+        file.write_text(_NGINX.format(user=user, directory=directory, listen=listen, name=name))
         os.execv(binary, [binary, "-e", str(directory / "error.log"), "-c", str(file)])
     work = {"http": _serve_http, "smtp": _serve_smtp, "inbox": _serve_smtp, "udp": _serve_udp_echo}[service.kind]
     asyncio.run(work(name, address, service, directory))
@@ -92,8 +93,9 @@ async def _serve_http(name: str, address: str, service: Service, directory: Path
         finally:
             writer.close()
 
-    server = await asyncio.start_server(handle_connection, sock=_listener(address, service.port), backlog=1024)
-    await server.serve_forever()
+    listeners = [_listener(address, port) for port in (*service.check_ports, service.port)]
+    servers = [await asyncio.start_server(handle_connection, sock=listener, backlog=1024) for listener in listeners]
+    await asyncio.gather(*(server.serve_forever() for server in servers))
 
 
 async def _skip_proxy_header(reader: asyncio.StreamReader) -> bytes:

@@ -19,8 +19,9 @@ import msgspec
 
 from relevo.errors import LabError
 from relevo.lab.networks import Networks, interface_names, is_ipv4, peer_addresses, plan_networks, remote_addresses
-from relevo.model import Configuration, Forwarding, Protocol, VirtualServer
+from relevo.model import Configuration, Forwarding, Protocol, RealServer, VirtualServer
 from relevo.model.bgp import BgpRoute
+from relevo.model.checks import HttpCheck, TcpCheck
 
 SMTP_PORTS: Final = (25, 465, 587)
 INBOX_PORTS: Final = range(2525, 2535)
@@ -37,6 +38,8 @@ class Service(msgspec.Struct, frozen=True):
     kind: str
     port: int
     proxy_protocol: bool = False
+    check_ports: tuple[int, ...] = ()
+    """Further ports of a web server, for health checks with their own ``connect_port``."""
 
 
 class Link(NamedTuple):
@@ -224,6 +227,9 @@ def _servers(models: list[Configuration]) -> dict[str, Host]:
             is_shared = any((other.kind, other.port) == (lab_service.kind, lab_service.port) for other in running)
             if endpoint.port and not is_shared:  # several virtual servers may share a real server
                 running.append(lab_service)
+    for service in _ipv4_services(models):
+        for server in service.real_servers:
+            _add_check_ports(server, lab_services[server.endpoint.address])
     hosts: dict[str, Host] = {}
     for address, running in lab_services.items():
         role = "sorry" if address in sorry_addresses else _role(running)
@@ -232,6 +238,15 @@ def _servers(models: list[Configuration]) -> dict[str, Host]:
         name = next(name for name in names if all(host.name != name for host in hosts.values()))
         hosts[address] = Host(name, address, services=running)
     return hosts
+
+
+def _add_check_ports(server: RealServer, running: list[Service]) -> None:
+    """Let a web server also listen on the ports of its checks that no service of its host uses, so that all stop together."""
+    ports = {check.connect.port for check in server.checks if isinstance(check, HttpCheck | TcpCheck)}
+    ports -= {port for each in running if each.kind != "udp" for port in (each.port, *each.check_ports)}
+    for index, each in enumerate(running):
+        if (each.kind, each.port) == ("http", server.endpoint.port):
+            running[index] = msgspec.structs.replace(each, check_ports=(*each.check_ports, *sorted(ports)))
 
 
 def _role(lab_services: list[Service]) -> str:

@@ -132,3 +132,10 @@ def test_dr_sorry_server_has_vip(lines: str) -> None:
 def test_host_names_are_unique() -> None:
     topology = planned("real_server 10.6.0.4 80 { }\nreal_server 10.6.1.4 80 { }")
     assert [host.name for host in topology.servers] == ["web-4", "web-1.4"]
+
+
+def test_web_server_also_listens_on_check_ports_that_no_other_service_uses() -> None:
+    service = "virtual_server 10.6.0.9 %d {\nprotocol TCP\nreal_server 10.6.0.4 %d {\nTCP_CHECK { connect_port %d }\n}\n}\n"
+    text = "".join(service % (port, port, checked) for port, checked in ((5432, 8008), (5433, 8008), (443, 80), (80, 80)))
+    (host,) = plan_topology([("", compile_text(text, "").configuration)]).servers
+    assert {each.port: each.check_ports for each in host.services} == {5432: (8008,), 5433: (), 443: (), 80: ()}
