@@ -57,7 +57,7 @@ def test_listeners_leave_descriptors_for_the_clients_of_other_services(tmp_path:
         error = "and 10 more: the limit of open files allows the proxy data plane 28 listening sockets\n"
         for command in ("plan", "reload"):
             result = daemon.relevo(command)
-            assert (result.status, result.err.endswith(error)) == (1, True), result.err
+            assert (result.status, result.err.endswith(error)) == (7, True), result.err
         assert reply_from(PORT) == FIRST
         daemon.file.write_text(PROXY + others(20))
         assert [daemon.relevo(command).status for command in ("plan", "reload")] == [0, 0]
