@@ -48,6 +48,13 @@ def test_drain_waits_until_a_server_is_idle_and_rolling_maintenance_fails_no_req
 
 
 @pytest.mark.full
+@pytest.mark.uml(*PYTEST, "tests/netns/test_master_change.py", "-k", "ipvs and not partition")
+def test_change_of_the_master_loses_no_connection(ran: CommandResult) -> None:
+    assert ran.status == 0, ran.output[-6000:]
+    assert "4 passed" in ran.output, ran.output[-6000:]
+
+
+@pytest.mark.full
 @pytest.mark.uml(*PYTEST, "tests/netns/test_path_check.py", "-k", "ipvs")
 def test_service_without_successful_clients_is_critical(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
