@@ -585,6 +585,12 @@ def test_flood_of_lower_priority_adverts_is_rate_limited_and_counted_in_log():
     assert machine.counters.unanswered == 20_000 - 20
 
 
+def test_periodic_lower_priority_adverts_are_all_answered_despite_jitter():
+    machine = master()
+    answered = [at for at in (0.5, 1.49, 2.5, 3.42, 4.3, 4.5, 5.49) if SendAdvert(100) in machine.receive(advert_from(50), at)]
+    assert answered == [0.5, 1.49, 2.5, 3.42, 4.5, 5.49]
+
+
 def test_flood_of_priority_0_is_answered_once_per_interval():
     machine = master()
     effects = [effect for at in range(500, 3500) for effect in machine.receive(advert_from(0), at / 1000)]

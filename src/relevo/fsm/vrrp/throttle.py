@@ -6,6 +6,8 @@ from typing import Final
 
 LOG_INTERVAL_S: Final = 10.0
 """The default minimum interval between log lines on one topic."""
+JITTER: Final = 0.1
+"""The share of an interval by which a periodic advert may arrive early, and still get a reply."""
 MAX_SOURCES: Final = 64
 """Maximum number of senders that are remembered: a LAN has few routers, but forged addresses are unlimited."""
 
@@ -15,15 +17,17 @@ class Throttle:
 
     def __init__(self) -> None:
         self._next_reply_at = 0.0
+        self._is_flooded = False  # an advert has gone unanswered since the last reply
         self._topics: dict[str, tuple[float, int]] = {}  # topic → (when its next line may be logged, suppressed lines)
         self._sources: set[str] = set()
 
     def may_reply(self, now: float, interval_s: float) -> bool:
         """Allow one reply per advert interval. More are unnecessary, as the master's periodic adverts carry the same data."""
-        if now < self._next_reply_at:
-            return False
-        self._next_reply_at = now + interval_s
-        return True
+        tolerance_s = 0.0 if self._is_flooded else JITTER * interval_s
+        self._is_flooded = now < self._next_reply_at - tolerance_s
+        if not self._is_flooded:
+            self._next_reply_at = now + interval_s
+        return not self._is_flooded
 
     def line(self, topic: str, text: str, now: float, interval_s: float = LOG_INTERVAL_S) -> str:
         """Return ``text`` with the number of lines suppressed before it, or an empty string if it is suppressed too."""
