@@ -19,6 +19,9 @@ ARP_REQUEST, ARP_REPLY = bytes.fromhex("0806 0001 0800 0604 0001"), bytes.fromhe
 HEARTBEAT_PORT = (8850).to_bytes(2, "big")
 RAMP = 0.5
 """Seconds of delay that a filling queue gains per second."""
+FIRST_ADVERT_S = 0.02
+"""The latency of a new master's first advert. Its announcements then always precede those with which another master responds.
+Without it, a race decides which node the clients use, with and without heartbeats."""
 WITNESS_FLAP_S = 1.3
 """A flapping witness is alternately silent and reachable for this long."""
 
@@ -54,6 +57,7 @@ class Network:
         self.offline: set[str] = set()
         self.advert_sent = asyncio.Event()  # for the first instance
         self._macs: dict[Port, bytes] = {}
+        self._advertised_at: dict[tuple[str, int], float] = {}  # by node and VRID
         self._queued_until: dict[tuple[Port, Port], float] = {}
 
     def plug(self, host: str, link: str) -> Port:
@@ -123,9 +127,15 @@ class Network:
             self.advert_sent.set()
         if frame[0] & 1 and frame[12:22] == ARP_REQUEST and self._reply_for_host(sender, frame, content):
             return
+        latency_s = FIRST_ADVERT_S if content == "adverts" and self._is_first_advert(sender.host, frame[35]) else 0.0
         for receiver, mac in self._macs.items():
             if (frame[0] & 1 or frame[:6] == mac) and receiver is not sender and self._share_lan(sender, receiver):
-                self._deliver(frame, sender, receiver, self._delay_s(sender, receiver, content))
+                self._deliver(frame, sender, receiver, latency_s + self._delay_s(sender, receiver, content))
+
+    def _is_first_advert(self, host: str, vrid: int) -> bool:
+        previous, now = self._advertised_at.get((host, vrid), -math.inf), self._loop.time()
+        self._advertised_at[host, vrid] = now
+        return host in NODES and now - previous > 2 * self._scenario.advert_s
 
     def _share_lan(self, one: Port, other: Port) -> bool:
         are_routed = self._scenario.transport == "routed" and one.vlan == "eth0" and {one.host, other.host} == set(NODES)
