@@ -27,12 +27,15 @@ from tests.mutation.runner import INVALID, Runner, file_of, forget_modules, run_
 from tests.run_changed import git
 
 PACKAGES = {  # the sources below src/relevo, and the related tests below tests; the nearest tests are first
-    "fsm": ("fsm node/balancer/service_pools.py", "unit/fsm unit/node"),
+    "fsm": ("fsm node/balancer/service_pools.py", "unit/fsm unit/node sim/test_single_writer.py"),
     "schedulers": ("schedulers", "unit/schedulers unit/node unit/planes/test_user_space_table.py conformance/test_memory.py"),
     "observe": ("observe", "unit/observe unit/web unit/cli unit/node"),
     "cli": ("cli/status.py cli/status_summary.py cli/nagios_plugin.py", "unit/cli unit/observe"),
     "web": ("web/metrics.py web/rows.py web/api_lists.py", "unit/web unit/observe"),
-    "ebpf": ("planes/ebpf/connections.py planes/ebpf/bpf/connection.h planes/ebpf/bpf/connection_create.h", "ebpf"),
+    "ebpf": (
+        "planes/ebpf/connections.py planes/ebpf/bpf/bucket.h planes/ebpf/bpf/connection.h planes/ebpf/bpf/connection_create.h",
+        "ebpf",
+    ),
 }
 PROGRAMS = ("control", "tc", "xdp")
 """The eBPF programs that are compiled with a mutant. The other two use the connection table only through the same functions."""
