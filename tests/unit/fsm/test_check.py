@@ -85,15 +85,10 @@ def test_up_follows_from_the_state(state):
 
 def test_the_first_probe_starts_at_the_given_time():
     machine = CheckMachine(timing(), 4.5)
-    assert (machine.deadline(), machine.since, machine.failures, machine.last_at, machine.not_run_result) == (
-        4.5,
-        4.5,
-        0,
-        None,
-        None,
-    )
+    assert machine.deadline() == machine.since == 4.5
+    assert (machine.failures, machine.last_at, machine.not_run_result) == (0, None, None)
     assert machine.expire(4.4) == []
-    assert machine.expire(4.5) == [Probe()]
+    assert (probe(machine, PASSED, 4.5), machine.state, machine.deadline()) == ([], State.UP, 14.5)
 
 
 def test_without_alpha_first_failure_marks_server_down():
@@ -102,12 +97,6 @@ def test_without_alpha_first_failure_marks_server_down():
     assert probe(machine, REFUSED, 0.0) == [CheckStatus(False, because(REASON))]
     assert not machine.up
     assert machine.deadline() == 10.0
-
-
-def test_without_alpha_a_first_success_changes_nothing():
-    machine = CheckMachine(timing(), 0.0)
-    assert probe(machine, PASSED, 0.0) == []
-    assert (machine.state, machine.deadline()) == (State.UP, 10.0)
 
 
 def test_with_alpha_server_is_down_until_first_success():

@@ -5,14 +5,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.fsm.check import Weight
-from relevo.fsm.events import Log, QuorumChanged, ServerChanged
+from relevo.fsm.events import BlockQuorumChanged, FailoverChanged, Log, QuorumChanged, ServerChanged, WriterChanged
 from relevo.fsm.pool import CheckUpdate, CheckWeight, PoolMachine, State, Symbol, WeightsRaised
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOverride, ServiceKey, VirtualServer
 from relevo.model.problem_kinds import Kind
 from relevo.model.reload_diff import CheckName
 from relevo.model.service_table import ServerEntry, ServiceEntry
 from relevo.model.services import FloodProtectionSettings, Tunnel, TunnelKind
+from relevo.model.writer import WriterChoice
 from relevo.planes.ipvs import convert
+from tests.unit.config.compile_shortcuts import compiled
 from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
 from tests.unit.reasons import because
 
@@ -99,11 +101,6 @@ def test_every_transition_is_exercised(monkeypatch):
     exercise_transitions(monkeypatch, PoolMachine, BUILDERS, feed)
 
 
-def test_pool_has_no_timers_without_slow_start():
-    assert four_servers().deadline() is None
-    assert four_servers().expire(1e9) == []
-
-
 # -- quorum -----------------------------------------------------------------------------------------------------------
 
 
@@ -181,14 +178,70 @@ def test_returning_server_reports_changes_in_order():
     assert effects == [transitioned(1, True, TCP, because("")), quorum(True, 1), sorry(SORRY, False)]
 
 
+def three_blocks():
+    """The sorry server of the second block is a real server of the first."""
+    blocks = {
+        (1, 2, 3): "quorum 2\nhysteresis 1\nsorry_server 10.0.0.9 80",
+        (4,): "sorry_server 10.0.0.1 80\nsorry_server_inhibit",
+        (5, 6): "quorum 2",
+    }
+    real, virtual = "real_server 10.0.0.{} 80 {{\n}}\n", "virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{}\n{}}}\n"
+    text = "".join(virtual.format(lines, "".join(map(real.format, numbers))) for numbers, lines in blocks.items())
+    return compiled(text).configuration.virtual_servers[0]
+
+
+def test_each_block_has_its_own_quorum_and_sorry_server():
+    def outcome(effects):
+        events = [(each.number, each.up) for each in effects if isinstance(each, BlockQuorumChanged)]
+        lines = re.findall(r"(Gained|Lost) quorum \d for block (\d)", str(effects))
+        assert lines == [("Gained" if up else "Lost", str(number + 1)) for number, up in events]
+        return events, "".join(str(weights(machine).get(at(number), "-")) for number in (1, 2, 3, 4, 5, 6, 9)), machine.state
+
+    machine = PoolMachine(three_blocks(), 0.0, [(at(number), TCP, "") for number in (3, 6)])
+    assert outcome(machine.report_initial_state()) == ([(0, False), (1, True)], "0--11-1", "up")
+    assert outcome(machine.receive(CheckUpdate(at(4), TCP, False), 1.0)) == ([(1, False)], "1---1-1", "down")
+    assert outcome(machine.receive(CheckUpdate(at(3), TCP, True), 1.0)) == ([(0, True)], "111-1--", "up")
+    set_check(machine, 4, True)
+    assert outcome(set_check(machine, 2, False) + set_check(machine, 3, False)) == ([], "1--11--", "up")
+    for had_quorum, lost in ((True, [(0, False), (1, False)]), (False, [(1, False)])):
+        machine.restore([], [], 2.0, had_quorum=had_quorum)
+        assert outcome(machine.report_removal())[0] == lost
+
+
+def test_use_of_backup_servers_is_reported_at_the_start_at_each_change_and_at_the_removal():
+    machine, name = PoolMachine(service(server(1), server(2, backup=True)), 0.0), "[192.0.2.1]:tcp:80"
+    *_, line, _ = effects = machine.receive(CheckUpdate(at(1), TCP, False), 1.0)
+    assert (line.text, line.kind) == (f"VS {name} fails over to its backup servers", Kind.SERVICE_ON_BACKUP_SERVERS)
+    assert PoolMachine(service(server(2, backup=True)), 0.0).report_initial_state() == effects[2:]
+    assert machine.report_removal()[1] == (ended := FailoverChanged(name, uses_backups=False, has_quorum=False))
+    down, _, *failback = machine.receive(CheckUpdate(at(2), TCP, False), 2.0)
+    assert down == Log(f"Service [10.0.0.2]:tcp:80 of VS {name} is down")
+    assert (failback, machine.since) == ([Log(f"VS {name} no longer uses its backup servers"), ended], 2.0)
+
+
+def test_only_a_change_of_the_writer_is_reported_and_only_its_weight_counts():
+    machine = PoolMachine(service(server(1, 3), server(2), server(3), single_writer=True), 0.0, [(at(3), TCP, "")])
+    name = machine.service.name
+    assert set_check(machine, 3, False) == machine.set_choice(WriterChoice(passing=(at(1),)), 1.0) == []
+    line, event, _, gained = machine.set_choice(WriterChoice(at(1)), 2.0)
+    assert line == Log(f"Changing the writer of VS {name} from none to [10.0.0.1]:tcp:80")
+    assert (event, gained, machine.report_removal()[2]) == (
+        WriterChanged(name, at(1)),
+        quorum(True, 3),
+        WriterChanged(name, None),
+    )
+    assert machine.receive(CheckUpdate(at(3), TCP, True), 3.0)[0] == Log(f"Service [10.0.0.3]:tcp:80 of VS {name} is up")
+    assert reconfigure(machine, server(1, 3))[0] == WriterChanged(name, None)
+
+
 # -- checks -----------------------------------------------------------------------------------------------------------
 
 
 def test_a_server_with_several_checks_is_up_when_all_are():
     machine = PoolMachine(service(server(1), server(2)), 0.0)
     assert set_check(machine, 1, False, check=TCP) == [transitioned(1, False, TCP, because("timeout"))]
-    assert set_check(machine, 1, False, check=OTHER, reason="tls") == [changed(1, False, OTHER, because("tls"))]
-    assert machine.servers[at(1)].failing == {TCP: "timeout", OTHER: "tls"}
+    assert set_check(machine, 1, False, check=OTHER, reason="tls", now=3.0) == [changed(1, False, OTHER, because("tls"))]
+    assert (machine.servers[at(1)].failing, machine.servers[at(1)].since) == ({TCP: "timeout", OTHER: "tls"}, 1.0)
     assert set_check(machine, 1, True, check=TCP) == [changed(1, True, TCP, because(""))]
     assert set_check(machine, 1, True, check=OTHER) == [transitioned(1, True, OTHER, because(""))]
 
@@ -239,13 +292,6 @@ def test_reported_weight_changes_the_quorum_only_while_the_server_is_up():
 def test_only_a_server_that_reports_0_percent_stays_beside_the_sorry_server(weight, drains):
     machine = PoolMachine(service(server(1), quorum=9, sorry_server=SORRY), 0.0, weights={at(1): {TCP: weight, OTHER: Weight(0)}})
     assert (at(1) in weights(machine)) is drains
-
-
-def test_since_is_kept_while_server_state_is_unchanged():
-    machine = PoolMachine(service(server(1)), 0.0)
-    set_check(machine, 1, False, check=TCP, now=2.0)
-    set_check(machine, 1, False, check=OTHER, now=3.0)
-    assert machine.servers[at(1)].since == 2.0
 
 
 # -- data plane entries -----------------------------------------------------------------------------------------------
@@ -313,13 +359,6 @@ def test_inhibit_on_failure_keeps_server_at_weight_0():
     assert weights(machine) == {at(1): 5, at(2): 1}
 
 
-def test_losing_the_quorum_without_a_sorry_server_leaves_the_remaining_servers():
-    machine = PoolMachine(service(server(1), server(2), quorum=2), 0.0)
-    assert set_check(machine, 1, False)[1:] == [quorum(False, 1)]
-    assert not machine.uses_sorry
-    assert weights(machine) == {at(2): 1}
-
-
 def test_sorry_server_replaces_live_servers_when_quorum_is_lost():
     machine = PoolMachine(service(server(1), server(2), quorum=2, sorry_server=SORRY, forwarding=Forwarding.TUN, tunnel=GRE), 0.0)
     assert set_check(machine, 1, False)[1:] == [quorum(False, 1), sorry(SORRY, True)]
@@ -328,16 +367,11 @@ def test_sorry_server_replaces_live_servers_when_quorum_is_lost():
     assert weights(machine) == {at(1): 1, at(2): 1}
 
 
-def test_live_inhibited_server_stays_at_weight_0_with_sorry_server():
+def test_live_or_failed_inhibited_server_stays_at_weight_0_with_sorry_server():
     machine = PoolMachine(service(server(1, 5, inhibit_on_failure=True), server(2), quorum=6, sorry_server=SORRY), 0.0)
-    set_check(machine, 2, False)
-    assert weights(machine) == {at(1): 0, SORRY: 1}
-
-
-def test_failed_inhibited_server_stays_at_weight_0_with_sorry_server():
-    machine = PoolMachine(service(server(1, inhibit_on_failure=True), sorry_server=SORRY), 0.0)
-    set_check(machine, 1, False)
-    assert weights(machine) == {at(1): 0, SORRY: 1}
+    for number in (2, 1):
+        set_check(machine, number, False)
+        assert weights(machine) == {at(1): 0, SORRY: 1}
 
 
 def test_sorry_server_inhibit_keeps_it_at_weight_0():
@@ -581,7 +615,7 @@ def slow(weight=100, **changes):
 
 def test_slow_start_raises_weight_in_steps():
     machine = slow()
-    assert (weights(machine), machine.deadline()) == ({at(1): 100, at(2): 100}, None)
+    assert (weights(machine), machine.deadline(), machine.expire(0.5)) == ({at(1): 100, at(2): 100}, None, [])
     set_check(machine, 1, False)
     set_check(machine, 1, True, now=10.0)
     assert (weights(machine)[at(1)], machine.deadline()) == (5, 11.0)

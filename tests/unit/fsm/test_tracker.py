@@ -20,10 +20,6 @@ def failed(name):
     return Fault(FaultKind.SCRIPT_FAILED, name)
 
 
-def test_without_trackers_priority_is_as_configured():
-    assert evaluate_scripts() == TrackingResult((), 100)
-
-
 @pytest.mark.parametrize(
     ("kind", "down", "up"),
     [

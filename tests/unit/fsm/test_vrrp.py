@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from relevo.fsm.events import Log
+from relevo.fsm.faults import Fault, FaultKind
 from relevo.fsm.reporting import Incident
 from relevo.fsm.vrrp import (
     AllowPreemption,
@@ -22,6 +23,7 @@ from relevo.fsm.vrrp import (
     Reconfigure,
     Restart,
     SendAdvert,
+    SetFaults,
     SetPlaneReady,
     SetPriority,
     SetSynced,
@@ -85,6 +87,10 @@ INPUTS = {
     Symbol.STALL: StallDetected(5.0),
     Symbol.EARLY_TAKEOVER: EarlyTakeover(because("it is lost")),
 }
+
+
+def priorities(effects):
+    return [effect.priority for effect in effects if isinstance(effect, SendAdvert)]
 
 
 def feed(machine, symbol):
@@ -1442,3 +1448,45 @@ def test_gap_does_not_extend_timeout_with_longer_intervals():
     for at in (0.1, 0.2, 0.449):
         machine.receive(advert_from(200, interval=0.1, version=3), at)
     assert machine.master_down_s() == pytest.approx(usual)
+
+
+def test_offer_is_sent_once_and_accepted_by_an_equal_priority_until_the_next_advert():
+    accepted, expired = master(), master()
+    for machine in (accepted, expired):
+        assert priorities([*machine.receive(OfferTakeover(2.0), 0.5), *machine.receive(OfferTakeover(2.0), 0.75)]) == [100, 0]
+    assert (expired.deadline(), priorities(expired.expire(2.5))) == (2.5, [100])
+    expired.receive(advert_from(100, LOW), 2.6)
+    assert any(line.endswith("100 after our priority 0") for line in logs(accepted.receive(advert_from(100, LOW), 1.0)))
+    assert (accepted.state, accepted.is_offering, expired.state) == (BACKUP, False, MASTER)
+
+
+@pytest.mark.parametrize(("priority", "fails", "wait_s"), [(1, True, 2.4), (1, False, 156 / 256), (2, True, 156 / 256)])
+def test_backup_that_cannot_forward_lets_the_offer_of_a_last_resort_master_expire(priority, fails, wait_s):
+    machine = backup(preempt=False)
+    machine.preemption.plane_failing = fails
+    for each in (priority, 0):
+        machine.receive(advert_from(each), 1.0)
+    assert machine.deadline() == pytest.approx(1.0 + wait_s)
+
+
+@pytest.mark.parametrize("result_at", [3.0, 5.0])
+def test_pending_tracker_postpones_preemption_without_restarting_the_wait(result_at):
+    machine = backup()
+    machine.preemption.pending_tracker = "chk"
+    effects = [*machine.receive(advert_from(50), 1.0), *machine.receive(advert_from(50), 2.0)]
+    assert (logs(effects), machine.deadline()) == (
+        [f"(VI_1) Waiting for the first result of chk before preempting {HIGH}"],
+        5.609375,
+    )
+    machine.preemption.pending_tracker = ""
+    machine.receive(advert_from(50), result_at)
+    assert machine.deadline() == max(result_at, 3.609375)
+
+
+@pytest.mark.parametrize("change", [{}, {"back_at": 5.0}, {"peers": ()}, {"link": "eth1"}, {"build": backup}])
+def test_unicast_master_repeats_priority_0_once_after_a_short_loss_of_its_link(change):
+    machine, sent = change.get("build", master)(unicast_peers=change.get("peers", (HIGH,)), advert_interval_s=2.0), []
+    for down_at in (1.0, back_at := change.get("back_at", 4.9)):
+        machine.receive(SetFaults((Fault(FaultKind.INTERFACE_DOWN, change.get("link", "eth0")),)), down_at)
+        sent += priorities(machine.receive(failing(), back_at))
+    assert sent == ([] if change else [0])
