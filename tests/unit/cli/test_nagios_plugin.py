@@ -39,12 +39,12 @@ def test_server_output_cannot_inject_performance_data_or_long_output(capsys):
     assert "masters=9" in lines[0]
     assert "".join(lines).count("|") == 1
     assert not any(line.startswith("RELEVO") for line in lines[1:])
-    assert len("\n".join(lines)) < 4000
+    assert [len(line) for line in (lines[0].partition(" (and ")[0], *lines[1:])] == [321] + [312] * 9
 
 
 def test_values_of_an_unresponsive_process_are_omitted(capsys):
     silent = WorkerSnapshot(role="balancer", pid=1, restarts=0, since_at=NOW, answered=False)
-    code, lines = reported(replace(node(), workers=(silent,)), capsys)
+    code, lines = reported(replace(node(), workers=(*node().workers, silent)), capsys)
     assert (code, lines[0].split(" | ")[1]) == (2, "problems=1;;;0")
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from relevo.cli.replay import events_of
-from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.bgp import BgpRoute
 from relevo.model.reason import text_reason
@@ -43,6 +43,10 @@ SERVICE, SERVER = ServiceEntry(key=KEY, scheduler="rr"), ServerEntry(endpoint=En
         (PeerChanged("10.0.0.2", "", heard=False, reason=REASON), "director | 10.0.0.2 | SILENT | why"),
         (ServerChanged("web", "a", up=False, transition=True, check="TCP", reason=REASON), "server | web | a | DOWN | TCP: why"),
         (ServerChanged("web", "a", up=True, transition=False, check="TCP", reason=None), "server | web | a | check up | TCP"),
+        (ServerChanged("web", "a", up=False, transition=False, check="T", reason=None), "server | web | a | check down | T"),
+        (FailoverChanged("web", uses_backups=True, has_quorum=False), "service | web | FAILOVER"),
+        (FailoverChanged("web", uses_backups=False, has_quorum=True), "service | web | FAILBACK"),
+        (WriterChanged("web", SERVER.endpoint), "service | web | WRITER | 10.0.0.1:80"),
         (QuorumChanged("web", up=False, weight=1), "service | web | DOWN | weight 1"),
         (RouteChanged("192.0.2.80/32", None, text="no quorum"), "route | 192.0.2.80/32 | WITHDRAWN | no quorum"),
         (RouteChanged("192.0.2.80/32", BgpRoute(prefix="192.0.2.80/32")), "route | 192.0.2.80/32 | ANNOUNCED"),

@@ -194,9 +194,10 @@ FAILED_CHECK = f"not in service: {SERVER} of TCP {SERVICE}: {REFUSED.kind}: {REF
     [
         (real(1), 0, "in service"),
         (real(1, weight=0, declared_weight=0), 0, "in service"),
+        (real(1, standby=True, **DOWN), 0, "in service"),
         (real(1, **DOWN), 1, FAILED_CHECK),
         (real(1, checks=(replace(REFUSED, up=True, failures=1),)), 1, FAILED_CHECK),
-        (DRAINED, 1, f"not in service: {SERVER} of TCP {SERVICE}: it is set to drain"),
+        (replace(DRAINED, declared_weight=0), 1, f"not in service: {SERVER} of TCP {SERVICE}: it is set to drain"),
         (replace(DRAINED, display_name="web1"), 1, f"not in service: web1 ({SERVER}) of TCP {SERVICE}: it is set to drain"),
         (
             real(1, checks=(replace(REFUSED, awaited=True),)),

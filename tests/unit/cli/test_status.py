@@ -20,6 +20,7 @@ from relevo.model.service_table import FloodProtectionState, Handshakes
 from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
+    ConnectionLogSnapshot,
     GroupSnapshot,
     MailSnapshot,
     Snapshot,
@@ -172,6 +173,11 @@ DETAILS = [  # a snapshot, and the lines that differ from those of ``shown()``
      "1, mark 2, mark 3, mark 4: in the data plane but not configured; see relevo ipvsadm -L -n"),
     (shown(balancer={"other_services": OTHERS}),
      "mark 0, mark 1, mark 2, mark 3, mark 4 and 2 more: in the data plane but not configured; see relevo ipvsadm -L -n"),
+    (shown(balancer={"connection_log": ConnectionLogSnapshot("/log", 2, 3)}), "connection log: /log, 2 lines written, 3 lost"),
+    (with_node(vrrp=VrrpSnapshot(instances=(instance(not_set=("route a",)),), static_not_set=("rule b",))),
+     "not set in the kernel: route a | not set in the kernel: static rule b"),
+    (shown(server(1), server(2, standby=True, weight=0), single_writer=True),
+     "TCP 192.0.2.80:80 wrr: UP for 30 s, 1/2 servers up, 1 on standby (single writer) | 10.0.0.2:80 STANDBY 0 0 - 0 - -/- none"),
     (shown(group="web", awaiting_checks=True, listen_error="in use", usage=Usage(used=1, peak=1)),
      "TCP 192.0.2.80:80 [web] wrr: DOWN for an unknown time, 1/1 servers up (weight 1, quorum 1) | not accepting connections "
      "yet: waiting for the first health check results | not listening: in use"),
@@ -216,12 +222,8 @@ def test_port_range_is_merged_except_for_a_differing_port() -> None:
     lines = details(node(*ports))
     assert [line.split()[1][11:] for line in lines if line.startswith("TCP")] == ["80-83", "84", "85", "86", "87"]
     assert details(node(*(replace(virtual, port=n) for n in range(80, 84))))[-1].split()[0] == "10.0.0.1:80"
-    assert details(node(*ports[:3], replace(ports[3], servers=(server(1, port=83),))))[-1].split()[3:7] == [
-        "9",
-        "6",
-        "21",
-        "30.0",
-    ]
+    partly_measured = node(*ports[:3], replace(ports[3], servers=(server(1, port=83),)))
+    assert details(partly_measured)[-1].split()[3:7] == ["9", "6", "21", "30.0"]
     assert lines[10:15] == [
         "connections/s: 160.0 new, refusals not measured",
         "in: not measured; out: not measured",

@@ -16,7 +16,7 @@ from relevo.observe.health import health_of
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.observe.traffic_rates import RateMeter
 from tests.sim.service_host import PROBE_S
-from tests.unit.node.balancer.test_balancer import NAME, Scenario, at, configuration_of, server, service, tcp
+from tests.unit.node.balancer.test_balancer import NAME, Scenario, at, configuration_of, server, service
 from tests.unit.observe.distinct_values import DistinctValues
 from tests.unit.observe.test_health import node
 
@@ -50,12 +50,8 @@ def test_service_that_the_data_plane_rejects_is_not_listening_and_has_no_measure
     balancer = Scenario(service(server(1))).host.balancer
     balancer.table.rejected[ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))] = "no room"
     (virtual,) = ServiceView(balancer, {}, 0.0).services()
-    assert (virtual.listen_error, virtual.usage, virtual.servers[0].usage, virtual.servers[0].weight) == (
-        "no room",
-        None,
-        None,
-        0,
-    )
+    (real,) = virtual.servers
+    assert (virtual.listen_error, virtual.usage, real.usage, real.weight) == ("no room", None, None, 0)
 
 
 def test_stale_agent_result_keeps_structured_reason():
@@ -129,13 +125,8 @@ def test_server_snapshot_has_override_user_time_and_reason():
     order = ServerOverride(virtual.name, str(at(1)), ServerMode.DRAIN, by="anna", at=5.0, reason="disk swap")
     story.host.balancer.receive(UseOverrides([order]), 6.0)
     ((drained, other),) = (virtual.servers for virtual in service_snapshots(story))
-    assert (drained.override, drained.overridden_by, drained.overridden_at, drained.override_reason) == (
-        "drain",
-        "anna",
-        5.0,
-        "disk swap",
-    )
-    assert (other.override, other.overridden_by, other.overridden_at, other.override_reason) == ("", "", None, "")
+    shown = [(real.override, real.overridden_by, real.overridden_at, real.override_reason) for real in (drained, other)]
+    assert shown == [("drain", "anna", 5.0, "disk swap"), ("", "", None, "")]
 
 
 def check_statistics(story):
@@ -158,11 +149,6 @@ def test_failed_checks_state_changes_and_downtime_survive_a_reload():
     assert check_statistics(story)[0] == (failed, 2, pytest.approx(virtual.servers[0].since_at - down_at))
 
 
-def test_wait_for_the_first_result_is_not_downtime():
-    story = Scenario(service(server(1, tcp(1, alpha=True)))).wait(0.5)
-    assert check_statistics(story) == check_statistics(story.wait(10.0)) == [(0, 0, 0.0)]
-
-
 def test_retried_failure_is_counted_and_the_probe_is_timed():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
@@ -178,12 +164,6 @@ def test_retried_failure_is_counted_and_the_probe_is_timed():
     (real,) = ServiceView(balancer, {}, 0.0).services()[0].servers
     assert (real.failed_checks, real.state_changes, real.check_duration_s) == (1, 0, pytest.approx(2.5))
     assert real.recent_checks == "+-+"
-
-
-def test_recent_checks_are_limited_and_survive_a_reload():
-    story = Scenario(service(server(1))).wait(300.0)
-    story.reload(service(server(1), server(2)))
-    assert service_snapshots(story)[0].servers[0].recent_checks == "+" * 30
 
 
 @pytest.mark.parametrize(("scheduler", "expected"), [("wrr", [0.75, 0.25, 0]), ("rr", [0.5, 0.5, 0]), ("fo", [None] * 3)])

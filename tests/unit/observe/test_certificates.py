@@ -35,7 +35,7 @@ def certificate(expires_in_s: float, lifetime_s: float = 90 * DAY, name: str = "
 @pytest.mark.parametrize(
     ("lifetime_s", "renewed_s", "late_s"),
     [
-        (398 * DAY, 30 * DAY, 13.9 * DAY),
+        (398 * DAY, 14 * DAY + 1, 14 * DAY),
         (90 * DAY, 30 * DAY, 13.9 * DAY),
         (47 * DAY, 47 / 3 * DAY, 11.7 * DAY),
         (7 * DAY, 7 / 3 * DAY, 1.7 * DAY),
@@ -63,7 +63,7 @@ def problems(snapshot: Snapshot) -> list[Problem]:
 
 
 def test_certificates_with_same_name_are_one_problem() -> None:
-    five_days = [presenting(number, certificate(5 * DAY + number % 2)) for number in range(1, 11)]
+    five_days = [presenting(number, certificate(5 * DAY + number % 2 * HOUR)) for number in range(1, 11)]
     (problem,) = problems(node(service(*five_days), service(*five_days[:3], port=443)))
     assert (problem.level, problem.subject) == (Level.WARNING, "certificate shop.example.com")
     assert problem.reason == (
@@ -93,7 +93,7 @@ def test_expired_certificate_is_reported_separately_from_expiring_ones() -> None
     ids=["expired", "not valid yet", "check port only", "drained", "maintenance"],
 )
 def test_invalid_certificate_served_to_clients_is_critical(shown: ServerSnapshot, level: Level) -> None:
-    (problem,) = problems(node(service(server(9), shown)))
+    (problem,) = problems(node(service(server(9), shown, replace(shown, address="10.0.0.8"))))
     assert problem.level is level
 
 

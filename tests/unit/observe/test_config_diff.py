@@ -71,7 +71,6 @@ def test_secrets_are_not_shown():
     changed = FILE.replace("auth_pass secret", "auth_pass hidden")
     without = FILE.replace("auth_type PASS", "").replace("auth_pass secret", "")
     lines = shown(FILE, changed) + shown(FILE, without) + shown(without, FILE)
-    assert lines
     assert not any(secret in line for line in lines for secret in ("secret", "hidden"))
     assert lines[0] == "~ vrrp_instances V authentication password: *** → another ***"
 

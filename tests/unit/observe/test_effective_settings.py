@@ -24,7 +24,8 @@ virtual_server 192.0.2.80 80 {
 }
 virtual_server 192.0.2.80 81 {
     protocol TCP; persistence_timeout 9; syn_challenge above 50; sorry_server 10.0.0.9 80; sorry_server_lvs_method DR
-    real_server 10.0.0.1 80 { weight 1 }
+    real_server 10.0.0.1 80 { TCP_CHECK { rise 2; send hunter2; expect a; expect_regex b } }
+    backup_real_server 10.0.0.2 80 { HTTP_GET { url { path /; method POST; header X-Key hunter2; body hunter2 } } }
 }"""
 SERVICE, PERSISTENT = compiled(TEXT.replace(";", "\n").replace("{", "{\n").replace("}", "\n}\n")).configuration.virtual_servers
 
@@ -45,7 +46,11 @@ def test_service_lists_its_defaults_and_each_check_once_and_masks_credentials():
         "delay_before_retry 1 s, warmup 3 s, delay_loop 3 s, send ***",
         "virtual_server: lb_algo wlc, lb_kind NAT, protocol TCP, syn_challenge above 50, persistence_timeout 9 s, "
         "persistence_granularity one address, delay_loop 60 s, quorum 1, sorry_server 10.0.0.9:81, sorry_server_lvs_method DR, "
-        "passive_check on",
+        "passive_check on, failover_threshold 100",
+        "TCP_CHECK: send ***, expect a, expect_regex b, connect_timeout 5 s, retry 1, delay_before_retry 1 s, rise 2, "
+        "warmup 60 s, delay_loop 60 s",
+        "HTTP_GET: path /, method POST, header X-Key ***, body ***, connect_timeout 5 s, retry 1, delay_before_retry 3 s, "
+        "warmup 60 s, delay_loop 60 s, http_protocol 1.0",
     ]  # fmt: skip
 
 

@@ -26,6 +26,7 @@ def test_ipv6_endpoint_is_found_by_displayed_name():
 
 BY_HEARTBEATS = {"takeover_s": 0.44, "takeover_by": "heartbeats"}
 IN_FAULT = Reason(ReasonKind.PEER_NOT_READY, ("192.0.2.2",))
+RISING = Reason(ReasonKind.CHECK_RISING, ("1", "3"))
 SILENT = UnreachableDirectorSnapshot(address="192.0.2.2", name="lb2", since_at=NOW)
 
 
@@ -86,6 +87,7 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
      "Adverts from 10.0.0.2 are being dropped, most recently 1 min 0 s ago: version. The sender may also be master; compare "
      "the two configurations with relevo pair."),
     (master(took_over_at=NOW - 70, dropped=DroppedSnapshot("10.0.0.2", "version", NOW - 61)), master(), ""),
+    (master(not_set=("route a", "rule b")), master(), "Not set in the kernel: route a, rule b."),
     (master(priority=1), master(), "Its priority is lowered to 1 during a local failure, so that a healthy node takes over."),
     (master(state="FAULT", structured_reason=Reason(ReasonKind.STOPPED)), master(),
      "FAULT for 1 min 0 s: stopped. It rejoins the election when the fault clears: stopped."),
@@ -133,6 +135,11 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (virtual(listen_error="in use", balancer={"plane_error": "gone"}), virtual(),
      "DOWN, although it has quorum: total server weight 1, quorum 1. "
      "It is not listening: in use. The data plane has failed: gone."),
+    (virtual(server(2, writer=True)), virtual(server(2)), "Only the writer, 10.0.0.2:80, receives connections (single_writer)."),
+    (virtual(no_writer=IN_FAULT), virtual(), f"It has no writer: {IN_FAULT}."),
+    (virtual(single_writer=True), virtual(), "It has no writer until exactly one server passes its checks (single_writer)."),
+    (virtual(uses_backup_servers=True), virtual(),
+     "The backup servers receive the traffic until enough primary servers have recovered."),
     (virtual(balancer=FILTERED), virtual(),
      "The host firewall has dropped new connections at an unknown time (packets dropped: 3)."),
     (virtual(balancer=FILTERED | {"filtered_at": NOW - 59}), virtual(),
@@ -177,6 +184,10 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
      "MAINT for 12 min 0 s. It was taken out of service by anna, 12 min 0 s ago."),
     (real(override="weight 7", **BY_ANNA), real(override="drain", **BY_ANNA),
      "UP for 1.0 s. It was set to weight 7 by anna, 12 min 0 s ago."),
+    (real(writer=True), real(), "It is the writer, and stays the writer for as long as it passes its checks."),
+    (real(backup=True), real(), "It is a backup server, which receives traffic after the primary servers have failed."),
+    (real(standby=True), real(), "STANDBY for 1.0 s. It is not the writer, so its checks are expected to fail (single_writer)."),
+    (real(override="weight 0", unused=IN_FAULT), real(override="weight 0"), ""),
     (real(override="drain"), real(), "DRAIN. It is set to drain by relevo server, which overrides its health checks."),
     (real(handshakes=Handshakes(6, 2, 0, 1), failed_checks=8, downtime_s=9.5), real(),
      "TCP handshakes: 6 succeeded, 2 failed, 0 refused. Failed checks: 8. State changes: 0. Total downtime: 9.5 s."),
@@ -187,6 +198,7 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (checked(up=True, last_result="ok"), real(), "TCP_CHECK x succeeded 2.0 s ago: ok."),
     (checked(structured_reason=Reason(ReasonKind.CHECK_NOT_RUN, ("no port",))), real(),
      "TCP_CHECK x was not run: no port. Its previous status still applies."),
+    (checked(structured_reason=RISING), real(), f"TCP_CHECK x succeeded 2.0 s ago: {RISING}."),
     (checked(), real(), "TCP_CHECK x failed 2.0 s ago: connection refused. Consecutive failures: 0."),
     (real(checks=(TLS, TLS)), real(checks=(replace(TLS, certificate=None),)),
      "Its certificate for shop.example.com is valid from 2026-10-03 04:00 UTC to 2027-01-15 07:59 UTC."),

@@ -71,9 +71,9 @@ SCENARIOS = {
     "reported a second later": (STEPPED_DOWN, [LAST], [(102, hello(BY_ANNA, 1))], ReasonKind.HANDED_OVER_BY),
     "another step-down": (STEPPED_DOWN, [LAST], [(102, hello(BY_ANNA, 0.5))], ReasonKind.STEP_DOWN_CAUSE_UNKNOWN),
     "stopped even later": (STEPPED_DOWN, [LAST], [(105.5, hello(ending=STOPPED))], ReasonKind.STEP_DOWN_CAUSE_UNKNOWN),
-    "master never returns": (TIMED_OUT, [LAST], [], ReasonKind.TIMEOUT_CAUSE_UNKNOWN),
-    "adverts are filtered": (TIMED_OUT, [(99.5, hello())], [], ReasonKind.DAEMON_UP),
-    "hello soon after the takeover": (TIMED_OUT, [(98.0, hello())], [(100.2, hello())], ReasonKind.DAEMON_UP),
+    "master never returns": (TIMED_OUT, [(98.8, hello(ending=STOPPED))], [], ReasonKind.TIMEOUT_CAUSE_UNKNOWN),
+    "adverts are filtered": (TIMED_OUT, [(98.9, hello())], [], ReasonKind.DAEMON_UP),
+    "hello soon after the takeover": (TIMED_OUT, [(98.7, hello())], [(100.2, hello())], ReasonKind.DAEMON_UP),
     "returns after a partition": (TIMED_OUT, [LAST], [(160, hello()), (161, hello())], ReasonKind.WAS_PARTITIONED),
     "returns after a fault": (TIMED_OUT, [LAST], [(160, hello(Reason(ReasonKind.FAULTED, ("eth0",)), 63.0))], ReasonKind.FAULTED),
     "fault during the partition": (
@@ -99,8 +99,9 @@ def test_hellos_refine_failover_cause(reason, before, after, kind):
 
 def test_hello_from_other_address_applies_only_if_sender_was_master():
     left = (99.4, hello(BY_ANNA))
-    assert cause(STEPPED_DOWN, [LAST, left], director="10.0.0.1") == ReasonKind.HANDED_OVER_BY
+    assert cause(STEPPED_DOWN, [(95.0, LAST[1]), left], director="10.0.0.1") == ReasonKind.HANDED_OVER_BY
     assert cause(STEPPED_DOWN, [left], director="10.0.0.1") == ReasonKind.STEP_DOWN_CAUSE_UNKNOWN
+    assert cause(TIMED_OUT, [(95.0, LAST[1]), (99.5, hello())], director="10.0.0.1") == ReasonKind.DAEMON_UP
     assert cause(TIMED_OUT, [(50.0, LAST[1]), (99.5, hello())], director="10.0.0.1") == ReasonKind.TIMEOUT_CAUSE_UNKNOWN
 
 

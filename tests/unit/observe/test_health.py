@@ -105,7 +105,7 @@ HEALTHY = {
         **router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=5, reverse=True, value=0),))
     ),
     "an email is being delivered": node(mail=MailSnapshot(waiting=1)),
-    "rejected adverts have stopped": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 6))),
+    "rejected adverts have stopped": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 5.5))),
 }
 FURTHER_HEALTHY = {
     "a backup drops adverts": node(**router(state="BACKUP", dropped=DroppedSnapshot("192.0.2.2", "version", NOW))),
@@ -119,6 +119,8 @@ FURTHER_HEALTHY = {
     "the SYN challenge is always on": node(service(server(1), flood_protection=FloodProtectionState(up=True, above=0))),
     "the SYN challenge is idle": node(service(server(1), flood_protection=FloodProtectionState(up=False, above=9))),
     "a master sends connections": node(balancer={"sync": SyncState(roles=(SyncRole.MASTER,), in_sync=False)}),
+    "a replica fails the check for the writer": node(service(server(1), server(2, **DOWN), single_writer=True)),
+    "slow rejected adverts have stopped": node(**router(dropped=DroppedSnapshot("192.0.2.2", "interval", NOW - 36, 10.0))),
     "the takeover is recent": node(balancer={"directors": (PEER, replace(PEER, masters=("VI_1",)))}, **router(since_at=NOW - 4)),
 }
 
@@ -143,11 +145,11 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
      "critical instance_fault | VI_1 is in FAULT state: eth0 is down, for 1 min 0 s | relevo explain VI_1"),
     "a fault, and another node is master": (node(**router(state="FAULT", faults=("eth0 is down",), master_address="192.0.2.2")),
      "warning instance_fault | VI_1 is in FAULT state: eth0 is down, for 1 min 0 s | relevo explain VI_1"),
-    "two masters": (node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 1))),
+    "two masters": (node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 5))),
      "critical two_masters | VI_1 may have two masters (split brain): adverts from 192.0.2.2 are dropped: version | relevo "
      "explain VI_1"),
     "two masters, the other with a long advert interval": (
-     node(**router(dropped=DroppedSnapshot("192.0.2.2", "interval", NOW - 29, pace_s=30.0))),
+     node(**router(dropped=DroppedSnapshot("192.0.2.2", "interval", NOW - 105, pace_s=30.0))),
      "critical two_masters | VI_1 may have two masters (split brain): adverts from 192.0.2.2 are dropped: interval | relevo "
      "explain VI_1"),
     "all servers are down": (node(service(server(1, **DOWN))),
@@ -193,11 +195,12 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
      "warning backup_unreachable | director 192.0.2.2 is not receiving adverts and may not take over if this node fails: no "
      "VRRP there, for 9.0 s"),
     "connections of the master are missing": (
-     node(balancer={"sync": SyncState(roles=(SyncRole.BACKUP,), in_sync=False, directors=(BEHIND,))}),
+     node(balancer={"sync": SyncState(roles=(SyncRole.BACKUP,), in_sync=False, directors=(replace(BEHIND, missing_here=0),
+         *(replace(BEHIND, address=f"::{n}", state="synced", missing_here=n) for n in (0, 1))))}),
      "warning sync_incomplete | connection sync is incomplete; connections would be lost on failover now: connections from "
-     "192.0.2.2 have not been received | relevo sync status"),
+     "192.0.2.2, ::1 have not been received | relevo sync status"),
     "a peer is also master, and adverts are blocked": (
-     node(balancer={"directors": (PEER, replace(PEER, name="node-2", masters=("VI_1",)))}),
+     node(balancer={"directors": (PEER, replace(PEER, name="node-2", masters=("VI_1",)))}, **router(since_at=NOW - 5)),
      "critical two_masters | VI_1 may have two masters (split brain): node-2 is also master, and adverts are not getting "
      "through | relevo explain VI_1"),
     "the file is empty": (node(workers=(), vrrp=VrrpSnapshot()),
@@ -230,7 +233,7 @@ FURTHER_PROBLEMS = {  # the alert rules are not tested with these, because some 
     "a service waits for checks": (node(service(server(1, up=False), awaiting_checks=True)),
      "warning starting | TCP 192.0.2.80:80 is starting; its health is not known yet: waiting for the first health check "
      "results, for 30 s | relevo explain 192.0.2.80:80"),
-    "no server has been checked": (node(service(server(1, up=False), server(2, up=False))),
+    "no server has been checked": (node(service(server(1, up=False), server(2, up=False), single_writer=True)),
      "critical service_down | TCP 192.0.2.80:80 is down: 2 of 2 servers down, for 30 s | relevo explain 192.0.2.80:80"),
     "a service has no servers": (node(service(name="FWM 7", mark=7)),
      "critical service_down | mark 7 is down: no real servers, for 30 s | relevo explain 'FWM 7'"),
@@ -244,7 +247,12 @@ FURTHER_PROBLEMS = {  # the alert rules are not tested with these, because some 
     "all servers fail alike": (node(service(server(1, **DOWN), server(2, **DOWN), listen_error="no server")),
      "critical service_down | TCP 192.0.2.80:80 is down: 2 of 2 servers down: TCP_CHECK: connection refused, for 30 s | relevo "
      "explain 192.0.2.80:80"),
-    "the port is taken": (node(service(server(1), server(2, **DOWN), listen_error="in use")),
+    "no writer is chosen": (node(service(server(1), up=False, single_writer=True, no_writer=REASON)),
+     "critical service_down | TCP 192.0.2.80:80 is down: stopped, for 30 s | relevo explain 192.0.2.80:80"),
+    "the backup servers are in use": (node(service(server(1, override="drain"), server(2), uses_backup_servers=True)),
+     f"warning {Kind.SERVICE_ON_BACKUP_SERVERS} | TCP 192.0.2.80:80 is using its backup servers: 1 set to drain or maint, "
+     "for 30 s | relevo explain 192.0.2.80:80"),
+    "the port is taken": (node(service(server(1), server(2, **DOWN), listen_error="in use", uses_backup_servers=True)),
      "critical service_down | TCP 192.0.2.80:80 is down: in use | relevo explain 192.0.2.80:80"),
     "a check has a structured result": (
         node(service(server(1, up=False, checks=(AWAITED, PASSED, replace(REFUSED, structured_reason=REASON))))),

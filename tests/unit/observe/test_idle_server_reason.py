@@ -8,9 +8,14 @@ from relevo.fsm.pool import CheckWeight
 from relevo.model import ServerMode, ServerOverride
 from relevo.model.reload_diff import CheckName
 from relevo.model.service_table import ServerEntry
+from relevo.model.writer import WriterChoice
 from relevo.node.balancer.inputs import UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
-from tests.unit.node.balancer.test_balancer import Scenario, at, server, service
+from relevo.observe.explain import remarks
+from tests.sim.writer_cluster import PRIMARY, REPLICA, STOPPED, A, B, C, Cluster
+from tests.unit.fsm.test_pool import three_blocks
+from tests.unit.node.balancer.test_backup_servers import Host
+from tests.unit.node.balancer.test_balancer import NAME, Scenario, at, server, service
 from tests.unit.observe.test_balancer_snapshot import service_snapshots
 
 
@@ -27,9 +32,9 @@ def with_first(story, **changes):
 
 @pytest.mark.parametrize("inhibit", [False, True])
 def test_without_quorum_sorry_server_is_used_and_not_counted(inhibit):
-    declared = service(server(1, inhibit_on_failure=inhibit), server(2), quorum=2, sorry_server=at(3))
+    declared = service(server(1, inhibit_on_failure=inhibit), server(2), quorum=2, hysteresis=1, sorry_server=at(3))
     (virtual,) = service_snapshots(Scenario(declared, dead=[at(2)]).wait(30.0))
-    missing = "no quorum (weight 1, minimum 2), so the sorry server receives the traffic"
+    missing = "no quorum (weight 1, minimum 3), so the sorry server receives the traffic"
     assert reasons(virtual) == [missing, "", ""]
 
 
@@ -85,3 +90,46 @@ def test_fo_and_ovf_schedulers_name_preferred_server(scheduler, active, reason):
 def test_inhibited_sorry_server_reports_standby():
     (virtual,) = service_snapshots(Scenario(service(server(1), sorry_server=at(3), sorry_server_inhibit=True)).wait(12.0))
     assert reasons(virtual) == ["", "it is the sorry server, and the virtual server has quorum"]
+
+
+def roles(host):
+    virtual = ServiceView(host.balancer, host.table, 0.0).services()[0]
+    servers = (" ".join([real.display_state, *map(str, remarks(real, 0.0))]) for real in virtual.servers)
+    return [*dict.fromkeys(servers), str(virtual.no_writer or "")]
+
+
+def test_primary_and_backup_servers_name_each_other():
+    host = Host("failover_threshold 1")
+    host.serving("5")
+    assert roles(host) == ["STANDBY it is a backup server, and the primary servers are in use", "DOWN", "UP", ""]
+    host.serving("1")
+    assert roles(host) == ["UP backup server", "DOWN", "UP the backup servers receive the traffic", ""]
+
+
+def test_only_a_working_replica_is_on_standby_and_a_missing_writer_has_a_reason():
+    cluster = Cluster(0)
+    (host,), (pool,) = cluster.nodes, cluster.nodes[0].balancer.pools.values()
+    assert (cluster.run({C: STOPPED}), roles(host)) == ([{A}], ["UP writer", "STANDBY", "DOWN", ""])
+    for mode in (ServerMode.DRAIN, ServerMode.MAINT):
+        host.override(C, mode)
+        cluster.run({B: PRIMARY, C: REPLICA}, 3)
+        assert roles(host) == ["UP writer", f"UP the writer is {A}", f"{mode.name} {mode.value}", ""]
+    for choice, reason in (
+        (WriterChoice(), ""),
+        (WriterChoice(passing=(B,), overruled=True), "the writer of a peer does not pass the checks of this node"),
+        (WriterChoice(passing=(B,)), "a server has no current check result"),
+        (WriterChoice(passing=(A, B)), f"{A}, {B} pass their checks; none of them receives connections"),
+    ):
+        pool.choice = choice
+        assert roles(host)[1::2] == ["UP no writer", reason]
+
+
+def test_server_names_the_quorum_of_its_own_block():
+    story = Scenario(three_blocks())
+    story.host.balancer.pools[NAME].blocks_up = frozenset()
+    story.host.balancer.receive(UseOverrides([ServerOverride(NAME, str(at(n)), ServerMode.MAINT) for n in (3, 6)]), 0.0)
+    story.reload(three_blocks())
+    assert reasons(service_snapshots(story)[0]) == [
+        *["no quorum (weight 2, minimum 3), so the sorry server receives the traffic"] * 2,
+        *[""] * 5,
+    ]

@@ -50,13 +50,14 @@ COUNTED = {"adverts_received": 1, "adverts_sent": 2, "became_master": 3, "releas
 
 
 def snapshot(state: str, script: int = 1) -> Snapshot:
+    trackers = ("script", "well", script), ("script", "other", 1), ("file", "well", 1)
     ours = instance(
         state=state,
         priority=140,
         own_address="192.0.2.1",
         master_address="192.0.2.2",
         master_priority=200,
-        trackers=(TrackerSnapshot(kind="script", name="well", weight=0, value=script),),
+        trackers=tuple(TrackerSnapshot(kind=kind, name=name, weight=0, value=value) for kind, name, value in trackers),
         refused=REFUSED,
         priority_zero_received=6,
         priority_zero_sent=7,
@@ -132,7 +133,8 @@ def test_data_dump_of_backup() -> None:
 
 @pytest.mark.parametrize(
     ("state", "name", "number", "master_priority"),
-    [("BACKUP", "BACKUP", 1, 200), ("MASTER", "MASTER", 2, 0), ("HANDING_OVER", "MASTER", 2, 0), ("FAULT", "FAULT", 3, 0)],
+    [("BACKUP", "BACKUP", 1, 200), ("MASTER", "MASTER", 2, 0), ("INIT", "INIT", 0, 0), ("FAULT", "FAULT", 3, 0)]
+    + [(state, "MASTER", 2, 0) for state in ("HANDING_OVER", "LEAVING")],
 )
 def test_node_holding_vips_is_dumped_as_master(state: str, name: str, number: int, master_priority: int) -> None:
     ((data, _),) = (entry.values() for entry in decoded_json(snapshot(state)))
@@ -148,6 +150,12 @@ def test_authentication_is_dumped_without_its_password(kind: str, number: int, n
     )
     data, dump = decoded_json(node(), secured)[0]["data"], dict(state_dumps(secured, node()))[""]
     assert (data["auth_type"], data["auth_data"], re.findall("Authentication type = (.*)", dump)) == (number, "********", [name])
+
+
+def test_address_that_the_kernel_lacks_is_not_set() -> None:
+    for missing, expected in (("192.0.2.80/32 dev eth0", [False, True]), ("192.0.2.81/24 dev eth1", [True, False])):
+        data = decoded_json(node(**router(not_set=(f"address {missing}",))))[0]["data"]
+        assert (data["vipset"], [line.endswith(" set") for line in data["vips"]]) == (False, expected)
 
 
 def test_statistics_counters_are_in_keepalived_order() -> None:

@@ -61,7 +61,8 @@ def test_selected_range_has_the_named_port_in_json(name: str) -> None:
 def test_connections_of_a_range_exclude_the_services_inside_it() -> None:
     fixed = node(service(server(1, port=8080), port=450, first_port=400, last_port=500))
     assert [(each.port, each.servers[0].port) for each in select(fixed, "192.0.2.80:400").balancer.services] == [(400, 8080)]
-    assert served_ports(RANGE, NODE.balancer.services) == [(400, 442), (444, 500)]
+    inside = [replace(INSIDE, protocol="UDP"), *(replace(INSIDE, port=port) for port in (401, 402, 500, 502))]
+    assert (served_ports(RANGE, [RANGE, *inside]), served_ports(INSIDE, ())) == ([(400, 400), (403, 499)], [(443, 0)])
 
 
 def test_override_accepts_any_port_of_a_range(tmp_path: Path) -> None:
@@ -80,7 +81,7 @@ def test_json_has_an_entry_for_each_port_and_counts_the_traffic_once() -> None:
     busy = replace(RANGE, connections=7, refused={"no_server": 2}, servers=(replace(RANGE.servers[0], connections=5, active=3),))
     entries = get_json("/status", node(INSIDE, busy))["balancer"]["services"]
     assert [entry["port"] for entry in entries] == [443, *range(400, 443), *range(444, 501)]
-    assert [entry["port"] for entry in entries if entry["last_port"]] == [400]
+    assert [entry["port"] for entry in entries if entry["first_port"] or entry["last_port"]] == [400]
     assert {(entry["port_range"], entry["up"], entry["servers"][0]["port"] - entry["port"]) for entry in entries[2:]} == {
         ("TCP 192.0.2.80:400-500", True, 0)
     }

@@ -19,6 +19,9 @@ def test_services_are_grouped_by_failed_host():
     assert str(shared) == (
         "TCP 192.0.2.80:1000 is degraded (500 affected in total): the servers at 10.0.0.2 are down: TCP_CHECK: connection refused"
     )
+    named = [service(server(2, display_name="db", **DOWN), port=n, since_at=n) for n in (2, 1, 3)]
+    (plain,), (labelled,) = (health_of(node(*named), with_names=each).problems for each in (False, True))
+    assert (plain.reason, plain.since_at, "at db (10.0.0.2) are" in labelled.reason) == (shared.reason, 1, True)
     assert (shared.subjects[-1], other.subjects) == ("TCP 192.0.2.80:1499", ("TCP 192.0.2.80:80",))
 
 

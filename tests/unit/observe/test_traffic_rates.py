@@ -41,11 +41,11 @@ def test_readings_in_quick_succession_cause_no_spike() -> None:
 
 
 def test_counter_reset_makes_the_rate_unknown_for_one_reading() -> None:
-    assert rates((0, table(9000)), (5, table(30)), (10, table(130))) == [None, None, 20]
+    assert rates((0, table(9000)), (5, table(30)), (11, table(130)), (16, table(1))) == [None, None, 16.667, None]
 
 
 def test_added_and_removed_services_do_not_affect_the_others() -> None:
-    assert rates((0, table(0)), (5, table(100, 9000)), (10, table(200))) == [None, 20, 20]
+    assert rates((0, table(0)), (5, table(100, 9000)), (10, table(200)), (15, [])) == [None, 20, 20, 0]
 
 
 def test_rate_is_unknown_if_the_counters_cannot_be_read() -> None:
@@ -82,6 +82,7 @@ def test_rates_that_cannot_be_measured_are_none() -> None:
         expected = replace(everything, **dict.fromkeys(missing))
         assert meter.node(5) == meter.service(key, 5) == expected
         assert meter.servers(key, 5) == {SERVER: replace(expected, refused=None)}
+        assert (meter.service(key, 21), meter.servers(key, 21)) == (None, {})
 
 
 def test_node_counts_the_replies_that_pass_through_it() -> None:
@@ -97,3 +98,13 @@ def test_server_that_returns_with_its_old_counters_causes_no_spike() -> None:
         meter.sample(replace(EBPF, observed=[state]), now)
         results.append([rates.connections for rates in meter.servers(state.service.key, now).values()])
     assert results == [[], [], [], [1]]
+
+
+def test_replies_of_a_service_are_measured_only_if_none_bypasses_the_node() -> None:
+    nat, dr = service(1), service(1, Forwarding.DR)
+    cases = (EBPF, nat, nat.servers + dr.servers), (EBPF, dr, ()), (EBPF, nat, ()), (PROXY, dr, ()), (PROXY, dr, dr.servers)
+    for (plane, state, servers), expected in zip(cases, (None, None, 0, 0, 0), strict=True):
+        meter = RateMeter()
+        for now in (0, 5):
+            meter.sample(replace(plane, observed=[replace(state, servers=servers)]), now)
+        assert meter.node(5).bytes_out == expected

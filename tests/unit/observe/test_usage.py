@@ -32,6 +32,7 @@ def test_peak_survives_an_outage_but_not_the_removal_of_the_server() -> None:
 def test_drained_server_adds_no_free_capacity() -> None:
     state = service(server(1, 8, upper_threshold=50), server(2, 18, upper_threshold=50, weight=0))
     assert UsageMeter().service(state) == Usage(used=30, peak=30, limit=70)
+    assert UsageMeter().service(service()) == Usage(used=0, peak=0)
 
 
 def test_source_ports_are_those_of_the_fullest_fullnat_server_in_all_services() -> None:

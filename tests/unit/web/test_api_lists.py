@@ -13,7 +13,7 @@ from relevo.observe.states import ServerStatus, ServiceStatus
 from relevo.web import api_arguments
 from relevo.web.api_routes import BASE
 from relevo.web.snapshot_cache import CachedSnapshot
-from tests.unit.observe.test_health import DOWN, node, server, service
+from tests.unit.observe.test_health import DOWN, PASSED, REASON, REFUSED, node, server, service
 from tests.unit.web.fake_client import FakeClient, FakeDaemon, snapshot
 
 TWO = node(
@@ -80,8 +80,15 @@ def test_filters_of_real_servers(query: str, expected: list[str]) -> None:
 
 def test_row_gives_the_reason_why_a_server_is_out_of_service() -> None:
     drained = server(1, override="drain", overridden_by="anna", override_reason="disk swap")
-    rows = get_json("/servers", node(service(drained, server(2, **DOWN), server(3))))["servers"]
-    assert [row["reason"] for row in rows] == ["drain by anna: disk swap", "TCP_CHECK: connection refused", ""]
+    others = server(3, checks=(PASSED,)), server(4, override="maint"), server(5, unused=REASON)
+    rows = get_json("/servers", node(service(drained, server(2, up=False, checks=(PASSED, REFUSED)), *others)))["servers"]
+    assert [row["reason"] for row in rows] == [
+        "drain by anna: disk swap",
+        "TCP_CHECK: connection refused",
+        "",
+        "maint",
+        "stopped",
+    ]
 
 
 def test_filters_of_services() -> None:

@@ -104,3 +104,12 @@ def test_vrrp_state_and_scripts_of_a_node_that_is_not_master(state: str, master:
     assert values == [*(n == number for n in range(4)), 0, known, 0, 0, 0]
     states = samples(shown, "keepalived_vrrp_state") + samples(shown, "keepalived_vrrp_excluded_state")
     assert [(each["intf"], each["ip_address"], value) for each, value in states] == [("vmac", "", number), ("lo", "::1", number)]
+
+
+def test_backup_servers_have_their_own_series() -> None:
+    shown = node(
+        service(server(1), server(2, backup=True, standby=True)),
+        service(server(3, backup=True), port=81, uses_backup_servers=True),
+    )
+    assert [value for _, value in samples(shown, "relevo_service_on_backups")] == [0, 1]
+    assert [(labels["remote_address"], value) for labels, value in samples(shown, "relevo_server_standby")] == [("10.0.0.2", 1)]
