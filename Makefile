@@ -40,7 +40,7 @@ format: $(DEV) ## format the code
 test: $(ALL) bpf ## run the tests, in up to 15 minutes
 	@scripts/test "$(BIN)"
 
-proof: $(ALL) bpf check ## run every test at full size, in stages of up to 30 minutes; one stage: make proof STAGE=name
+proof: $(ALL) $(VENV)/.system-proof bpf check ## run every test at full size, in stages of up to 30 minutes; one stage: make proof STAGE=name
 	@$(BIN)/python -m tests.proof $(STAGE)
 
 CLUSTER := examples/two-node-nat/master.conf examples/two-node-nat/backup.conf
@@ -77,7 +77,7 @@ docs: $(DEV) ## regenerate the reference pages
 site: $(DEV) ## build the manual as a website in build/site
 	@$(BIN)/sphinx-build -q -W --keep-going docs build/site && echo "build/site/index.html"
 
-release: $(DEV) ## build the reproducible release files
+release: ## build the packages, the image and their checksums in dist; to sign: make release SIGNING_KEY=id
 	@PYTHON="$(PYTHON)" packaging/release
 
 clean: ## remove everything that was set up or built

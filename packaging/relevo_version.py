@@ -7,7 +7,8 @@
                                             0.2.0.dev0
 
 ``relevo/__init__.py`` names the next release, and the first commit after a release increments it, so commits sort between
-releases. ``packaging/deb`` writes ``~dev``, which Debian sorts before the release.
+releases. The packages have ``~dev``, which dpkg and rpm sort before the release. If that file has a version without ``.dev0``,
+the commit is that release, even in a clone without tags.
 
 In a checkout, git provides the commit. A git archive has it in the file ``revision`` (gitattributes(5), "export-subst"). A source
 distribution has the version in ``PKG-INFO``.
@@ -23,9 +24,8 @@ from pathlib import Path
 from typing import Final
 
 HERE: Final = Path(__file__).parent
-NEXT: Final = re.findall(
-    r'^__version__ = "(.+?)\.dev0"', (HERE.parent / "src/relevo/__init__.py").read_text(encoding="utf-8"), re.M
-)[0]
+DECLARED: Final = re.findall(r'__version__ = "(.+?)"', (HERE.parent / "src/relevo/__init__.py").read_text(encoding="utf-8"))[0]
+NEXT: Final = DECLARED.removesuffix(".dev0")
 """The version of the next release."""
 
 
@@ -58,7 +58,7 @@ def _version() -> str:
     if metadata.exists():
         lines = metadata.read_text(encoding="utf-8").splitlines()
         return next(line.removeprefix("Version: ") for line in lines if line.startswith("Version: "))
-    return version_of(revision())
+    return DECLARED if DECLARED == NEXT else version_of(revision())
 
 
 VERSION: Final = _version()

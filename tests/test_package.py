@@ -118,7 +118,7 @@ def test_wheel_contains_the_compiled_programs_man_pages_and_all_sources(wheel: P
 
 def test_wheel_and_sdist_contain_the_system_files_and_examples(wheel: Path) -> None:
     """The wheel was built from the source distribution, so that has its files too."""
-    for_the_build = ("debian", "locked", "__pycache__")
+    for_the_build = ("debian", "hooks", "locked", "rpm", "steps", "__pycache__")
     directories = [ROOT / "examples", *(path for path in (ROOT / "packaging").iterdir() if path.name not in for_the_build)]
     expected = {str(file.relative_to(top.parent)) for top in directories for file in top.rglob("*") if file.is_file()}
     names = {name.partition("/data/share/relevo/")[2] for name in zipfile.ZipFile(wheel).namelist()} - {""}

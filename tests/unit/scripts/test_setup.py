@@ -18,7 +18,8 @@ ROOT = Path(__file__).parents[3]
     ("targets", "steps"),
     [
         ("setup quick check format docs site fuzz coverage", ["python dev"]),
-        ("test proof bench soak", ["system dev", "python dev"]),
+        ("test bench soak", ["system dev", "python dev"]),
+        ("proof", ["system dev", "python dev", "system proof"]),
         ("demo", ["system lab", "python lab"]),
     ],
 )
