@@ -31,6 +31,7 @@ GROUPS: Final = (
     Group("heartbeats", ("tests/interop/test_heartbeats_vs_vrrp.py",)),
     Group("releases", ("tests/releases",), processes=3),
     Group("outages", ("tests/outages", "tests/uml/test_outages.py")),
+    Group("packages", ("tests/packages",)),
     Group("databases", ("tests/databases",)),
     Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2, parts=2),
     Group("ipvs", ("tests/uml",)),
