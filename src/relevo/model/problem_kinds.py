@@ -194,9 +194,9 @@ class Kind(enum.StrEnum):
     PLANE_FAILED = "plane_failed", "has failed; new connections are not forwarded"
     """The data plane cannot be started or updated, usually because of a missing kernel module or capability. Run ``relevo
     doctor`` and fix what it reports."""
-    PLANE_LIMITED = "plane_limited", "cannot apply the full configuration"
-    """The data plane does not support a configured feature, has rejected an entry, or has run out of a resource such as
-    connection table space. Run ``relevo doctor``, then change the setting or select another data plane."""
+    PLANE_LIMITED = "plane_limited", "is degraded"
+    """The data plane does not support a configured feature, has rejected an entry, or lacks a route or a resource such as
+    connection table space. Fix the cause that the problem names; ``relevo doctor`` lists what each data plane needs."""
     SERVICE_DOWN = "service_down", "is down"
     """Too few real servers are up to meet the quorum of the virtual server, or the data plane has rejected it or cannot listen on
     its address. Run ``relevo explain`` on the virtual server and fix the cause that it reports."""

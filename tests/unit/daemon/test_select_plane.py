@@ -54,7 +54,7 @@ def test_proxy_is_selected_and_logged_if_the_kernel_rejects_ebpf(tmp_path, lines
     assert asyncio.run(selector.choose(SERVED)).name == "proxy"
     reason = "auto: no ipvs; ebpf is unavailable: tc.bpf.o: rejected; relevo_tc: invalid func unknown#255"
     assert lines[0] == f"data plane: proxy ({reason})"
-    assert lines.problems == [f"data plane proxy cannot apply the full configuration: {reason}"]
+    assert lines.problems == [f"data plane proxy is degraded: {reason}"]
     assert registry.choose(SERVED, selector.refused).name == "proxy", "a reload must not select another data plane"
 
 

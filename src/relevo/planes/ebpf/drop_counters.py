@@ -101,6 +101,8 @@ class DropCounters:
         for reason, reported in self._reported.items():
             if counts[reason] > reported:
                 text = f"{counts[reason] - reported} {REPORTED_DROPS[reason]}"
-                events.append(PlaneEvent(text, subject=reason.name.lower(), affects_traffic=reason in CRITICAL_DROPS))
+                # The sync daemon has its own problem, ``sync_fails``, which lasts until it has caught up.
+                subject = "" if reason is Reason.COUNT_SYNC_LOST else reason.name.lower()
+                events.append(PlaneEvent(text, subject=subject, affects_traffic=reason in CRITICAL_DROPS))
                 self._reported[reason] = counts[reason]
         return events
