@@ -135,8 +135,10 @@ class Dashboard:
             error = translate_for(request, "Invalid token.")
             return self._layout.static_page(request, "Sign in", "login", HTTPStatus.FORBIDDEN, error=error, back=back)
         response = RedirectResponse("/" if back.startswith("/login") else back, HTTPStatus.SEE_OTHER)
+        # Behind a reverse proxy that terminates TLS, only the origin has the browser's scheme.
+        uses_tls = request.url.scheme == "https" or request.headers.get("origin", "").startswith("https://")
         # The cookie is the token itself, so it is hidden from scripts and omitted from cross-site requests.
-        response.set_cookie(COOKIE, token, httponly=True, samesite="strict", secure=request.url.scheme == "https")
+        response.set_cookie(COOKIE, token, httponly=True, samesite="strict", secure=uses_tls)
         return response
 
     async def _logout(self, _: Request) -> Response:

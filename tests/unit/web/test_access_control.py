@@ -125,6 +125,11 @@ def test_sign_in_sets_an_httponly_cookie():
     assert response.headers["set-cookie"] == "relevo_token=change; HttpOnly; Path=/; SameSite=strict"
 
 
+def test_sign_in_through_a_tls_proxy_sets_a_secure_cookie():
+    client = FakeClient(FakeDaemon(), AccessPolicy(READER, WRITER, ("lb.example.com",)), origin="https://lb.example.com")
+    assert client("/login", "POST", b"token=change", host="lb.example.com").headers["set-cookie"].endswith("; Secure")
+
+
 @pytest.mark.parametrize("others", ['prefs={"a":1}; ', "a[]=1; ", "name=José; ", "consent=a b c; "])
 def test_cookies_of_other_applications_are_ignored(others):
     assert request_token({"cookie": f"{others}relevo_token={WRITER}"}) == WRITER
