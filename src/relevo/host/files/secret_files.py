@@ -27,8 +27,11 @@ def read_key(path: str) -> bytes:
 
 def read_password(path: str, description: str = "the password") -> str:
     """Return the password in a file, which is its only line; ``HostError`` as for ``read_key``."""
+    content = _read(path, description, MAX_PASSWORD)
+    if len(content.rstrip(_LINE_ENDS)) > MAX_PASSWORD:
+        raise HostError(f"{path}: {description} is longer than {MAX_PASSWORD} bytes")
     try:
-        first, _, rest = plain_text(_read(path, description, MAX_PASSWORD)).partition("\n")
+        first, _, rest = plain_text(content).partition("\n")
     except InvalidText as error:
         raise HostError(f"{path}: cannot read {description}: {error}") from None
     if not first.strip() or rest.strip():

@@ -16,7 +16,7 @@ from relevo.host.files.configuration_file import read_configuration
 from relevo.host.files.host_facts import routing_tables
 from relevo.host.files.read_includes import read_included
 from relevo.host.files.run_dir import directory_of_daemon
-from relevo.host.files.secret_files import MAX_KEY, MIN_KEY, read_key, read_password, read_token
+from relevo.host.files.secret_files import MAX_KEY, MAX_PASSWORD, MIN_KEY, read_key, read_password, read_token
 from relevo.host.files.track_files import read_number
 
 
@@ -118,6 +118,13 @@ def test_password_accessible_to_others_is_rejected(tmp_path: Path, mode: int) ->
     assert read_password(key_file(tmp_path, b"secret\r\n")) == "secret"
     with pytest.raises(HostError, match="the password is accessible to other users"):
         read_password(key_file(tmp_path, b"secret\r\n", mode))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_long_password_is_rejected_instead_of_truncated(tmp_path: Path, encoding: str) -> None:
+    assert read_password(key_file(tmp_path, b"a" * MAX_PASSWORD + b"\n")) == "a" * MAX_PASSWORD
+    with pytest.raises(HostError, match=f"the password is longer than {MAX_PASSWORD} bytes"):
+        read_password(key_file(tmp_path, ("a" * 2 * MAX_PASSWORD).encode(encoding)))
 
 
 def test_password_with_invalid_utf_8_is_rejected(tmp_path: Path) -> None:
