@@ -234,7 +234,8 @@ def multicast(version: int | None = None) -> Argument[str]:
         group = cursor.address("a multicast address")
         if not is_multicast(group) or (version is not None and (version == 6) is not (":" in group)):
             hint = "write an address such as 224.0.0.18" if version == 4 else "write an address such as ff02::12"
-            raise cursor.reject(f"'{group}' is not a multicast address", hint)
+            expected = f"an IPv{version}" if is_multicast(group) else "a multicast"
+            raise cursor.reject(f"'{group}' is not {expected} address", hint)
         return group
 
     return Argument(read, "ADDRESS")

@@ -77,7 +77,7 @@ def test_mail_keyword_sets_model_field(body, field, value):
         ("notification_email a@b", ["error: 'notification_email' needs a block"]),
         ('notification_email_from "ro ot"', ["warning: invalid email address 'ro ot': the default sender is used"]),
         ("vrrp_mcast_group4 10.0.0.1", ["error: '10.0.0.1' is not a multicast address"]),
-        ("vrrp_mcast_group4 ff02::12", ["error: 'ff02::12' is not a multicast address"]),
+        ("vrrp_mcast_group4 ff02::12", ["error: 'ff02::12' is not an IPv4 address"]),
         ("smtp_server mail 0", ["error: 0 is out of range"]),
         ("smtp_server 192.0.2.25:587", ["error: '192.0.2.25:587' is not a mail server: it has a port, 587"]),
         ("smtp_server mail.example.net:587", ["error: invalid mail server 'mail.example.net:587'"]),
