@@ -25,7 +25,7 @@ from relevo.web import server
 Row = tuple[str, float, str, str]
 """The limited quantity, its maximum, the unit, and the behaviour above the limit."""
 
-OVERSIZED: Final = "further virtual servers are rejected; `plan` and `reload` exit with 1"
+OVERSIZED: Final = "further virtual servers are rejected; `plan` and `reload` exit with 7"
 REFUSED: Final = "the file is rejected"
 LEFT_OUT: Final = "the include is skipped, with a diagnostic"
 
@@ -72,7 +72,7 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
             "servers per service on the `ebpf` data plane",
             requirements.MAX_SERVERS,
             "",
-            "further servers are rejected; `plan` and `reload` exit with 1",
+            "further servers are rejected; `plan` and `reload` exit with 7",
         ),
         (
             "entries for hash tables and server lists to which the `ebpf` maps grow; "
