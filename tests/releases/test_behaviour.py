@@ -33,7 +33,7 @@ CHANGES: dict[str, dict[str, str]] = {
     },
 }
 """By scenario: a fact of a release, and the result that replaces it in the same situation. A change needs one of two reasons,
-which CHANGELOG.md names: the result was wrong, or another release has a result that contradicts it."""
+which the upgrading guide names: the result was wrong, or another release has a result that contradicts it."""
 
 
 @pytest.fixture(scope="module")

@@ -22,7 +22,7 @@ from tests.unit.in_process_daemon import RunningDaemon, relevo
 COMMITS = ("7799f04", "9807ef2", "95aab33")
 """The recorded releases, oldest first. Only ``make proof`` runs the commands of the later ones."""
 CORRECTIONS: tuple[str, ...] = ()
-"""Patterns of the differences that correct a wrong result. CHANGELOG.md describes each."""
+"""Patterns of the differences that correct a wrong result. The upgrading guide describes each."""
 
 
 def recorded_release(commit: str) -> Release:
