@@ -32,7 +32,7 @@ def regex_server(lone_host: None) -> Iterator[Callable[[str], str]]:
             while True:
                 with server.accept()[0] as client:
                     client.recv(4096)
-                    client.sendall(b"HTTP/1.0 200 OK\r\n\r\nx" + b"ab" * 1900 + b"c")
+                    client.sendall(b"HTTP/1.0 200 OK\r\n\r\nx" + b"ab" * 1900 + b"c\n")  # keepalived needs a byte after the match
 
     with socket.create_server((SERVER, 8080)) as server:
         threading.Thread(target=serve, args=(server,), daemon=True).start()
