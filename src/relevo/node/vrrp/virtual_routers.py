@@ -52,7 +52,7 @@ from relevo.node.vrrp.sync_groups import SyncGroups
 from relevo.wire.vrrp import PRIORITY_STOP
 
 VIRTUAL_MAC_REPEATS_S: Final = (0.1, 0.3, 0.6, 1.2)
-"""Seconds after a takeover from priority 0 at which a virtual MAC address is announced again.
+"""Seconds after a takeover from a running master at which a virtual MAC address is announced again.
 
 The previous master has the address until it processes the first advert, and a switch follows the last frame that it has seen.
 """
@@ -329,7 +329,10 @@ class VirtualRouters:
         self._context.needs_reconcile = True
         change = InstanceChanged(name, state_name(after), router.machine.priority, transition.reason)
         if after is State.MASTER:
-            if transition.reason.kind is ReasonKind.MASTER_STEPPED_DOWN and router.instance.virtual_links:
+            if router.instance.virtual_links and transition.reason.kind not in (
+                ReasonKind.NO_ADVERT,
+                ReasonKind.MASTER_TIMED_OUT,
+            ):
                 for delay_s in VIRTUAL_MAC_REPEATS_S:
                     self._announcements.announce_all(router, 1, now + delay_s)
             return [change, *self.report(group, sync_group.Symbol.MASTER, name, now)]

@@ -230,11 +230,14 @@ def test_stopping_master_releases_a_virtual_mac_at_once_if_its_traffic_leaves_th
     assert machine(master).state is state
 
 
-def test_virtual_mac_is_announced_again_after_a_takeover_from_priority_zero():
+def test_virtual_mac_is_announced_again_after_priority_zero_and_after_a_preemption():
     master, backup = pair_with_virtual_mac("10.0.0.9")
-    master.stop()
-    wait(master, 3.0)
-    assert sorted({round(at - machine(backup).since, 3) for at, _, _ in backup.announced}) == [0.0, 0.1, 0.3, 0.6, 1.2]
+    configuration = master.engine.configuration
+    for change, successor in ((master.stop, backup), (lambda: master.start(configuration), master)):
+        successor.announced.clear()
+        change()
+        wait(master, 5.0)
+        assert sorted({round(at - machine(successor).since, 3) for at, _, _ in successor.announced}) == [0.0, 0.1, 0.3, 0.6, 1.2]
 
 
 # -- a stalled node ---------------------------------------------------------------------------------------------------
