@@ -46,6 +46,7 @@ EXAMPLES = {
     Known.VIP_REMOVED: (FAST_PAIR, (Event(0.0, Fault.ADDRESS_REMOVED, "lb1", subject=VIP),)),
     Known.QUEUED_ADVERT: (20, (Event(0.0, Fault.LINK_DOWN, "lb1", 1.3, "eth0"),)),
     Known.OWNER_GROUP: (21, ()),
+    Known.VIRTUAL_MAC: (144, tuple(Event(at, Fault.STOP, "lb1", 1.5) for at in (0.0, 7.0))),
 }
 """A seed and events for each known difference, because random scenarios seldom have some of them."""
 
