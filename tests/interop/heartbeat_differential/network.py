@@ -56,6 +56,7 @@ class Network:
         self.faults: dict[Fault, float] = {}
         self.offline: set[str] = set()
         self.advert_sent = asyncio.Event()  # for the first instance
+        self.settles_at = 0.0  # when the responses to the latest takeover have arrived
         self._macs: dict[Port, bytes] = {}
         self._advertised_at: dict[tuple[str, int], float] = {}  # by node and VRID
         self._queued_until: dict[tuple[Port, Port], float] = {}
@@ -127,7 +128,9 @@ class Network:
             self.advert_sent.set()
         if frame[0] & 1 and frame[12:22] == ARP_REQUEST and self._reply_for_host(sender, frame, content):
             return
-        latency_s = FIRST_ADVERT_S if content == "adverts" and self._is_first_advert(sender.host, frame[35]) else 0.0
+        latency_s = 0.0
+        if content == "adverts" and self._is_first_advert(sender.host, frame[35]):
+            latency_s, self.settles_at = FIRST_ADVERT_S, self._loop.time() + 2 * FIRST_ADVERT_S
         for receiver, mac in self._macs.items():
             if (frame[0] & 1 or frame[:6] == mac) and receiver is not sender and self._share_lan(sender, receiver):
                 self._deliver(frame, sender, receiver, latency_s + self._delay_s(sender, receiver, content))

@@ -173,6 +173,8 @@ class _RealPair:
                         self._services[node].udp.sendto(b"", (self._scenario.address(host, link), 9))
         self._started_at, started = time.time(), self._loop.time()
         while True:
+            # The announcements of a takeover take less than a tick, so only the phase would decide whether a probe sees them.
+            await asyncio.sleep(self._network.settles_at - self._loop.time())
             for client in clients:
                 client.send(len(self._record.samples))
             self._record.samples.append(self._sample())
