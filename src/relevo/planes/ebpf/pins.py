@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import stat
 from pathlib import Path
 from typing import Final
 
@@ -35,6 +36,9 @@ def chown_pins(path: Path, uid: int, gid: int) -> None:
 
     The balancer process switches to that user after loading the programs, and must still pin links for new interfaces.
     """
+    # systemd mounts the file system with mode 0700. The search permission allows neither listing it nor creating pins in it.
+    if path.is_relative_to(ROOT) and uid != os.geteuid() and not (mode := ROOT.stat().st_mode) & stat.S_IXOTH:
+        ROOT.chmod(mode | stat.S_IXOTH)
     os.lchown(path.parent, uid, gid)
     os.lchown(path, uid, gid)
     # The tree may already belong to that user, so no symbolic link in it is followed.
