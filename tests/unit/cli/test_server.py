@@ -20,8 +20,8 @@ from relevo.model.server_activity import ServerActivity
 from relevo.model.service_table import ConnectionFilter
 from relevo.observe.remaining_capacity import RemainingCapacity
 from relevo.observe.server_activity import ActivityReader
-from relevo.observe.snapshot import ServiceSnapshot, Snapshot, VrrpSnapshot, WorkerSnapshot
-from tests.unit.observe.test_health import DOWN, REFUSED, service
+from relevo.observe.snapshot import BgpSnapshot, ServiceSnapshot, Snapshot, VrrpSnapshot, WorkerSnapshot
+from tests.unit.observe.test_health import DOWN, REFUSED, ROUTE, service
 from tests.unit.observe.test_health import node as in_a_pair
 from tests.unit.observe.test_health import server as real
 
@@ -104,8 +104,8 @@ def test_ready_prints_no_capacity_warning(monkeypatch: pytest.MonkeyPatch) -> No
 
 @pytest.mark.parametrize("mode", ["drain", "ready"])
 def test_override_on_a_node_with_peers_warns_that_it_is_local(mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    shown = in_a_pair(service(DRAINED, real(2)))
-    assert "applied on this node only" in run(monkeypatch, shown, SERVICE, SERVER, mode)[1].stderr
+    for shown in (in_a_pair(service(DRAINED, real(2))), replace(node(), bgp=BgpSnapshot(routes=(ROUTE,)))):
+        assert "applied on this node only" in run(monkeypatch, shown, SERVICE, SERVER, mode)[1].stderr
 
 
 def test_unsaved_override_exits_1_but_is_in_effect(monkeypatch: pytest.MonkeyPatch) -> None:

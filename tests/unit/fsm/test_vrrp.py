@@ -118,6 +118,7 @@ def test_every_transition_is_exercised(monkeypatch):
 IGNORED = {
     INIT: (
         Stop(),
+        INPUTS[Symbol.EARLY_TAKEOVER],
         failing("x"),
         SetPriority(9),
         advert_from(0),
@@ -1290,6 +1291,7 @@ def test_no_preemption_while_data_plane_is_not_ready(changes):
 def test_only_an_owner_gets_short_first_wait_when_data_plane_becomes_ready(changes, wait_s):
     machine = without_plane(**changes)
     machine.receive(advert_from(50), 1.0)
+    assert (machine.receive(SetPlaneReady(False), 1.0), machine.deadline()) == ([], 1.0 + machine.master_down_s())
     machine.receive(SetPlaneReady(True), 1.0)
     assert machine.deadline() == pytest.approx(1.0 + wait_s)
     machine.receive(advert_from(machine.priority), 1.1)

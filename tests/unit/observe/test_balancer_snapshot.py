@@ -52,6 +52,9 @@ def test_service_that_the_data_plane_rejects_is_not_listening_and_has_no_measure
     (virtual,) = ServiceView(balancer, {}, 0.0).services()
     (real,) = virtual.servers
     assert (virtual.listen_error, virtual.usage, real.usage, real.weight) == ("no room", None, None, 0)
+    host = Scenario(service(server(1))).host
+    emptied = {key: replace(state, servers=(), listen_error="in use") for key, state in host.table.items()}
+    assert ServiceView(host.balancer, emptied, 0.0).services()[0].listen_error == "in use"
 
 
 def test_stale_agent_result_keeps_structured_reason():

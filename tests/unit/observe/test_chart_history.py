@@ -56,6 +56,7 @@ def test_long_range_has_mean_rates_and_the_slowest_check_up_to_the_last_sample()
     history = history_of(*(with_rate(31 if n == 5 else 0, 2.5 if n == 5 else 0.5) for n in range(33)))
     assert values(history, RATE, 320, range_s=86400) == [1, 0, 0]
     assert values(history, DURATION, 320, range_s=86400) == [2.5, 0.5, 0.5]
+    assert values(history, RATE, 320, range_s=10) == [0, 0], "a short range has no summaries"
 
 
 def test_roles_and_rates_of_both_nodes_are_recorded_over_a_failover():

@@ -15,6 +15,7 @@ from relevo.observe.snapshot import (
     VrrpSnapshot,
     WorkerSnapshot,
 )
+from relevo.wire.hello import MAX_NAME, truncate
 from tests.unit.observe.test_health import BEHIND, MISSING, NOW, instance, node, router, server, service
 
 PEER = "192.0.2.2"
@@ -79,3 +80,9 @@ def test_nodes_have_their_instances_times_and_rates():
         local, peer = cluster_nodes(node(balancer=state, vrrp=VrrpSnapshot(instances=instances)))
         assert (local.is_local, peer.is_local, local.masters, local.since_at) == (True, False, ("VI_1", "B"), NOW)
         assert (local.rate, peer.masters, peer.rate) == expected
+
+
+def test_long_instance_name_matches_in_full_and_as_truncated_in_hellos():
+    name = "x" * (MAX_NAME + 1)
+    nodes = cluster_nodes(node(balancer=hellos(masters=(truncate(name, MAX_NAME),)), **router(name=name)))
+    assert [each.is_master_of(name) for each in nodes] == [True, True]

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from relevo.model import Endpoint
 from relevo.observe.effective_settings import of_server, of_service
@@ -52,6 +53,7 @@ def test_service_lists_its_defaults_and_each_check_once_and_masks_credentials():
         "HTTP_GET: path /, method POST, header X-Key ***, body ***, connect_timeout 5 s, retry 1, delay_before_retry 3 s, "
         "warmup 60 s, delay_loop 60 s, http_protocol 1.0",
     ]  # fmt: skip
+    assert "granularity 255.0.255.0," in lines(of_service(replace(PERSISTENT, persistence_netmask="255.0.255.0")))[0]
 
 
 def test_server_has_inherited_values_and_explicit_zeros():

@@ -26,6 +26,7 @@ def test_mass_server_failure_does_not_evict_other_events():
         history.add(1.0, EventKind.SERVER, "web", "DOWN", server=str(number))
     kept = history.latest(20_000)
     assert (len(kept), kept[0].state, kept[1].number) == (12_000, "MASTER", 3)
+    assert len(history.add(2.0, EventKind.PROBLEM, "web", "WARNING", owners=kept[-1].subjects * 101).owners) == 100
 
 
 def test_only_the_last_matching_event_of_an_instance_is_amended():

@@ -26,6 +26,7 @@ def test_skew_time_scales_with_interval_only_in_version_3(version: int, skew_s: 
     ("lines", "delays"),
     [
         (["preempt_delay 7"], [(7, "preempt_delay"), (5, "garp_master_delay")]),
+        (["garp_master_delay 0"], []),
         (["preempt_delay 7", "nopreempt", "garp_master_delay 0"], []),
     ],
 )

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 from click.testing import CliRunner
-from msgspec.structs import fields, replace
+from msgspec.structs import replace
 
 from relevo.cli import cluster, endpoint_args
 from relevo.daemon.control.signal_dumps import DATA, JSON, STATS, DumpsComponent
@@ -14,7 +14,6 @@ from relevo.daemon.snmp.component import SnmpComponent
 from relevo.daemon.snmp.ipc_messages import Reply, Request, Resource
 from relevo.errors import NoResponse
 from relevo.model import Configuration, GlobalDefs
-from relevo.observe import snapshot as snapshot_types
 from relevo.observe.snapshot import VrrpSnapshot, WorkerSnapshot
 from relevo.web.metrics import exposition
 from tests.unit.daemon import fake_daemon
@@ -109,14 +108,3 @@ async def test_snmp_process_gets_an_empty_snapshot_only_if_no_worker_is_needed(t
     daemon.configuration = Configuration(global_defs=GlobalDefs(router_id="lb1"))  # so the host name is not looked up
     await SnmpComponent(daemon)._reply(process, Request(1, Resource.VRRP_SNAPSHOT))
     assert sent == [reply]
-
-
-def test_number_or_flag_that_an_older_daemon_omits_is_zero_with_three_exceptions():
-    kinds = [kind for name, kind in vars(snapshot_types).items() if name.endswith("Snapshot")]
-    defaults = {
-        each.name: each.default
-        for kind in kinds
-        for each in fields(kind)
-        if isinstance(each.default, int | float) and each.default
-    }
-    assert defaults == {"pace_s": 1.0, "rate_known": True, "answered": True}

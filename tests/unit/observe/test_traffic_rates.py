@@ -105,6 +105,6 @@ def test_replies_of_a_service_are_measured_only_if_none_bypasses_the_node() -> N
     cases = (EBPF, nat, nat.servers + dr.servers), (EBPF, dr, ()), (EBPF, nat, ()), (PROXY, dr, ()), (PROXY, dr, dr.servers)
     for (plane, state, servers), expected in zip(cases, (None, None, 0, 0, 0), strict=True):
         meter = RateMeter()
-        for now in (0, 5):
-            meter.sample(replace(plane, observed=[replace(state, servers=servers)]), now)
+        for now, reading in ((0, state), (5, replace(state, servers=servers))):
+            meter.sample(replace(plane, observed=[reading]), now)
         assert meter.node(5).bytes_out == expected

@@ -59,6 +59,7 @@ def test_services_of_one_mark_are_on_one_page() -> None:
     assert [row["name"] for row in first["services"]] == ["TCP 192.0.2.80:80"]
     second = get_json(f"/services?limit=1&after={quote(first['next'])}", node(*both, service(server(1))))
     assert ([row["name"] for row in second["services"]], second["next"]) == (["mark 5", "mark 5"], "")
+    assert get_json("/services?limit=1", node(*both))["services"] == second["services"]
 
 
 @pytest.mark.parametrize(

@@ -59,6 +59,7 @@ def test_two_problems_of_one_subject_are_one_series() -> None:
 )
 def test_only_a_node_that_may_be_missing_connections_is_out_of_sync(sync: SyncState, value: int) -> None:
     assert samples(node(balancer={"sync": sync}), "relevo_sync_in_sync") == [({}, value)]
+    assert samples(node(balancer={"sync": sync}), "relevo_sync_bidirectional") == [({}, len(sync.roles) == 2)]
 
 
 @pytest.mark.parametrize(("state", "role", "standby"), [("MASTER", SyncRole.BACKUP, [0, 1]), ("BACKUP", SyncRole.MASTER, [1, 0])])
@@ -70,7 +71,7 @@ def test_standby_follows_the_vip_or_else_the_sync_role(state: str, role: SyncRol
 
 
 def test_unknown_value_has_no_series_and_a_failure_is_zero() -> None:
-    checks = [replace(REFUSED, up=took != 2.5, duration_s=took) for took in (0.1, 2.5, None)]
+    checks = [replace(REFUSED, up=took != 0.1, duration_s=took) for took in (None, 0.1, 2.5000004)]
     named = server(1, display_name='a"\nb', usage=Usage(used=3, peak=4, limit=8), expected_share=0.25, forwarding="DR")
     others = server(2, usage=Usage(used=1, peak=1), checks=checks), server(3, up=False)
     usage = {"connections": Usage(used=4, peak=5), "descriptors": Usage(used=9, peak=9, limit=1024)}
