@@ -1,88 +1,105 @@
-# Installs Relevo as a replacement for keepalived, with the usual tasks of a keepalived role: find the program, read its version,
-# validate and write the configuration, start the service, and reload it when the file changes.
+# Installs, configures and upgrades a pair of Debian nodes, one at a time. See docs/guides/ansible.md.
 #
-#     ansible-playbook -i HOSTS examples/ansible/site.yml
-#
-# relevo-keepalived must already be installed on the hosts, at the path in the variable relevo_keepalived.
-- name: Two nodes with a virtual IP
-  hosts: all
-  gather_facts: true
-  vars:
-    relevo_keepalived: /usr/sbin/relevo-keepalived
-    keepalived_priority: 100
-    keepalived_interface: eth0
-    keepalived_addresses: [192.168.6.240/24]
+#     ansible-playbook -i inventory.yml site.yml
+- name: Find the master
+  hosts: directors
+  any_errors_fatal: true
+  gather_subset: ["!all", "!min", network]
   tasks:
-    - name: Link keepalived to relevo-keepalived
-      ansible.builtin.file:
-        src: "{{ relevo_keepalived }}"
-        dest: /usr/local/sbin/keepalived
-        state: link
-
-    - name: Read the version, on the first line of standard error
-      ansible.builtin.command: keepalived --version
-      environment:
-        PATH: "/usr/local/sbin:{{ ansible_facts['env']['PATH'] }}"
-      register: keepalived_version
+    - name: Group the nodes by whether they have the VIP
+      ansible.builtin.group_by:
+        key: "relevo_{{ 'master' if relevo_vip in ansible_facts.all_ipv4_addresses else 'backup' }}"
       changed_when: false
 
-    - name: Require a version that supports --config-test
-      ansible.builtin.assert:
-        that: keepalived_version.stderr_lines[0] | regex_search('[kK]eepalived v([0-9.]+) ', '\\1') | first is version('2.0.4', 'ge')
+- name: Deploy Relevo, to the backup first
+  hosts: "{{ groups.relevo_backup | default([]) + groups.relevo_master | default([]) }}"
+  serial: 1 # a failure on one node ends the play before it changes the other
+  become: true
+  gather_subset: ["!all", "!min", network] # again, because the VIP can move when the first node restarts
+  tasks:
+    - name: Copy the package
+      ansible.builtin.copy:
+        src: "{{ relevo_package }}"
+        dest: /var/cache/relevo.deb
+        mode: "0644"
 
-    - name: Create the configuration directory
+    - name: Compare the package with the installed version
+      ansible.builtin.apt:
+        deb: /var/cache/relevo.deb
+      check_mode: true
+      register: installation
+
+    - name: Move the VIP to the peer before an upgrade
+      ansible.builtin.command: relevo failover VI_1
+      when: installation is changed and relevo_vip in ansible_facts.all_ipv4_addresses
+
+    - name: Install the package, which restarts a running service
+      ansible.builtin.apt:
+        deb: /var/cache/relevo.deb
+      when: installation is changed
+
+    - name: Create the configuration directories
       ansible.builtin.file:
-        path: /etc/keepalived
+        path: "{{ item }}"
         state: directory
         mode: "0755"
+      loop: [/etc/keepalived, /etc/relevo]
 
-    - name: Install a unit like that of the keepalived package
+    - name: Install the key for connection sync and heartbeats
       ansible.builtin.copy:
-        dest: /etc/systemd/system/keepalived.service
-        mode: "0644"
-        content: |
-          [Unit]
-          Description=Keepalive Daemon (LVS and VRRP)
-          After=network-online.target
-          Wants=network-online.target
-          ConditionFileNotEmpty=/etc/keepalived/keepalived.conf
-
-          [Service]
-          Type=notify
-          EnvironmentFile=-/etc/default/keepalived
-          ExecStart=/usr/local/sbin/keepalived --dont-fork $DAEMON_ARGS
-          ExecReload=/bin/kill -HUP $MAINPID
-
-          [Install]
-          WantedBy=multi-user.target
-      notify: Restart keepalived
+        src: "{{ relevo_key }}"
+        dest: /etc/relevo/sync.key
+        owner: relevo
+        mode: "0400"
+        force: false # nodes with different keys reject each other's messages
+      diff: false
 
     - name: Write the configuration, if it is valid
       ansible.builtin.template:
         src: keepalived.conf.j2
         dest: /etc/keepalived/keepalived.conf
+        group: relevo
         mode: "0640"
-        validate: /usr/local/sbin/keepalived --config-test -f %s
-      notify: Reload keepalived
+        validate: relevo check %s
+      notify: Reload the configuration
 
     - name: Enable and start the service
-      ansible.builtin.service:
-        name: keepalived
+      ansible.builtin.systemd:
+        name: relevo
         state: started
         enabled: true
-        daemon_reload: true
-      register: started
+
+    - name: Read the installed and the running version
+      ansible.builtin.shell: relevo --version && relevo status --json
+      register: versions
+      changed_when: false
+
+    - name: Restart the service if the package did not, because the previous configuration had errors
+      ansible.builtin.systemd:
+        name: relevo
+        state: restarted
+      when: not versions.stdout_lines[0].endswith((versions.stdout_lines[1:] | join | from_json).version)
 
   handlers:
-    - name: Restart keepalived
-      ansible.builtin.service:
-        name: keepalived
-        state: restarted
-      register: restarted
-      when: started is not changed
-
-    - name: Reload keepalived
-      ansible.builtin.service:
-        name: keepalived
+    - name: Reload the configuration
+      ansible.builtin.systemd:
+        name: relevo
         state: reloaded
-      when: started is not changed and (restarted is undefined or restarted is skipped)
+
+  post_tasks:
+    - name: Wait until the node is master or has all connections of the master
+      ansible.builtin.command: relevo sync status --json
+      register: sync
+      until: sync.rc == 0 and ('master' in (sync.stdout | from_json).roles or (sync.stdout | from_json).in_sync)
+      retries: 30
+      delay: 2
+      changed_when: false
+
+    - name: Wait until the node has no critical problem
+      ansible.builtin.command: relevo status --problems
+      register: health
+      failed_when: health.rc not in [0, 3] # 3 means warnings, such as a peer that is not installed yet
+      until: health is not failed
+      retries: 30
+      delay: 2
+      changed_when: false

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import jinja2
 import pytest
+import yaml
 
 from relevo.config import compile_text
 from relevo.config.tools.generate_peer_config import generate_peer
@@ -24,7 +25,6 @@ from tests.conftest import program
 
 ROOT = Path(__file__).parents[2]
 RUNNABLE = re.compile(r"^(vrrp_instance|virtual_server) .*\{", re.M)
-ANSIBLE_VARIABLES = {"keepalived_interface": "eth0", "keepalived_addresses": ["192.168.6.240/24"]}
 DRILL_TIMEOUT_S = 600
 
 
@@ -39,8 +39,9 @@ def documented() -> Iterator[tuple[str, list[str]]]:
             yield f"examples-{directory.name}", [file.read_text(encoding="utf-8") for file in files]
         for file in directory.rglob("*.conf.j2"):
             template = jinja2.Template(file.read_text(encoding="utf-8"), undefined=jinja2.StrictUndefined)
-            nodes = ({"inventory_hostname": f"lb{priority}", "keepalived_priority": priority} for priority in (150, 100))
-            yield f"examples-{directory.name}", [template.render(ANSIBLE_VARIABLES | node) for node in nodes]
+            group = yaml.safe_load((directory / "inventory.yml").read_text(encoding="utf-8"))["directors"]
+            nodes = (group["vars"] | host | {"inventory_hostname": name} for name, host in group["hosts"].items())
+            yield f"examples-{directory.name}", [template.render(node) for node in nodes]
 
 
 CLUSTERS = dict(documented())
