@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -43,7 +44,7 @@ def project(tmp_path, monkeypatch):
 
 def test_every_test_file_is_in_the_stages_of_exactly_one_group(monkeypatch):
     monkeypatch.chdir(ROOT)
-    first_parts = [stage.runs[0] for stage in list_stages() if stage.runs[0][0].startswith("--part=1/")]
+    first_parts = [stage.runs[0] for stage in list_stages([replace(group, parts=1, variants=()) for group in GROUPS])]
     files = [Path(argument) for run in first_parts for argument in run if argument.endswith(".py")]
     assert sorted(files) == sorted(Path("tests").rglob("test_*.py"))
     assert [path for group in GROUPS for path in group.paths if not Path(path).exists()] == []

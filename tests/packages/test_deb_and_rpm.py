@@ -102,7 +102,7 @@ def boot(clean_root: Path, network: Network) -> Boot:
         (root / "root/conf").write_text(configuration(node))
         system = BootedSystem(root)
         network.callback(system.close)
-        network.attach(node, f"/proc/{system._init_pid()}/ns/net")
+        network.attach(node, f"/proc/{system.init_pid()}/ns/net")
         system.run(f"{RPM.install.format('system')} && install -D -m 644 /root/conf {FILE}")
         return system
 

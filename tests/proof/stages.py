@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from tests.platforms import PLATFORMS
+
 
 @dataclass(frozen=True)
 class Group:
@@ -19,6 +21,8 @@ class Group:
     """With more than one, each has its own network namespace, and the tests marked ``alone`` run afterwards."""
     parts: int = 1
     """The number of stages among which the tests are distributed."""
+    variants: tuple[str, ...] = ()
+    """Instead of parts: one stage for each of these test parameters."""
 
 
 GROUPS: Final = (
@@ -34,9 +38,12 @@ GROUPS: Final = (
     Group("packages", ("tests/packages",)),
     Group("databases", ("tests/databases",)),
     Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2, parts=2),
-    Group("ipvs", ("tests/uml",)),
+    Group("ipvs", ("tests/uml",), parts=2),
     Group("oldest-kernel", ("tests/uml/test_oldest_kernel.py",)),
     Group("system", ("tests/system", "tests/test_package.py", "tests/interop/test_track_process_vs_keepalived.py")),
+    Group("linux", ("tests/platforms/test_kernels.py",), variants=PLATFORMS),
+    Group("python-versions", ("tests/platforms/test_python_versions.py",)),
+    Group("ansible", ("tests/platforms/test_ansible.py",)),
     Group("soak", ("tests/soak",), processes=3),
 )
 
@@ -70,6 +77,9 @@ def list_stages(groups: Sequence[Group] = GROUPS) -> list[Stage]:
     stages = []
     for group in groups:
         runs = pytest_runs(group, [file for file in files if group_of(file, groups) is group])
+        if group.variants:
+            stages += [Stage(f"{group.name}-{each}", tuple(("-k", each, *run) for run in runs)) for each in group.variants]
+            continue
         for part in range(1, group.parts + 1):
             name = group.name if group.parts == 1 else f"{group.name}-{part}"
             stages.append(Stage(name, tuple((f"--part={part}/{group.parts}", *run) for run in runs)))

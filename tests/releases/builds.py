@@ -6,6 +6,7 @@ import fcntl
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +29,21 @@ def built_release(commit: str) -> Path:
             _build(commit, source)
             (source / "built").touch()
     return source
+
+
+def released_package(commit: str) -> Path:
+    """Return the Debian package that the release's own script builds. Unlike ``built_release``, it has its own dependencies."""
+    directory = ROOT / "build" / "releases" / f"{commit}-deb"
+    if not directory.exists():
+        directory.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=directory.parent) as clone:
+            subprocess.run(["git", "clone", "--quiet", "--shared", "--no-checkout", ROOT, clone], check=True)
+            if subprocess.run(["git", "-C", clone, "checkout", "--quiet", commit], check=False).returncode:
+                pytest.skip(f"commit {commit} is not in this clone")
+            subprocess.run(["packaging/deb"], cwd=clone, check=True, timeout=BUILD_TIMEOUT_S)
+            Path(clone, "dist").rename(directory)
+    (package,) = directory.glob("*.deb")
+    return package
 
 
 def _build(commit: str, source: Path) -> None:

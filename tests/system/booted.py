@@ -64,16 +64,16 @@ class BootedSystem:
             assert self._process.poll() is None, "the system exited during boot"
             time.sleep(0.2)
 
-    def _init_pid(self) -> str:
+    def init_pid(self) -> str:
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children").read_text().split()
         return children[0] if children else ""
 
     def _state(self) -> str:
-        return self.run("systemctl is-system-running", check=False).strip() if self._init_pid() else ""
+        return self.run("systemctl is-system-running", check=False).strip() if self.init_pid() else ""
 
     def run(self, command: str, *, check: bool = True) -> str:
         """Run a shell command and return its stdout and stderr. With ``check``, assert that it succeeds."""
-        inside = [program("nsenter"), "--target", self._init_pid(), "--all", *ENVIRONMENT, "bash", "-c", command]
+        inside = [program("nsenter"), "--target", self.init_pid(), "--all", *ENVIRONMENT, "bash", "-c", command]
         done = subprocess.run(inside, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=600, check=False)
         assert not check or done.returncode == 0, f"{command}\n{done.stdout[-3000:]}"
         return done.stdout

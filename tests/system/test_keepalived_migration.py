@@ -13,6 +13,7 @@ import pytest
 
 from tests.netns.conftest import wait_until
 from tests.system.booted import BootedSystem
+from tests.system.queued_emails import QUEUED_EMAILS, assert_delivered_once, queued_emails
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.full]
 
@@ -73,7 +74,6 @@ RELEVO = "sh -c 'mount -t bpf bpf /sys/fs/bpf; exec relevo-keepalived -n -f /roo
 KEEPALIVED = "keepalived -n -f /root/peer.conf -p /run/peer.pid -r /run/peer-vrrp.pid -c /run/peer-checkers.pid"
 
 FARM = "systemd-run -q --unit=farm ip netns exec farm python3 /root/connections.py serve 80"
-QUEUED_EMAILS = "cat /var/lib/relevo/mail/*.mail 2>/dev/null || true"
 
 
 class Pair:
@@ -159,15 +159,11 @@ def test_migration_from_keepalived_upgrade_and_migration_back(pair: Pair) -> Non
     wait_until(lambda: "broken" in held.read_text(), 20, "the clients exit")
     assert held.read_text().splitlines()[-1] == f"{HELD} held, 0 broken"
     assert "weight 7" in run("relevo status", check=False), "the override is kept"
-    waiting = re.findall(r'"identification":"(.*?)"', run(QUEUED_EMAILS))
+    waiting = queued_emails(pair.system)
     run("systemd-run -q --unit=mails -p StandardOutput=truncate:/root/mails python3 /root/connections.py inbox 2525")
     wait_until(lambda: run(QUEUED_EMAILS) == "", 90, "the emails are sent")
     mails = (pair.system.root / "root" / "mails").read_text()
-    position = 0
-    for count, first in re.findall(r"^Message-ID: <(?:(\d{1,4})\.)?(.*)$", mails, re.MULTILINE):  # a batch has a count
-        assert waiting[position : position + 1] in ([f"<{first}"], []), "each once, in order"
-        position += int(count or 1)
-    assert position >= len(waiting) > 0
+    assert_delivered_once(waiting, re.findall(r"^Message-ID: (.*)$", mails, re.MULTILINE))
 
     pair.write_configs("")
     assert step("the service is removed", "systemctl reload keepalived") == 0

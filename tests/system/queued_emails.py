@@ -1,0 +1,23 @@
+"""Compares the email alerts that a booted system has queued with those that arrive."""
+
+from __future__ import annotations
+
+import re
+
+from tests.system.booted import BootedSystem
+
+QUEUED_EMAILS = "cat /var/lib/relevo/mail/*.mail 2>/dev/null || true"
+
+
+def queued_emails(system: BootedSystem) -> list[str]:
+    """Return the message IDs in the queue, oldest first."""
+    return re.findall(r'"identification":"(.*?)"', system.run(QUEUED_EMAILS))
+
+
+def assert_delivered_once(queued: list[str], received: list[str]) -> None:
+    """The message ID of a batch consists of the number of its alerts and the ID of the first."""
+    position = 0
+    for count, first in re.findall(r"^<(?:(\d{1,4})\.)?(.*)$", "\n".join(received), re.MULTILINE):
+        assert queued[position : position + 1] in ([f"<{first}"], []), f"queued {queued}, received {received}"
+        position += int(count or 1)
+    assert position >= len(queued) > 0, f"queued {queued}, received {received}"
