@@ -27,6 +27,11 @@ FLAGS: Final = (
     "-Wno-unused-parameter",
     "-Wno-unused-const-variable",
     "-Wno-unknown-warning-option",
+    # clang appends the structs that are defined but only pointed to in a random order to the BTF, and __sk_buff points to two.
+    # With another name on each line, the unused one is undefined there, so the objects are reproducible.
+    "-DJOIN_TOKENS(a,b)=a##b",
+    "-DJOIN_EXPANDED(a,b)=JOIN_TOKENS(a,b)",
+    "-Dbpf_flow_keys=JOIN_EXPANDED(bpf_flow_keys_,__LINE__)",
 )
 
 
