@@ -23,6 +23,8 @@ class FakeObject:
 
     def reuse(self, descriptors: object) -> None: ...
 
+    def create_maps(self) -> None: ...
+
     def load(self) -> None:
         if self._name == "xdp":
             raise PlaneError("the kernel rejected it")
