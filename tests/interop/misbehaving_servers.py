@@ -21,7 +21,9 @@ from typing import Final
 
 ADDRESS: Final = "127.0.0.1"
 TIMEOUT_S: Final = 5
-"""``connect_timeout`` of every check. It allows for an emulated host that runs all checks at once."""
+"""``connect_timeout`` for the behaviours that test the timeout."""
+LONG_TIMEOUT_S: Final = 60
+"""``connect_timeout`` for the others, whose result must not depend on the speed of the host."""
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 
 
@@ -68,6 +70,10 @@ class Behaviour:
     regex: str = ""
     regex_no_match: bool = False
     tls: bool = False
+
+    @property
+    def timeout_s(self) -> int:
+        return TIMEOUT_S if any(step is Action.HOLD or isinstance(step, Drip) for step in self.steps) else LONG_TIMEOUT_S
 
 
 def _respond(*steps: Step) -> tuple[Step, ...]:

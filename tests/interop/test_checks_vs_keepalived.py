@@ -18,7 +18,7 @@ from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from relevo.model import Check
 from relevo.probes import run_probe
 from tests.interop.keepalived_checks import STARTS_UP_VIP, VIRTUAL_SERVER, keepalived_check_results, skip_without_ipvs
-from tests.interop.misbehaving_servers import ADDRESS, BEHAVIOURS, TIMEOUT_S, Behaviour, Servers
+from tests.interop.misbehaving_servers import ADDRESS, BEHAVIOURS, LONG_TIMEOUT_S, TIMEOUT_S, Behaviour, Servers
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -62,7 +62,7 @@ def real_server(behaviour: Behaviour, port: int) -> str:
     expected += f'\nregex "{behaviour.regex}"' if behaviour.regex else ""
     expected += "\nregex_no_match" if behaviour.regex_no_match else ""
     kind = "SSL_GET" if behaviour.tls else "HTTP_GET"
-    return REAL_SERVER.format(port=port, address=ADDRESS, kind=kind, wanted=expected, timeout=TIMEOUT_S)
+    return REAL_SERVER.format(port=port, address=ADDRESS, kind=kind, wanted=expected, timeout=behaviour.timeout_s)
 
 
 @pytest.fixture(scope="module")
@@ -103,12 +103,17 @@ def test_relevo_check_has_the_expected_result(spaces: NetworkNamespaces, servers
 
 
 @pytest.mark.slow
-def test_keepalived_results_differ_only_for_known_behaviours(spaces: NetworkNamespaces, servers: Servers, tmp_path: Path) -> None:
+@pytest.mark.parametrize("timeout_s", [TIMEOUT_S, LONG_TIMEOUT_S])
+def test_keepalived_results_differ_only_for_known_behaviours(
+    spaces: NetworkNamespaces, servers: Servers, tmp_path: Path, timeout_s: int
+) -> None:
+    """keepalived starts all checks at once, so those with a short timeout must not wait for the others to be served."""
     skip_without_ipvs()
+    behaviours = [behaviour for behaviour in BEHAVIOURS if behaviour.timeout_s == timeout_s]
     with spaces.inside("checks"):
-        results = keepalived_check_results([real_server(server, servers.ports[server.name]) for server in BEHAVIOURS], tmp_path)
-    differing = {server.name for server, passed in zip(BEHAVIOURS, results, strict=True) if passed != server.passes}
-    assert differing == set(DIFFERENCES)
+        results = keepalived_check_results([real_server(server, servers.ports[server.name]) for server in behaviours], tmp_path)
+    differing = {server.name for server, passed in zip(behaviours, results, strict=True) if passed != server.passes}
+    assert differing == set(DIFFERENCES) & {behaviour.name for behaviour in behaviours}
 
 
 def test_every_known_difference_names_a_behaviour_that_passes_in_relevo() -> None:
