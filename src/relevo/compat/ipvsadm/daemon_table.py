@@ -13,6 +13,7 @@ import errno
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Address
+from itertools import zip_longest
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -260,9 +261,15 @@ class DaemonTable:
     def flush(self) -> None:
         """Remove every service. The daemon then restores the configured ones."""
         keys = [state.service.key for state in self._read().services.values()]
+        failures = []
         for first in range(0, len(keys), BATCH):
-            removals: list[Operation] = [DeleteService(key) for key in keys[first : first + BATCH]]
-            self._request(schema.Table(operations=removals, show=False))
+            batch = keys[first : first + BATCH]
+            reply = self._request(schema.Table(operations=[DeleteService(key) for key in batch], show=False))
+            for key, reason, kind in zip_longest(batch, reply.refused, reply.kinds):
+                if reason and kind != Kind.NO_SERVICE:
+                    failures.append(f"cannot remove {key}: {reason}")
+        if failures:
+            raise ControlError("\n".join(failures))
 
     def start_daemon(self, daemon: Daemon) -> None:
         raise OSError(errno.EOPNOTSUPP, "add lvs_sync_daemon to the configuration")

@@ -18,6 +18,7 @@ from relevo.compat.ipvsadm.daemon_table import DaemonTable
 from relevo.compat.ipvsadm.program import Program
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
+from relevo.planes.errors import Kind
 from relevo.wire.ipvs_netlink import Daemon, DaemonState, Timeouts
 from relevo.wire.ipvs_proc import ConnectionLine
 from tests.unit.complexity import grows_linearly
@@ -84,6 +85,14 @@ def test_rejected_timeouts_print_the_daemons_reason(monkeypatch: pytest.MonkeyPa
     errors = io.StringIO()
     assert Program(lambda: DaemonTable(Path()), io.StringIO(), io.StringIO(), errors).run(["--set", "1", "2", "3"]) == 255
     assert errors.getvalue() == "the proxy has ended\n"
+
+
+def test_clear_reports_a_service_that_remains(monkeypatch: pytest.MonkeyPatch) -> None:
+    answer = TableAnswer(table=TableView(states(3)), refused=["", "it is gone", "I/O error"], kinds=["", Kind.NO_SERVICE, ""])
+    monkeypatch.setattr(daemon_table, "send_request", lambda *_: answer)
+    errors = io.StringIO()
+    assert Program(lambda: DaemonTable(Path()), io.StringIO(), io.StringIO(), errors).run(["-C"]) == 255
+    assert errors.getvalue() == "cannot remove TCP 192.0.2.2:80: I/O error\n"
 
 
 def test_connections_timeouts_and_daemons_are_listed_as_json(monkeypatch: pytest.MonkeyPatch) -> None:
