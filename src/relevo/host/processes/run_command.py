@@ -173,7 +173,7 @@ async def run_for_output(command: Command, timeout_s: float) -> bytes:
                 raise HostError(f"the output exceeds {MAX_OUTPUT_BYTES >> 20} MB")
             status = await process.wait()
     except TimeoutError:
-        raise HostError(f"timed out after {timeout_s:g} s and was killed") from None
+        raise HostError((await _result(process, None, timeout_s)).reason) from None
     finally:
         # Also kill background children, which would otherwise accumulate with each run.
         await asyncio.shield(terminate_session(process))

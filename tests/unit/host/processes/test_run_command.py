@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from relevo.errors import HostError
 from relevo.host import libc
 from relevo.host.processes import privileges
 from relevo.host.processes import run_command as module
@@ -268,6 +269,8 @@ def test_command_runs_as_its_user_without_supplementary_groups() -> None:
 def test_command_times_out_without_cap_kill() -> None:
     def without_cap_kill() -> CommandResult:
         libc.keep_capabilities(frozenset((privileges.CAP_SETUID, privileges.CAP_SETGID)))
+        with pytest.raises(HostError, match="was not killed"):
+            asyncio.run(run_for_output(Command(["/bin/sleep", "2"], find_identity("nobody")), 0.01))
         return run("/bin/sleep", "2", limit_s=0.01, identity=find_identity("nobody"))
 
     result = in_child(without_cap_kill)
