@@ -13,10 +13,10 @@ from tests.uml.test_ipvs import PYTEST
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 
 
-@pytest.mark.uml(*PYTEST, "tests/interop/test_checks_vs_keepalived.py")
+@pytest.mark.uml(*PYTEST, "tests/interop/test_checks_vs_keepalived.py", "-k", "keepalived_results")
 def test_misbehaving_servers_get_the_same_check_status_as_with_keepalived_except_as_documented(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-12_000:]
-    assert " passed" in ran.output
+    assert "2 passed" in ran.output
     assert "skipped" not in ran.output, ran.output[-6000:]
 
 
