@@ -22,7 +22,7 @@ IDLE = 10_000
 PEAK_S = 3.0
 STALL_S = 1.0
 AFTER_FAILOVER_S = 5.0
-MAX_SYNC_S = 60.0
+MAX_SYNC_S = 300.0
 MAX_LAG_S = 3.0
 """Less than the lifetime of a kept-alive connection, after which the backup would never show it."""
 

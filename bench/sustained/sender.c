@@ -3,13 +3,14 @@
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <errno.h>
-#include <sched.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 #include "segment.h"
 
 #define BATCH 64
-#define MAX_ATTEMPTS 1000000 /* some seconds */
+#define PAUSE_US 200
+#define MAX_ATTEMPTS 25000 /* some seconds */
 #define PORTS 50000 /* per client address and virtual port */
 
 struct run {            /* the same segment on consecutive connections */
@@ -65,7 +66,7 @@ int send_run(int sock, const struct ethhdr *ethernet, struct run *run)
 			run->next += count;
 			attempts = 0;
 		} else if (errno == ENOBUFS && ++attempts < MAX_ATTEMPTS) {
-			sched_yield();
+			usleep(PAUSE_US); /* ksoftirqd may have to drain the queue, and a real-time thread does not yield to it */
 		} else {
 			return errno;
 		}
