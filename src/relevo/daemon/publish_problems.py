@@ -43,6 +43,8 @@ FAST_POLL_S: Final = 3.0
 SLOW_POLL_S: Final = 30.0
 POLL_CPU_SHARE: Final = 0.003
 """Fraction of a CPU that polling may use in this process. The workers need twice as much for their part of a snapshot."""
+CHANGE_CPU_SHARE: Final = 0.02
+"""The fraction after a change of the node's health, which the peers only learn from a poll."""
 MIN_DURATION_S: Final = 8.0
 """Snapshot problems shorter than this are not published, such as a sync in progress or nodes that reload in turn."""
 BATCH_S: Final = 0.2
@@ -66,6 +68,7 @@ class ProblemsComponent(Component):
         self._counts: Counter[str] = Counter()  # in the current window: changes by subject, the rest by kind
         self._window_ends = 0.0
         self._event_received = asyncio.Event()
+        self._health_changed = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._polling: asyncio.Task[None] | None = None
 
@@ -109,6 +112,7 @@ class ProblemsComponent(Component):
         self._event_received.set()
 
     def _record_change(self, counted: str, subject: Subject) -> None:
+        self._health_changed.set()
         if self._count(counted) >= MAX_CHANGES:
             reason = Reason(ReasonKind.CHANGES_OFTEN, (str(MAX_CHANGES), f"{WINDOW_S:g} s"))
             command, lifetime_s = f"relevo events {subject}", 1.5 * WINDOW_S
@@ -125,19 +129,22 @@ class ProblemsComponent(Component):
     # -- problems derived from the snapshot --------------------------------------------------------------------
 
     async def _poll_loop(self) -> None:
-        pause_s = FAST_POLL_S
+        cpu_s = 0.0
         while True:
-            await asyncio.sleep(pause_s)
+            shortest_s, longest_s = _pause_s(cpu_s, CHANGE_CPU_SHARE), _pause_s(cpu_s, POLL_CPU_SHARE)
+            await asyncio.sleep(shortest_s)
+            await is_set_within(self._health_changed, longest_s - shortest_s)
             if not self._first_seen and not self.daemon.configuration.directors.addresses:
                 await is_set_within(self._event_received, SLOW_POLL_S)
             self._event_received.clear()
+            self._health_changed.clear()
             begun = time.process_time()
             try:
                 self._evaluate(await self.daemon.snapshot())
             except Exception as error:  # the monitoring task must not die silently
                 self.report(internal_error("cannot evaluate the node's health", error))
             # Use CPU time, which grows with the number of servers. Wall-clock time also grows on a busy host.
-            pause_s = min(max(FAST_POLL_S, (time.process_time() - begun) / POLL_CPU_SHARE), SLOW_POLL_S)
+            cpu_s = time.process_time() - begun
 
     def _evaluate(self, snapshot: Snapshot) -> None:
         now = time.monotonic()
@@ -149,6 +156,8 @@ class ProblemsComponent(Component):
             if complete or kind is Kind.PROCESS_UNRESPONSIVE:
                 del self._first_seen[kind, subject]
                 self.daemon.report(ClearProblem(kind, subject), SNAPSHOT_OWNER)
+        if present.keys() - self._first_seen.keys():  # the snapshot has no start time for these, so their rank will change
+            self._health_changed.set()
         self._first_seen = dict.fromkeys(present, now) | self._first_seen
         for key, problem in present.items():
             if now - self._first_seen[key] >= MIN_DURATION_S:
@@ -174,7 +183,9 @@ class ProblemsComponent(Component):
         self._timer, now, registry = None, time.monotonic(), self.daemon.problems
         for line in registry.expire(now):
             self.daemon.report(line)
-        changes = [change for change in registry.changes() if change.problem.kind not in REPORTED_AS_STATE_CHANGES]
+        if changes := registry.changes():
+            self._health_changed.set()
+        changes = [change for change in changes if change.problem.kind not in REPORTED_AS_STATE_CHANGES]
         for problem, begun in _grouped(changes):
             state = EventState[problem.level.name] if begun else EventState.RESOLVED
             self.daemon.history_store.add(EventKind.PROBLEM, problem.subject, state, problem.predicate, owners=problem.owners)
@@ -190,6 +201,11 @@ class ProblemsComponent(Component):
         by_mail = any(block.smtp_alert for block in blocks) and problem.subject != MAILS
         if by_mail or problem.subject != WEBHOOK_ALERTS:
             self.daemon.find(AlertsComponent).pending_alerts.send(problem_alert(problem, raised=raised), mail=by_mail)
+
+
+def _pause_s(cpu_s: float, share: float) -> float:
+    """Return the pause between polls of ``cpu_s`` each that limits them to a share of a CPU."""
+    return min(max(FAST_POLL_S, cpu_s / share), SLOW_POLL_S)
 
 
 def _grouped(changes: list[Change]) -> list[Change]:

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from relevo.config import compile_text
 from relevo.daemon import publish_problems
 from relevo.daemon.publish_problems import MAX_CHANGES, MAX_PUBLISHED, ProblemsComponent
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
@@ -14,6 +15,7 @@ from relevo.model.problem_kinds import MAILS, IncidentKind, Kind
 from relevo.model.reason import text_reason
 from relevo.node import alert_debounce
 from relevo.node.vrrp.effects import InstanceChanged
+from relevo.node.vrrp.hello_exchange import HealthSummary
 from tests.unit.daemon.fake_daemon import FakeDaemon, until
 from tests.unit.observe.test_health import node
 
@@ -22,7 +24,7 @@ class ProblemsDaemon(FakeDaemon):
     """A daemon with only the problems component. ``state`` is its snapshot."""
 
     def __init__(self, directory):
-        self.alerts = []
+        self.alerts, self.levels_for_peers = [], []
         super().__init__(directory, SimpleNamespace(pending_alerts=SimpleNamespace(send=self._alert)))
         instance = VrrpInstance(name="VI_1", interface="eth0", virtual_router_id=1, smtp_alert=True)
         self.configuration, self.state = Configuration(vrrp_instances=(instance,)), node()
@@ -33,6 +35,8 @@ class ProblemsDaemon(FakeDaemon):
         self.alerts.append((alert.subject, mail))
 
     def broadcast(self, event):
+        if isinstance(event, HealthSummary):
+            self.levels_for_peers.append(event.level)
         self.component.receive(event)
 
     async def snapshot(self, age_s=0.0):
@@ -46,6 +50,7 @@ class ProblemsDaemon(FakeDaemon):
 def short_delays(monkeypatch):
     for name, seconds in {"FAST_POLL_S": 0.01, "MIN_DURATION_S": 0.05, "BATCH_S": 0.01, "POLL_CPU_SHARE": 1.0}.items():
         monkeypatch.setattr(publish_problems, name, seconds)
+    monkeypatch.setattr(publish_problems, "CHANGE_CPU_SHARE", 1.0)
     monkeypatch.setattr(alert_debounce, "ALL_CLEAR_S", 0.01)
 
 
@@ -80,6 +85,19 @@ async def test_lasting_snapshot_problem_is_published_and_not_duplicated(tmp_path
     daemon.state = node()
     await until(lambda: len(daemon.events()) == 2)
     assert [state for _, state, _ in daemon.events()] == ["WARNING", "OVER"]
+
+
+async def test_peers_learn_of_a_change_before_the_next_regular_poll_of_a_large_node(tmp_path, monkeypatch):
+    monkeypatch.setattr(publish_problems, "POLL_CPU_SHARE", 1e-12)
+    monkeypatch.setattr(publish_problems, "SLOW_POLL_S", 3600)
+    daemon = ProblemsDaemon(tmp_path)
+    daemon.configuration = compile_text("global_defs {\ndirectors 192.0.2.1 192.0.2.2\n}\n", "test.conf").configuration
+    await until(lambda: daemon.levels_for_peers == ["ok"])
+    daemon.report(RaiseProblem(Kind.FIFO_FAILS, "/run/events", "full"))
+    await until(lambda: daemon.levels_for_peers == ["ok", "warning"])
+    daemon.state = node(reload_error="line 3")
+    daemon.report(ClearProblem(Kind.FIFO_FAILS))
+    await until(lambda: len(daemon.levels_for_peers) > 3)  # a problem that a poll finds causes another poll
 
 
 async def test_clock_step_preserves_the_age_of_a_problem(tmp_path, monkeypatch):
