@@ -128,5 +128,5 @@ def test_unauthenticated_messages_create_no_connection(cluster: Cluster) -> None
     wait_until(
         lambda: sync(cluster, second).refused == {"unauthenticated": 3, "bad_tag": 2}, 5, "all messages are counted by reason"
     )
-    assert sync(cluster, second).received == 0
+    assert sync(cluster, second).entries_received == 0  # the reused table may have a closed connection of another test
     assert sync(cluster, second).in_sync is True
