@@ -354,6 +354,7 @@ def read_under_steady_load(
     pytest.fail("the host is too busy for a steady load")
 
 
+@pytest.mark.alone  # other tests delay the client, whose load must be steady
 def test_every_view_matches_the_load_within_five_percent(pair: Pair) -> None:
     addresses = {address: server for _, _, servers in SERVICES.values() for server, (address, _) in servers.items()}
     load = KnownLoad(pair.cluster, {host.name: addresses.get(host.address, "") for host in pair.cluster.topology.hosts()})
