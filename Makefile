@@ -37,7 +37,7 @@ format: $(DEV) ## format the code
 	@$(BIN)/ruff format src tests bench packaging
 	@$(BIN)/ruff check --fix --quiet src tests bench packaging
 
-test: $(ALL) bpf ## run the tests, in up to 15 minutes
+test: $(ALL) bpf ## run the tests, in about 20 minutes on two CPUs
 	@scripts/test "$(BIN)"
 
 proof: $(ALL) $(VENV)/.system-proof bpf check ## run every test at full size, in stages of up to 30 minutes; one stage: make proof STAGE=name
