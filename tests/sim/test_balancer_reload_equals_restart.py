@@ -244,14 +244,14 @@ def run_scenario(seed):
         assert host.effects[before:] == [], "a reload without changes has effects"
     except Exception as error:
         raise AssertionError(f"seed {seed}: {error}\n{format_timeline(timeline)}") from error
-    return format_timeline(timeline)
+    return timeline
 
 
 if "RELEVO_SEED" in os.environ:
 
     def test_single_scenario(capsys):
         with capsys.disabled():
-            print(run_scenario(int(os.environ["RELEVO_SEED"])))  # noqa: T201
+            print(format_timeline(run_scenario(int(os.environ["RELEVO_SEED"]))))  # noqa: T201
 
 else:
 
