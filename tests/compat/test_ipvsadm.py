@@ -78,12 +78,22 @@ def run_relevo(line: str, text: str) -> Outcome:
     return status, out.getvalue(), err.getvalue()
 
 
-def run_ipvsadm(line: str, text: str) -> Outcome:
+@pytest.fixture(scope="module")
+def run_ipvsadm(kernel: KernelIpvs, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Runner]:
+    """One shell starts all commands, because User-Mode Linux needs a long time to fork a process as large as pytest."""
+    directory = tmp_path_factory.mktemp("ipvsadm")
     environment = {"PATH": PATH, "LC_ALL": "C"}
-    done = subprocess.run(
-        ["ipvsadm", *shlex.split(line)], input=text, capture_output=True, text=True, check=False, env=environment
-    )
-    return done.returncode, done.stdout, done.stderr
+
+    def run_line(line: str, text: str) -> Outcome:
+        (directory / "in").write_text(text)
+        shell.stdin.write(f"ipvsadm {shlex.join(shlex.split(line))} <in >out 2>err; echo $?\n")
+        shell.stdin.flush()
+        return int(shell.stdout.readline()), (directory / "out").read_text(), (directory / "err").read_text()
+
+    with subprocess.Popen(
+        "sh", stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=directory, env=environment
+    ) as shell:
+        yield run_line
 
 
 def run(kernel: KernelIpvs, runner: Runner, table: tuple[str, ...], line: str, text: str) -> list[Any]:
@@ -97,7 +107,9 @@ def run(kernel: KernelIpvs, runner: Runner, table: tuple[str, ...], line: str, t
 
 
 @pytest.mark.parametrize(("table", "line", "text"), CASES, ids=lambda value: value if isinstance(value, str) else "")
-def test_output_status_and_table_match_ipvsadm(kernel: KernelIpvs, table: tuple[str, ...], line: str, text: str) -> None:
+def test_output_status_and_table_match_ipvsadm(
+    kernel: KernelIpvs, run_ipvsadm: Runner, table: tuple[str, ...], line: str, text: str
+) -> None:
     expected = run(kernel, run_ipvsadm, table, line, text)
     (status, out, err), *held = run(kernel, run_relevo, table, line, text)
     if line.startswith("-S"):  # a documented difference: the original does not save thresholds
@@ -105,12 +117,12 @@ def test_output_status_and_table_match_ipvsadm(kernel: KernelIpvs, table: tuple[
     assert [(status, out, err), *held] == expected
 
 
-def test_recorded_session_matches_real_ipvsadm(kernel: KernelIpvs) -> None:
+def test_recorded_session_matches_real_ipvsadm(kernel: KernelIpvs, run_ipvsadm: Runner) -> None:
     clear(kernel)
     assert replayed(lambda line: run_ipvsadm(line, "")) == SESSION
 
 
-def test_saved_table_is_restored_by_both_programs(kernel: KernelIpvs) -> None:
+def test_saved_table_is_restored_by_both_programs(kernel: KernelIpvs, run_ipvsadm: Runner) -> None:
     many = next(table for table, line, _ in CASES if line == "-Sn")
     saved = run(kernel, run_relevo, many, "-Sn", "")[0][1]
     assert "-x 10 -y 5" in saved, "the original omits thresholds"
@@ -119,7 +131,7 @@ def test_saved_table_is_restored_by_both_programs(kernel: KernelIpvs) -> None:
     assert run_relevo("-Sn", "")[1] == saved
 
 
-def test_both_entry_points_match_ipvsadm(kernel: KernelIpvs) -> None:
+def test_both_entry_points_match_ipvsadm(kernel: KernelIpvs, run_ipvsadm: Runner) -> None:
     """Runs ``relevo-ipvsadm`` and ``relevo ipvsadm`` as processes."""
     expected = run(kernel, run_ipvsadm, (), "-Ln --nonsense", "")
     directory = Path(sys.executable).parent
@@ -177,7 +189,7 @@ def without_times(outcome: Outcome) -> Outcome:
 
 
 @pytest.mark.parametrize("line", LISTINGS)
-def test_counters_and_connections_are_listed_like_ipvsadm(busy: None, line: str) -> None:
+def test_counters_and_connections_are_listed_like_ipvsadm(busy: None, run_ipvsadm: Runner, line: str) -> None:
     deadline = time.monotonic() + SETTLED_S
     while True:
         before, found, after = run_ipvsadm(line, ""), run_relevo(line, ""), run_ipvsadm(line, "")
