@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import socket
 from collections.abc import Collection, Iterator
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.sockets.socket_filter import Instruction, accept_advertisements, accept_claims, accept_owners, attach_filter
+from relevo.host.sockets.socket_filter import (
+    Instruction,
+    accept_advertisements,
+    accept_claims,
+    accept_owners,
+    attach_filter,
+    open_packet_socket,
+)
 from relevo.host.sockets.vrrp_socket import ReceivedPacket
 from relevo.wire import ah, arp, ndp
 from relevo.wire.ip import decode_ipv4
@@ -33,7 +39,7 @@ class _Listener:
 
     def __init__(self, ethertype: int) -> None:
         try:
-            self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ethertype))
+            self._socket = open_packet_socket(ethertype)
         except OSError as error:
             raise HostError(f"cannot listen for VIP address conflicts: {error.strerror}") from error
         self._socket.setblocking(False)
@@ -101,7 +107,7 @@ class OwnerListener(_Listener):
         adverts = []
         for interface, message in self._messages():
             packet = decode_ipv4(message)
-            if packet is not None and message[_PROTOCOL_OFFSET] == PROTOCOL:  # other packets may predate the filter
+            if packet is not None and message[_PROTOCOL_OFFSET] == PROTOCOL:
                 envelope = Envelope(packet.source, packet.destination, packet.ttl)
                 adverts.append((interface, ReceivedPacket(packet.payload, envelope)))
             elif packet is not None and message[_PROTOCOL_OFFSET] == ah.PROTOCOL and (unwrapped := ah.unwrap(message)):

@@ -262,6 +262,16 @@ def attach_filter(sock: socket.socket, program: Sequence[Instruction]) -> None:
     sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("@HP", len(program), ctypes.addressof(code)))
 
 
+def open_packet_socket(ethertype: int) -> socket.socket:
+    """Return a packet socket for all interfaces that receives nothing until ``attach_filter`` is called."""
+    sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ethertype))
+    attach_filter(sock, reject_all())
+    with contextlib.suppress(BlockingIOError):
+        while True:  # the kernel has queued every packet that arrived before the filter
+            sock.recv(1, socket.MSG_DONTWAIT)
+    return sock
+
+
 def limit_senders(sock: socket.socket, senders: Sequence[str] | None, sample: int) -> None:
     """Attach ``accept_senders`` for those of the socket's IP version, or with ``None`` detach it; ``OSError`` on failure."""
     if senders is None:

@@ -5,12 +5,11 @@ The kernel runs the filter for every packet of the host, so a capture is open fo
 
 from __future__ import annotations
 
-import socket
 import time
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from relevo.host.sockets.socket_filter import Instruction, attach_filter
+from relevo.host.sockets.socket_filter import Instruction, attach_filter, open_packet_socket
 from relevo.wire import tcp
 
 MAX_PACKETS: Final = 4000
@@ -33,7 +32,7 @@ class TcpCapture:
     """A packet socket with a filter; ``OSError`` if it cannot be opened."""
 
     def __init__(self, program: Sequence[Instruction]) -> None:
-        self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ALL_PROTOCOLS))
+        self._socket = open_packet_socket(_ALL_PROTOCOLS)
         self._remaining = MAX_PACKETS
         self.set_filter(program)
 

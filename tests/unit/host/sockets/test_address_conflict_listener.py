@@ -8,9 +8,10 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
+from relevo.host.sockets import socket_filter
 from relevo.host.sockets.address_conflict_listener import MAX_CLAIMS, ClaimListener, OwnerListener
 from relevo.host.sockets.garp_sender import GarpSender
-from relevo.wire.arp import Claim
+from relevo.wire.arp import ETHERTYPE, Claim
 from relevo.wire.vrrp import PROTOCOL
 from tests.unit.host.sockets.conftest import Cable, await_input, link_here
 
@@ -22,15 +23,31 @@ def test_only_claims_to_own_addresses_are_received_in_batches(cable: Cable, ours
     made, _ = cable
     with made.inside("here"):
         listener = ClaimListener(ipv6=":" in ours)
-        listener.listen_for({ours})
     with made.inside("there"), closing(GarpSender()) as sender, closing(listener):
         link = link_here()
+        assert sender.send(link, other) == ""  # before the addresses are set
+        listener.listen_for({ours})
         for address in (other, *[ours] * (MAX_CLAIMS + 1)):
             assert sender.send(link, address) == ""
         await_input(listener)
         claim = ("eth0", Claim(link.hardware_address, ours, gratuitous=True))
         assert [listener.receive() for _ in range(3)] == [[claim] * MAX_CLAIMS, [claim], []]
         assert sender.send(replace(link, name="gone"), ours) == "No such device"
+
+
+def test_packets_that_arrive_before_the_first_filter_are_discarded(cable: Cable, monkeypatch: pytest.MonkeyPatch) -> None:
+    made, _ = cable
+    attach_filter = socket_filter.attach_filter
+
+    def attach_after_a_packet(sock, program):
+        with made.inside("there"), closing(GarpSender()) as sender:
+            assert sender.send(link_here(), "10.3.0.101") == ""
+        await_input(sock)
+        attach_filter(sock, program)
+
+    monkeypatch.setattr(socket_filter, "attach_filter", attach_after_a_packet)
+    with made.inside("here"), socket_filter.open_packet_socket(ETHERTYPE) as sock, pytest.raises(BlockingIOError):
+        sock.recv(1, socket.MSG_DONTWAIT)
 
 
 @pytest.mark.parametrize("shared", [False, True])
