@@ -116,7 +116,8 @@ class Network(Hosts):
         with self.inside(namespace):
             created = socket.socket(family, kind)
         created.settimeout(5.0)
-        created.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if kind == socket.SOCK_STREAM:  # with this option, Linux may give two UDP clients the same port
+            created.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         return created
 
 
