@@ -125,7 +125,8 @@ def test_syn_flood_grows_the_table_and_established_connections_continue(director
         flood_and_connect()
     assert len(table.segments) == 8
     assert {port: director.tc(syn(port=port, flags="A")).packet for port in forwarded} == forwarded
-    assert Counter(entry.state for entry in director.connections())[TcpState.ESTABLISHED] == len(forwarded)
+    states = Counter(entry.state for _, entry in director.instance.entries() if not entry.flags & ConnectionFlag.TEMPLATE)
+    assert states[TcpState.ESTABLISHED] == len(forwarded)
     assert director.server(key).templates == 1
 
 

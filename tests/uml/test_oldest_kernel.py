@@ -11,8 +11,10 @@ from tests.uml.rig import CommandResult
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ebpf")]
 
 PYTEST = (sys.executable, "-m", "pytest", "-q", "-rs", "--color=no", "-p", "no:cacheprovider")
-TESTS = ("tests/ebpf", "tests/conformance/test_ebpf.py")
-PARTS = 2
+TABLE_GROWTH = "tests/ebpf/test_table_growth.py"
+"""These tests need a new kernel. Once its memory is fragmented, their pages exceed the host's ``vm.max_map_count``."""
+TESTS = ("tests/ebpf", "tests/conformance/test_ebpf.py", f"--ignore={TABLE_GROWTH}")
+PARTS = {"1": ("--part=1/2", *TESTS), "2": ("--part=2/2", *TESTS), "table-growth": (TABLE_GROWTH,)}
 
 
 @pytest.mark.uml(sys.executable, "-m", "relevo", "doctor", "--load")
@@ -23,11 +25,8 @@ def test_the_verifier_accepts_the_programs(ran: CommandResult) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(
-    "part",
-    [pytest.param(part, marks=pytest.mark.uml(*PYTEST, f"--part={part}/{PARTS}", *TESTS)) for part in range(1, PARTS + 1)],
-)
-def test_ebpf_and_conformance_tests_pass(ran: CommandResult, part: int) -> None:
+@pytest.mark.parametrize("part", [pytest.param(part, marks=pytest.mark.uml(*PYTEST, *tests)) for part, tests in PARTS.items()])
+def test_ebpf_and_conformance_tests_pass(ran: CommandResult, part: str) -> None:
     """None of the tests may be skipped because the data plane is unavailable."""
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
