@@ -21,8 +21,8 @@ from relevo.sim.fault_injection import SimulatedCluster
 from relevo.sim.host import Host
 from relevo.wire.vrrp import PRIORITY_STOP
 
-ADDING_VIPS_S = 0.01
-"""How long keepalived takes to add its VIPs."""
+VIP_CHANGE_S = 0.01
+"""How long keepalived takes to add or remove its VIPs."""
 RESOLUTION_RETRY_S = 1.0
 RESOLUTION_S = 3.0
 """The kernel requests a neighbour's MAC address every second, and queues packets until the third request fails (arp(7))."""
@@ -71,6 +71,7 @@ class ClusterWithDifferences(SimulatedCluster):
     def __init__(self, cluster: Cluster, seed: int, known: Collection[Known]) -> None:
         super().__init__(cluster, seed)
         self._known = known
+        self._removal_s = VIP_CHANGE_S * (seed % 2)  # this decides the next election between nodes of equal priority
         self._next_advert_at: dict[tuple[str, str], float] = {}  # after a preemption, by node and VIP
         self.runs_group_scripts = True
         """Whether a change of state that a sync group makes now starts its notify script."""
@@ -95,7 +96,7 @@ class ClusterWithDifferences(SimulatedCluster):
         """A new master adds its VIPs between its advert and its announcement, which may thus follow the other master's reply."""
         now = self.simulation.now
         is_takeover = any(router.machine.since == now for router in _routers(host))
-        self.simulation.at(now + ADDING_VIPS_S * is_takeover, partial(announce, host, segment, address))
+        self.simulation.at(now + VIP_CHANGE_S * is_takeover, partial(announce, host, segment, address))
 
     def start(self, host: Host, *, booted: bool = True) -> None:
         instances = self.cluster.nodes[host.name].configuration.vrrp_instances
@@ -132,7 +133,7 @@ class ClusterWithDifferences(SimulatedCluster):
                 continue
             if Known.VIP_REMOVED in self._known and (fault == (Fault.ADDRESS_REMOVED, vip) or not host.has(vip)):
                 self.runs_group_scripts = False
-                _resign(host, router)
+                _resign(host, router, self._removal_s)
                 self.runs_group_scripts = True
             elif Known.QUEUED_ADVERT in self._known and (fault == (Fault.LINK_DOWN, link) or not host.kernel.links[link].up):
                 self._queue_priority_zero(host, router)
@@ -165,14 +166,14 @@ def _restart_timers(host: Host) -> None:
     host.expire()
 
 
-def _resign(host: Host, router: Router) -> None:
-    """Send priority 0 for a router and its sync group, and wait only for the skew time as backup."""
+def _resign(host: Host, router: Router, removal_s: float) -> None:
+    """Send priority 0 for a router and its sync group, remove their VIPs, and wait only for the skew time as backup."""
     routers, now = host.engine.virtual_routers, host.simulation.now
     members = [host.engine.routers[name] for name in host.engine.configuration.members_with(router.instance.name)]
     effects = [packet for member in members if member is not router for packet in member.send(PRIORITY_STOP)]
     effects += routers.feed(router, Restart(Reason(ReasonKind.STOPPED)), now)
     for member in members:
-        member.machine._shorten_wait(member.machine.skew_s(), now)
+        member.machine._shorten_wait(removal_s + member.machine.skew_s(), now)
         routers.arm(member)
     host._execute(effects)
     host.observe()
