@@ -799,6 +799,18 @@ def test_fence_script_is_terminated_when_the_master_returns():
     assert (cluster.run(5.0), runs, cluster.problems("b")) == ("a", [], [])
 
 
+@pytest.mark.parametrize("outage_s", [1.0, 5.0], ids=["before fencing", "during fencing"])
+def test_master_that_returns_just_before_the_master_down_timer_is_not_replaced_without_fencing(outage_s):
+    cluster, _ = with_fence_script()
+    cluster.lan.cut = {"a"}
+    cluster.run(outage_s)
+    cluster.simulation.run(cluster.machine("b")._master_down_at - 0.15)
+    cluster.lan.cut, cluster.lan.cut_in = set(), {"a"}  # one direction always works first
+    cluster.run(0.2)
+    cluster.lan.cut_in = set()
+    assert (cluster.run(5.0), cluster.takeovers()) == ("a", 0)
+
+
 def test_failed_fence_script_is_not_retried_right_after_a_pause():
     cluster, runs = with_fence_script()
     cluster.lan.cut = {"a"}

@@ -72,6 +72,7 @@ class HeartbeatFailover:
         self._advertising: list[PeerInstance] = []  # the masters whose adverts arrive
         self._followed: dict[Key, tuple[PeerInstance, float]] = {}  # with the time of the next substitute advert
         self._masters: set[Key] = set()
+        self._to_fence: set[Key] = set()  # the lost masters that must be fenced before a takeover
         self._stepped_down_for: set[Key] = set()  # the peers to which isolated instances have left their VIPs, until they recover
         self._resigned: set[Key] = set()  # the masters whose advert with priority 0 was lost, until they are backup
         self._possible_masters: set[Key] = set()  # those that may hold the VIPs of a local master
@@ -150,12 +151,7 @@ class HeartbeatFailover:
         self._set_faults(chosen[Action.STEP_DOWN], now)
         effects += self._resume_without_peer(chosen[Action.STEP_DOWN], others, now)
         effects += self._follow(chosen[Action.FOLLOW], now) + self._pass_on_resignations(others, now)
-        fenced_first = {other.router.instance.name for other in chosen[Action.FENCE]}
-        for name in self._numbers:
-            self._context.routers[name].machine.awaits_fencing = name in fenced_first
-        effects += self.fencing.update(
-            [other for other in chosen[Action.FENCE] if other.key in self.evidence.unreachable], others, now
-        )
+        effects += self._fence(chosen[Action.FENCE], others, now)
         for other in chosen[Action.TAKE_OVER]:
             silence = f"{now - other.peer.unreachable_since:.3g} s"
             reason = Reason(ReasonKind.MASTER_TIMED_OUT, (other.status.source, silence, Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
@@ -183,6 +179,24 @@ class HeartbeatFailover:
         self._stepped_down_for = {other.key for other in (*isolated_from, *recovering)}
         recovered = (other for other in failed if other.router.machine.state is State.BACKUP)
         return [effect for other in recovered for effect in self._substitute_advert(other, PRIORITY_STOP, now)]
+
+    def _fence(self, masters: list[PeerInstance], others: list[PeerInstance], now: float) -> list[Effect]:
+        """Prevent a takeover from these masters until they are fenced.
+
+        The first heartbeat of a master that returns counts as an advert. It ends the wait for fencing, and the master-down timer
+        could otherwise fire before the next advert arrives.
+        """
+        waiting = {other.router.instance.name for other in masters}
+        for name in self._numbers:
+            self._context.routers[name].machine.awaits_fencing = name in waiting
+        effects: list[Effect] = []
+        for other in others:
+            has_returned = other.key in self._to_fence and other.peer.is_alive and other.is_master
+            if has_returned and other.router.machine.state is State.BACKUP:
+                effects += self._substitute_advert(other, other.status.priority, now)
+        unreachable = [other for other in masters if other.key in self.evidence.unreachable]
+        self._to_fence = {other.key for other in unreachable if other.peer.liveness is Liveness.LOST}
+        return effects + self.fencing.update(unreachable, others, now)
 
     def _follow(self, masters: list[PeerInstance], now: float) -> list[Effect]:
         """Substitute adverts for these masters from now on. A changed status is passed on immediately."""
