@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 import socket
 import struct
 import time
-from collections import Counter, deque
+from bisect import bisect_left
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from threading import Event
+from operator import attrgetter
+from threading import Event, Lock
 from typing import NamedTuple
 
 from relevo.lab.cluster import Cluster
@@ -29,8 +32,7 @@ PORTS = range(10_000, 32_000)
 
 class Record(NamedTuple):
     at: float
-    subjects: tuple[str, ...]
-    amounts: dict[str, int]
+    totals: Counter[str]
 
 
 class KnownLoad:
@@ -41,17 +43,19 @@ class KnownLoad:
         address = cluster.backend.client_address(0)  # NAT servers route this address through the VIP
         self._sources = itertools.cycle([(address, port) for port in PORTS])
         self._server_names = server_names  # by the host name with which a lab server responds
-        self._records: list[Record] = []
+        # Running totals by subject. Adding up single amounts would hold the GIL long enough to delay the streams.
+        self._records: dict[str, list[Record]] = defaultdict(lambda: [Record(-math.inf, Counter())])
+        self._lock = Lock()
         self._held: dict[str, deque[tuple[socket.socket, str, int]]] = {}
         self._streams: list[Future[None]] = []
         self._stop = Event()
 
-    def total(self, subject: str, start: float = 0.0, end: float = float("inf")) -> Counter[str]:
+    def total(self, subject: str, start: float = 0.0, end: float = math.inf) -> Counter[str]:
         """Return the amounts of a subject between two monotonic times."""
-        total: Counter[str] = Counter()
-        for record in list(self._records):
-            if start <= record.at < end and subject in record.subjects:
-                total.update(record.amounts)
+        with self._lock:
+            records = self._records[subject]
+        before, total = (records[bisect_left(records, at, key=attrgetter("at")) - 1].totals.copy() for at in (start, end))
+        total.subtract(before)
         return total
 
     @contextlib.contextmanager
@@ -121,4 +125,8 @@ class KnownLoad:
         self._record(service, refused=1)
 
     def _record(self, *subjects: str, **amounts: int) -> None:
-        self._records.append(Record(time.monotonic(), (NODE, *subjects), amounts))
+        with self._lock:
+            for subject in (NODE, *subjects):
+                totals = self._records[subject][-1].totals.copy()
+                totals.update(amounts)
+                self._records[subject].append(Record(time.monotonic(), totals))
