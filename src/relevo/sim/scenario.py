@@ -200,6 +200,7 @@ class _Run:
         """Advance to second ``until``, skipping idle time."""
         cycle_s = self._settle(until)
         if cycle_s and self._skip:
+            cycle_s = math.lcm(round(cycle_s * 1000), 1000) / 1000  # ARP probes and the defence of a VIP recur in whole seconds
             skipped_s = max(0.0, until - self.now) // cycle_s * cycle_s  # whole cycles preserve the phase
             self._offset_s += skipped_s
             self._skipped_s += skipped_s
