@@ -201,8 +201,11 @@ class TradeOffs:
                     lacks_witness or backup not in state.network.eligible or message_s(master, backup, state.network) < math.inf
                 )
 
+            until = -math.inf
             for start, end in self.ours.silences(partial(message_s, master, backup, link=self.link)):
-                if master not in self.ours.holders(self.vip, start - self.failover_s, start):
+                # A master that has restarted as a backup sends no adverts, so only its heartbeats would have ended the wait.
+                still_waits = start < until and self.ours.before(start - 0.001).network.heartbeat_s[master, backup] == math.inf
+                if not still_waits and master not in self.ours.holders(self.vip, start - self.failover_s, start):
                     continue
                 holders = self.ours.before(start + cluster.margin_s).holders
                 wait_s = self.failover_s + cluster.fence_s
