@@ -34,6 +34,7 @@ EXAMPLES = {
     155: TradeOff.FENCED_NODE,
 }
 REGRESSIONS = {
+    494: "early takeover by a node that cannot receive",
     608827: "paused backup with outdated heartbeats",
     700901: "master returns as backup before it is fenced",
     702979: "preemption whose gratuitous ARP is lost",

@@ -156,7 +156,7 @@ class HeartbeatFailover:
             silence = f"{now - other.peer.unreachable_since:.3g} s"
             reason = Reason(ReasonKind.MASTER_TIMED_OUT, (other.status.source, silence, Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
             effects += self._routers.feed(other.router, vrrp.EarlyTakeover(reason), now)
-            self._record_shortened_wait(other)
+            self._record_early_takeover(other, now)
 
         self._advertising = [other for other in others if other.is_master and now < other.overdue_at]
         self._correct_arp_caches(others, now)
@@ -232,7 +232,7 @@ class HeartbeatFailover:
             if other.peer.is_on_time and is_followed and ((has_resigned and not is_known and may_be_first) or has_restarted):
                 effects += self._substitute_advert(other, PRIORITY_STOP, now)
                 self._resigned.add(other.key)
-                self._record_shortened_wait(other)
+                self._vrrp_takeover_at[machine.instance.name] = other.advert_at + machine.master_down_s()
             elif other.key in self._resigned and other.status.priority:
                 self._resigned.remove(other.key)
                 if machine.state is State.MASTER and not other.status.master:  # the first announcement may have been lost too
@@ -247,8 +247,14 @@ class HeartbeatFailover:
         advert = Advert(instance.version, instance.virtual_router_id, priority, router.machine.master_interval_s, addresses)
         return self._routers.feed(router, vrrp.AdvertReceived(advert, other.status.source, from_heartbeat=True), now)
 
-    def _record_shortened_wait(self, other: PeerInstance) -> None:
-        self._vrrp_takeover_at[other.router.instance.name] = other.advert_at + other.router.machine.master_down_s()
+    def _record_early_takeover(self, other: PeerInstance, now: float) -> None:
+        """Choose the time of this node's last advert within the master-down time.
+
+        If this node sends but cannot receive, the master is still alive. It replies to that advert with its own announcement,
+        so that the clients return to it immediately.
+        """
+        instance, latest = other.router.instance, other.peer.unreachable_since + other.router.machine.master_down_s()
+        self._vrrp_takeover_at[instance.name] = latest - (latest - now) % instance.advert_interval_s
 
     def _repeat_early_announcements(self, now: float) -> None:
         """Announce the VIPs again when VRRP alone would have: a fault that drops adverts may also drop the first round."""
