@@ -35,6 +35,7 @@ EXAMPLES = {
 }
 REGRESSIONS = {
     494: "early takeover by a node that cannot receive",
+    2858: "sync group delays the early takeover by a node that cannot receive",
     608827: "paused backup with outdated heartbeats",
     700901: "master returns as backup before it is fenced",
     702979: "preemption whose gratuitous ARP is lost",

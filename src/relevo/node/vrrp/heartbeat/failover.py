@@ -65,7 +65,8 @@ class HeartbeatFailover:
         self._fast_adverts = FastAdverts(context)
         self._numbers: dict[str, int] = {}  # of the instances that heartbeats cover
         self._bidirectional: dict[str, float] = {}  # since when, by peer
-        self._vrrp_takeover_at: dict[str, float] = {}  # by instance whose wait was shortened: when VRRP alone would take over
+        # By instance whose wait was shortened: when VRRP alone would take over, and whether the master is unreachable.
+        self._vrrp_takeovers: dict[str, tuple[float, bool]] = {}
         self._is_enabled = False
         self._stale_until = -math.inf  # until then, the peers' statuses may predate a stall of this node
         # From the last evaluation:
@@ -156,7 +157,7 @@ class HeartbeatFailover:
             silence = f"{now - other.peer.unreachable_since:.3g} s"
             reason = Reason(ReasonKind.MASTER_TIMED_OUT, (other.status.source, silence, Reason(ReasonKind.TIMEOUT_CAUSE_UNKNOWN)))
             effects += self._routers.feed(other.router, vrrp.EarlyTakeover(reason), now)
-            self._record_early_takeover(other, now)
+            self._record_shortened_wait(other, other.peer.unreachable_since)
 
         self._advertising = [other for other in others if other.is_master and now < other.overdue_at]
         self._correct_arp_caches(others, now)
@@ -232,7 +233,7 @@ class HeartbeatFailover:
             if other.peer.is_on_time and is_followed and ((has_resigned and not is_known and may_be_first) or has_restarted):
                 effects += self._substitute_advert(other, PRIORITY_STOP, now)
                 self._resigned.add(other.key)
-                self._vrrp_takeover_at[machine.instance.name] = other.advert_at + machine.master_down_s()
+                self._record_shortened_wait(other, other.advert_at)
             elif other.key in self._resigned and other.status.priority:
                 self._resigned.remove(other.key)
                 if machine.state is State.MASTER and not other.status.master:  # the first announcement may have been lost too
@@ -247,25 +248,24 @@ class HeartbeatFailover:
         advert = Advert(instance.version, instance.virtual_router_id, priority, router.machine.master_interval_s, addresses)
         return self._routers.feed(router, vrrp.AdvertReceived(advert, other.status.source, from_heartbeat=True), now)
 
-    def _record_early_takeover(self, other: PeerInstance, now: float) -> None:
-        """Choose the time of this node's last advert within the master-down time.
-
-        If this node sends but cannot receive, the master is still alive. It replies to that advert with its own announcement,
-        so that the clients return to it immediately.
-        """
-        instance, latest = other.router.instance, other.peer.unreachable_since + other.router.machine.master_down_s()
-        self._vrrp_takeover_at[instance.name] = latest - (latest - now) % instance.advert_interval_s
+    def _record_shortened_wait(self, other: PeerInstance, since: float) -> None:
+        self._vrrp_takeovers[other.router.instance.name] = since + other.router.machine.master_down_s(), not other.peer.is_alive
 
     def _repeat_early_announcements(self, now: float) -> None:
-        """Announce the VIPs again when VRRP alone would have: a fault that drops adverts may also drop the first round."""
-        pending, self._vrrp_takeover_at = self._vrrp_takeover_at, {}
-        for name, at in pending.items():
+        """Announce the VIPs again when VRRP alone would have: a fault that drops adverts may also drop the first round.
+
+        An unreachable master may still be serving, if this node sends but cannot receive. The announcement therefore accompanies
+        the last advert before that time. The master replies to it with its own announcement, and so keeps its clients.
+        """
+        pending, self._vrrp_takeovers = self._vrrp_takeovers, {}
+        for name, (at, is_unreachable) in pending.items():
             if at <= now or (router := self._context.routers.get(name)) is None:
                 continue
             if router.machine.state is State.MASTER:
-                self._announcements.announce_all(router, router.instance.garp.repeat, at)
+                early_s = (at - router.machine.since) % router.instance.advert_interval_s if is_unreachable else 0.0
+                self._announcements.announce_all(router, router.instance.garp.repeat, at - early_s)
             else:
-                self._vrrp_takeover_at[name] = at
+                self._vrrp_takeovers[name] = at, is_unreachable
 
     def _correct_arp_caches(self, others: list[PeerInstance], now: float) -> None:
         """Announce the VIPs when a peer that may have taken over is no longer master. Its adverts may never have arrived."""
