@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import os
 import shutil
 import socket
@@ -201,9 +202,29 @@ def running(network: Network, name: str = "test", sizes: Sizes = SMALL, *, hooks
     shutil.rmtree(plane.path, ignore_errors=True)
     plane.observe()
     try:
+        prime_allocator(plane.plane)
         yield plane
     finally:
         plane.remove()
+
+
+def fill_map(hash_map: syscall.Map, count: int) -> bytes:
+    """Add ``count`` entries whose values have all bits set, and return their keys."""
+    keys = b"".join(number.to_bytes(hash_map.key_size, "little") for number in range(count))
+    while hash_map.lookup(keys[-hash_map.key_size :]) is None:
+        try:
+            hash_map.update_many(keys, b"\xff" * hash_map.value_size * count, count)
+        except OSError as error:  # User-Mode Linux refills the map's allocator only at a timer tick
+            if error.errno != errno.ENOMEM:
+                raise
+    return keys
+
+
+def prime_allocator(plane: EbpfPlane) -> None:
+    """Let User-Mode Linux open a burst of FULLNAT connections. The allocator of a new map has only four free entries."""
+    translations = plane.open()[0].maps["translations"]
+    count = min(64, translations.max_entries)
+    translations.delete_many(fill_map(translations, count), count)
 
 
 def socket_type(protocol: Protocol) -> int:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import errno
-
 import pytest
 from scapy.layers.inet import IP, TCP
 from scapy.layers.inet6 import IPv6
@@ -17,7 +15,6 @@ from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,
     ETHERNET,
-    NOWHERE,
     PORT,
     REDIRECT,
     SECOND,
@@ -34,6 +31,7 @@ from tests.ebpf.packets import (
     server,
     syn,
 )
+from tests.ebpf.rig import fill_map
 
 FULLNAT = Forwarding.FULLNAT
 OTHER_PORT = 443
@@ -211,16 +209,21 @@ def test_full_translation_map_evicts_only_a_closed_fullnat_connection(
             director.run(syn(port=port, flags=flag))
     translations = director.instance.maps["translations"]
     count = translations.max_entries - len(director._keys("translations"))
-    others = b"".join(number.to_bytes(translations.key_size, "little") for number in range(count))
-    while len(director._keys("translations")) < translations.max_entries:
-        try:
-            translations.update_many(others, NOWHERE.to_bytes(4, "little") * count, count)
-        except OSError as error:  # User-Mode Linux refills the map's allocator only at a timer tick
-            if error.errno != errno.ENOMEM:
-                raise
+    others = fill_map(translations, count)
     assert director.tc(to_port(4, OTHER_PORT)).reasons == ({} if freed else {Reason.DROP_NO_LOCAL_PORT: 1})
     assert len(director.entries()) == 15
     translations.delete_many(others, count)
+
+
+def test_fullnat_connection_has_its_translation_or_is_counted_as_dropped(director: Director) -> None:
+    """In User-Mode Linux, this burst exhausts the map's allocator, as a lack of memory does on other kernels."""
+    director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
+    for frame in [bytes(syn(port=port)) for port in range(1000, 1300)]:
+        director.run(frame)
+    translations = director.instance.maps["translations"]
+    slots = sorted(int.from_bytes(translations.lookup(key), "little") for key in director._keys("translations"))
+    assert slots == [slot for slot, _ in director.entries()]
+    assert len(slots) + director.plane.drop_counters().get("drop_no_local_port", 0) == 300
 
 
 def test_dr_connections_that_share_a_source_port_and_a_server_keep_the_port(director: Director) -> None:

@@ -24,7 +24,7 @@ DESCRIPTIONS: Final = {
     "refused_stranger": "a SYN challenge was sent to an unverified client",
     "refused_source_route": "a source route cannot be translated to the other IP version; an ICMP error was sent",
     "drop_table_full": "the connection table was full",
-    "drop_no_local_port": "no free FULLNAT source port for the real server",
+    "drop_no_local_port": "no free FULLNAT source port for the real server, or no memory to reserve one",
     "drop_no_route": "no route to the real server or back to the client",
     "drop_forwarding_off": "IP forwarding is disabled; see net.ipv4.ip_forward",
     "drop_fragment": "first fragment missing, fragment queue full, or fragment not translatable between IPv4 and IPv6",

@@ -277,7 +277,7 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 	struct settings *settings = get_settings();
 	struct scratch *work = get_scratch(0);
 	struct packet *p = get_packet();
-	__u32 slot_id, fullnat;
+	__u32 slot_id, fullnat, *reserved;
 
 	if (!s || !service || !settings || !work || !p)
 		return DROP_ORPHAN;
@@ -293,8 +293,8 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 		translation_of(&work->fresh, s, &work->translation);
 		if (slot_id == NOWHERE)
 			bpf_map_delete_elem(&translations, &work->translation);
-		else
-			bpf_map_update_elem(&translations, &work->translation, &slot_id, BPF_EXIST);
+		else if ((reserved = bpf_map_lookup_elem(&translations, &work->translation)))
+			*reserved = slot_id; /* bpf_map_update_elem would allocate a second entry, which can fail */
 	}
 	if (slot_id == NOWHERE)
 		return DROP_TABLE_FULL;
