@@ -125,7 +125,8 @@ class Kind(enum.StrEnum):
         "is losing VRRP adverts, although heartbeats arrive",
         "allow VRRP (IP protocol 112) between the nodes, or repair the network",
     )
-    """A firewall or switch drops VRRP adverts between the nodes, or the client network is partitioned."""
+    """A firewall or switch drops VRRP adverts between the nodes, or the client network is partitioned. The warning can also
+    appear briefly when a link recovers, because heartbeats resume before adverts."""
     HEARTBEATS_BLOCKED = (
         "beats_cut",
         "is running, but heartbeats are failing; failover relies on VRRP adverts only",
