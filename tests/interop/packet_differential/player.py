@@ -66,6 +66,8 @@ NEIGHBOURS: Final = {ROUTER: "router", 3: "second router", 11: "server 1", 12: "
 ADDRESSES: Final = """
 cd /proc/sys/net; echo 1 >ipv4/ip_forward; echo 1 >ipv6/conf/all/forwarding
 echo 0 >ipv4/icmp_ratelimit; echo 0 >ipv6/icmp/ratelimit
+# Unlike the kernel that runs IPVS, Linux 7.3 caches a path MTU for a UDP port without a socket. It would affect later scenarios.
+echo -1 >ipv4/route/mtu_expires; echo -1 >ipv6/route/mtu_expires
 ip -batch - <<END
 link set lo up
 link set outside address 02:00:00:00:00:01 up
