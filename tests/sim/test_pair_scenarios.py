@@ -71,6 +71,8 @@ def keepalived_outcome(scenario: Scenario) -> tuple[list[str], float, float]:
     interval_s, tracker, node = scenario.interval_s, scenario.tracker, STARTED_NODE.get(scenario.action, SECOND)
     skew_s = (256 - {FIRST: 150, SECOND: 100}[node]) / 256 * interval_s
     down_s, fails = 3 * interval_s + skew_s, bool(tracker and tracker.fails)
+    if scenario.action is Action.START_ALONE and fails and tracker.delay_s < down_s:
+        down_s -= tracker.weight / 256 * interval_s  # the lower priority extends the skew time of the current wait
     if scenario.action in ENDINGS:
         return [SECOND], skew_s if scenario.action is Action.STOP else down_s, 0.0
     if scenario.action is Action.START_ALONE:

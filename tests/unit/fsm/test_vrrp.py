@@ -128,7 +128,7 @@ IGNORED = {
         GroupCommand(BACKUP),
         BeginFailover(),
     ),
-    BACKUP: (SetPriority(120), BeginFailover(), AllowPreemption(), failing(), object()),
+    BACKUP: (BeginFailover(), AllowPreemption(), failing(), object()),
     MASTER: (SetPriority(120), GroupCommand(MASTER), AllowPreemption()),
     FAULT: (
         SetPriority(9),
@@ -437,6 +437,23 @@ def test_equal_priority_is_no_warning_if_trackers_of_both_nodes_fail(failing_mas
     machine.receive(SetPriority(200), 1.0)
     machine.receive(advert_from(1), 2.0)
     assert machine.waiting == (None if failing_master else "nopreempt")
+
+
+@pytest.mark.parametrize(("priority", "at", "due"), [(192, 2.0, 4.25), (64, 2.0, 4.75), (192, 4.5, 4.5)])
+def test_new_priority_changes_the_skew_time_of_the_current_wait(priority, at, due):
+    machine = backup()
+    machine.receive(advert_from(200), 1.0)
+    machine.receive(SetPriority(priority), at)
+    assert machine.deadline() == due
+
+
+@pytest.mark.parametrize("given", [INPUTS[Symbol.EARLY_TAKEOVER], StallDetected(3.0)])
+def test_new_priority_does_not_change_a_wait_without_skew_time(given):
+    machine = backup()
+    machine.receive(given, 3.5)
+    before = machine.deadline()
+    machine.receive(SetPriority(64), 3.5)
+    assert machine.deadline() == before
 
 
 def test_a_higher_master_ends_the_preempt_delay():

@@ -162,6 +162,17 @@ class Actions:
         due = min(self._master_down_at, max(now, self.hold_until) + wait_s)
         self._timers.set(Symbol.MASTER_DOWN_TIMER, due)
 
+    def _set_priority(self, priority: int, now: float) -> None:
+        """Apply the new skew time to the current wait, as keepalived does, so that the best backup still takes over first."""
+        previous_skew_s = self.skew_s()
+        self.priority = priority
+        if self.state is not State.BACKUP or self._early_reason or self._stalls:  # these two waits contain no skew time
+            return
+        change_s = self.skew_s() - previous_skew_s
+        self._timers.set(Symbol.MASTER_DOWN_TIMER, max(now, self._master_down_at + change_s))
+        if self._postponed_preemption_at is not None:
+            self._postponed_preemption_at += change_s
+
     @property
     def _master_down_at(self) -> float:
         due = self._timers.get(Symbol.MASTER_DOWN_TIMER)

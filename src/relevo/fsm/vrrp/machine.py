@@ -200,7 +200,7 @@ class VrrpMachine(Actions):
     # -- common state machine interface ------------------------------------------------------------------------
 
     def receive(self, event: Input, now: float) -> list[Effect]:
-        symbol = self._classify(event)
+        symbol = self._classify(event, now)
         return [] if symbol is None else self._step(symbol, event, now)
 
     def deadline(self) -> float | None:
@@ -218,13 +218,13 @@ class VrrpMachine(Actions):
         assert self.state in rule.targets, f"{symbol} led to {self.state}"
         return effects
 
-    def _classify(self, event: Input) -> Symbol | None:
+    def _classify(self, event: Input, now: float) -> Symbol | None:
         """Store the values of an input; return its symbol, or ``None`` if it has no effect until the next advert or timer."""
         match event:
             case SetFaults(faults=faults):
                 return self._set_faults(faults)
             case SetPriority(priority=priority):
-                self.priority = priority
+                self._set_priority(priority, now)
                 return None
             case GroupCommand(state=state):
                 return Symbol.GROUP_MASTER if state is MASTER else Symbol.GROUP_BACKUP
