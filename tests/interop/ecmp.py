@@ -72,7 +72,7 @@ NEIGHBOUR_FRR = """ neighbor {0} remote-as {1}
 class MixedCluster(Cluster):
     """A lab cluster with the routing daemon ``engine`` on its directors, and BIRD or FRR on its router."""
 
-    def __init__(self, topology: Topology, engine: str, router: str, bfd_ms: int) -> None:
+    def __init__(self, topology: Topology, engine: str, router: str) -> None:
         super().__init__(topology, NamespaceBackend())
         self._router = router
         self._directories = Path(tempfile.mkdtemp(prefix="relevo-bgp-"))  # shared by daemons that run as different users
@@ -81,9 +81,7 @@ class MixedCluster(Cluster):
         assert topology.router is not None
         for director in topology.directors:
             directory = self._directory_of(director)
-            self._routing_daemons[director.name] = RoutingDaemon(
-                self, director, engine, directory, topology.router.address, bfd_ms
-            )
+            self._routing_daemons[director.name] = RoutingDaemon(self, director, engine, directory, topology.router.address)
         self._started: set[str] = set()
 
     def _directory_of(self, host: Host) -> Path:
@@ -119,7 +117,7 @@ class MixedCluster(Cluster):
 class Rack:
     """Directors with the same configuration, three servers, and a client behind a router."""
 
-    def __init__(self, *, sync: bool, directors: int = 4, engine: str = "bird", router: str = "bird", bfd_ms: int = 20) -> None:
+    def __init__(self, *, sync: bool, directors: int = 4, engine: str = "bird", router: str = "bird") -> None:
         try:
             cluster.bird_path()
         except LabError as error:
@@ -133,7 +131,7 @@ class Rack:
             file = self._directory / f"{number}.conf"
             file.write_text(text)
             files.append((str(file), compile_text(text, str(file)).configuration))
-        self.cluster = MixedCluster(plan_topology(files), engine, router, bfd_ms)
+        self.cluster = MixedCluster(plan_topology(files), engine, router)
         self.directors = self.cluster.topology.directors
         self._client = Client(self.cluster.backend, self.cluster.topology.client)
 

@@ -21,6 +21,8 @@ PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/usr/lib/f
 CONTROLS = {"bird": "bird.ctl", "frr": "", "exabgp": "exabgp.sock"}
 """The value of ``control`` for each daemon, relative to its directory."""
 ROUTES = "routes/relevo.conf"
+BFD_INTERVAL_MS = 400
+"""A failure is detected after 2 s. A busy host can pause a routing daemon for more than 0.1 s, whatever its priority."""
 BIRD = """
 router id {own};
 protocol device {{ scan time 1; }}
@@ -86,7 +88,7 @@ def run_frr(cluster: Cluster, host: Host, directory: Path, bgpd: str) -> None:
 class RoutingDaemon:
     """The routing daemon of one director. ``directory`` must be world-writable, because each daemon runs as its own user."""
 
-    def __init__(self, cluster: Cluster, host: Host, kind: str, directory: Path, router: str, bfd_ms: int = 20) -> None:
+    def __init__(self, cluster: Cluster, host: Host, kind: str, directory: Path, router: str) -> None:
         self.kind = kind
         self.directory = directory
         self._cluster = cluster
@@ -98,7 +100,7 @@ class RoutingDaemon:
             "router_as": ROUTER_AS,
             "directory": directory,
             "filter": EXPORT_FILTER,
-            "bfd_ms": bfd_ms,
+            "bfd_ms": BFD_INTERVAL_MS,
         }
 
     @property

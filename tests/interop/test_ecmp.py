@@ -43,8 +43,8 @@ def synchronised() -> Iterator[Rack]:
 
 @pytest.fixture
 def pair() -> Iterator[Rack]:
-    """Two directors without connection sync. BFD needs 2 s to detect a failure, so a busy host does not end a session."""
-    yield from racks(sync=False, directors=2, bfd_ms=400)
+    """Two directors without connection sync."""
+    yield from racks(sync=False, directors=2)
 
 
 def test_connections_of_a_crashed_director_continue_through_the_other_without_sync(pair: Rack) -> None:
@@ -65,9 +65,7 @@ def lost_in_crash_and_recovery(rack: Rack) -> tuple[int, int]:
     held, load = rack.open_connections(OPEN_CONNECTIONS), rack.load()
     time.sleep(2)  # sync entries take at most one second to arrive
     rack.cluster.crash_director(rack.directors[0])
-    wait_until(
-        lambda: rack.next_hop_count() == 3, 6, "the route is withdrawn"
-    )  # immediate with BFD; 3 s with ExaBGP, which has no BFD
+    wait_until(lambda: rack.next_hop_count() == 3, 6, "the route is withdrawn")  # 2 s with BFD; 3 s with ExaBGP, which has none
     lost = rack.lost(held)
     rack.cluster.revive_director(rack.directors[0])
     wait_until(lambda: rack.next_hop_count() == 4, 30, "all routes are announced again")
