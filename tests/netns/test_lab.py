@@ -186,6 +186,7 @@ def test_drill_passes_when_directors_are_also_real_servers() -> None:
 
 
 @pytest.mark.full
+@pytest.mark.alone  # the BFD sessions of the lab end after 0.1 s, and parallel tests can pause BIRD for longer
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
 def test_drill_passes_with_bgp_ecmp() -> None:
