@@ -158,6 +158,8 @@ def health_checks(node: Node) -> Iterator[str]:
     node.file.write_text(plane("ebpf") + service(b_fails=True))
     yield from labelled("B fails", node.exit_status("reload"))
     node.wait_for_servers("in_plane", [True, False])
+    # The first check of A starts after a random delay, so it may follow the failed check of B.
+    wait_until(lambda: node.services()[0]["servers"][0]["checks"][0]["state"] == "up", TIMEOUT_S, "the check of A has passed")
     yield f"B fails: clients reach {sorted({node.server_of(PORTS[0]) for _ in range(4)})}"
     services = [each | {"refused": {}} for each in node.services()]  # whether a client came before the first server varies
     yield from labelled("B fails", node.exit_status("status"), node.exit_status("status", "-j"), *facts(services))
