@@ -20,13 +20,26 @@ from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.map_sizes import Sizes
 from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
+from relevo.wire.rtnetlink import NODAD
 from tests.blocking_plane import BlockingPlane
+from tests.unit.planes.proxy.harness import wait_until
 
 VIRTUAL = "10.1.0.240"
 VIRTUAL_6 = "fd00:1::240"
 PORT = 8080
 NAMES = "ABCD"
 SMALL = Sizes(connections=8192, services=256, servers=1024, server_lists=1 << 18)
+RTN_LOCAL = 2
+
+
+def add_address(ip: Any, interface: int, address: str, length: int) -> None:
+    """Add an address and wait until it receives packets.
+
+    Even without DAD, the kernel activates an IPv6 address from a work queue. In User-Mode Linux, that can take several seconds.
+    """
+    ip.addr("add", index=interface, address=address, prefixlen=length, flags=NODAD if ":" in address else 0)
+    if ":" in address:
+        wait_until(lambda: list(ip.route("dump", family=socket.AF_INET6, type=RTN_LOCAL, dst=address)), f"{address} is local", 60)
 
 
 class Hosts:
@@ -38,6 +51,8 @@ class Hosts:
             self._namespaces.create(name)
             with self.inside(name), netlink() as ip:
                 bring_up(ip, "lo")
+                # A router sends no neighbour solicitation for a forwarded packet while its link-local address is tentative.
+                Path("/proc/sys/net/ipv6/conf/default/accept_dad").write_text("0")
 
     def add_veth(self, first: str, name: str, second: str, other: str) -> None:
         with self.inside(first), netlink() as ip:
@@ -49,9 +64,8 @@ class Hosts:
             await_carrier(ip, other)
 
     def address(self, namespace: str, interface: str, address: str, length: int) -> None:
-        extra: dict[str, Any] = {"flags": 2} if ":" in address else {}  # IFA_F_NODAD
         with self.inside(namespace), netlink() as ip:
-            ip.addr("add", index=index_of(ip, interface), address=address, prefixlen=length, **extra)
+            add_address(ip, index_of(ip, interface), address, length)
 
     def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
         return self._namespaces.inside(name)

@@ -25,7 +25,7 @@ from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.errors import Kind
 from tests.ebpf import packets as p
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, LOCAL, PORT, SERVER, SERVER_PORT, VIRTUAL, from_client
-from tests.ebpf.rig import Network, Plane, Servers, socket_type
+from tests.ebpf.rig import Network, Plane, Servers, add_address, socket_type
 from tests.ebpf.test_oversized import ADDRESS_FAMILY, IP_MTU_DISCOVER, PAYLOAD
 from tests.unit.planes.proxy.harness import wait_until
 
@@ -190,13 +190,13 @@ def remote(network: Network) -> Iterator[NetworkNamespaces]:
             bring_up(ip, "eth0")
             await_carrier(ip, "eth0")
         for version, prefix, host, mtu in ((4, 24, 32, 1000), (6, 64, 128, 1280)):
-            router, address = REMOTE[version][:-1] + "1", {"prefixlen": prefix, "flags": 2}  # IFA_F_NODAD
+            router = REMOTE[version][:-1] + "1"
             with network.inside("client"), netlink() as ip:
                 link = index_of(ip, "remote")
-                ip.addr("add", index=link, address=router, **address)
+                add_address(ip, link, router, prefix)
                 ip.route("add", dst=f"{REMOTE[version]}/{host}", oif=link, metrics={"mtu": mtu, "lock": 1 << 2})
             with namespaces.inside("remote"), netlink() as ip:
-                ip.addr("add", index=index_of(ip, "eth0"), address=REMOTE[version], **address)
+                add_address(ip, index_of(ip, "eth0"), REMOTE[version], prefix)
                 ip.route("add", dst=f"{VIRTUAL[version]}/{host}", gateway=router)
             with network.inside("director"), netlink() as ip:
                 ip.route("add", dst=f"{REMOTE[version]}/{host}", gateway=p.GATEWAY[version])
