@@ -16,6 +16,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
 from random import Random
 from typing import TypeVar
@@ -155,6 +156,9 @@ class RealCluster:
         return time.monotonic() - self._started
 
     async def run_events(self, events: Sequence[Event]) -> Record:
+        for router in self._cluster.routers:
+            peers = (peer for instance in router.instances.values() for peer in instance.unicast_peers)
+            self._switches[router.segment].unicast_peers |= {ip_address(peer).packed for peer in peers}
         await self._build_nodes()
         await self._start_client()
         await asyncio.gather(*(self._run_event(Event(0.0, Fault.CRASH, node), begins=False) for node in self._files))

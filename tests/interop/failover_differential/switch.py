@@ -15,9 +15,12 @@ from relevo.sim.fault_events import Fault
 TUN = "/dev/net/tun"
 TUNSETIFF, TUNSETCARRIER, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x400454E2, 0x0002, 0x1000
 """From linux/if_tun.h."""
-PROTOCOL_OFFSET = {b"\x08\x00": 23, b"\x86\xdd": 20}
+IPV4, IPV6, ARP = b"\x08\x00", b"\x86\xdd", b"\x08\x06"
+PROTOCOL_OFFSET = {IPV4: 23, IPV6: 20}
 """Offset of the IP protocol number in a frame, by EtherType."""
-VRRP = 112
+VRRP, ICMPV6 = 112, 58
+NEIGHBOUR_SOLICITATION, NEIGHBOUR_ADVERTISEMENT = 135, 136
+CUTS = {Fault.CUT, Fault.CUT_IN, Fault.CUT_OUT}
 BLOCKS_SENDING = {Fault.CRASH, Fault.PAUSE, Fault.LINK_DOWN, Fault.CUT, Fault.CUT_OUT}
 BLOCKS_RECEIVING = {Fault.CRASH, Fault.PAUSE, Fault.LINK_DOWN, Fault.CUT, Fault.CUT_IN}
 
@@ -39,6 +42,11 @@ class Switch:
         self._loop = asyncio.get_running_loop()
         self._ports: list[Port] = []
         self._mac_table: dict[bytes, Port] = {}
+        self.unicast_peers: set[bytes] = set()
+        """Addresses that can resolve each other during ``CUTS``, because the simulator has no address resolution for adverts.
+
+        Resolution needs both directions, so a one-way fault would otherwise stop the adverts of the other direction too.
+        """
 
     def plug(self, link: str) -> Port:
         """Create a TAP interface in the current thread's namespace and attach it to the switch."""
@@ -53,7 +61,7 @@ class Switch:
             self._mac_table[frame[6:12]] = sender
         known = self._mac_table.get(frame[:6])
         for port in self._ports if known is None or Fault.LINK_DOWN in known.faults else (known,):
-            if port is not sender and not _drops(port, frame, BLOCKS_RECEIVING):
+            if port is not sender and not self._drops(port, frame, BLOCKS_RECEIVING):
                 with contextlib.suppress(OSError):  # the interface is not up yet
                     os.write(port.descriptor, frame)
 
@@ -68,7 +76,7 @@ class Switch:
         frame = os.read(port.descriptor, 2048)
         if _is_advert(frame):
             port.before_advert()
-        if _drops(port, frame, BLOCKS_SENDING):
+        if self._drops(port, frame, BLOCKS_SENDING):
             return
         for _ in range(1 + (Fault.DUPLICATES in port.faults)):
             if Fault.DELAY in port.faults:
@@ -76,9 +84,16 @@ class Switch:
             else:
                 self.forward(frame, port)
 
+    def _drops(self, port: Port, frame: bytes, faults: set[Fault]) -> bool:
+        if self._resolves_unicast_peer(frame):
+            faults = faults - CUTS
+        return not faults.isdisjoint(port.faults) or (Fault.FILTER in port.faults and _is_advert(frame))
 
-def _drops(port: Port, frame: bytes, faults: set[Fault]) -> bool:
-    return not faults.isdisjoint(port.faults) or (Fault.FILTER in port.faults and _is_advert(frame))
+    def _resolves_unicast_peer(self, frame: bytes) -> bool:
+        if frame[12:14] == ARP:
+            return {frame[28:32], frame[38:42]} <= self.unicast_peers  # the sender and the target
+        is_icmpv6 = frame[12:14] == IPV6 and frame[PROTOCOL_OFFSET[IPV6]] == ICMPV6
+        return is_icmpv6 and frame[54] in (NEIGHBOUR_SOLICITATION, NEIGHBOUR_ADVERTISEMENT) and frame[62:78] in self.unicast_peers
 
 
 def _is_advert(frame: bytes) -> bool:
