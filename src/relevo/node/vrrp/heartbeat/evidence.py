@@ -29,6 +29,8 @@ class EvidenceCollector:
         self._groups = groups
         self._network = network
         self._update = update
+        self.expiry = NextUpdate()
+        """When the evidence of a connection expires. Each announcement renews it, so this timer runs in a steady state too."""
         self.others: list[PeerInstance] = []
         self.by_instance: dict[str, list[PeerInstance]] = {}
         self.partitioned: dict[Key, PeerInstance] = {}
@@ -39,12 +41,13 @@ class EvidenceCollector:
         """The local instances that have stepped down."""
         self._advertising_peers: set[str] = set()  # their heartbeats have stopped, but their adverts have not
         self._master_since: dict[Key, float] = {}
-        self.worse_since: dict[Key, float] = {}
+        self._worse_since: dict[Key, float] = {}
         self._recheck_until: dict[Key, float] = {}
         self._unconfirmed: set[Key] = set()  # the probes have not confirmed the current silence
 
     def update(self, numbers: dict[str, int], now: float) -> list[PeerInstance]:
         """Return the peers' instances, given the ``numbers`` of the local ones."""
+        self.expiry.at = None
         routers = {number: self._context.routers[name] for name, number in numbers.items()}
         self.others = [
             PeerInstance(routers[status.router], peer, status)
@@ -61,7 +64,7 @@ class EvidenceCollector:
         unreachable = (other for other in self.others if not other.peer.is_alive and self._is_master_without_adverts(other, now))
         self.unreachable = {other.key: other for other in unreachable if other.router.machine.state is State.BACKUP}
         self._unconfirmed &= self.unreachable.keys()
-        self.worse_since = {key: at for key, at in self.worse_since.items() if key in self.partitioned}
+        self._worse_since = {key: at for key, at in self._worse_since.items() if key in self.partitioned}
         return self.others
 
     def _is_master_without_adverts(self, other: PeerInstance, now: float) -> bool:
@@ -85,7 +88,7 @@ class EvidenceCollector:
         return self._update.has_passed(since + other.router.machine.master_down_s() - early_s, now)
 
     def is_connected(self, other: PeerInstance, now: float) -> bool:
-        return other.key in self.partitioned and not self._update.has_passed(self._network.connected_until(other), now)
+        return other.key in self.partitioned and not self.expiry.has_passed(self._network.connected_until(other), now)
 
     def is_cut_off(self, other: PeerInstance, now: float) -> bool:
         return other.key in self.partitioned and not self.is_connected(other, now)
@@ -130,7 +133,7 @@ class EvidenceCollector:
     def _is_isolated(self, other: PeerInstance, now: float, *, worse: bool) -> bool:
         machine, recheck_until = other.router.machine, self._recheck_until.pop(other.key, None)
         if not (worse and other.status.priority):
-            self.worse_since.pop(other.key, None)
+            self._worse_since.pop(other.key, None)
             return False
         if machine.instance.name in self.isolated:
             return True
@@ -138,7 +141,7 @@ class EvidenceCollector:
             is_due = other.status.master or other.status.misses_adverts
         else:  # this node is about to take over
             is_due = self.has_timed_out(other, now, early_s=machine.skew_s() + RECHECK_S)
-        if not (self._update.has_passed(self.worse_since.setdefault(other.key, now) + ISOLATED_AFTER_S, now) and is_due):
+        if not (self._update.has_passed(self._worse_since.setdefault(other.key, now) + ISOLATED_AFTER_S, now) and is_due):
             return False
         if recheck_until is None:
             self._network.probes.recheck(now)

@@ -117,17 +117,17 @@ class HeartbeatFailover:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether fencing or an isolation will begin when a time has passed."""
-        awaits_fencing = any(router.machine.awaits_fencing for router in self._context.routers.values())
-        return self._update.at is not None and (awaits_fencing or bool(self.evidence.worse_since))
+        """Whether a timer runs that may change a decision of this node or, through its published status, of a peer."""
+        return self._update.at is not None
 
     def deadline(self) -> float | None:
         overdue = (other.overdue_at for other in self._advertising)
-        return earliest((self._update.at, self._fast_adverts.send_at, *overdue, *(at for _, at in self._followed.values())))
+        substitutes = (at for _, at in self._followed.values())
+        return earliest((self._update.at, self.evidence.expiry.at, self._fast_adverts.send_at, *overdue, *substitutes))
 
     def expire(self, now: float) -> list[Effect]:
         effects = self._fast_adverts.expire(now)
-        is_due = self._update.at is not None and self._update.at <= now
+        is_due = any(at is not None and at <= now for at in (self._update.at, self.evidence.expiry.at))
         adverts_ended = any(other.overdue_at <= now for other in self._advertising)
         if is_due or adverts_ended or any(now < other.overdue_at for other, _ in self._followed.values()):
             self._context.needs_reconcile = True
