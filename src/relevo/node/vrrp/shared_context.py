@@ -119,6 +119,7 @@ class OwnedAddresses:
         self._restored_at: dict[AddressKey, tuple[float, float]] = {}  # the last two times
         self._demoted_at: dict[AddressKey, float] = {}
         self._were_secondary: set[AddressKey] = set()
+        self._unobserved: set[AddressKey] = set()  # just added, so the kernel has not yet reported whether they are primary
         self.failures: FailedOperations[InterfaceAddress] = FailedOperations()
 
     def observe(self, previous: NetworkState, network: NetworkState, now: float) -> None:
@@ -128,6 +129,7 @@ class OwnedAddresses:
         for key in self.placed - present:
             self.lost[key] = now + OWN_ADDRESS_WAIT_S if self._has_own_address(key, previous) else now
         self.placed &= present
+        self._unobserved.clear()
         self.failures.retry()
 
     def operations(
@@ -175,9 +177,11 @@ class OwnedAddresses:
         operations: list[Operation] = []
         for observed in network.addresses:
             key = observed.set.key
-            if key in vips and observed.secondary:
+            if key not in vips or key in self._unobserved:
+                continue
+            if observed.secondary:
                 self._were_secondary.add(key)
-            elif key in vips and key in self._were_secondary and (moves := demotion(observed, network, vips)):
+            elif key in self._were_secondary and (moves := demotion(observed, network, vips)):
                 self._were_secondary -= {move.address.key for move in moves}
                 if now >= self._demoted_at.get(key, -math.inf) + RESTORE_PAUSE_S:  # two daemons must not displace each other
                     self._demoted_at[key] = now
@@ -188,6 +192,7 @@ class OwnedAddresses:
         """Assume that an operation succeeds; ``record_failure`` corrects that."""
         if isinstance(operation, AddAddress):
             self.placed.add(operation.address.key)
+            self._unobserved.add(operation.address.key)
             self.lost.pop(operation.address.key, None)
         else:
             self.placed.discard(operation.address.key)

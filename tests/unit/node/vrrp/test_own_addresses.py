@@ -8,11 +8,12 @@ from msgspec.structs import replace
 from relevo.fsm.vrrp import State
 from relevo.model import VirtualAddress
 from relevo.model.link import Link
+from relevo.node.vrrp.effects import AddAddress, RemoveAddress
 from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, NetworkState, ObservedAddress
 from relevo.node.vrrp.reconcile_addresses import VIRTUAL_LINK_METRIC, addition
 from relevo.node.vrrp.shared_context import OWN_ADDRESS_WAIT_S, RESTORE_PAUSE_S
 from relevo.wire.rtnetlink import NO_PREFIX_ROUTE
-from tests.unit.node.vrrp.test_engine import PEER, instance, machine, receive_advert, started, wait
+from tests.unit.node.vrrp.test_engine import PEER, configuration_of, instance, machine, receive_advert, started, wait
 
 OWN = InterfaceAddress(2, "10.0.1.1", 24)
 VIPS = tuple(VirtualAddress(address=address, prefix_length=24, device="eth1") for address in ("10.0.1.8", "10.0.1.9"))
@@ -50,6 +51,20 @@ def test_vip_that_was_always_primary_stays_primary():
     host.kernel.add(replace(OWN, address="10.7.0.1"))
     host.observe()
     assert [observed.set.address for observed in host.kernel.addresses if observed.secondary] == ["10.7.0.1"]
+
+
+def test_reload_that_replaces_a_vip_next_to_a_secondary_own_address_leaves_other_vips_alone():
+    host = started(instance(addresses=VIPS))
+    host.kernel.add(replace(OWN, address="10.0.1.2"))
+    host.observe()
+    host.operations.clear()
+    changed = instance(addresses=(replace(VIPS[0], broadcast="10.0.1.255"), VIPS[1]))
+    # The socket of the new instance opens before the kernel has reported the new address.
+    host.reload(configuration_of(changed, instance(name="B", virtual_router_id=99, addresses=())))
+    assert [(type(each), each.address.address) for _, each in host.operations] == [
+        (RemoveAddress, "10.0.1.8"),
+        (AddAddress, "10.0.1.8"),
+    ]
 
 
 def test_vip_that_is_removed_again_is_restored_after_a_pause():
