@@ -64,7 +64,11 @@ def find_rule(table: Table[State, Symbol, Action], state: State, symbol: Symbol,
 
 def earliest(due: Iterable[float | None]) -> float | None:
     """Return the earliest of several deadlines; ``None`` if none is set."""
-    return min((at for at in due if at is not None), default=None)
+    first = None
+    for at in due:  # a plain loop, because this runs a dozen times for each advert
+        if at is not None and (first is None or at < first):
+            first = at
+    return first
 
 
 class Timers(Generic[T]):

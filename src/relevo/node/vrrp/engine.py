@@ -90,6 +90,7 @@ class VrrpEngine:
             self.heartbeat_failover.network,
             self._prober,  # last, so that it sends the first request for a host in the step in which the host was added
         )
+        self._receivers: dict[type, list[Component[Effect]]] = {}  # by the type of an input
         self._effects = EffectBuffer()
 
     @property
@@ -165,9 +166,11 @@ class VrrpEngine:
     # -- inputs that affect every component --------------------------------------------------------------------
 
     def _dispatch(self, observed: Input, now: float) -> None:
-        for component in self._components:
-            if isinstance(observed, component.INPUTS):
-                self._effects.add(component.receive(observed, now))
+        kind = type(observed)
+        if kind not in self._receivers:
+            self._receivers[kind] = [component for component in self._components if issubclass(kind, component.INPUTS)]
+        for component in self._receivers[kind]:
+            self._effects.add(component.receive(observed, now))
 
     def _configure(self, configuration: Configuration, now: float) -> None:
         """Apply a configuration. Trackers and BFD sessions come first, because the routers that track them read their values."""

@@ -9,6 +9,7 @@ The worker process turns each event into one of these values, and executes the e
 
 from __future__ import annotations
 
+from functools import lru_cache
 from ipaddress import ip_address
 
 import msgspec
@@ -99,6 +100,7 @@ def own_addresses(network: NetworkState, virtual: frozenset[str]) -> tuple[Inter
     return tuple(address.set for address in network.addresses if address.set.address not in virtual)
 
 
+@lru_cache(maxsize=1024)
 def is_loopback_address(address: str) -> bool:
     """Whether ``address`` is a loopback address. Every host has it already, so it is never set on an interface."""
     return address.startswith("127.") or (":" in address and ip_address(address).is_loopback)
