@@ -10,7 +10,6 @@ import pkgutil
 from pathlib import Path
 
 import msgspec
-import pytest
 
 import relevo
 import relevo.model
@@ -39,8 +38,7 @@ def names_read(tree: ast.AST) -> set[str]:
     return found
 
 
-@pytest.fixture(scope="module")
-def read() -> set[str]:
+def names_read_by_the_program() -> set[str]:
     files = [path for path in SOURCE.rglob("*.py") if path.relative_to(SOURCE).parts[0] not in ("config", "model")]
     return set().union(*(names_read(ast.parse(path.read_text())) for path in files))
 
@@ -67,9 +65,9 @@ def test_the_model_has_structs():
     assert {"VrrpInstance", "VirtualServer", "HttpCheck", "GlobalDefs"} <= {name for name, _ in FIELDS}
 
 
-@pytest.mark.parametrize(("struct", "field"), FIELDS)
-def test_every_field_is_read_somewhere(struct, field, read):
-    assert field in read, f"nothing reads {struct}.{field}"
+def test_every_field_is_read_somewhere():
+    read = names_read_by_the_program()
+    assert [f"{struct}.{field}" for struct, field in FIELDS if field not in read] == []
 
 
 def test_names_read_finds_attributes_patterns_and_getattr():

@@ -112,9 +112,10 @@ def test_override_is_translated_but_its_reason_is_not():
     assert translate_message(remark, "es") == "drenado por anna, hace 5.0 s: disk swap"
 
 
-@pytest.mark.parametrize("text", SPANISH)
-def test_translation_has_the_same_placeholders(text):
-    assert set(re.findall(r"{\w*}", text)) == set(re.findall(r"{\w*}", SPANISH[text]))
+def test_translations_have_the_same_placeholders():
+    placeholders = re.compile(r"{\w*}").findall
+    assert SPANISH
+    assert [text for text, spanish in SPANISH.items() if set(placeholders(text)) != set(placeholders(spanish))] == []
 
 
 @pytest.mark.parametrize(
