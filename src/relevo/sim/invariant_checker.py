@@ -31,6 +31,8 @@ from relevo.sim.lan import LATENCY_S
 
 _HARMLESS: Final = (Fault.RELOAD, Fault.DUPLICATES, Fault.ADDRESS_REMOVED, Fault.ADDRESS_CLAIMED)
 """Faults that must not change any state in a settled cluster."""
+_ADVERT_FAULTS: Final = (Fault.CUT, Fault.CUT_IN, Fault.CUT_OUT, Fault.FILTER)
+"""Faults that a node notices only when an advert is overdue."""
 _ARP_FAULTS: Final = (Fault.CUT, Fault.CUT_IN, Fault.CUT_OUT, Fault.LOSS, Fault.LINK_DOWN, Fault.ADDRESS_CLAIMED)
 """Faults that may leave wrong ARP entries: gratuitous ARPs are lost, or a foreign one is answered up to ten minutes later."""
 
@@ -41,6 +43,8 @@ class _Breach(NamedTuple):
     invariant: Invariant
     text: str
     limit_s: float
+    needs_probes: bool = False
+    """Only probes can end it, so it is also tolerated for ``Limits.probed_s`` after the adverts have stopped."""
 
 
 class InvariantChecker:
@@ -53,6 +57,7 @@ class InvariantChecker:
         # ONE_MASTER and A_MASTER: a time limit starts at the later of these two times.
         self._breached_since: dict[_Breach, float] = {}
         self._event_at = -math.inf
+        self._adverts_stopped_at = -math.inf
         # CAUSE: the time of the last event that may change a state, and whether the cluster has settled since.
         self._cause_at = -math.inf
         self._is_settled = False
@@ -69,6 +74,8 @@ class InvariantChecker:
     def before_event(self, event: Event, now: float, *, begins: bool) -> None:
         self._check_limits(now)
         self._event_at = now
+        if begins and event.fault in _ADVERT_FAULTS:
+            self._adverts_stopped_at = now
         if event.fault is Fault.ADDRESS_REMOVED:
             self._removed_at[event.node] = now
         if event.fault in _ARP_FAULTS:
@@ -95,7 +102,8 @@ class InvariantChecker:
         breaches = []
         for router in sim.cluster.routers:
             breaches += [
-                _Breach(Invariant.ONE_MASTER, text, self.limits.two_masters_s) for text in invariants.two_masters(sim, router)
+                _Breach(Invariant.ONE_MASTER, text, self.limits.two_masters_s, needs_probes)
+                for text, needs_probes in invariants.two_masters(sim, router)
             ]
             breaches += [_Breach(Invariant.A_MASTER, text, self.limits.no_master_s) for text in invariants.no_master(sim, router)]
             for node in router.instances:
@@ -122,6 +130,8 @@ class InvariantChecker:
     def _check_limits(self, now: float) -> None:
         for breach, since in self._breached_since.items():
             due = max(since, self._event_at) + breach.limit_s
+            if breach.needs_probes:
+                due = max(due, self._adverts_stopped_at + self.limits.probed_s)
             if due < now:
                 self.record_violation(breach.invariant, due, breach.text)
 
@@ -180,6 +190,8 @@ _ROUND_TRIP_S: Final = 0.1 + 3 * LATENCY_S
 """Round-trip time of an advert and its response, with the longest delay that the generator injects."""
 _PROBING_S: Final = 2.0
 """Time for the nodes to detect that a neighbour has stopped or resumed answering, and to report that to each other."""
+_OVERDUE_INTERVALS: Final = 1.5
+"""Advert intervals after which a node misses an advert, and begins to probe."""
 _LATE_MASTER_S: Final = 0.3
 """Minimum time that a backup waits for a master that has been late before, regardless of the interval."""
 
@@ -190,6 +202,8 @@ class Limits(msgspec.Struct, frozen=True):
     two_masters_s: float
     no_master_s: float
     settle_s: float
+    probed_s: float
+    """Seconds from the loss of the adverts until the probes have a result. A planned failover can make two masters earlier."""
 
 
 def limits_of(cluster: Cluster) -> Limits:
@@ -214,4 +228,4 @@ def limits_of(cluster: Cluster) -> Limits:
     turns_s = (file.global_defs.effective_fence_timeout_s + 2 * down_s for file in files if file.directors.fence)
     waits_s += max(turns_s, default=0.0)
     settle_s = len(files) * (no_master_s + waits_s)  # at worst the nodes take over one after the other
-    return Limits(two_masters_s, no_master_s, settle_s)
+    return Limits(two_masters_s, no_master_s, settle_s, probed_s=_OVERDUE_INTERVALS * interval_s + _PROBING_S)

@@ -24,7 +24,9 @@ class Invariant(enum.StrEnum):
     """The values appear in JSON and must not change."""
 
     ONE_MASTER = "one_master"
-    """If two masters receive each other's adverts or heartbeats, one steps down within an advert interval."""
+    """If two masters receive each other's adverts, one steps down within an advert interval; with heartbeats alone, as soon
+    as the probes have a result.
+    """
     A_MASTER = "a_master"
     """An eligible node that detects no master with client connectivity becomes master within the master-down time."""
     GROUPS = "groups"
@@ -51,13 +53,13 @@ class Violation(msgspec.Struct, frozen=True):
     text: str
 
 
-def two_masters(sim: SimulatedCluster, router: VirtualRouter) -> Iterator[str]:
-    """``ONE_MASTER``: find the pairs of masters that can communicate."""
+def two_masters(sim: SimulatedCluster, router: VirtualRouter) -> Iterator[tuple[str, bool]]:
+    """``ONE_MASTER``: find the pairs of masters that can communicate, and whether they can only by heartbeats."""
     for one, other in permutations(sim.masters(router), 2):
         if sim.adverts_reach(one, other, router, reliably=True) and sim.adverts_reach(other, one, router, reliably=True):
-            yield f"{one} and {other} are both master of {router.name} although adverts pass between them"
+            yield f"{one} and {other} are both master of {router.name} although adverts pass between them", False
         elif _are_joined_by_heartbeats(sim, one, other, router):
-            yield f"{one} and {other} are both master of {router.name} although heartbeats pass between them"
+            yield f"{one} and {other} are both master of {router.name} although heartbeats pass between them", True
 
 
 def _are_joined_by_heartbeats(sim: SimulatedCluster, one: str, other: str, router: VirtualRouter) -> bool:
