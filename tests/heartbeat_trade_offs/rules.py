@@ -168,15 +168,20 @@ class TradeOffs:
                 if ends < start or node not in set().union(*holders):
                     continue
                 yield Allowance(Cost.MOVES, start, end + self.failover_s, 2)
-                yield from self._failover(start, end + self.failover_s)
+                yield from self._failover(start, end + self.failover_s, skipped=int(self._preempts_first(node, start, ends)))
                 for first, last in self.ours.periods(has_no_node):
                     if first < end and start < last:
                         yield Allowance(Cost.OUTAGE, max(start, first), min(end, last + PROBE_S) + self.failover_s)
 
-    def _failover(self, start: float, end: float) -> Iterator[Allowance]:
+    def _preempts_first(self, node: str, start: float, end: float) -> bool:
+        """Whether a node preempts before it has noticed that it must not serve. The failover from that node is then the cost."""
+        first = self.ours.takeovers(self.vip, start, end)[:1]
+        return any(each == node and self.ours.before(at).holders[self.vip] for at, each in first)
+
+    def _failover(self, start: float, end: float, *, skipped: int = 0) -> Iterator[Allowance]:
         """The master-down time before the first takeover, and the ARP timeout if a takeover cannot be announced to the client."""
         takeovers = self.ours.takeovers(self.vip, start, end)
-        for at, _ in takeovers[:1]:
+        for at, _ in takeovers[skipped : skipped + 1]:
             yield Allowance(Cost.OUTAGE, max(start, at - self.failover_s), at + self.cluster.margin_s)
         for at, node in takeovers:
             if not self._reaches(node, self.ours.before(at)):

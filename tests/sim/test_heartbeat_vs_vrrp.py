@@ -26,6 +26,7 @@ LIMITS = {
 EXAMPLES = {
     751808: TradeOff.EARLY_TAKEOVER,  # the heartbeat link fails while the client network has a queue
     424: TradeOff.ISOLATED_NODE,
+    949588356: TradeOff.ISOLATED_NODE,  # a backup preempts just after it was isolated
     719480: TradeOff.SECOND_FAULT,  # the master's port sends but does not receive
     753935: TradeOff.USEFUL_MOVE,  # a flapping link
     201: TradeOff.NO_QUORUM,
