@@ -376,7 +376,7 @@ async def test_timeout_is_logged(tmp_path: Path) -> None:
         await reader.read()
 
     async with scripted_server(silent) as server:
-        box, log = outbox(tmp_path, server, connect_timeout_s=0.02)
+        box, log = outbox(tmp_path, server, connect_timeout_s=1.0)  # it also limits the TCP handshake on a busy host
         send(box, "a")
         await until(lambda: box.machine.attempts, "an attempt")
     assert f"SMTP alert not sent ({server}: Timed out waiting for server ready message)" in log.text
