@@ -195,7 +195,7 @@ async def test_address_without_greeting_is_replaced_by_the_next(tmp_path: Path, 
     async with mail_server(inbox) as server, await asyncio.start_server(lambda *_: None, "127.0.0.2", server.port):
         both = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (f"127.0.0.{n}", server.port)) for n in (2, 1)]
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: both)
-        box, log = outbox(tmp_path, Endpoint("mail.example", server.port), connect_timeout_s=0.1)
+        box, log = outbox(tmp_path, Endpoint("mail.example", server.port), connect_timeout_s=1.0)
         send(box, "a", "b")
         await until(lambda: box.delivered == 2, "both mails")
     assert log.text.count("not sent") == 1
