@@ -44,7 +44,7 @@ class _Breach(NamedTuple):
     text: str
     limit_s: float
     needs_probes: bool = False
-    """Only probes can end it, so it is also tolerated for ``Limits.probed_s`` after the adverts have stopped."""
+    """Whether only heartbeats connect the two masters. They then have at least ``Limits.probed_s`` from the loss of adverts."""
 
 
 class InvariantChecker:
@@ -203,7 +203,7 @@ class Limits(msgspec.Struct, frozen=True):
     no_master_s: float
     settle_s: float
     probed_s: float
-    """Seconds from the loss of the adverts until the probes have a result. A planned failover can make two masters earlier."""
+    """Seconds from the loss of adverts to the result of the ARP probes. After a planned failover, a takeover can come first."""
 
 
 def limits_of(cluster: Cluster) -> Limits:

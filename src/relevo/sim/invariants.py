@@ -24,8 +24,8 @@ class Invariant(enum.StrEnum):
     """The values appear in JSON and must not change."""
 
     ONE_MASTER = "one_master"
-    """If two masters receive each other's adverts, one steps down within an advert interval; with heartbeats alone, as soon
-    as the probes have a result.
+    """If two masters receive each other's adverts, one steps down within an advert interval. If they receive only
+    heartbeats, one steps down when the ARP probes have a result.
     """
     A_MASTER = "a_master"
     """An eligible node that detects no master with client connectivity becomes master within the master-down time."""
@@ -54,7 +54,7 @@ class Violation(msgspec.Struct, frozen=True):
 
 
 def two_masters(sim: SimulatedCluster, router: VirtualRouter) -> Iterator[tuple[str, bool]]:
-    """``ONE_MASTER``: find the pairs of masters that can communicate, and whether they can only by heartbeats."""
+    """``ONE_MASTER``: describe each pair of masters that can communicate, with whether only heartbeats connect them."""
     for one, other in permutations(sim.masters(router), 2):
         if sim.adverts_reach(one, other, router, reliably=True) and sim.adverts_reach(other, one, router, reliably=True):
             yield f"{one} and {other} are both master of {router.name} although adverts pass between them", False
