@@ -70,6 +70,7 @@ def test_invariants_hold_in_random_scenarios(part, heartbeats):
         pytest.param(850500901, id="preempt delay with both a higher and a lower master"),
         pytest.param(864046756, id="master is isolated when the timer of a backup that follows a third node fires"),
         pytest.param(554631936, id="planned failover and failback before the isolated backup misses an advert"),
+        pytest.param(264779046, id="member of a group stops receiving adverts during its preempt delay"),
     ],
 )
 @pytest.mark.parametrize("heartbeats", [False, True])

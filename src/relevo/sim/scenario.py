@@ -258,7 +258,7 @@ class InstancePhase(NamedTuple):
     master_address: str
     waiting: PreemptionWait | None
     timer_s: float | None  # remaining time of its timer; ``None`` if no timer can change its state
-    delayed_s: float | None  # elapsed part of ``preempt_delay``, while it waits for that
+    delayed_s: float | None  # elapsed part of ``preempt_delay``, which is at most the whole delay; ``None`` before it begins
 
 
 Phase = tuple[InstancePhase, ...]
@@ -298,6 +298,6 @@ def _instance_phases(engine: VrrpEngine, now: float) -> Iterator[InstancePhase]:
         timer_s = delayed_s = None
         if due is not None and machine.state is not State.MASTER and name not in requesting and not machine.awaits_fencing:
             timer_s = round(due - now, _DIGITS)
-        if machine.waiting is PreemptionWait.DELAY:  # with both a higher and a lower master, every advert restarts the delay
-            delayed_s = round(now - (machine.preemption.lower_since or 0.0), _DIGITS)
+        if (since := machine.preemption.lower_since) is not None:  # with a higher and a lower master, every advert restarts it
+            delayed_s = round(min(now - since, machine.instance.preempt_delay_s), _DIGITS)
         yield InstancePhase(machine.state, machine.priority, machine.master_address, machine.waiting, timer_s, delayed_s)
