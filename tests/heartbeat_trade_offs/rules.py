@@ -195,6 +195,17 @@ class TradeOffs:
         return Allowance(Cost.OUTAGE, at, min(expires_at, released_at + self.cluster.margin_s), self.cluster.arp_timeout_s)
 
     def _fencing_wait(self) -> Iterator[Allowance]:
+        """A sync group waits as a whole, so a released VIP has no node until the wait on another link has ended."""
+        for start, until in self._waits_for_fencing(self.link):
+            yield Allowance(Cost.OUTAGE, start, until)
+            yield Allowance(Cost.MOVES, start, until + self.failover_s, len(self.cluster.nodes) - 2)  # any backup may be first
+            yield from self._failover(start, until)
+        for link in self.links - {self.link}:
+            for start, until in self._waits_for_fencing(link):
+                for first, last in self.ours.periods(lambda state: not state.holders[self.vip]):
+                    yield Allowance(Cost.OUTAGE, max(start, first), min(until, last + self.cluster.margin_s))
+
+    def _waits_for_fencing(self, link: str) -> Iterator[Period]:
         """The takeover needs the master-down time, the witness, silence on all links, the node's turn and the script."""
         cluster = self.cluster
         turn_s = cluster.script_timeout_s + 2 * (3 * cluster.advert_s + max(1.0, cluster.advert_s))
@@ -207,7 +218,7 @@ class TradeOffs:
                 )
 
             until = -math.inf
-            for start, end in self.ours.silences(partial(message_s, master, backup, link=self.link)):
+            for start, end in self.ours.silences(partial(message_s, master, backup, link=link)):
                 # A master that has restarted as a backup sends no adverts, so only its heartbeats would have ended the wait.
                 still_waits = start < until and self.ours.before(start - 0.001).network.heartbeat_s[master, backup] == math.inf
                 if not still_waits and master not in self.ours.holders(self.vip, start - self.failover_s, start):
@@ -219,9 +230,7 @@ class TradeOffs:
                 for first, last in self.ours.periods(is_blocked):
                     due = max(due, last + PROBE_S + wait_s) if first < due and last > start else due
                 until = min(due, end + self.failover_s)
-                yield Allowance(Cost.OUTAGE, start, until)
-                yield Allowance(Cost.MOVES, start, until + self.failover_s, len(cluster.nodes) - 2)  # any backup may be first
-                yield from self._failover(start, until)
+                yield start, until
 
     def _second_fault(self) -> Iterator[Allowance]:
         """One failover when a fault begins, or ends during another, while the runs have different masters.

@@ -32,6 +32,7 @@ EXAMPLES = {
     201: TradeOff.NO_QUORUM,
     330: TradeOff.PARTITION,
     15: TradeOff.FENCING_WAIT,
+    425242619: TradeOff.FENCING_WAIT,  # the master of a sync group steps down, and only one member receives its priority 0
     155: TradeOff.FENCED_NODE,
 }
 REGRESSIONS = {
