@@ -247,15 +247,16 @@ class HeartbeatMachine:
 
     # -- other evidence about a peer ---------------------------------------------------------------------------
 
-    def is_expected(self, address: str) -> bool:
-        """Whether a peer has sent heartbeats, and is not lost yet."""
-        return self._peers[address].status.liveness is not Liveness.LOST
+    def needs_port_probe(self, address: str) -> bool:
+        """Whether a peer has sent heartbeats, and is neither lost nor known to have closed its ports."""
+        peer = self._peers.get(address)
+        return peer is not None and peer.status.liveness is not Liveness.LOST and not peer.status.refused
 
     def record_port_closed(self, address: str) -> list[PeerLiveness]:
         """Record that a peer's host has reported that the daemon's ports are closed."""
-        peer = self._peers.get(address)
-        if peer is None or peer.status.liveness is Liveness.LOST or peer.status.refused:
+        if not self.needs_port_probe(address):
             return []
+        peer = self._peers[address]
         peer.status = replace(peer.status, refused=True)
         return [peer.status]
 

@@ -80,7 +80,7 @@ def send(machine):
 def connected():
     """Return a machine that started at 90 s, and exchanged its first heartbeats with A at 100 s."""
     machine = HeartbeatMachine(B, [A], KEY, 0.0, 90.0)
-    assert (machine.end(), machine.is_expected(A), machine.record_port_closed(A)) == ([], False, [])
+    assert (machine.end(), machine.needs_port_probe(A), machine.record_port_closed(A)) == ([], False, [])
     assert (send(machine), machine.deadline()) == ((90.0, HeartbeatMessage(90.0, 0.0, 0.0, False, False), []), 91.0)
     assert receive(machine, 100.0) == [ON_TIME]
     assert len(machine.expire(100.0)) == 1
@@ -132,10 +132,11 @@ def test_round_trip_of_echo_decides_whether_heartbeat_is_on_time_late_or_ignored
 
 def test_closed_port_is_reported_once_and_end_reports_peer_as_lost():
     machine = connected()
+    assert machine.needs_port_probe(A)
     assert machine.record_port_closed(A) == [msgspec.structs.replace(ON_TIME, refused=True)]
     assert machine.record_port_closed(A) == machine.record_port_closed(B) == machine.receive_hello(B, 100.0) == []
     assert machine.receive(B, heartbeat.encode(HeartbeatMessage(1.0, 100.0, 0.0, True, False), KEY, B, B), 100.0) == []
-    assert (machine.is_expected(A), machine.end()) == (True, [PeerLiveness(A, Liveness.LOST, False, (), 0.0, False)])
+    assert (machine.needs_port_probe(A), machine.end()) == (False, [PeerLiveness(A, Liveness.LOST, False, (), 0.0, False)])
 
 
 def test_blocked_heartbeats_raise_problem_after_2_5_s_of_continuous_hellos():

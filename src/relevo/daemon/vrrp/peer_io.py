@@ -246,6 +246,7 @@ class PeerIo:
             elif self._heartbeats is not None:
                 machine, sock = self._heartbeats
                 # Older releases refuse all heartbeats and would log each probe, so only peers that have sent some are probed.
-                is_refused = sock.send(effect.address, effect.payload) and machine.is_expected(effect.address)
-                if is_refused and sock.probe_hello_port(effect.address):
+                if not machine.needs_port_probe(effect.address):
+                    sock.send(effect.address, effect.payload)
+                elif sock.send_or_probe(effect.address, effect.payload):
                     self._execute(machine.record_port_closed(effect.address))

@@ -132,9 +132,14 @@ class HeartbeatSocket(PeerSocket):
             return isinstance(error, ConnectionRefusedError)
         return False
 
-    def probe_hello_port(self, address: str) -> bool:
-        """Return True if the hello port is closed too. If it is open, the peer is only restarting its VRRP process."""
-        return self.send(address, b"", PORT)
+    def send_or_probe(self, address: str, payload: bytes) -> bool:
+        """Send a heartbeat or, after a refusal, probe the hello port instead. Return True if that port is closed too.
+
+        An open hello port means that the peer is restarting its VRRP process, or that its supervisor has not exited yet. More
+        refused heartbeats would exhaust the peer's ICMP rate limit (icmp(7)), so they resume only when the peer sends one.
+        """
+        is_refused = (address, PORT) in self._connected or self.send(address, payload)
+        return is_refused and self.send(address, b"", PORT)
 
 
 def local_address_and_peers(directors: Sequence[str]) -> tuple[str, list[str]]:

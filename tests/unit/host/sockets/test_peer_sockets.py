@@ -1,15 +1,17 @@
-"""The hello socket: selection of the local address, peers, and authentication."""
+"""The hello and heartbeat sockets: selection of the local address, peers, authentication, and closed ports."""
 
 from __future__ import annotations
 
 import socket
+import time
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from relevo.errors import HostError
-from relevo.host.sockets.peer_sockets import HelloSocket, PortKeeper, local_address_and_peers
+from relevo.fsm.heartbeat import LOST_AFTER, POLL_INTERVAL_S
+from relevo.host.sockets.peer_sockets import HeartbeatSocket, HelloSocket, PortKeeper, local_address_and_peers
 from relevo.node.vrrp.inputs import HelloReceived
 from relevo.wire.hello import PORT, Hello
 from tests.conftest import shell
@@ -55,6 +57,32 @@ def test_port_stays_open_after_its_process_has_closed_it_until_it_is_released() 
                 open_socket(["127.0.0.1"])
         keeper.release()
         open_socket(["127.0.0.1"]).close()
+
+
+def finds_ports_closed(sock: HeartbeatSocket) -> bool:
+    """Poll MASTER as a backup does until it declares a peer lost."""
+    for _ in range(LOST_AFTER):
+        if sock.send_or_probe(MASTER, b"poll"):
+            return True
+        time.sleep(POLL_INTERVAL_S)
+    return False
+
+
+def test_hello_port_that_closes_after_the_heartbeat_port_is_detected_despite_the_icmp_rate_limit(cable: Cable) -> None:
+    made, _ = cable
+    with made.inside("there"):
+        hellos = open_socket([OURS, MASTER])
+    with made.inside("here"), closing(HeartbeatSocket(OURS, [MASTER])) as ours:
+        with closing(hellos):
+            assert not finds_ports_closed(ours)
+        assert finds_ports_closed(ours)
+        with made.inside("there"), closing(HeartbeatSocket(MASTER, [OURS])) as restarted:
+            restarted.send(OURS, b"first")
+            await_input(ours)
+            assert ours.receive() == [(MASTER, b"first")]
+            assert not ours.send_or_probe(MASTER, b"reply")
+            await_input(restarted)
+            assert restarted.receive() == [(OURS, b"reply")]
 
 
 @pytest.mark.usefixtures("lone_host")
