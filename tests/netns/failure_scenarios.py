@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
-from relevo.model.problem_kinds import Kind
+from relevo.model.problem_kinds import Kind, Level
+from relevo.observe.health import health_of
 from relevo.planes import registry
 from relevo.planes.ebpf.pins import remove_pins
 from relevo.wire.arp import ETHERTYPE, gratuitous_arp
@@ -234,6 +235,19 @@ def disk_full(testbed: ScenarioRig) -> AbstractContextManager[None]:
 
 
 @contextmanager
+def interface_missing(testbed: ScenarioRig) -> Iterator[None]:
+    """Track an interface that does not exist. The FAULT state is critical until the first director learns of the takeover."""
+
+    def levels() -> list[Level]:
+        problems = health_of(testbed.cluster.snapshot(testbed.directors[0])).problems
+        return [problem.level for problem in problems if problem.kind is Kind.INSTANCE_FAULT]
+
+    with testbed.with_config_lines(global_defs="dynamic_interfaces", instance="track_interface {\neth9\n}"):
+        wait_until(lambda: levels() == [Level.WARNING], 30, "the FAULT state is a warning, because the peer is master")
+        yield
+
+
+@contextmanager
 def flapping(testbed: ScenarioRig) -> Iterator[None]:
     """Toggle a tracked file between FAULT and normal ten times a second."""
     file = testbed.directory / "tracked"
@@ -328,11 +342,8 @@ SCENARIOS: dict[str, Scenario] = {
         lambda testbed: testbed.with_config_lines(instance="virtual_routes {\n10.9.0.0/16 via 10.1.1.1 dev eth0 no_track\n}"),
         Kind.KERNEL_REJECTED,
     ),
-    "interface missing": Scenario(
-        lambda testbed: testbed.with_config_lines(global_defs="dynamic_interfaces", instance="track_interface {\neth9\n}"),
-        Kind.INSTANCE_FAULT,
-        "RelevoNoMaster",  # this Prometheus scrapes only the first director
-    ),
+    # This Prometheus scrapes only the first director, so it sees no master.
+    "interface missing": Scenario(interface_missing, Kind.INSTANCE_FAULT, "RelevoNoMaster"),
     "flapping": Scenario(flapping, Kind.FLAPPING),
     "source unusable": Scenario(
         lambda testbed: testbed.with_services(
