@@ -84,6 +84,23 @@ def test_known_difference_accepts_only_its_own_result(monkeypatch) -> None:
     assert compare(1.0, is_keepalived=False) == ([f"lb1 does not hold {vip}"], [])
 
 
+@pytest.mark.full
+def test_run_with_two_races_matches_a_simulation() -> None:
+    """A run of keepalived with equal priorities: both nodes win the first election, and only lb2 wins the last one."""
+    cluster, check = random_cluster(8), Event(0.0, Fault.CHECK_FAILS, "lb2", subject="file check")
+    removal = Event(0.0, Fault.ADDRESS_REMOVED, "lb1", subject=cluster.routers[1].address)
+    edges = [Edge(Event(0.0, Fault.CRASH, node), False, 0.04, 0.05) for node in ("lb2", "lb1")]
+    edges += [Edge(check, True, 4.15, 4.151), Edge(check, False, 5.07, 5.071), Edge(removal, True, 9.366, 9.367)]
+    record = Record(edges, ends_at=11.0)
+    for vip in (router.address for router in cluster.routers):
+        record.holds |= {("lb1", vip): [3.653, 3.655, 4.763, 9.367], ("lb2", vip): [3.652, 4.151, 9.978]}
+        record.replies[vip] = [at / 100 for at in (*range(366, 415), *range(477, 937), *range(998, 1100))]
+    for name, after_removal in (("G", ""), ("VI_1", "BACKUP"), ("VI_2", "BACKUP")):
+        record.scripts["lb1", name] = [(0, state) for state in f"BACKUP MASTER BACKUP MASTER {after_removal}".split()]
+        record.scripts["lb2", name] = [(0, state) for state in ("BACKUP", "MASTER", "FAULT", "BACKUP", "MASTER")]
+    assert compare_run(cluster, record, is_keepalived=True).differences == []
+
+
 @pytest.mark.parametrize(
     ("changes", "regression"),
     [

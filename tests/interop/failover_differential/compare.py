@@ -23,8 +23,8 @@ UNCERTAINTY_S = 0.03
 """Maximum delay between an event and its observation by the test."""
 JITTERS_S = (0.002, UNCERTAINTY_S)
 """Delay until a daemon reads a packet, on an idle and on a busy host. It decides between backups of equal priority."""
-SIMULATIONS = 120
-"""Enough to cover every outcome of a three-way tie. Only a run that differs needs them all."""
+SIMULATIONS = 2000
+"""A run with two races can match as few as 1 in 300 simulations. Only a run that differs needs them all."""
 
 Span = tuple[float, float]
 
