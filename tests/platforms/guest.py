@@ -12,7 +12,8 @@ from tests.conftest import program
 from tests.platforms.network import Network
 
 MACHINES: Final = {
-    "amd64": ("qemu-system-x86_64", "-machine pc -cpu qemu64", "ttyS0"),
+    # QEMU 7.2 can corrupt EFLAGS in cmpxchg16b (the cx16 feature), which the kernel's slab allocator uses if it is available.
+    "amd64": ("qemu-system-x86_64", "-machine pc -cpu qemu64,-cx16", "ttyS0"),
     "arm64": ("qemu-system-aarch64", "-machine virt -cpu cortex-a72", "ttyAMA0"),
 }
 """The emulator, its options and the console. Newer CPU models have features that are slow to emulate."""
