@@ -1,0 +1,135 @@
+"""Builds hosts and LANs from network namespaces. Nothing is connected to the network of the real host.
+
+with Network() as network:
+    node = network.add_host("node", FORWARDING)
+    network.connect(node, "lan", "192.0.2.1/24")
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final, Self
+
+from relevo.lab.namespaces import NetworkNamespaces
+
+PATH: Final = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
+COMMAND_LIMIT_S: Final = 120.0
+FORWARDING: Final = {"ipv4/ip_forward": 1}
+NO_ARP_FOR_LOOPBACK: Final = {"ipv4/conf/all/arp_ignore": 1, "ipv4/conf/all/arp_announce": 2}
+"""The sysctls of a real server with direct routing."""
+END_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "KILL")
+
+
+class Host:
+    """A network namespace, and the programs that were started in it."""
+
+    def __init__(self, namespaces: NetworkNamespaces, name: str) -> None:
+        namespaces.create(name)
+        self.name = name
+        self.path = f"/proc/{os.getpid()}/fd/{namespaces.descriptor(name)}"
+        """The namespace as an argument for ``ip`` and ``nsenter``."""
+        self._namespaces = namespaces
+        self._processes: list[subprocess.Popen[Any]] = []
+
+    def inside(self) -> contextlib.AbstractContextManager[None]:
+        """Move this thread into the host. These contexts do not nest."""
+        return self._namespaces.inside(self.name)
+
+    def socket(self, family: int = socket.AF_INET, kind: int = socket.SOCK_STREAM) -> socket.socket:
+        with self.inside():
+            return socket.socket(family, kind)
+
+    def set_sysctls(self, values: Mapping[str, object]) -> None:
+        """Write files below /proc/sys/net."""
+        with self.inside():
+            for name, value in values.items():
+                Path("/proc/sys/net", name).write_text(str(value))
+
+    def run(self, *argv: str, stdin: str = "", limit_s: float = COMMAND_LIMIT_S) -> str:
+        """Run a program that must succeed, and return its output."""
+        environment = os.environ | {"PATH": PATH}
+        with self.inside():
+            done = subprocess.run(
+                argv, input=stdin, env=environment, capture_output=True, text=True, timeout=limit_s, check=False
+            )
+        assert done.returncode == 0, f"{self.name}: {' '.join(argv)} {stdin}: {done.stderr}"
+        return done.stdout
+
+    def shell(self, script: str) -> str:
+        return self.run("sh", "-ec", script)
+
+    def ip(self, *commands: str) -> str:
+        return self.run("ip", "-batch", "-", stdin="\n".join(commands))
+
+    def start(self, argv: Sequence[str | Path], **options: Any) -> subprocess.Popen[Any]:
+        """Start a program in its own process group. It is killed when the network is closed or the calling thread ends."""
+        options.setdefault("env", os.environ | {"PATH": PATH})
+        with self.inside():
+            process = subprocess.Popen([*END_WITH_PARENT, *argv], start_new_session=True, **options)
+        self._processes.append(process)
+        return process
+
+    def kill_programs(self) -> None:
+        while self._processes:
+            kill_group(self._processes.pop())
+
+
+def kill_group(process: subprocess.Popen[Any]) -> None:
+    """Kill a program of ``Host.start`` with its children."""
+    if process.returncode is None:  # otherwise another process may have this ID by now
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+class Network:
+    """Hosts, and one bridge for each LAN. The bridges are in the host ``switch``."""
+
+    def __init__(self) -> None:
+        self._namespaces = NetworkNamespaces()
+        self._lans: set[str] = set()
+        self._ports: dict[tuple[str, str], str] = {}
+        self.hosts: dict[str, Host] = {}
+        self.switch = self.add_host("switch")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        for host in self.hosts.values():
+            host.kill_programs()
+        self._namespaces.close()
+
+    def add_host(self, name: str, sysctls: Mapping[str, object] | None = None) -> Host:
+        host = Host(self._namespaces, name)
+        self.hosts[name] = host
+        # A new namespace inherits the IPv4 settings of the real host.
+        host.set_sysctls({"ipv4/conf/all/rp_filter": 0, "ipv4/conf/default/rp_filter": 0, "ipv4/ip_forward": 0})
+        with contextlib.suppress(FileNotFoundError):  # the kernel may have no IPv6
+            host.set_sysctls({"ipv6/conf/default/accept_dad": 0})
+        host.set_sysctls(sysctls or {})
+        host.ip("link set lo up")
+        return host
+
+    def connect(self, host: Host, lan: str, *addresses: str, interface: str = "eth0") -> None:
+        """Give a host an interface in a LAN, which is created at its first use."""
+        if lan not in self._lans:
+            self._lans.add(lan)
+            self.switch.ip(f"link add name {lan} up type bridge forward_delay 0 mcast_snooping 0")
+        port = f"port{len(self._ports)}"
+        self._ports[host.name, interface] = port
+        self.switch.ip(f"link add {port} up master {lan} type veth peer name {interface} netns {host.path}")
+        host.ip(*(f"address add {address} dev {interface}" for address in addresses), f"link set {interface} up")
+
+    def port_of(self, host: Host, interface: str = "eth0") -> str:
+        """Return the interface of the switch to which an interface of a host is connected."""
+        return self._ports[host.name, interface]
