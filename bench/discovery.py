@@ -10,7 +10,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.netns.test_discovery import KNOT
+from tests.support.knot import KNOT
 
 from bench.measure import cpu_s, print_table
 from relevo.api import schema

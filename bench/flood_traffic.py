@@ -28,7 +28,7 @@ from types import SimpleNamespace
 
 import msgspec
 from tests.netns.conftest import state_of, wait_for_state, wait_until
-from tests.netns.test_forged_sync import SYNC_ID, forged_entry
+from tests.support.forged_sync import SYNC_ID, forged_entry
 
 from bench.advert_flood import SECONDS, director_cpu_s, frames
 from bench.failover import ping_gap

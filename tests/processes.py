@@ -2,8 +2,14 @@
 
 import os
 import signal
+import subprocess
+import sys
 import time
 from pathlib import Path
+
+import pytest
+
+ROOT_ONLY = pytest.mark.skipif(os.geteuid() != 0, reason="not root: commands keep this user")
 
 
 def write_script(path: Path, body: str) -> str:
@@ -30,3 +36,7 @@ def assert_exit(*pids: int, within_s: float = 10.0) -> None:
     for pid in survivors:
         os.kill(pid, signal.SIGKILL)
     assert not survivors, f"still running after {within_s:g} s: {survivors}"
+
+
+def printed_by(script: str) -> list[str]:
+    return subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()

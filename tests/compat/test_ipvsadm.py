@@ -23,7 +23,7 @@ from relevo.planes.ipvs.kernel import KernelIpvs
 from relevo.wire.ipvs_netlink import DaemonState, Timeouts
 from tests.compat.cases import CASES
 from tests.conftest import PATH
-from tests.unit.compat.ipvsadm.test_program import SESSION, replayed
+from tests.unit.compat.ipvsadm.recorded_session import SESSION, replayed
 
 if unavailable_reason():
     pytest.skip(unavailable_reason(), allow_module_level=True)

@@ -20,9 +20,9 @@ from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.netfilter import Reinjector
 from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
+from tests.conformance.ebpf_director import Director, director, host, loaded_programs
 from tests.conformance.host_setups import CLIENT_BAN, SECOND_CLIENT, TIMEOUT_S, TUN, UNRELATED_RULE, Host
 from tests.conformance.selftest import CLIENT, PORT, SERVER, VIRTUAL, Topology
-from tests.conformance.test_ebpf import Director, director, host, loaded_programs
 from tests.unit.planes.proxy.harness import wait_until
 
 __all__ = ["director", "host", "loaded_programs"]

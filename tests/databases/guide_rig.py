@@ -16,7 +16,7 @@ from pg8000.native import Connection, Error
 from tests.databases.servers import LIMIT_S, PASSWORD, USER, Server
 from tests.netns.conftest import wait_until
 from tests.netns.maintenance_rig import VIP, Rig
-from tests.unit.docs.test_guides import ROOT, blocks
+from tests.unit.docs.code_blocks import ROOT, blocks
 
 WRITE_INTERVAL_S, CLIENT_TIMEOUT_S = 0.05, 2.0
 

@@ -16,7 +16,7 @@ from tests.databases.guide_rig import WritingClient, database_servers, start_exa
 from tests.databases.servers import LIMIT_S, PASSWORD, USER, Galera, Postgres
 from tests.netns.conftest import wait_until
 from tests.netns.maintenance_rig import VIP, Rig
-from tests.netns.test_server_roles import await_state
+from tests.netns.server_roles import await_state
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
 

@@ -30,6 +30,9 @@ PORT = 8080
 NAMES = "ABCD"
 SMALL = Sizes(connections=8192, services=256, servers=1024, server_lists=1 << 18)
 RTN_LOCAL = 2
+ADDRESS_FAMILY = {4: socket.AF_INET, 6: socket.AF_INET6}
+PAYLOAD = bytes(range(251)) * 15
+IP_MTU_DISCOVER, IP_PMTUDISC_DONT, IP_PMTUDISC_DO = 10, 0, 2
 
 
 def add_address(ip: Any, interface: int, address: str, length: int) -> None:

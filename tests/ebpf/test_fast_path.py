@@ -13,6 +13,7 @@ from relevo.model import Forwarding, Protocol
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.layout import PathMtu, SettingFlag, packed
 from relevo.planes.ebpf.ring_buffer import RingBuffer
+from tests.ebpf.packet_fields import PacketFields
 from tests.ebpf.packets import (
     CLIENT,
     FAMILIES,
@@ -30,7 +31,6 @@ from tests.ebpf.packets import (
     Director,
     server,
 )
-from tests.ebpf.test_differential import PacketFields
 from tests.scale import FRESH, sized
 
 SYN, ACK = 0x02, 0x10

@@ -21,8 +21,7 @@ from relevo.planes.ebpf.sync_import import SyncImport
 from relevo.planes.ebpf.table import Table
 from relevo.wire.ipvs_sync import Entry
 from tests.ebpf.packets import CLIENT, REDIRECT, SECOND, SERVER, VIRTUAL, Director, from_client, ip
-from tests.ebpf.test_sync_export import exported
-from tests.ebpf.test_sync_import import receive
+from tests.ebpf.sync_entries import exported, receive
 
 GROUP = PersistenceGroup(0x1234_5678_9ABC, 1000)
 families = pytest.mark.parametrize("family", [4, 6])

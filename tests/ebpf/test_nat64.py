@@ -25,8 +25,7 @@ from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.errors import Kind
 from tests.ebpf import packets as p
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, LOCAL, PORT, SERVER, SERVER_PORT, VIRTUAL, from_client
-from tests.ebpf.rig import Network, Plane, Servers, add_address, socket_type
-from tests.ebpf.test_oversized import ADDRESS_FAMILY, IP_MTU_DISCOVER, PAYLOAD
+from tests.ebpf.rig import ADDRESS_FAMILY, IP_MTU_DISCOVER, PAYLOAD, Network, Plane, Servers, add_address, socket_type
 from tests.unit.planes.proxy.harness import wait_until
 
 pytestmark = pytest.mark.parametrize(("front", "back"), [(6, 4), (4, 6)], ids=["IPv6-to-IPv4", "IPv4-to-IPv6"])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections import Counter
 from dataclasses import dataclass
 from ipaddress import ip_address
@@ -11,7 +10,7 @@ from ipaddress import ip_address
 import msgspec
 import pytest
 from scapy.layers.inet import IP, TCP, UDP
-from scapy.packet import Packet, Raw
+from scapy.packet import Raw
 
 from relevo.host.network.source_address import local_address_towards
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Tunnel, TunnelChecksum, TunnelKind
@@ -58,13 +57,17 @@ from tests.ebpf.packets import (
     VIRTUAL,
     Director,
     datagram,
+    destination,
     families,
     from_client,
     from_server,
     ip,
     local_port,
+    random_clients,
+    selected_server,
     server,
     syn,
+    syn_from,
 )
 
 NAT, DR, TUN, FULLNAT = Forwarding.NAT, Forwarding.DR, Forwarding.TUN, Forwarding.FULLNAT
@@ -72,21 +75,6 @@ NAT, DR, TUN, FULLNAT = Forwarding.NAT, Forwarding.DR, Forwarding.TUN, Forwardin
 
 def client_address(entry: Connection) -> str:
     return address_text(bytes(entry.client.bytes))
-
-
-def selected_server(director: Director, packet: Packet | bytes) -> str:
-    """The server that a packet is sent to by NAT, or an empty string."""
-    verdict, frame = director.run(packet)
-    if verdict != REDIRECT or (frame[ETHERNET] >> 4 == 4 and frame[ETHERNET + 9] == 1):
-        return ""
-    found = destination(frame)
-    return found if found.startswith(("10.2.", "fd00:2:")) else ""
-
-
-def destination(frame: bytes) -> str:
-    """Return the destination address of a frame."""
-    is_ipv6 = frame[ETHERNET] >> 4 == 6
-    return str(ip_address(frame[ETHERNET + 24 : ETHERNET + 40] if is_ipv6 else frame[ETHERNET + 16 : ETHERNET + 20]))
 
 
 # -- the entry ---------------------------------------------------------------------------------------------------------
@@ -513,24 +501,6 @@ def folded(address: str) -> int:
     for word in words:
         total ^= word
     return total
-
-
-def syn_from(template: bytearray, client: bytes, port: int) -> bytes:
-    """Return the SYN with another source. Its checksum is then wrong, but the programs do not verify it."""
-    at = ETHERNET + (8 if len(client) == 16 else 12)
-    template[at : at + len(client)] = client
-    transport = ETHERNET + (40 if len(client) == 16 else 20)
-    template[transport : transport + 2] = port.to_bytes(2, "big")
-    return bytes(template)
-
-
-def random_clients(family: int, number: int, seed: int) -> list[tuple[bytes, int]]:
-    rng = random.Random(seed)
-    prefix = bytes([0x20, 0x01]) if family == 6 else b""
-    return [
-        (prefix + rng.randbytes(14) if family == 6 else bytes([rng.randint(1, 126)]) + rng.randbytes(3), port)
-        for port in (rng.randint(1024, 65535) for _ in range(number))
-    ]
 
 
 WEIGHTS = {"one": [1], "equal": [1, 1, 1], "uneven": [5, 1, 3, 7], "one-quiesced": [5, 0, 3, 7], "all-quiesced": [0, 0]}

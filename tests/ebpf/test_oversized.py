@@ -22,7 +22,17 @@ from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from tests.ebpf.packets import ETH_P_ALL, families
-from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, Plane
+from tests.ebpf.rig import (
+    ADDRESS_FAMILY,
+    IP_MTU_DISCOVER,
+    IP_PMTUDISC_DO,
+    IP_PMTUDISC_DONT,
+    PAYLOAD,
+    VIRTUAL,
+    VIRTUAL_6,
+    Network,
+    Plane,
+)
 from tests.forked import errno_of
 from tests.unit.planes.proxy.harness import wait_until
 
@@ -32,10 +42,7 @@ NAT, TUN, FULLNAT = Forwarding.NAT, Forwarding.TUN, Forwarding.FULLNAT
 SERVICE = {4: VIRTUAL, 6: VIRTUAL_6}
 SERVER = {4: "10.2.0.11", 6: "fd00:2::11"}
 CLIENT = {4: "10.1.0.2", 6: "fd00:1::2"}
-ADDRESS_FAMILY = {4: socket.AF_INET, 6: socket.AF_INET6}
 SERVER_PORT = 8099
-PAYLOAD = bytes(range(251)) * 15
-IP_MTU_DISCOVER, IP_PMTUDISC_DONT, IP_PMTUDISC_DO = 10, 0, 2
 CAPTURE_TIMEOUT_S = 0.2
 """Time to wait after later traffic has arrived. A frame that has not arrived by then was not sent."""
 

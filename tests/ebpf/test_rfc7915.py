@@ -39,8 +39,7 @@ from relevo.model import Protocol
 from relevo.wire.checksum import internet_checksum
 from tests.conftest import program
 from tests.ebpf import packets as p
-from tests.ebpf import test_nat64
-from tests.ebpf.test_oversized import PAYLOAD
+from tests.ebpf.rig import PAYLOAD
 from tests.ebpf.translators import OTHER, Direction, Endpoints, Tayga, running_tayga, through_relevo
 
 Translator = Callable[..., Direction]
@@ -539,7 +538,8 @@ def test_the_table_lists_existing_tests_and_all_tests_of_this_module() -> None:
     own = {name: test for name, test in globals().items() if name.startswith("test_") and inspect.isfunction(test)}
     del own["test_the_table_lists_existing_tests_and_all_tests_of_this_module"]
     listed = set(re.findall(r"`(test_\w+)`", text))
-    assert listed - {*own, *vars(test_nat64)} == set()
+    nat64_tests = re.findall(r"^def (test_\w+)", Path(__file__).with_name("test_nat64.py").read_text(), re.MULTILINE)
+    assert listed - {*own, *nat64_tests} == set()
     assert own.keys() - listed == set()
     with_tayga = {name for name, test in own.items() if "translator" in inspect.signature(test).parameters}
     assert set(re.findall(r"`(test_\w+)` \| agrees \|", text)) == with_tayga

@@ -14,7 +14,7 @@ from relevo.model.service_table import EditService, LimitedSource, ServiceEntry
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import SettingFlag, packed
 from tests.ebpf.packets import CLIENT, REDIRECT, SERVER, SHOT, XDP_DROP, XDP_PASS, Director, datagram, families, syn
-from tests.ebpf.test_port_ranges import configure, ports, send, service
+from tests.ebpf.port_range_services import configure, ports, send, service
 
 ANOTHER = {4: "10.7.9.9", 6: "fd00:7:0:1::2"}
 

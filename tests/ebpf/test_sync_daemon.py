@@ -19,7 +19,7 @@ from relevo.planes.ebpf.sync_daemon import BEHIND, OVERRUN, SyncDaemon
 from relevo.wire import ipvs_sync
 from relevo.wire.sync_messages import Hello, Message, ResyncEnd, verify
 from tests.ebpf.packets import Director, syn
-from tests.ebpf.test_sync_import import entry
+from tests.ebpf.sync_entries import entry
 
 KEY = "a key for tests only"
 MASTER, BACKUP = frozenset((SyncRole.MASTER,)), frozenset((SyncRole.BACKUP,))

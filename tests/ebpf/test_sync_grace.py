@@ -26,7 +26,7 @@ from tests.ebpf.packets import (
     ip,
     syn,
 )
-from tests.ebpf.test_sync_import import entry, families, receive
+from tests.ebpf.sync_entries import entry, families, receive
 
 
 def begin(director: Director, phase: Phase = Phase.TRANSFER) -> GracePeriod:

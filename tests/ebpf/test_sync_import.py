@@ -17,44 +17,19 @@ from relevo.planes.ebpf.sync_import import NO_ROOM, NO_SERVER, SUPERSEDED, UNSUI
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_sync import INACTIVE, TEMPLATE, Entry
 from tests.ebpf.packets import (
-    CLIENT,
     CLIENT_PORT,
-    PORT,
     REDIRECT,
     SECOND,
     SERVER,
-    SERVER_PORT,
-    VIRTUAL,
     Director,
     datagram,
+    random_clients,
     server,
     syn,
+    syn_from,
 )
-from tests.ebpf.test_new_connections import random_clients, syn_from
-from tests.ebpf.test_sync_export import packed
-from tests.unit.wire.test_fuzz import COUNT, corrupted
-
-families = pytest.mark.parametrize("family", [4, 6])
-
-
-def entry(family: int = 4, *, to: str = "", **fields: Any) -> Entry:
-    """Return an entry of an established connection to the default server, changed by ``fields``."""
-    defaults: dict[str, Any] = {
-        "protocol": 6,
-        "client": packed(CLIENT[family]),
-        "client_port": CLIENT_PORT,
-        "virtual": packed(VIRTUAL[family]),
-        "virtual_port": PORT,
-        "server": packed(to or SERVER[family]),
-        "server_port": SERVER_PORT,
-        "state": TcpState.ESTABLISHED,
-        "seconds": 900,
-    }
-    return Entry(**(defaults | fields))
-
-
-def receive(importer: SyncImport, entries: list[Entry], now: float) -> None:
-    assert importer.receive(list(ipvs_sync.assemble(1, map(ipvs_sync.encode, entries))), 1, now) == len(entries)
+from tests.ebpf.sync_entries import entry, families, packed, receive
+from tests.fuzzing import COUNT, corrupted
 
 
 @pytest.fixture

@@ -10,8 +10,7 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import DeleteService, Flow, TraceDecision
 from relevo.planes.ebpf.map_entries import SCHEDULER_NUMBERS
 from relevo.planes.ebpf.plane import trace
-from tests.ebpf.packets import CLIENT, FAMILIES, SERVER, VIRTUAL, Director, from_client, ip, server
-from tests.ebpf.test_new_connections import selected_server
+from tests.ebpf.packets import CLIENT, FAMILIES, SERVER, VIRTUAL, Director, from_client, ip, selected_server, server
 from tests.scale import sized
 
 CASES = sized(2000, 10_000)

@@ -18,30 +18,13 @@ from pathlib import Path
 
 import pytest
 
-from relevo.host.processes.track_processes import ProcessWatcher
 from relevo.lab.namespaces import netlink
-from relevo.model import TrackProcess
 from tests.conftest import program
-from tests.interop.test_trackers_vs_keepalived import SCOPES, SILENCE_S, WEIGHTS, Case, configuration, settle
+from tests.interop.tracker_cases import SCOPES, SILENCE_S, WEIGHTS, Case, configuration, kernel_reports_processes, settle
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces"), pytest.mark.slow]
 
 CASES: list[Case] = [("process", weight, reverse, scope) for weight in WEIGHTS for reverse in (False, True) for scope in SCOPES]
-
-
-def kernel_reports_processes() -> bool:
-    """Whether the kernel delivers process events for the children of this test."""
-    watcher = ProcessWatcher()
-    watcher.open()
-    try:
-        watcher.watch([TrackProcess(name="none", process="none")])
-        deadline = time.monotonic() + 5.0
-        while not watcher.uses_events and watcher.fileno() is not None and time.monotonic() < deadline:
-            subprocess.run(["/bin/true"], check=True)
-            watcher.read_events()
-        return watcher.uses_events
-    finally:
-        watcher.close()
 
 
 class Program:

@@ -29,7 +29,7 @@ from tests.forked import errno_of
 from tests.interop import either_daemon
 from tests.interop.config_differential.keepalived import build_library, run_in_sandbox
 from tests.interop.either_daemon import OWN, VIP, Start, configuration, has_vip, vrrp_pid
-from tests.interop.test_track_process_vs_keepalived import kernel_reports_processes
+from tests.interop.tracker_cases import kernel_reports_processes
 from tests.unit.in_process_daemon import RunningDaemon, until
 
 pytestmark = pytest.mark.namespaces

@@ -79,3 +79,7 @@ def emulate_colour_scheme(session: Chrome, *, dark: bool) -> None:
 def emulate_screen(session: Chrome, width: int, height: int) -> None:
     metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
     session.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
+
+
+def text(session: Any) -> str:
+    return " ".join(session.execute_script("return document.body ? document.body.innerText : ''").split())

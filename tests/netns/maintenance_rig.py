@@ -9,9 +9,12 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
+
+import pytest
 
 import relevo
 from relevo.api import schema
@@ -19,6 +22,7 @@ from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, mount_private_bpffs, netlink
 from relevo.observe.snapshot import Snapshot
+from relevo.planes import ipvs
 from tests.netns.conftest import wait_until
 
 SOURCE = Path(relevo.__file__).parents[1]
@@ -213,3 +217,27 @@ class Rig:
         finally:
             done.set()
             sender.join()
+
+
+def await_hellos(rig: Rig) -> None:
+    """Wait until each director has received a hello from the running daemon of the other."""
+    since = time.time()
+    for name in DIRECTORS:
+        wait_until(
+            lambda name=name: any(peer.heard_at > since for peer in rig.snapshot(name).balancer.directors[1:]),
+            TIMEOUT_S,
+            "a hello",
+        )
+
+
+def orders(rig: Rig, name: str) -> list[str]:
+    return [server.override for server in rig.snapshot(name).balancer.servers if server.override]
+
+
+@pytest.fixture(params=["ebpf", "ipvs", "proxy"])
+def plane(request: pytest.FixtureRequest) -> str:
+    if request.param == "ebpf":
+        request.getfixturevalue("ebpf")
+    elif request.param == "ipvs" and (reason := ipvs.unavailable_reason()):
+        pytest.skip(reason)
+    return str(request.param)

@@ -17,7 +17,7 @@ from relevo.wire.arp import ETHERTYPE, Claim, gratuitous_arp
 from tests.conftest import program
 from tests.interop.pair import HOST_ADDRESS6, VIPS6, Pair
 from tests.netns.conftest import StartExample, state_of, wait_for_log, wait_until
-from tests.netns.test_workers import web
+from tests.netns.example_cluster import web
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

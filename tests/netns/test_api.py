@@ -23,7 +23,7 @@ from relevo.observe.snapshot import Snapshot
 from relevo.web.api_routes import BASE, STREAM
 from tests.conftest import program
 from tests.netns.conftest import StartExample, state_of, wait_until
-from tests.netns.test_dashboard import WEB_URL, with_web
+from tests.netns.example_cluster import WEB_URL, with_web
 from tests.scale import FRESH, sized
 from tests.unit.probes.certificates import self_signed
 

@@ -8,20 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from relevo.api import schema
-from relevo.api.client import send_request
 from relevo.lab.client import Client, still_alive
 from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host
-from relevo.model import Endpoint
-from relevo.model.service_table import SyncState
 from relevo.wire import ipvs_sync
 from relevo.wire.sync_messages import Message, ResyncRequest, authenticate
 from tests.netns.conftest import FILES, StartExample, run_relevo, state_of, wait_for_log, wait_for_state, wait_until
+from tests.netns.example_cluster import WEB, sync
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
-WEB = Endpoint("192.168.6.240", 80)
 HELD = 200
 LIMIT_S = 6
 KEY = "a key of thirty-two bytes or so."
@@ -42,12 +37,6 @@ def files(directory: Path, keys: tuple[str, str] = (KEY, KEY), *, unicast: bool 
         changed.write_text(text.replace("global_defs {", head, 1))
         written.append(str(changed))
     return tuple(written)
-
-
-def sync(cluster: Cluster, director: Host) -> SyncState:
-    state = send_request(cluster.run_dir(director), schema.Sync(), 10.0).state
-    assert state is not None
-    return state
 
 
 @pytest.fixture

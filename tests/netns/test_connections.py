@@ -14,7 +14,7 @@ from relevo.daemon.connection_log.records import decode
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from tests.netns.conftest import on_backends
-from tests.netns.test_workers import web
+from tests.netns.example_cluster import web
 from tests.unit.in_process_daemon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]

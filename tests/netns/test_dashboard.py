@@ -21,14 +21,14 @@ from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.model import Endpoint
-from tests.netns.browser import chromium, emulate_colour_scheme, emulate_screen, fresh_tab
-from tests.netns.conftest import build, edited_example, run_all, wait_until
+from tests.netns.browser import chromium, emulate_colour_scheme, emulate_screen, fresh_tab, text
+from tests.netns.conftest import build, run_all, wait_until
+from tests.netns.example_cluster import WEB_URL, with_web
 from tests.scale import sized
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 WEB = Endpoint("192.168.6.240", 80)
-WEB_URL = "http://127.0.0.1:9165"
 PAGES = (
     "/",
     "/cluster",
@@ -64,14 +64,6 @@ return cells.map((cell) => cell.getBoundingClientRect().right);
 """
 
 
-def with_web(directory: Path) -> tuple[str, ...]:
-    """Write the example's files with a dashboard on 127.0.0.1."""
-    token = directory / "token"
-    token.write_text("change it\n")
-    token.chmod(0o600)
-    return edited_example(directory, lambda text: text + f"web {{\n    listen 127.0.0.1\n    write_token {token}\n}}\n")
-
-
 @pytest.fixture(scope="module")
 def web_cluster(tmp_path_factory: pytest.TempPathFactory, namespace_refusal: str) -> Iterator[Cluster]:
     if namespace_refusal or os.geteuid() != 0:
@@ -96,10 +88,6 @@ def shared_browser(web_cluster: Cluster) -> Iterator[Any]:
 def session(web_cluster: Cluster, shared_browser: Any) -> Iterator[Any]:
     with web_cluster.backend.inside(web_cluster.topology.directors[0]), fresh_tab(shared_browser, WEB_URL):
         yield shared_browser
-
-
-def text(session: Any) -> str:
-    return " ".join(session.execute_script("return document.body ? document.body.innerText : ''").split())
 
 
 def sign_in(session: Any) -> None:

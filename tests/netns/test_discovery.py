@@ -24,6 +24,7 @@ from relevo.api.client import send_request
 from relevo.errors import ControlError
 from tests.conftest import free_ports, program
 from tests.netns.conftest import START_LIMIT_S, daemon_command, wait_until
+from tests.support.knot import KNOT
 
 pytestmark = pytest.mark.slow
 
@@ -144,20 +145,6 @@ _http._tcp 1 SRV 9 10 80 web-3
 web-1 1 A 10.0.1.1
 web-2 1 A 10.0.1.2
 web-3 1 A 10.0.1.3
-"""
-KNOT = """
-server:
-    listen: 127.0.0.1@{port}
-    rundir: {directory}
-    identity: ""
-database:
-    storage: {directory}
-zone:
-  - domain: example.
-    storage: {directory}
-    file: zone
-    journal-content: none
-    zonefile-load: whole
 """
 
 

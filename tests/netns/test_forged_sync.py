@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import socket
-from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
@@ -15,10 +14,10 @@ import pytest
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client, still_alive
 from relevo.lab.cluster import Cluster
-from relevo.planes.ebpf.layout import TcpState
 from relevo.wire import ipvs_sync
 from tests.netns.conftest import build, edited_example, run_all, state_of, wait_for_state, wait_until
-from tests.netns.test_authenticated_sync import WEB, sync
+from tests.netns.example_cluster import WEB, sync
+from tests.support.forged_sync import SYNC_ID, forged_entry
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -27,31 +26,11 @@ CLIENTS = int(os.environ.get("RELEVO_CLIENTS", "200"))
 HELD = 50
 BURST = max(2000, TABLE // 32)
 """The number of forged entries to send between checks of whether the backup's table is full."""
-SYNC_ID = 51
-"""The virtual router ID of the example."""
 
 
 def without_key(directory: Path) -> tuple[str, ...]:
     head = f"global_defs {{\n    data_plane ebpf\n    connection_table_size {TABLE}"
     return edited_example(directory, lambda text: text.replace("global_defs {", head, 1))
-
-
-def forged_entry(client: bytes, port: int) -> bytes:
-    """Encode a sync entry for a nonexistent client, with the maximum lifetime."""
-    virtual, server = (ip_address(each).packed for each in (WEB.address, "192.168.6.4"))
-    return ipvs_sync.encode(
-        ipvs_sync.Entry(
-            protocol=6,
-            client=client,
-            client_port=port,
-            virtual=virtual,
-            virtual_port=80,
-            server=server,
-            server_port=80,
-            state=TcpState.ESTABLISHED,
-            seconds=ipvs_sync.MAX_SECONDS,
-        )
-    )
 
 
 def forge(cluster: Cluster, count: int, done: int) -> None:

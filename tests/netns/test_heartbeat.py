@@ -15,8 +15,8 @@ from bench.split_brain import VRRP, YIELD, Rig
 from relevo.api import schema
 from relevo.api.client import send_request
 from tests.netns.conftest import wait_until
-from tests.netns.test_recording import relevo, replayed
 from tests.processes import write_script
+from tests.recordings import relevo, replayed
 
 pytestmark = [
     pytest.mark.slow,

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.netns.conftest import wait_until
-from tests.netns.test_daemon import daemon, directory, no_daemon_is_left, relevo
+from tests.netns.single_daemon import daemon, directory, no_daemon_is_left, relevo
 
 __all__ = ["directory", "no_daemon_is_left"]
 

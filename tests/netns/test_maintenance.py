@@ -19,12 +19,13 @@ from relevo.cli import server as cli
 from relevo.errors import ControlError
 from relevo.model import ServerMode
 from relevo.observe.event_history import EventKind
-from relevo.planes import ipvs
 from relevo.wire import hello
 from relevo.wire.cluster_command import is_command_message
 from tests.netns.conftest import wait_until
-from tests.netns.maintenance_rig import DIRECTORS, DOWNLOAD, REQUEST, TIMEOUT_S, Rig
+from tests.netns.maintenance_rig import DIRECTORS, DOWNLOAD, REQUEST, TIMEOUT_S, Rig, await_hellos, orders, plane
 from tests.releases.builds import built_release
+
+__all__ = ["plane"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -35,15 +36,6 @@ UDP_PAYLOAD_OFFSET = 20 + 8
 def rig(tmp_path: Path) -> Iterator[Rig]:
     with contextlib.closing(Rig(tmp_path, 7)) as built:
         yield built
-
-
-@pytest.fixture(params=["ebpf", "ipvs", "proxy"])
-def plane(request: pytest.FixtureRequest) -> str:
-    if request.param == "ebpf":
-        request.getfixturevalue("ebpf")
-    elif request.param == "ipvs" and (reason := ipvs.unavailable_reason()):
-        pytest.skip(reason)
-    return str(request.param)
 
 
 def finish(command: subprocess.Popen[str]) -> tuple[int, list[str]]:
@@ -84,21 +76,6 @@ def start_pair(rig: Rig, plane: str) -> None:
     for name in DIRECTORS:
         rig.start(name, plane)
     await_hellos(rig)
-
-
-def await_hellos(rig: Rig) -> None:
-    """Wait until each director has received a hello from the running daemon of the other."""
-    since = time.time()
-    for name in DIRECTORS:
-        wait_until(
-            lambda name=name: any(peer.heard_at > since for peer in rig.snapshot(name).balancer.directors[1:]),
-            TIMEOUT_S,
-            "a hello",
-        )
-
-
-def orders(rig: Rig, name: str) -> list[str]:
-    return [server.override for server in rig.snapshot(name).balancer.servers if server.override]
 
 
 @pytest.mark.full

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import random
 import socket
-import subprocess
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,13 +21,13 @@ from relevo.lab.topology import Host
 from relevo.model import Endpoint
 from relevo.model.reload_plan import Step, StepAction
 from tests.netns.conftest import addresses_of, build, run_all, wait_until
+from tests.netns.example_cluster import VIP, use_external_client_address
 from tests.netns.load import Load
 from tests.scale import sized
 
 pytestmark = pytest.mark.slow
 
 RELOADS = sized(12, 100)
-VIP = "192.168.6.240"
 
 HEAD = """
 global_defs {{
@@ -140,14 +139,6 @@ class Transfer(threading.Thread):
                 self.ending.wait(0.01)
         except OSError as error:
             self.error = str(error)
-
-
-def use_external_client_address(cluster: Cluster) -> None:
-    """Give the client a source address outside the LAN. Otherwise servers would reply directly and bypass the director."""
-    client = cluster.topology.client
-    with cluster.backend.inside(client):
-        argv = ["ip", "route", "replace", f"{VIP}/32", "dev", client.interface, "src", cluster.backend.client_address(7)]
-        subprocess.run(argv, check=True)
 
 
 def table_of(run_dir: Path) -> dict[str, dict[str, int]]:

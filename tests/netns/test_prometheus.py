@@ -5,18 +5,15 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-import urllib.request
 from pathlib import Path
 from urllib.error import URLError
 
 import pytest
 
-from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host
 from tests.conftest import program
 from tests.netns.conftest import StartExample, wait_until
-from tests.netns.test_dashboard import WEB_URL, with_web
-from tests.unit.web.test_grafana_dashboard import QUERIES
+from tests.netns.example_cluster import WEB_URL, get, with_web
+from tests.unit.web.grafana import QUERIES
 
 MONITORING = Path(__file__).parents[2] / "packaging" / "monitoring"
 EXPORTER = """
@@ -40,11 +37,6 @@ scrape_configs:
 def promtool(*words: str, stdin: bytes = b"") -> None:
     done = subprocess.run([program("promtool"), *words], input=stdin, capture_output=True, cwd=MONITORING, check=False)
     assert (done.returncode, done.stderr) == (0, b""), done.stdout.decode()
-
-
-def get(cluster: Cluster, host: Host, url: str) -> bytes:
-    with cluster.backend.inside(host), urllib.request.urlopen(url, timeout=10) as answer:
-        return bytes(answer.read())
 
 
 def test_alert_rules_pass_promtool_checks_and_tests() -> None:

@@ -8,8 +8,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -17,27 +15,14 @@ import pytest
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from tests.netns.conftest import StartExample, run_relevo, wait_for_state, wait_until
+from tests.recordings import replayed
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
-
-
-def relevo(*words: str) -> list[str]:
-    return [sys.executable, "-m", "relevo", *words]
 
 
 def record(cluster: Cluster, director: Host, file: Path) -> Path:
     run_relevo(cluster, director, "record", str(file), check=True)
     return file
-
-
-def replayed(file: Path) -> list[tuple[str, str, str]]:
-    """Replay a recording without any network; return name, state and reason of each event."""
-    argv = ["unshare", "-rn", *relevo("replay", "-j", str(file))]
-    done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=90)
-    assert done.returncode == 0, done.stderr
-    answer = json.loads(done.stdout)
-    assert answer["compared"] == len(answer["events"])
-    return [(event["server"] or event["name"], event["state"], event["reason"]) for event in answer["events"]]
 
 
 def events(cluster: Cluster, director: Host) -> set[tuple[str, str, str]]:

@@ -8,47 +8,25 @@ import re
 import signal
 import socket
 import subprocess
-import threading
 from collections.abc import Callable, Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
 from relevo.cli.commands import relevo
-from relevo.errors import ControlError
 from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
 from relevo.web.rows import ServiceRow
 from tests.netns.conftest import wait_until
-from tests.netns.maintenance_rig import DOWNLOAD, PORT, TIMEOUT_S, VIP, Rig
-from tests.netns.test_maintenance import plane
+from tests.netns.maintenance_rig import DOWNLOAD, PORT, TIMEOUT_S, VIP, Rig, plane
+from tests.netns.server_roles import await_state, role_endpoint
 from tests.releases.builds import built_release
 
 __all__ = ["plane"]
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 A, B = "10.73.0.11", "10.73.0.12"
-
-
-@contextlib.contextmanager
-def role_endpoint(rig: Rig, address: str, is_primary: Callable[[], bool]) -> Iterator[None]:
-    """Report the role of a server on port 8008, as Patroni does."""
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            self.send_response_only(200 if is_primary() else 503)
-            self.end_headers()
-
-    with rig.namespaces.inside(address):
-        endpoint = HTTPServer(("", 8008), Handler)
-    with endpoint:
-        threading.Thread(target=endpoint.serve_forever).start()
-        try:
-            yield
-        finally:
-            endpoint.shutdown()
 
 
 @pytest.fixture
@@ -67,21 +45,6 @@ def with_settings(rig: Rig, settings: str) -> Callable[[str], str]:
         return text.replace("lb_algo rr", f"lb_algo rr\n{settings}").replace("router_id lb", "script_user root\nrouter_id lb")
 
     return edit
-
-
-def await_state(rig: Rig, node: str, servers: list[str], *kinds: Kind) -> None:
-    """Wait until exactly these servers receive connections, and the service has exactly these problems."""
-
-    def matches() -> bool:
-        with contextlib.suppress(ControlError):
-            snapshot = rig.snapshot(node)
-            problems = {problem.kind for problem in health_of(snapshot).problems if VIP in problem.subject}
-            return [real.address for real in snapshot.balancer.servers if real.gets_connections] == servers and problems == {
-                *kinds
-            }
-        return False
-
-    wait_until(matches, TIMEOUT_S, f"{node} uses {servers} with {kinds}")
 
 
 def output(rig: Rig, *words: str) -> str:

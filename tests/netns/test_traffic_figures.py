@@ -23,9 +23,9 @@ from relevo.lab.dashboards import Dashboards
 from relevo.lab.topology import Host
 from tests.conftest import program
 from tests.netns.conftest import build, run_relevo, wait_until
+from tests.netns.example_cluster import get
 from tests.netns.known_load import NODE, KnownLoad
-from tests.netns.test_prometheus import get
-from tests.unit.web.test_grafana_dashboard import PANELS
+from tests.unit.web.grafana import PANELS
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
 

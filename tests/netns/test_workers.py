@@ -10,15 +10,10 @@ import pytest
 
 from relevo.lab.client import Client, Prober, ProbeResults
 from relevo.lab.cluster import Cluster
-from relevo.model import Endpoint
 from tests.netns.conftest import state_of, wait_until
+from tests.netns.example_cluster import web
 
 pytestmark = pytest.mark.slow
-
-
-def web(cluster: Cluster) -> Endpoint:
-    changes = cluster.backend.changes(cluster.topology, cluster.topology.directors[0])
-    return Endpoint(changes.address("192.168.6.240"), changes.port(80))
 
 
 @pytest.mark.alone

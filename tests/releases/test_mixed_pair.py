@@ -14,8 +14,7 @@ import pytest
 from relevo.api import schema
 from relevo.api.client import send_request
 from tests.netns.conftest import wait_until
-from tests.netns.maintenance_rig import DIRECTORS, PORT, REQUEST, TIMEOUT_S, VIP, Rig
-from tests.netns.test_maintenance import await_hellos, orders
+from tests.netns.maintenance_rig import DIRECTORS, PORT, REQUEST, TIMEOUT_S, VIP, Rig, await_hellos, orders
 from tests.releases.builds import WORKING_TREE, built_release
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]

@@ -6,7 +6,7 @@
         name, act = step(draw, run)  # "eth1 down, then 0.7 s"
         act(run)
 
-``test_reload_equals_restart.py`` then lets the run settle, and compares ``run.outcome()`` with that of ``run.fresh()``. To add a
+``vrrp_reload_scenario.py`` then lets the run settle, and compares ``run.outcome()`` with that of ``run.fresh()``. To add a
 kind of event, add a method to ``Run`` and a row to ``step``.
 """
 

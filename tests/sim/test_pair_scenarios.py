@@ -16,7 +16,7 @@ from relevo.sim.fault_events import Event, Fault
 from relevo.sim.fault_injection import SimulatedCluster
 from tests.interop.failover_differential.pair_scenarios import FIRST, SECOND, STARTED_NODE, Action, Scenario, scenario_of
 from tests.scale import seeds
-from tests.unit.node.vrrp.test_engine import reject_address
+from tests.unit.node.vrrp.simulated_host import reject_address
 
 ENDINGS = {Action.STOP: Fault.STOP, Action.CRASH: Fault.CRASH}
 BEGINS_AT, ENDS_AT = 10.0, 30.0

@@ -17,7 +17,7 @@ from relevo.node.recorder.recorder import Recorder
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
 from tests.recordings import decisions, segments
 from tests.scale import seeds, sized
-from tests.sim import test_balancer_reload_equals_restart as services
+from tests.sim import balancer_reload_scenario as services
 from tests.sim.random_configurations import configuration
 from tests.sim.scenario_model import SETTLED_S, Run, step
 from tests.sim.service_host import ServiceHost

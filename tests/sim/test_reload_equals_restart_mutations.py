@@ -11,7 +11,7 @@ from relevo.node.vrrp import shared_context
 from relevo.node.vrrp.effects import AddAddress, RemoveAddress
 from relevo.node.vrrp.sync_groups import SyncGroups
 from relevo.node.vrrp.virtual_routers import VirtualRouters
-from tests.sim import test_balancer_reload_equals_restart, test_reload_equals_restart
+from tests.sim import balancer_reload_scenario, vrrp_reload_scenario
 
 MAX_SCENARIOS = 3000
 
@@ -84,12 +84,12 @@ def resumed_master_drops_vips(monkeypatch):
 
 
 MUTATIONS = {
-    removed_members_keep_faults: test_reload_equals_restart,
-    new_members_ignore_group_state: test_reload_equals_restart,
-    addresses_are_compared_as_text: test_reload_equals_restart,
-    resumed_master_drops_vips: test_reload_equals_restart,
-    edit_resets_pool: test_balancer_reload_equals_restart,
-    edit_resets_check: test_balancer_reload_equals_restart,
+    removed_members_keep_faults: vrrp_reload_scenario,
+    new_members_ignore_group_state: vrrp_reload_scenario,
+    addresses_are_compared_as_text: vrrp_reload_scenario,
+    resumed_master_drops_vips: vrrp_reload_scenario,
+    edit_resets_pool: balancer_reload_scenario,
+    edit_resets_check: balancer_reload_scenario,
 }
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from tests.netns.conftest import wait_until
 from tests.system.booted import DIRECTOR, ENVIRONMENT, BootedSystem, make_root
-from tests.system.test_debian import CONFIGURATION, HELD, NETWORK, status
+from tests.system.installed_node import CONFIGURATION, HELD, NETWORK, status
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.full]
 

@@ -50,6 +50,7 @@ LIMIT_S: Final = 1200.0
 """Timeout for one command."""
 AT_ONCE: Final = sized(1, 2)
 """The number of kernels that run at the same time. Under ``make proof``, no other tests need the second CPU."""
+PYTEST = (sys.executable, "-m", "pytest", "-q", "-rs", "--color=no", "-p", "no:cacheprovider")
 
 
 @dataclass(frozen=True)

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.uml.rig import CommandResult
-from tests.uml.test_ipvs import PYTEST
+from tests.uml.rig import PYTEST, CommandResult
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 

@@ -7,11 +7,10 @@ import sys
 import pytest
 
 from tests.scale import sized
-from tests.uml.rig import CommandResult
+from tests.uml.rig import PYTEST, CommandResult
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 
-PYTEST = (sys.executable, "-m", "pytest", "-q", "-rs", "--color=no", "-p", "no:cacheprovider")
 RELEVO = (sys.executable, "-m", "relevo")
 PLANE = "tests/conformance/test_ipvs.py"
 FILES = ("examples/two-node-nat/master.conf", "examples/two-node-nat/backup.conf")

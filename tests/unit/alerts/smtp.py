@@ -153,3 +153,12 @@ async def until(check: Callable[[], object], what: str, limit_s: float = 5.0) ->
     while not check():
         assert time.monotonic() < ends, f"not within {limit_s:g} s: {what}"
         await asyncio.sleep(0.005)
+
+
+def send(box: MailOutbox, *subjects: str) -> None:
+    for subject in subjects:
+        queue(box, Alert(subject, f"body of {subject}"))
+
+
+def labelled(*subjects: str) -> list[str]:
+    return [f"[LVS_1] {subject}" for subject in subjects]

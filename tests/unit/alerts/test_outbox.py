@@ -24,11 +24,13 @@ from tests.unit.alerts.smtp import (
     Inbox,
     Log,
     authenticator,
+    labelled,
     mail_server,
     no_password,
     outbox,
     queue,
     scripted_server,
+    send,
     server_tls,
     settings,
     until,
@@ -44,15 +46,6 @@ def closed_port() -> Iterator[Endpoint]:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind((ADDRESS, 0))
         yield Endpoint(*sock.getsockname())
-
-
-def send(box: MailOutbox, *subjects: str) -> None:
-    for subject in subjects:
-        queue(box, Alert(subject, f"body of {subject}"))
-
-
-def labelled(*subjects: str) -> list[str]:
-    return [f"[LVS_1] {subject}" for subject in subjects]
 
 
 def on_disk(directory: Path) -> int:

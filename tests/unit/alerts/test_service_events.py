@@ -6,7 +6,7 @@ from relevo.config import compile_text
 from relevo.fsm.pool import CheckUpdate, PoolMachine, State
 from relevo.model import Endpoint
 from relevo.model.reload_diff import CheckName
-from tests.unit.alerts.test_dispatch import Harness
+from tests.unit.alerts.dispatch_harness import Harness
 
 
 def block(head: str, settings: str, *servers: str) -> str:

@@ -16,8 +16,7 @@ from relevo.alerts.spool import Spool
 from relevo.fsm import mail_queue
 from relevo.host.sockets import tcp_connect
 from relevo.model import Endpoint
-from tests.unit.alerts.smtp import Inbox, Log, mail_server, no_password, outbox, settings, until
-from tests.unit.alerts.test_outbox import labelled, send
+from tests.unit.alerts.smtp import Inbox, Log, labelled, mail_server, no_password, outbox, send, settings, until
 
 pytestmark = [pytest.mark.time_limit(20), pytest.mark.usefixtures("short_delays")]
 

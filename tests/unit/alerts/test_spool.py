@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import resource
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
@@ -17,6 +14,7 @@ from hypothesis import strategies as st
 from relevo.alerts.alert_texts import StoredAlert
 from relevo.alerts.legacy_queue import SUFFIX, convert_eml
 from relevo.alerts.spool import Spool, Unsaved
+from tests.unit.file_system import full_disk
 
 
 def spool(directory: Path) -> tuple[Spool, list[int]]:
@@ -227,17 +225,6 @@ def test_alerts_are_kept_in_memory_if_directory_is_not_writable(tmp_path: Path) 
     assert queue.read(queue.add(b"kept")) == b"kept"
     assert queue.last_error.endswith("Permission denied")
     tmp_path.chmod(0o700)
-
-
-@contextmanager
-def full_disk(room: int) -> Iterator[None]:
-    """No file may grow beyond ``room`` bytes."""
-    before = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (room, before[1]))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
 def test_full_disk_keeps_alert_in_memory_and_leaves_no_partial_file(tmp_path: Path) -> None:

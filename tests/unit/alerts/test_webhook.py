@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from base64 import b64encode
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -18,36 +14,9 @@ from relevo.alerts.spool import Spool
 from relevo.alerts.webhook import WebhookOutbox
 from relevo.model import Mail
 from tests.unit.alerts.smtp import Log, no_password, queue, until
+from tests.unit.alerts.webhook_receiver import Receiver, listening
 
 pytestmark = [pytest.mark.time_limit(20), pytest.mark.usefixtures("short_delays")]
-
-
-class Receiver:
-    """Records requests, and replies to each with the next of ``responses``, and then with 204."""
-
-    def __init__(self, *responses: bytes) -> None:
-        self.responses = list(responses)
-        self.heads: list[str] = []
-        self.bodies: list[dict[str, Any]] = []
-
-    async def handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        head = (await reader.readuntil(b"\r\n\r\n")).decode()
-        length = next(int(line.split()[1]) for line in head.splitlines() if line.startswith("Content-Length"))
-        self.heads.append(head)
-        self.bodies.append(json.loads(await reader.readexactly(length)))
-        writer.write(self.responses.pop(0) if self.responses else b"HTTP/1.1 204 No Content\r\n\r\n")
-        writer.close()
-
-    @property
-    def subjects(self) -> list[str]:
-        return [alert["subject"] for body in self.bodies for alert in body["alerts"]]
-
-
-@asynccontextmanager
-async def listening(receiver: Receiver) -> AsyncIterator[str]:
-    server = await asyncio.start_server(receiver.handle, "127.0.0.1", 0)
-    async with server:
-        yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/hook?key=1"
 
 
 def outbox(directory: Path, url: str) -> tuple[WebhookOutbox, Log]:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from relevo.cli import alert
 from relevo.observe.snapshot import MailSnapshot
-from tests.unit.cli.test_completion import SHOWN
+from tests.unit.observe.snapshots import SHOWN
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from relevo.cli import cluster
 from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSnapshot
-from tests.unit.observe.test_health import NOW, node
+from tests.unit.observe.snapshots import NOW, node
 
 OWN = DirectorPeerSnapshot(name="lb1", services="3f9a0c11", table="77ab01de", routes=2, heard_at=NOW)
 OTHER = replace(OWN, name="lb2", address="192.0.2.2", heard_at=NOW - 5)

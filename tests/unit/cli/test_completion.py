@@ -9,9 +9,7 @@ from click.shell_completion import ShellComplete
 from relevo.cli import completion
 from relevo.cli.commands import relevo
 from relevo.errors import ControlError
-from tests.unit.observe.test_health import node, server, service
-
-SHOWN = node(service(server(1), server(2)), service(server(3), address="192.0.2.81"))
+from tests.unit.observe.snapshots import SHOWN
 
 
 def completed(*words: str, incomplete: str = "") -> list[str]:

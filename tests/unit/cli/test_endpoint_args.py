@@ -9,7 +9,7 @@ from relevo.cli import endpoint_args
 from relevo.cli.endpoint_args import EndpointArg, EndpointType, virtual_endpoints
 from relevo.errors import UnknownName
 from relevo.model import Protocol
-from tests.unit.observe.test_health import node, server, service
+from tests.unit.observe.snapshots import node, server, service
 
 
 @pytest.mark.parametrize(

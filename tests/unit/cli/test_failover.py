@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from relevo.api import schema
 from relevo.cli import failover
 from relevo.observe.remaining_capacity import local_overrides
-from tests.unit.observe.test_health import PEER, node, server, service
+from tests.unit.observe.snapshots import PEER, node, server, service
 
 RESULT = schema.FailoverResult(
     True, (schema.MovedInstance("VI_1", ("10.0.0.9",), "10.0.0.2", "lb2"), schema.MovedInstance("VI_2", (), "10.0.1.2"))

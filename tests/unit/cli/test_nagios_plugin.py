@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from relevo.cli.nagios_plugin import report
 from relevo.observe.snapshot import Snapshot, WorkerSnapshot
-from tests.unit.observe.test_health import DOWN, NOW, REFUSED, STUCK, node, server, service
+from tests.unit.observe.snapshots import DOWN, NOW, REFUSED, STUCK, node, server, service
 
 
 def reported(snapshot: Snapshot, capsys: pytest.CaptureFixture[str]) -> tuple[object, list[str]]:

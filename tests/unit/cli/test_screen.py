@@ -11,7 +11,7 @@ from relevo.api import schema
 from relevo.cli.top.cells import Style
 from relevo.cli.top.screen import HELP, Screen
 from relevo.model import ServerMode
-from tests.unit.observe.test_health import DOWN, node, server, service
+from tests.unit.observe.snapshots import DOWN, node, server, service
 from tests.unit.web.fake_client import EVIL, NOW, snapshot
 
 WIDTH, HEIGHT = 160, 30

@@ -21,9 +21,9 @@ from relevo.model.service_table import ConnectionFilter
 from relevo.observe.remaining_capacity import RemainingCapacity
 from relevo.observe.server_activity import ActivityReader
 from relevo.observe.snapshot import BgpSnapshot, ServiceSnapshot, Snapshot, VrrpSnapshot, WorkerSnapshot
-from tests.unit.observe.test_health import DOWN, REFUSED, ROUTE, service
-from tests.unit.observe.test_health import node as in_a_pair
-from tests.unit.observe.test_health import server as real
+from tests.unit.observe.snapshots import DOWN, REFUSED, ROUTE, service
+from tests.unit.observe.snapshots import node as in_a_pair
+from tests.unit.observe.snapshots import server as real
 
 SERVICE, SERVER = "192.0.2.80:80", "10.0.0.1:80"
 NAME = "[192.0.2.80]:tcp:80"

@@ -31,12 +31,8 @@ from relevo.observe.snapshot import (
     VrrpSnapshot,
     WorkerSnapshot,
 )
-from tests.unit.observe.test_health import AWAITED, LIMITED_SOURCE, NOW, PEER, STUCK, instance, node, router, server, service
-
-
-def status_of(snapshot: Snapshot, *arguments: str) -> str:
-    with patch.object(status, "request_daemon", return_value=snapshot):
-        return CliRunner().invoke(command, arguments, catch_exceptions=False).stdout
+from tests.unit.observe.snapshots import AWAITED, LIMITED_SOURCE, NOW, PEER, STUCK, instance, node, router, server, service
+from tests.unit.views import status_of
 
 
 @pytest.mark.parametrize("height", range(10, 20))

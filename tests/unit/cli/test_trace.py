@@ -13,7 +13,7 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, TraceDecision
 from tests.unit.in_process_daemon import SECOND, VIRTUAL, RunningDaemon, connection, following, real_server, until
-from tests.unit.observe.test_health import NOW, node, server, service
+from tests.unit.observe.snapshots import NOW, node, server, service
 from tests.unit.web.fake_client import snapshot
 
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.80", 80))

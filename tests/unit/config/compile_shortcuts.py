@@ -8,6 +8,7 @@ from relevo.config.text.includes import NO_INCLUDER
 from relevo.model import RealServer, VirtualServer, VrrpInstance
 
 CORPUS = Path(__file__).parents[2] / "corpus"
+BODY = "{\nprotocol TCP\nreal_server 10.0.0.1 {\n}\n}\n"
 
 
 def compiled(text: str) -> Compiled:
@@ -89,3 +90,12 @@ def compile_corpus(path: Path) -> Compiled:
 
 def corpus_files() -> list[Path]:
     return sorted(CORPUS.glob("*.conf"))
+
+
+def group(name: str, *ports: str) -> str:
+    lines = "".join(f"192.0.2.1 {text}\n" for text in ports)
+    return f"virtual_server_group {name} {{\n{lines}}}\nvirtual_server group {name} {BODY}"
+
+
+def single(port: int) -> str:
+    return f"virtual_server 192.0.2.1 {port} {BODY}"

@@ -17,7 +17,7 @@ from relevo.config.language.evaluate import evaluate
 from relevo.config.language.registry import Block
 from relevo.config.root_block import ROOT
 from relevo.config.text.parse_tree import Statement, parse
-from tests.unit.config.test_corpus import blocks, used
+from tests.unit.config.keyword_usage import blocks, used
 
 SOURCE = Path(relevo.config.__file__).parent
 PACKAGES = ("bgp", "global_defs", "routes", "services", "trackers", "vrrp", "web")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ctypes
 import platform
-import subprocess
 import sys
 import tracemalloc
 
@@ -12,6 +11,7 @@ import pytest
 
 from relevo.host import libc
 from relevo.planes.ebpf import syscall
+from tests.processes import printed_by
 
 NOT_IN_THE_SUPERVISOR = (
     # Used by the command line, or by workers that import them after the fork.
@@ -24,10 +24,6 @@ NOT_IN_THE_SUPERVISOR = (
     # Easily imported for one function, at 100 kB and more each.
     "argparse difflib json pickle pkgutil shutil statistics tempfile",
 )
-
-
-def printed_by(script: str) -> list[str]:
-    return subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
 
 
 def test_supervisor_does_not_import_modules_of_other_processes():

@@ -17,7 +17,7 @@ from relevo.node import alert_debounce
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.hello_exchange import HealthSummary
 from tests.unit.daemon.fake_daemon import FakeDaemon, until
-from tests.unit.observe.test_health import node
+from tests.unit.observe.snapshots import node
 
 
 class ProblemsDaemon(FakeDaemon):

@@ -20,8 +20,7 @@ from relevo.host.processes.fork import fork
 from relevo.host.processes.resolve_script import use_scripts
 from tests.conftest import free_ports
 from tests.forked import in_child
-from tests.processes import write_script
-from tests.unit.host.processes.test_run_command import ROOT_ONLY
+from tests.processes import ROOT_ONLY, write_script
 from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, RunningDaemon, instance, until
 
 pytestmark = ROOT_ONLY

@@ -15,7 +15,7 @@ from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.host.files import state_file
 from relevo.host.files.state_file import StateName
 from relevo.model.problem_kinds import Kind
-from tests.unit.alerts.test_spool import full_disk
+from tests.unit.file_system import full_disk
 
 NAME = StateName.DISCOVERED
 

@@ -15,8 +15,8 @@ import pytest
 from relevo.cli.commands import relevo
 from relevo.config.text.diagnostics import Severity
 from relevo.daemon.config.compile_file import compile_file
+from tests.unit.docs.code_blocks import ROOT, blocks
 
-ROOT = Path(__file__).parents[3]
 ENGLISH = sorted((ROOT / "docs" / "guides").glob("*.md"))
 SPANISH = ROOT / "docs" / "es"
 
@@ -24,11 +24,6 @@ CONFIGURATION = re.compile(r"(global_defs|vrrp_instance|vrrp_sync_group|virtual_
 IGNORED = (Severity.NOTE, Severity.FATAL)  # an excerpt of a file has nothing to run
 DIAGRAM = re.compile(r"[│┴─]")
 PLACEHOLDER = re.compile(r"\b(CLIENT|ADDRESS)\b")
-
-
-def blocks(page: Path) -> list[str]:
-    """Return the text of each fenced block."""
-    return re.findall(r"^```\n(.*?)^```$", page.read_text(encoding="utf-8"), re.M | re.S)
 
 
 def commands() -> list[tuple[str, str]]:

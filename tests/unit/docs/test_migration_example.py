@@ -7,7 +7,7 @@ from relevo.compat.ipvsadm.program import find_host, find_port
 from relevo.config import compile_text
 from relevo.model import Endpoint, Forwarding
 from relevo.planes.ipvs import convert
-from tests.unit.docs.test_guides import ROOT, blocks
+from tests.unit.docs.code_blocks import ROOT, blocks
 
 BLOCKS = blocks(ROOT / "docs" / "guides" / "migrating-from-keepalived.md")
 RULES, LDIRECTORD, CONFIGURATION = (

@@ -14,8 +14,8 @@ from relevo.model.service_table import ServerEntry, ServiceEntry
 from relevo.model.services import FloodProtectionSettings, Tunnel, TunnelKind
 from relevo.model.writer import WriterChoice
 from relevo.planes.ipvs import convert
-from tests.unit.config.compile_shortcuts import compiled
 from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
+from tests.unit.node.balancer.fallback_servers import three_blocks
 from tests.unit.reasons import because
 
 VIP = Endpoint("192.0.2.1", 80)
@@ -176,18 +176,6 @@ def test_returning_server_reports_changes_in_order():
     machine = PoolMachine(service(server(1), sorry_server=SORRY), 0.0, [(at(1), TCP, "")])
     effects = set_check(machine, 1, True)
     assert effects == [transitioned(1, True, TCP, because("")), quorum(True, 1), sorry(SORRY, False)]
-
-
-def three_blocks():
-    """The sorry server of the second block is a real server of the first."""
-    blocks = {
-        (1, 2, 3): "quorum 2\nhysteresis 1\nsorry_server 10.0.0.9 80",
-        (4,): "sorry_server 10.0.0.1 80\nsorry_server_inhibit",
-        (5, 6): "quorum 2",
-    }
-    real, virtual = "real_server 10.0.0.{} 80 {{\n}}\n", "virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{}\n{}}}\n"
-    text = "".join(virtual.format(lines, "".join(map(real.format, numbers))) for numbers, lines in blocks.items())
-    return compiled(text).configuration.virtual_servers[0]
 
 
 def test_each_block_has_its_own_quorum_and_sorry_server():

@@ -2,24 +2,15 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import msgspec
 import pytest
 
-from relevo.config import compile_text
 from relevo.errors import LabError
 from relevo.lab.adapt_config import Changes, adapt_config
 from relevo.lab.backends import LoopbackBackend
 from relevo.lab.topology import plan_topology
 from relevo.model import Configuration
-
-EXAMPLES = Path(__file__).parents[3] / "examples"
-MASTER = EXAMPLES / "two-node-nat" / "master.conf"
-
-
-def model(text: str) -> Configuration:
-    return compile_text(text, "x.conf").configuration
+from tests.unit.lab.configurations import EXAMPLES, MASTER, model
 
 
 def test_empty_changes_keep_text() -> None:

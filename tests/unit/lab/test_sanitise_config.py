@@ -17,7 +17,7 @@ from relevo.lab.backends import LoopbackBackend
 from relevo.lab.sanitise_config import EXTERNAL_KEYWORDS, sanitise
 from relevo.lab.topology import Service, plan_topology
 from relevo.model import Endpoint, Script
-from tests.unit.lab.test_adapt_config import MASTER, model
+from tests.unit.lab.configurations import MASTER, model
 
 CORPUS = Path(__file__).parents[2] / "corpus"
 READ_ONLY = {

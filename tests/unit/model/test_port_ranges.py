@@ -9,18 +9,7 @@ from relevo.config.tools.lint import likely_mistakes, settings_shared_by_ports
 from relevo.model import Configuration
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.planes import registry
-from tests.unit.config.compile_shortcuts import compiled, messages
-
-BODY = "{\nprotocol TCP\nreal_server 10.0.0.1 {\n}\n}\n"
-
-
-def group(name: str, *ports: str) -> str:
-    lines = "".join(f"192.0.2.1 {text}\n" for text in ports)
-    return f"virtual_server_group {name} {{\n{lines}}}\nvirtual_server group {name} {BODY}"
-
-
-def single(port: int) -> str:
-    return f"virtual_server 192.0.2.1 {port} {BODY}"
+from tests.unit.config.compile_shortcuts import compiled, group, messages, single
 
 
 def ports_of(configuration: Configuration) -> list[str]:

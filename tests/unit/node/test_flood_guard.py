@@ -10,7 +10,7 @@ from relevo.node.flood_guard import MAX_SENDERS, QUIET_S, SENDER_EXPIRY_S, SENDE
 from relevo.node.vrrp.effects import LimitSenders
 from relevo.node.vrrp.inputs import Configure, PacketReceived, SocketOpened
 from relevo.wire.vrrp import Envelope
-from tests.unit.node.vrrp.test_engine import PEER, configuration_of, instance, machine, receive_advert, started, texts, wait
+from tests.unit.node.vrrp.simulated_host import PEER, configuration_of, instance, machine, receive_advert, started, texts, wait
 
 MASTER, ROUTER = "10.0.0.2", "10.0.0.3"
 

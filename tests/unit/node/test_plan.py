@@ -28,7 +28,7 @@ from relevo.node.plan.trackers import tracker_steps
 from relevo.observe.plan_text import format_step
 from relevo.schedulers.remap_estimate import moved_share
 from tests.sim.service_host import ServiceHost
-from tests.unit.node.vrrp.test_engine import configuration_of, instance, make_host, started, wait
+from tests.unit.node.vrrp.simulated_host import configuration_of, instance, make_host, started, wait
 
 TIMING = CheckTiming(delay_loop_s=5.0, retry=1, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
 

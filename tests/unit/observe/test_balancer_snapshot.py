@@ -16,14 +16,9 @@ from relevo.observe.health import health_of
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.observe.traffic_rates import RateMeter
 from tests.sim.service_host import PROBE_S
-from tests.unit.node.balancer.test_balancer import NAME, Scenario, at, configuration_of, server, service
+from tests.unit.node.balancer.scenario import NAME, Scenario, at, configuration_of, server, service, service_snapshots
 from tests.unit.observe.distinct_values import DistinctValues
-from tests.unit.observe.test_health import node
-
-
-def service_snapshots(story):
-    host = story.host
-    return ServiceView(host.balancer, {state.service.key: state for state in host.table.values()}, 0.0).services()
+from tests.unit.observe.snapshots import node
 
 
 def test_server_without_port_inherits_service_port():

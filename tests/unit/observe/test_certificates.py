@@ -17,10 +17,10 @@ from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.certificates import replacement_reason
 from relevo.observe.health import health_of
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
-from tests.unit.node.balancer.test_balancer import Scenario
-from tests.unit.node.balancer.test_balancer import server as declared_server
-from tests.unit.node.balancer.test_balancer import service as declared_service
-from tests.unit.observe.test_health import NOW, node, server, service
+from tests.unit.node.balancer.scenario import Scenario
+from tests.unit.node.balancer.scenario import server as declared_server
+from tests.unit.node.balancer.scenario import service as declared_service
+from tests.unit.observe.snapshots import NOW, node, server, service
 
 HOUR, DAY = 3600.0, 86400.0
 

@@ -8,8 +8,8 @@ from relevo.node.recorder.redaction import Redactor
 from relevo.observe.config_diff import differences
 from relevo.observe.effective_settings import of_service
 from relevo.observe.redacted_config import without_secrets
+from tests.recordings import encodings
 from tests.unit.config.compile_shortcuts import with_server
-from tests.unit.node.recorder.test_redaction import encodings
 
 SECRET = "Zq7-k9Xw-4Tv"
 URL = "HTTP_GET {\nurl {\npath /\n%s\n}\n}"

@@ -9,27 +9,19 @@ from relevo.observe.cluster_nodes import cluster_nodes
 from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
-    DirectorPeerSnapshot,
     TrafficRates,
     UnreachableDirectorSnapshot,
     VrrpSnapshot,
     WorkerSnapshot,
 )
 from relevo.wire.hello import MAX_NAME, truncate
-from tests.unit.observe.test_health import BEHIND, MISSING, NOW, instance, node, router, server, service
+from tests.unit.observe.hello_snapshots import PEER, SILENT, hellos
+from tests.unit.observe.snapshots import BEHIND, MISSING, NOW, instance, node, router, server, service
 
-PEER = "192.0.2.2"
 IN_FAULT = Reason(ReasonKind.SUBJECT, ("VI_1", Reason(ReasonKind.OF, (Reason(Kind.INSTANCE_FAULT.value), "eth0 is down"))))
-SILENT = {"unreachable_directors": (UnreachableDirectorSnapshot(address=PEER, name="lb2", since_at=0),)}
 UNNAMED = UnreachableDirectorSnapshot(address=PEER, since_at=0)
 NO_VRRP = {"vrrp": VrrpSnapshot()}
 BACKUP_OF_PEER = router(state="BACKUP", master_address=PEER)
-
-
-def hellos(**changes):
-    own = DirectorPeerSnapshot(name="lb1", services="", table="", heard_at=0)
-    peer = {"name": "lb2", "address": PEER, "services": "", "table": "", "heard_at": NOW, "level": "ok"} | changes
-    return {"directors": (own, DirectorPeerSnapshot(**peer))}
 
 
 def with_route(*, announced):

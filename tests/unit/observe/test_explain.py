@@ -15,7 +15,7 @@ from relevo.observe.snapshot import (
     UnreachableDirectorSnapshot,
     VrrpSnapshot,
 )
-from tests.unit.observe.test_health import DOWN, LIMITED_SOURCE, NOW, PEER, REFUSED, TLS, node, router, server, service
+from tests.unit.observe.snapshots import DOWN, LIMITED_SOURCE, NOW, PEER, REFUSED, TLS, node, router, server, service
 
 
 def test_ipv6_endpoint_is_found_by_displayed_name():

@@ -13,10 +13,8 @@ from relevo.node.balancer.inputs import UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.explain import remarks
 from tests.sim.writer_cluster import PRIMARY, REPLICA, STOPPED, A, B, C, Cluster
-from tests.unit.fsm.test_pool import three_blocks
-from tests.unit.node.balancer.test_backup_servers import Host
-from tests.unit.node.balancer.test_balancer import NAME, Scenario, at, server, service
-from tests.unit.observe.test_balancer_snapshot import service_snapshots
+from tests.unit.node.balancer.fallback_servers import Host, three_blocks
+from tests.unit.node.balancer.scenario import NAME, Scenario, at, server, service, service_snapshots
 
 
 def reasons(virtual):

@@ -15,7 +15,7 @@ from relevo.observe import keepalived_dumps
 from relevo.observe.keepalived_dumps import Statistics, state_dumps
 from relevo.observe.keepalived_json import json_dump
 from relevo.observe.snapshot import BfdSnapshot, GroupSnapshot, Snapshot, TrackerSnapshot, VrrpSnapshot
-from tests.unit.observe.test_health import DOWN, instance, node, router, server, service
+from tests.unit.observe.snapshots import DOWN, instance, node, router, server, service
 
 
 def compiled(text: str) -> Configuration:

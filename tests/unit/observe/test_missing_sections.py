@@ -17,7 +17,7 @@ from relevo.model import Configuration, GlobalDefs
 from relevo.observe.snapshot import VrrpSnapshot, WorkerSnapshot
 from relevo.web.metrics import exposition
 from tests.unit.daemon import fake_daemon
-from tests.unit.observe.test_health import NOW, node, server, service
+from tests.unit.observe.snapshots import NOW, node, server, service
 from tests.unit.snmp.sample_node import compiled
 from tests.unit.web.fake_client import FakeClient, FakeDaemon
 

@@ -15,11 +15,10 @@ from relevo.observe.range_ports import with_range_ports
 from relevo.observe.service_names import served_ports, title
 from relevo.observe.snapshot_filter import select
 from relevo.web.metrics import exposition
-from tests.unit.config.compile_shortcuts import compiled
-from tests.unit.daemon.config.test_server_overrides import Daemon
-from tests.unit.model.test_port_ranges import group, single
-from tests.unit.observe.test_health import node, server, service
-from tests.unit.web.test_api_lists import get_json
+from tests.unit.config.compile_shortcuts import compiled, group, single
+from tests.unit.daemon.config.overrides_harness import Daemon
+from tests.unit.observe.snapshots import node, server, service
+from tests.unit.views import get_json
 
 RANGE = service(server(1, port=0), name="[media]:0", group="media", port=400, first_port=400, last_port=500)
 INSIDE = service(server(1, port=443), name="[192.0.2.80]:tcp:443", port=443)

@@ -2,7 +2,7 @@
 
 from relevo.observe.rate_history import ALL, Rates, Sample
 from relevo.observe.snapshot import WorkerSnapshot
-from tests.unit.observe.test_health import NOW, node, service
+from tests.unit.observe.snapshots import NOW, node, service
 
 
 def test_series_per_service_survive_unresponsive_balancer():

@@ -16,8 +16,8 @@ from relevo.observe.resolve import ServerIndex, SubjectNames, owned, resolve, su
 from relevo.observe.service_names import all_names, is_same, is_substring, similar
 from relevo.observe.snapshot import CheckSnapshot, UnreachableDirectorSnapshot, VrrpSnapshot, WorkerSnapshot
 from relevo.observe.snapshot_filter import event_filter, event_label, select
-from tests.unit.observe.test_health import EXPIRED, MISSING, NOW, STUCK, instance, node, server, service
-from tests.unit.observe.test_problem_owners import cluster
+from tests.unit.observe.related_objects import cluster
+from tests.unit.observe.snapshots import EXPIRED, MISSING, NOW, STUCK, instance, node, server, service
 
 SILENT = UnreachableDirectorSnapshot(address="192.0.2.2", since_at=NOW)
 

@@ -10,8 +10,8 @@ from relevo.observe.health import health_of, noticed_key
 from relevo.observe.service_names import title
 from relevo.observe.service_problems import with_critical_problems
 from relevo.observe.snapshot_filter import select
-from tests.unit.cli.test_status import status_of
-from tests.unit.observe.test_health import HEALTHY, NOW, PROBLEMS, node, server, service
+from tests.unit.observe.snapshots import HEALTHY, NOW, PROBLEMS, node, server, service
+from tests.unit.views import status_of
 
 SNAPSHOTS = HEALTHY | {what: snapshot for what, (snapshot, _) in PROBLEMS.items()}
 SHOP, BLOG = service(server(1)), service(server(2), name="[192.0.2.80]:tcp:81", port=81)

@@ -28,12 +28,10 @@ from relevo.observe.snapshot import (
 from relevo.web.metrics import exposition
 from relevo.web.units import UNKNOWN, bandwidth
 from relevo.wire.vrrp import AdvertDropReason
-from tests.unit.cli.test_status import status_of
 from tests.unit.observe.distinct_values import DistinctValues
-from tests.unit.observe.test_health import NOW, instance, node, server, service
+from tests.unit.observe.snapshots import NOW, instance, node, server, service
 from tests.unit.snmp.sample_node import FILE, SampleNode
-from tests.unit.web.test_api_lists import get_json
-from tests.unit.web.test_pages import page, text_of
+from tests.unit.views import get_json, page, status_of, text_of
 
 VALUES = DistinctValues()
 fill = VALUES.fill

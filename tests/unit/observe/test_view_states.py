@@ -28,13 +28,10 @@ from relevo.observe.keepalived_dumps import state_dumps
 from relevo.observe.service_problems import with_critical_problems
 from relevo.web.metrics import exposition
 from tests.sim.service_host import ServiceHost
-from tests.unit.cli.test_status import status_of
-from tests.unit.node.balancer.test_balancer import NAME, at
-from tests.unit.node.balancer.test_traffic_problems import REFUSES, WORKS
-from tests.unit.observe.test_health import node
+from tests.unit.node.balancer.scenario import NAME, REFUSES, WORKS, at
+from tests.unit.observe.snapshots import node
 from tests.unit.snmp.sample_node import SampleNode
-from tests.unit.web.test_api_lists import get_json
-from tests.unit.web.test_pages import page, text_of
+from tests.unit.views import get_json, page, status_of, text_of
 
 DRAIN, MAINT, SORRY = (ServerMode.DRAIN,), (ServerMode.MAINT,), "sorry_server 10.0.0.9 80"
 STATES = {

@@ -13,7 +13,7 @@ from relevo.observe.snapshot import DirectorPeerSnapshot, DroppedSnapshot, Insta
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
 from relevo.wire.bfd import SessionState
 from relevo.wire.hello import Hello
-from tests.unit.node.vrrp.test_engine import PEER, bfd_packet, instance, receive_advert, started, wait, with_session
+from tests.unit.node.vrrp.simulated_host import PEER, bfd_packet, instance, receive_advert, started, wait, with_session
 from tests.unit.observe.distinct_values import DistinctValues
 
 OFFSET = 70_000.0

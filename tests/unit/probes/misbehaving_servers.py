@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -13,6 +14,7 @@ from relevo.model.checks import CheckTiming
 
 TIMING = CheckTiming(delay_loop_s=1.0, retry=0, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
 ADDRESS = "127.0.43.1"
+OK = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"
 
 
 @contextlib.contextmanager
@@ -90,3 +92,11 @@ def tcp(target: Endpoint, timeout_s: float = 2.0, bind: Endpoint | None = None) 
 def http(target: Endpoint, *urls: Url, timeout_s: float = 2.0, **more: object) -> HttpCheck:
     pages = urls or (Url(path="/"),)
     return HttpCheck(timing=TIMING, connect=target, connect_timeout_s=timeout_s, urls=pages, **more)  # type: ignore[arg-type]
+
+
+def with_tls(tls: ssl.SSLContext, handle: Callable[[socket.socket], None]) -> Callable[[socket.socket], None]:
+    def serve(sock: socket.socket) -> None:
+        with tls.wrap_socket(sock, server_side=True) as encrypted:
+            handle(encrypted)
+
+    return serve

@@ -20,9 +20,9 @@ from relevo.model import Endpoint, Url
 from relevo.model.checks import AgentCheck, DnsCheck, NetworkCheck, RedisCheck, SmtpCheck, TcpCheck, TcpStep, UdpCheck
 from relevo.probes.probe_protocol import READ_SIZE, Exchange, SendLast, Transport, create_exchange
 from relevo.wire import dns
+from tests.fuzzing import corrupted
 from tests.scale import sized
 from tests.unit.probes.misbehaving_servers import TIMING, http
-from tests.unit.wire.test_fuzz import corrupted
 
 COUNT = int(os.environ.get("RELEVO_FUZZ", sized(1000, 50_000)))
 SEED = int(os.environ.get("RELEVO_SEED", "0"))

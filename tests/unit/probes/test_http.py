@@ -25,10 +25,9 @@ from relevo.probes.http import HttpExchange, ProbeResponse, check_response
 from relevo.probes.probe_protocol import READ_SIZE
 from relevo.probes.regex_search import OVERLAP, WINDOW, RegexSearch
 from tests.forked import in_child
-from tests.unit.probes.misbehaving_servers import ADDRESS, forever, http, read_request, responding, server
+from tests.unit.probes.misbehaving_servers import ADDRESS, OK, forever, http, read_request, responding, server, with_tls
 from tests.unit.reasons import because
 
-OK = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"
 HELLO = hashlib.md5(b"hello").hexdigest()
 SLACK_S = 1.0
 
@@ -499,14 +498,6 @@ def tls(certificate: tuple[str, str]) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*certificate)
     return context
-
-
-def with_tls(tls: ssl.SSLContext, handle: Callable[[socket.socket], None]) -> Callable[[socket.socket], None]:
-    def serve(sock: socket.socket) -> None:
-        with tls.wrap_socket(sock, server_side=True) as encrypted:
-            handle(encrypted)
-
-    return serve
 
 
 def test_a_self_signed_server_passes_over_tls(tls: ssl.SSLContext) -> None:

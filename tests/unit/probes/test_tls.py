@@ -26,8 +26,7 @@ from relevo.probes.tls import TlsContexts
 from relevo.wire.certificate import decode
 from tests.conftest import program
 from tests.unit.probes.certificates import DAY, self_signed
-from tests.unit.probes.misbehaving_servers import ADDRESS, http, responding, server
-from tests.unit.probes.test_http import OK, with_tls
+from tests.unit.probes.misbehaving_servers import ADDRESS, OK, http, responding, server, with_tls
 
 VALIDITY_PERIODS: Final = {
     "valid": (-DAY, 80 * DAY),

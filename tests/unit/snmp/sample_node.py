@@ -13,7 +13,7 @@ from relevo.model.link import Link
 from relevo.observe.snapshot import BalancerSnapshot, Snapshot, TrackerSnapshot, VrrpSnapshot
 from relevo.snmp.mibs import SUBTREES
 from relevo.snmp.node_state import CachedSnapshot, NodeState, Sample
-from tests.unit.observe import test_health
+from tests.unit.observe import snapshots
 
 FILE = """
 global_defs {
@@ -49,12 +49,12 @@ def compiled(text: str = FILE) -> Configuration:
 
 def vrrp_snapshot(state: str = "MASTER", **fields: Any) -> VrrpSnapshot:
     common = {"reason": "", "since_at": 0.0, "priority": 100, "base_priority": 100, "addresses": ("192.0.2.80/32",)}
-    return VrrpSnapshot(instances=(test_health.instance(state=state, **common, **fields),))
+    return VrrpSnapshot(instances=(snapshots.instance(state=state, **common, **fields),))
 
 
 def balancer_snapshot(up: tuple[bool, ...] = (True, True), **counters: int) -> BalancerSnapshot:
-    servers = (test_health.server(n, up=is_up, in_plane=is_up, since_at=0.0, **counters) for n, is_up in enumerate(up, 1))
-    return BalancerSnapshot(services=(test_health.service(*servers, scheduler="wlc", since_at=0.0),))
+    servers = (snapshots.server(n, up=is_up, in_plane=is_up, since_at=0.0, **counters) for n, is_up in enumerate(up, 1))
+    return BalancerSnapshot(services=(snapshots.service(*servers, scheduler="wlc", since_at=0.0),))
 
 
 class SampleNode(NodeState):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.unit.daemon.test_footprint import printed_by
+from tests.processes import printed_by
 
 
 def test_supervisor_imports_only_the_model_and_the_component_entry() -> None:

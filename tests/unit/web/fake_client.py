@@ -16,12 +16,13 @@ from relevo.observe.event_history import Event, EventKind
 from relevo.observe.snapshot import BalancerSnapshot, Snapshot
 from relevo.web.access_control import AccessPolicy
 from relevo.web.app import Application
-from tests.unit.observe.test_health import DOWN, NOW, REFUSED, node, router, server, service
+from tests.unit.observe.snapshots import DOWN, NOW, REFUSED, node, router, server, service
 
 EVIL = "<script>alert(1)</script>\x1b[31m&\"'"
 """Text that a malicious configuration or server could inject."""
 OPEN = AccessPolicy()
 """No tokens: every client may read, and none may write."""
+ALL = AccessPolicy(trusted=True)
 
 
 def snapshot(servers: int = 2, services: int = 1) -> Snapshot:

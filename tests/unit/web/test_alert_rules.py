@@ -17,8 +17,8 @@ from relevo.observe.snapshot import Snapshot
 from relevo.web.metrics import exposition
 from relevo.web.prometheus import labels
 from tests.conftest import program
-from tests.unit.observe.test_health import HEALTHY as HEALTHY_NODES
-from tests.unit.observe.test_health import PROBLEMS, node, server, service
+from tests.unit.observe.snapshots import HEALTHY as HEALTHY_NODES
+from tests.unit.observe.snapshots import PROBLEMS, node, server, service
 
 RULES = Path(__file__).parents[3] / "packaging" / "monitoring" / "alerts.yml"
 USED_METRICS = set(re.findall(r"\brelevo_\w+", RULES.read_text()))

@@ -16,8 +16,7 @@ from relevo.web.api_arguments import EventFilterArguments, EventPollArguments
 from relevo.web.api_events import EventEndpoints
 from relevo.web.daemon_client import SnapshotCache
 from relevo.web.event_cache import EventCache
-from tests.unit.web.fake_client import NOW, FakeClient, FakeDaemon
-from tests.unit.web.test_app import ALL
+from tests.unit.web.fake_client import ALL, NOW, FakeClient, FakeDaemon
 
 
 class DaemonWithEvents(FakeDaemon):

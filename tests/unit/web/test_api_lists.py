@@ -11,21 +11,10 @@ import pytest
 
 from relevo.observe.states import ServerStatus, ServiceStatus
 from relevo.web import api_arguments
-from relevo.web.api_routes import BASE
 from relevo.web.snapshot_cache import CachedSnapshot
-from tests.unit.observe.test_health import DOWN, PASSED, REASON, REFUSED, node, server, service
-from tests.unit.web.fake_client import FakeClient, FakeDaemon, snapshot
-
-TWO = node(
-    service(server(1), server(2, **DOWN), server(10)),
-    service(server(2), server(3, override="maint"), address="192.0.2.81", group="web"),
-)
-
-
-def get_json(path: str, state: Any = TWO) -> Any:
-    response = FakeClient(FakeDaemon(state))(BASE + path)
-    assert response.status == 200, response.body
-    return msgspec.json.decode(response.body)
+from tests.unit.observe.snapshots import PASSED, REASON, REFUSED, node, server, service
+from tests.unit.views import get_json
+from tests.unit.web.fake_client import snapshot
 
 
 def names(page: Any) -> list[str]:

@@ -14,17 +14,14 @@ from relevo.model import ServerMode
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.health import NodeHealth
 from relevo.observe.snapshot import Snapshot
-from relevo.web.access_control import AccessPolicy
 from relevo.web.api_arguments import EventFilterArguments
 from relevo.web.api_events import EventEndpoints
 from relevo.web.api_routes import BASE
 from relevo.web.app import Application
 from relevo.web.daemon_client import MAX_REUSE_AGE_S
 from relevo.web.request_body import MAX_BODY
-from tests.unit.observe.test_health import DOWN, node, server, service
-from tests.unit.web.fake_client import EVIL, NOW, FakeClient, FakeDaemon, snapshot
-
-ALL = AccessPolicy(trusted=True)
+from tests.unit.observe.snapshots import DOWN, node, server, service
+from tests.unit.web.fake_client import ALL, EVIL, NOW, FakeClient, FakeDaemon, snapshot
 
 
 def test_request_reaches_the_daemon_with_the_client_address():

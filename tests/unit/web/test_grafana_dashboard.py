@@ -14,12 +14,8 @@ import pytest
 from relevo.web.metrics import exposition
 from tests.conftest import program
 from tests.unit.web.fake_client import snapshot
+from tests.unit.web.grafana import ALL_PANELS, DASHBOARD, PANELS, QUERIES
 
-DASHBOARD = json.loads((Path(__file__).parents[3] / "packaging" / "monitoring" / "grafana.json").read_text())
-ALL_PANELS = [each for panel in DASHBOARD["panels"] for each in (panel, *panel.get("panels", ()))]
-PANELS: list[dict[str, Any]] = [panel for panel in ALL_PANELS if panel["type"] != "row"]
-QUERIES = [target["expr"] for panel in PANELS for target in panel["targets"]]
-QUERIES += [annotation["target"]["expr"] for annotation in DASHBOARD["annotations"]["list"] if "builtIn" not in annotation]
 SELECTOR = 'cluster=~"$cluster", job=~"$job", instance=~"$instance"'
 
 

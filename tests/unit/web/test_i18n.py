@@ -22,7 +22,7 @@ from relevo.web.page_layout import Layout, translate_for
 from relevo.web.pages.overview import CHARTS
 from relevo.web.pages.service import SERVER_CHARTS
 from relevo.web.states import EVENT_LABELS
-from tests.unit.observe.test_health import NOW, REFUSED, server, service
+from tests.unit.observe.snapshots import NOW, REFUSED, server, service
 
 DIRECTORY = Path(web.__file__).parent
 SPANISH = CATALOGUES["es"]

@@ -4,7 +4,7 @@ from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.cluster_nodes import Node, Role
 from relevo.observe.event_history import Event, EventKind
 from relevo.web.incidents import Failover, failovers, incidents
-from tests.unit.observe.test_health import node, router
+from tests.unit.observe.snapshots import node, router
 
 NODES = [Node(name="lb1", role=Role.MASTER), Node(name="lb2", address="192.0.2.2", role=Role.BACKUP)]
 ELECTED = Reason(ReasonKind.NO_ADVERT, ("3.6 s",))

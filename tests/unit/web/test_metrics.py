@@ -13,7 +13,7 @@ from relevo.model.service_table import SyncRole, SyncState
 from relevo.observe.health import health_of
 from relevo.observe.snapshot import CheckSnapshot, Snapshot, TrackerSnapshot, Usage, VrrpSnapshot
 from relevo.web.metrics import exposition
-from tests.unit.observe.test_health import BEHIND, EXPIRED, NOW, REFUSED, instance, node, router, server, service
+from tests.unit.observe.snapshots import BEHIND, EXPIRED, NOW, REFUSED, instance, node, router, server, service
 
 UNKNOWN = TrackerSnapshot(kind="script", name="new", weight=0)
 

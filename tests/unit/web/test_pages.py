@@ -1,6 +1,5 @@
 """The content of the dashboard's pages."""
 
-import html
 import re
 
 import msgspec
@@ -15,25 +14,16 @@ from relevo.model.subject import Subject, SubjectKind
 from relevo.observe.chart_history import ChartSamples, Series
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.snapshot import CheckSnapshot, DirectorPeerSnapshot, TrafficRates, Usage
-from relevo.web.access_control import AccessPolicy
 from relevo.web.pages import PAGES
 from relevo.web.rows import service_rows, with_links
 from relevo.web.units import UNKNOWN
-from tests.unit.observe.test_health import REFUSED, node, router, server, service
-from tests.unit.web.fake_client import EVIL, NOW, FakeClient, FakeDaemon, snapshot
+from tests.unit.observe.snapshots import REFUSED, node, router, server, service
+from tests.unit.views import page, text_of
+from tests.unit.web.fake_client import ALL, EVIL, NOW, FakeClient, FakeDaemon, snapshot
 
-ALL = AccessPolicy(trusted=True)
 SERVICE = "/service?name=TCP+192.0.2.0:80"
 SHOP = "/service?name=shop"
 QUERIES = {"/service": "?name=TCP+192.0.2.0:80", "/server": "?service=TCP+192.0.2.0:80&name=10.0.0.0:80", "/search": "?find=10"}
-
-
-def text_of(page):
-    return " ".join(html.unescape(re.sub("<[^>]*>", " ", page)).split())
-
-
-def page(state, path="/"):
-    return FakeClient(FakeDaemon(state), ALL)(path).body
 
 
 def row_keys(body):

@@ -13,19 +13,10 @@ from hypothesis import strategies as st
 
 from relevo.model.certificate import Certificate
 from relevo.wire.certificate import MAX_NAME, NAMELESS, decode, decode_file
+from tests.unit.wire.sample_messages import certificate, der
 
 SYSTEM = Path("/etc/ssl/certs/ca-certificates.crt")
 FIRST, UTC_TIMES_END = datetime(1950, 1, 1, tzinfo=UTC), datetime(2050, 1, 1, tzinfo=UTC)
-
-
-def der(tag: int, *parts: bytes) -> bytes:
-    """Return a DER element, with the shortest length encoding."""
-    content = b"".join(parts)
-    size = len(content)
-    if size < 0x80:
-        return bytes((tag, size)) + content
-    length = size.to_bytes((size.bit_length() + 7) // 8)
-    return bytes((tag, 0x80 | len(length))) + length + content
 
 
 def time_of(at: datetime) -> bytes:
@@ -33,22 +24,6 @@ def time_of(at: datetime) -> bytes:
     if FIRST <= at < UTC_TIMES_END:
         return der(0x17, at.strftime("%y%m%d%H%M%SZ").encode())
     return der(0x18, f"{at.year:04}{at:%m%d%H%M%SZ}".encode())
-
-
-def certificate(
-    dates: tuple[bytes, bytes], common: str | None = None, others: tuple[tuple[int, bytes], ...] = (), *, version: bool = True
-) -> bytes:
-    """Return a certificate of that name, with ``others`` in ``subjectAltName``."""
-    algorithm = der(0x30, der(0x06, b"\x2b\x65\x70"))
-    subject = [] if common is None else [der(0x31, der(0x30, der(0x06, b"\x55\x04\x03"), der(0x0C, common.encode())))]
-    extensions = [der(0x30, der(0x06, b"\x55\x1d\x0f"), der(0x01, b"\xff"), der(0x04, b"\3\2\7\x80"))]
-    if others:
-        names = der(0x30, *(der(tag, name) for tag, name in others))
-        extensions.append(der(0x30, der(0x06, b"\x55\x1d\x11"), der(0x04, names)))
-    signed = [der(0xA0, der(0x02, b"\2"))] if version else []
-    signed += [der(0x02, b"\7"), algorithm, der(0x30), der(0x30, *dates), der(0x30, *subject)]
-    signed += [der(0x30, algorithm, der(0x03, bytes(33))), der(0xA3, der(0x30, *extensions))]
-    return der(0x30, der(0x30, *signed), algorithm, der(0x03, bytes(65)))
 
 
 TIMES = st.datetimes(datetime(1, 1, 2), datetime(9999, 12, 30)).map(lambda at: at.replace(microsecond=0, tzinfo=UTC))

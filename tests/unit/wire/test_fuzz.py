@@ -47,13 +47,10 @@ from relevo.wire.ipc_framing import InvalidMessage
 from relevo.wire.ipvs_netlink import Destination, Method, Service, ServiceId
 from relevo.wire.netlink import Malformed, attribute, attributes
 from relevo.wire.sync_messages import Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
-from tests.scale import sized
-from tests.unit.wire.test_certificate import certificate, der
-from tests.unit.wire.test_ipvs_sync import CAPTURED, ENTRIES
-from tests.unit.wire.test_vrrp import GOLDEN
-from tests.unit.wire.test_xfrm import OUT as POLICY
+from tests.fuzzing import COUNT, corrupted
+from tests.unit.wire.sample_messages import CAPTURED, ENTRIES, GOLDEN, certificate, der
+from tests.unit.wire.sample_messages import OUT as POLICY
 
-COUNT = int(os.environ.get("RELEVO_FUZZ", sized(5000, 100_000)))
 SEED = int(os.environ.get("RELEVO_SEED", "4"))
 GROWTH = 200_000
 """Bytes that may stay allocated afterwards: the interpreter's caches, and a thousand past sessions of a state machine."""
@@ -65,25 +62,6 @@ BATCH, BATCH_S = 1_000, 20
 """Messages per batch, and the CPU seconds after which a batch is considered hung. A batch normally takes 1/30 s."""
 MAX_SEED_SIZE, MAX_SEEDS = 4_000, 1_000
 """Maximum size in bytes of a message in the seed corpus, and maximum number of messages in it."""
-
-
-def corrupted(rng, seeds):
-    """Return a message with some bytes changed, truncated or inserted."""
-    data = bytearray(rng.choice(seeds))
-    for _ in range(rng.randint(1, 6)):
-        offset = rng.randrange(len(data) + 1)
-        match rng.randrange(5):
-            case 0 if data:
-                data[offset % len(data)] = rng.randrange(256)
-            case 1 if data:
-                data[offset % len(data)] ^= 1 << rng.randrange(8)
-            case 2:
-                del data[offset:]
-            case 3:
-                data[offset:offset] = rng.randbytes(rng.randint(1, 9))
-            case _:
-                data[offset : offset + 4] = rng.choice((b"\0\0\0\0", b"\xff\xff\xff\xff", struct.pack("!I", rng.randrange(80))))
-    return bytes(data)
 
 
 def sync_seeds():

@@ -1,18 +1,12 @@
 """The IPVS sync protocol: messages captured from a kernel, malformed messages, and random bytes."""
 
-from ipaddress import ip_address
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_sync import Entry, SyncDropReason, assemble, decode, encode
-
-
-def at(address):
-    return ip_address(address).packed
-
+from tests.unit.wire.sample_messages import CAPTURED, ENTRIES, at
 
 CONNECTION = Entry(
     protocol=6,
@@ -25,47 +19,6 @@ CONNECTION = Entry(
     state=1,
     seconds=900,
 )
-CAPTURED = bytes.fromhex(
-    "0005007403010000"
-    "00060024000000000001cee800501f9000000000000003840a0100020a0100640a02020c"
-    "00060024000001000007cee800501f90000000000000003c0a0100020a0100640a02020c"
-    "00060024000001000005cee800501f9000000000000000780a0100020a0100640a02020c"
-)
-"""Captured from a kernel: entries of a connection that was opened and closed."""
-ENTRIES = {
-    "template": (
-        "000600240000110000000000"
-        "01bb1f90000000000000001e0a0100000a0100640a02020c",
-        Entry(
-            protocol=6, client=at("10.1.0.0"), client_port=0, virtual=at("10.1.0.100"), virtual_port=443, server=at("10.2.2.12"),
-            server_port=8080, state=0, flags=0x1100, seconds=30,
-        ),
-    ),
-    "direct routing": (
-        "000600240000000300018c600050005000000000000003840a0100020a0100640a02010b",
-        Entry(
-            protocol=6, client=at("10.1.0.2"), client_port=0x8C60, virtual=at("10.1.0.100"), virtual_port=80,
-            server=at("10.2.1.11"), server_port=80, state=1, flags=3, seconds=900,
-        ),
-    ),
-    "IPv6 template": (
-        "01060048000011000000000000501f90000000000000003c"
-        "20010db8000100000000000000000000"
-        "20010db8000100000000000000000100"
-        "20010db8000200000000000000000011",
-        Entry(
-            protocol=6, client=at("2001:db8:1::"), client_port=0, virtual=at("2001:db8:1::100"), virtual_port=80,
-            server=at("2001:db8:2::11"), server_port=8080, state=0, flags=0x1100, seconds=60,
-        ),
-    ),
-    "mark's template": (
-        "000000240000110000000000000000000000" "00070000003c0a010064000000070a02010b",
-        Entry(
-            protocol=0, client=at("10.1.0.100"), client_port=0, virtual=at("0.0.0.7"), virtual_port=0, server=at("10.2.1.11"),
-            server_port=0, state=0, flags=0x1100, seconds=60, mark=7,
-        ),
-    ),
-}  # fmt: skip
 ADDRESSES = st.sampled_from((4, 16)).flatmap(lambda width: st.tuples(*[st.binary(min_size=width, max_size=width)] * 3))
 PORTS = st.integers(0, 65_535)
 

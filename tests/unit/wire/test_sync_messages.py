@@ -20,7 +20,7 @@ from relevo.wire.sync_messages import (
     authenticate,
     verify,
 )
-from tests.unit.wire.test_ipvs_sync import CAPTURED
+from tests.unit.wire.sample_messages import CAPTURED
 
 KEY = b"the shared key"
 SESSION = bytes(range(8))

@@ -23,9 +23,9 @@ from relevo.wire.vrrp import (
     secret_of,
     virtual_router_id,
 )
+from tests.unit.wire.sample_messages import GOLDEN, VIP, example
 
 OWN, PEER, GROUP = "192.168.6.2", "192.168.6.3", "224.0.0.18"
-VIP = "192.168.6.240"
 MULTICAST = Envelope(PEER, GROUP, 255)
 UNICAST = Envelope(PEER, OWN)
 SECRET = b"example\0"
@@ -47,26 +47,11 @@ ADVERTS_3 = st.builds(Advert, st.just(3), BYTE, BYTE, st.integers(0, 4095).map(l
 ADVERTS = ADVERTS_2 | ADVERTS_3
 
 
-def example(version=2, **changes):
-    values = {"virtual_router_id": 51, "priority": 100, "interval_s": 1.0, "addresses": (VIP,)}
-    values |= {"secret": b"\0" * 8} if version == 2 else {}
-    return Advert(version, **values | changes)
-
-
 def packet(version=2, envelope=MULTICAST, **changes):
     return encode(example(version, **changes), envelope.source, envelope.destination)
 
 
 # -- bytes ------------------------------------------------------------------------------------------------------------
-
-GOLDEN = [
-    (example(2), True, "2133640100 01 b331 c0a806f0 0000000000000000"),
-    (example(2, secret=b"example", auth_type=AUTH_PASS), True, "2133640101 01 15df c0a806f0 6578616d706c6500"),
-    (example(2, addresses=(), priority=0, interval_s=3.0), True, "2133000000 03 dec9 0000000000000000"),
-    (example(3), False, "3133640100 64 a2ce c0a806f0"),
-    (example(3), True, "3133640100 64 fb94 c0a806f0"),
-    (example(3, interval_s=40.95), False, "313364010f ff 9333 c0a806f0"),
-]
 
 
 @pytest.mark.parametrize(("advert", "pseudo_header", "expected"), GOLDEN)

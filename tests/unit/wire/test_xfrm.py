@@ -6,13 +6,7 @@ import pytest
 
 from relevo.wire import nftables, xfrm
 from relevo.wire.netlink import Fault, Malformed, attribute, message, messages
-
-OUT = bytes.fromhex(
-    "0a48003200000000000000000000000000000000000000000000000000000000000000000000000002002000000000000000000000000000"
-    "ffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff000000000000000000000000000000000000000000000000"
-    "0000000000000000000000000000000000000000000000009e4a296b00000000000000000000000000000000010000000100000000000000"
-) + attribute(5, bytes(64))
-"""The Linux 6.18 dump for `ip xfrm policy add dir out dst 10.72.0.50 tmpl …`, with zeros for the template."""
+from tests.unit.wire.sample_messages import OUT
 
 
 def listed(body, kind=xfrm.NEW_POLICY):

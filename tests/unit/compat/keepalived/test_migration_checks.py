@@ -12,8 +12,8 @@ import pytest
 
 from relevo.cli.check import check
 from relevo.compat.keepalived import migration_checks
-from tests.unit.compat.keepalived.test_program import SERVICE
 
+SERVICE = "virtual_server 127.0.9.1 80 {\nprotocol TCP\nreal_server 127.0.0.1 80 {\nTCP_CHECK {\n}\n}\n}\n"
 MAILS = "global_defs {\ndata_plane proxy\nsmtp_server 127.0.0.1\nnotification_email {\na@example.com\n}\n}\n"
 TRACKED = """
 vrrp_script web {

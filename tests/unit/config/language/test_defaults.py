@@ -26,7 +26,7 @@ from relevo.config.text.macro_definitions import HostEnvironment
 from relevo.config.text.parse_tree import parse
 from relevo.daemon import balancer, vrrp
 from relevo.web import access_control
-from tests.unit.config.test_corpus import blocks
+from tests.unit.config.keyword_usage import blocks
 
 Row = tuple[Block, Keyword[Any]]
 ALL = {block.name: block for block in blocks(ROOT)}

@@ -13,7 +13,7 @@ from relevo.config.language.argument_cursor import Cursor, Rejected
 from relevo.config.root_block import ROOT
 from relevo.config.text.parse_tree import parse
 from relevo.config.tools.generate_peer_config import generate_peer
-from tests.unit.config.test_corpus import blocks
+from tests.unit.config.keyword_usage import blocks
 
 NUMBERS = ("9" * 5000, "٣", "1_000", "0x1", "-1", "1e400")
 """Unlike C, Python has a limit of 4300 digits, and accepts non-ASCII digits and underscores."""

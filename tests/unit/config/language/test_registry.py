@@ -20,7 +20,7 @@ from relevo.config.text.parse_tree import Statement, parse
 from relevo.config.text.tokenizer import Line
 from relevo.model import Check
 from tests.unit.config.compile_shortcuts import INSTANCE, compiled, with_globals, with_server, with_service
-from tests.unit.config.test_corpus import blocks
+from tests.unit.config.keyword_usage import blocks
 
 ALL = blocks(ROOT)
 INNER = Block("inner", (Keyword("size", integer(0, 9, "a size"), "help"),))

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from relevo.cli.fmt import fmt
 from relevo.config import HostEnvironment, compile_text
 from relevo.config.tools.formatting import formatted
-from tests.unit.config.test_corpus import corpus_files
+from tests.unit.config.compile_shortcuts import corpus_files
 
 EXAMPLES = sorted((Path(__file__).parents[4] / "examples").glob("*/*.conf"))
 

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from relevo.cli.check import check
 from relevo.config import compile_text
-from tests.unit.daemon.config.test_check_host import INSTANCE, SERVICE, run_check, words_and_messages
+from tests.unit.daemon.config.check_command import INSTANCE, SERVICE, run_check, words_and_messages
 
 STRICT = "global_defs {\nvrrp_strict\n%s\n}\n"
 DROPPED = "drops every packet for 192.0.2.1 of 'A': local services on the master are unreachable at these VIPs"

@@ -24,7 +24,7 @@ from relevo.planes.memory import MemoryPlane
 from relevo.planes.registry import Choice
 from tests import recordings
 from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
-from tests.unit.node.balancer.test_balancer import at, configuration_of, server, service, tcp
+from tests.unit.node.balancer.scenario import at, configuration_of, server, service, tcp
 
 CONF = """
 virtual_server 192.0.2.1 80 {

@@ -10,7 +10,7 @@ import pytest
 from relevo.compat.keepalived.command import _test_configuration
 from relevo.daemon.config.validate_candidate import load_async
 from relevo.daemon.options import Options
-from tests.unit.daemon.config.test_check_host import run_check
+from tests.unit.daemon.config.check_command import run_check
 
 pytestmark = pytest.mark.usefixtures("lone_host")
 

@@ -15,7 +15,7 @@ from relevo.node.discovery.validate_servers import MAX_DISCOVERED
 from relevo.planes import registry
 from relevo.planes.ebpf import layout
 from relevo.planes.ebpf.requirements import MAX_SERVERS
-from tests.unit.daemon.config.test_check_host import HEAD, INSTANCE, SERVICE, run_check
+from tests.unit.daemon.config.check_command import HEAD, INSTANCE, SERVICE, run_check
 
 WEB_SERVICE = SERVICE % (80, "NAT", 80, "")
 DISCOVERING = "virtual_server 192.0.2.1 80 {\nprotocol TCP\nlb_kind NAT\ndiscover file %s\nreal_server * 80 {\n}\n}\n"

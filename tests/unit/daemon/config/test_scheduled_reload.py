@@ -13,9 +13,9 @@ import pytest
 from relevo.daemon.config.scheduled_reload import ScheduledReload, reload_time
 from relevo.model import Configuration, GlobalDefs
 from relevo.model.process import ReloadSettings
+from tests.processes import ROOT_ONLY
 from tests.unit.daemon.fake_daemon import FakeDaemon, until
-from tests.unit.host.processes.test_resolve_script import NOBODY, link
-from tests.unit.host.processes.test_run_command import ROOT_ONLY
+from tests.unit.file_system import NOBODY, link
 
 NOW = datetime(2026, 3, 10, 12, 0, 0, tzinfo=UTC).timestamp()
 

@@ -13,7 +13,7 @@ from relevo.daemon.control.confirm_failover import confirm_moved, require_succes
 from relevo.errors import ControlError
 from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.snapshot import GroupSnapshot, VrrpSnapshot
-from tests.unit.observe.test_health import PEER, instance, node
+from tests.unit.observe.snapshots import PEER, instance, node
 
 GROUP = GroupSnapshot(name="G", state="BACKUP", members=("V", "W"))
 FOLLOWS = {"state": "BACKUP", "master_address": "192.0.2.2"}

@@ -15,7 +15,7 @@ from relevo.daemon.control.request_handlers import _describe, dispatch, handle
 from relevo.daemon.state_store import StateStore
 from relevo.errors import ControlError, UnknownName
 from relevo.model import PlaneTimeouts, ServerMode
-from tests.unit.daemon.config.test_server_overrides import configuration
+from tests.unit.daemon.config.overrides_harness import configuration
 from tests.unit.daemon.fake_daemon import FakeDaemon
 
 

@@ -28,7 +28,7 @@ from relevo.host.files.state_file import StateName
 from relevo.model import Endpoint, Mail
 from relevo.observe.snapshot import MailSnapshot
 from tests.unit.alerts.smtp import Inbox, Log, authenticator, mail_server, server_tls, settings, until
-from tests.unit.alerts.test_webhook import Receiver, listening
+from tests.unit.alerts.webhook_receiver import Receiver, listening
 from tests.unit.probes.certificates import self_signed
 
 pytestmark = pytest.mark.time_limit(30)

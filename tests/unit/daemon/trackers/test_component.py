@@ -8,9 +8,8 @@ from relevo.daemon.trackers.component import STARTS_AT_ONCE, TrackersComponent
 from relevo.host.processes.run_command import CommandResult, Outcome
 from relevo.model import Configuration, GlobalDefs, Script, VrrpScript
 from relevo.model.trackers import Trackers
-from tests.processes import write_script
+from tests.processes import ROOT_ONLY, write_script
 from tests.unit.daemon.fake_daemon import FakeDaemon, until
-from tests.unit.host.processes.test_run_command import ROOT_ONLY
 
 
 async def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):

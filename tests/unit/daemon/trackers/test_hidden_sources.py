@@ -15,8 +15,8 @@ from relevo.host.processes import privileges
 from relevo.model import Configuration, Tracked, TrackerKind, TrackFile, TrackProcess, VrrpInstance
 from relevo.model.trackers import Trackers
 from tests.forked import in_child
+from tests.processes import ROOT_ONLY
 from tests.unit.daemon.fake_daemon import FakeDaemon, until
-from tests.unit.host.processes.test_run_command import ROOT_ONLY
 
 pytestmark = [ROOT_ONLY, pytest.mark.namespaces]
 

@@ -11,7 +11,7 @@ from relevo.observe.explain import instance as explained
 from relevo.observe.failover_cause import Amended
 from relevo.observe.snapshot import VrrpSnapshot
 from tests.unit.daemon.fake_daemon import FakeDaemon
-from tests.unit.observe.test_health import NOW, instance, node
+from tests.unit.observe.snapshots import NOW, instance, node
 
 PEER = "192.0.2.2"
 STEPPED_DOWN = Reason(ReasonKind.MASTER_STEPPED_DOWN, (PEER, Reason(ReasonKind.STEP_DOWN_CAUSE_UNKNOWN)))

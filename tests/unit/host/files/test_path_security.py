@@ -34,8 +34,8 @@ from relevo.host.visibility import is_access_denied
 from relevo.model import GlobalDefs, TrackFile
 from relevo.model.process import NotifyFifo
 from relevo.planes.ebpf.pins import chown_pins
-from tests.unit.host.processes.test_resolve_script import NOBODY, link
-from tests.unit.host.processes.test_run_command import ROOT_ONLY
+from tests.processes import ROOT_ONLY
+from tests.unit.file_system import NOBODY, link
 from tests.unit.in_process_daemon import until
 
 pytestmark = ROOT_ONLY

@@ -23,8 +23,8 @@ from relevo.host.processes.resolve_script import (
     start_error,
 )
 from relevo.model import GlobalDefs, Script
-from tests.processes import write_script
-from tests.unit.host.processes.test_run_command import ROOT_ONLY
+from tests.processes import ROOT_ONLY, write_script
+from tests.unit.file_system import NOBODY, link
 from tests.unit.in_process_daemon import FIRST, instance, service
 
 
@@ -132,8 +132,6 @@ def test_supplementary_group_grants_execute_permission(tmp_path: Path) -> None:
 
 # -- links and directories of other users ----------------------------------------------------------------------------
 
-NOBODY = 65_534
-
 
 @pytest.fixture
 def tree(tmp_path: Path) -> Path:
@@ -144,12 +142,6 @@ def tree(tmp_path: Path) -> Path:
     os.chown(tmp_path / "user", NOBODY, NOBODY)
     (tmp_path / "sticky").chmod(0o1777)
     return tmp_path
-
-
-def link(path: Path, target: object, owner: int = 0) -> str:
-    path.symlink_to(str(target))
-    os.lchown(path, owner, owner)
-    return str(path)
 
 
 @ROOT_ONLY

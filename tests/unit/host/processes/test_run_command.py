@@ -32,10 +32,9 @@ from relevo.host.processes.run_command import (
 from relevo.model import GlobalDefs, Script
 from relevo.non_utf8 import decode_lossless
 from tests.forked import in_child
-from tests.processes import alive, assert_exit, write_script
+from tests.processes import ROOT_ONLY, alive, assert_exit, write_script
 
 TIMEOUT_S = 60.0
-ROOT_ONLY = pytest.mark.skipif(os.geteuid() != 0, reason="not root: commands keep this user")
 
 
 def run(*argv: str, limit_s: float = 10.0, identity: Identity | None = None) -> CommandResult:

@@ -14,8 +14,7 @@ from relevo.host.processes.resolve_script import prepare, use_scripts
 from relevo.host.processes.run_command import run_for_output
 from relevo.model import GlobalDefs, Script
 from relevo.model.process import Processes
-from tests.processes import write_script
-from tests.unit.host.processes.test_run_command import ROOT_ONLY
+from tests.processes import ROOT_ONLY, write_script
 
 RESOLVING = GlobalDefs(script_user="root", enable_script_security=True)
 FOLLOWING = GlobalDefs(script_user="root", enable_script_security=True, processes=Processes(use_symlink_paths=True))

@@ -6,30 +6,10 @@ from relevo.fsm.events import FailoverChanged, QuorumChanged
 from relevo.model import ServerMode, ServerOverride
 from relevo.node.balancer.inputs import UseOverrides
 from tests.recordings import decisions, segments
-from tests.sim.service_host import ServiceHost
-from tests.unit.config.compile_shortcuts import compiled
-from tests.unit.node.balancer.test_balancer import NAME, at
+from tests.unit.node.balancer.fallback_servers import Host, configuration
+from tests.unit.node.balancer.scenario import NAME, at
 
 SORRY = "sorry_server 10.0.0.9 80"
-
-
-def configuration(settings="", backups=(4, 5)):
-    servers = [f"backup_real_server 10.0.0.{n}" for n in backups] + [f"real_server 10.0.0.{n}" for n in (1, 2, 3)]
-    blocks = "".join(f"{server} 80 {{\nTCP_CHECK {{\n}}\n}}\n" for server in servers)
-    return compiled(f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\ndelay_loop 1\n{settings}\n{blocks}}}").configuration
-
-
-class Host(ServiceHost):
-    def __init__(self, settings=""):
-        super().__init__(lambda check: check.connect.address[-1] not in self.failed)
-        self.configure(configuration(settings))
-
-    def serving(self, failed=""):
-        """Return the numbers of the servers that receive connections while those in ``failed`` fail."""
-        self.failed = failed
-        self.run(self.now + 5)
-        (state,) = self.table.values()
-        return "".join(sorted(each.server.endpoint.address[-1] for each in state.servers if each.server.weight))
 
 
 @pytest.mark.parametrize("start", ["", "alpha", "inhibit_on_failure"])

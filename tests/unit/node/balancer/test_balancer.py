@@ -8,14 +8,11 @@ from relevo.fsm.events import Log, QuorumChanged, ServerChanged
 from relevo.fsm.pool import CheckUpdate, State
 from relevo.fsm.reporting import ClearProblem, ProblemLog, RaiseProblem
 from relevo.model import (
-    Configuration,
     Endpoint,
     Forwarding,
     GlobalDefs,
-    HttpCheck,
     PlaneTimeouts,
     Protocol,
-    RealServer,
     Script,
     ServerMode,
     ServerOverride,
@@ -26,7 +23,6 @@ from relevo.model import (
     TrackerKind,
     Tunnel,
     TunnelKind,
-    Url,
     VirtualAddress,
     VirtualServer,
     VrrpInstance,
@@ -62,36 +58,8 @@ from relevo.node.balancer.service_pools import Services
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation, PlaneReady
 from tests.sim.service_host import ServiceHost
+from tests.unit.node.balancer.scenario import NAME, TIMING, Scenario, at, configuration_of, http, server, service, tcp
 from tests.unit.reasons import because
-
-VIP = Endpoint("192.0.2.1", 80)
-NAME = "[192.0.2.1]:tcp:80"
-TIMING = CheckTiming(delay_loop_s=5.0, retry=1, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
-
-
-def at(number):
-    return Endpoint(f"10.0.0.{number}", 80)
-
-
-def tcp(number, **timing):
-    changed = {name: timing.get(name, getattr(TIMING, name)) for name in TIMING.__struct_fields__}
-    return TcpCheck(timing=CheckTiming(**changed), connect=at(number), connect_timeout_s=1.0)
-
-
-def http(number):
-    return HttpCheck(timing=TIMING, connect=at(number), connect_timeout_s=1.0, urls=(Url(path="/"),))
-
-
-def server(number, *checks, **changes):
-    return RealServer(endpoint=at(number), checks=checks or (tcp(number),), **changes)
-
-
-def service(*servers, **changes):
-    return VirtualServer(**{"endpoint": VIP, "protocol": Protocol.TCP, "real_servers": servers} | changes)
-
-
-def configuration_of(*services, **changes):
-    return Configuration(virtual_servers=services, **changes)
 
 
 def configure(balancer, *services, now=0.0, **changes):
@@ -103,37 +71,6 @@ def configured(*services, **changes):
     balancer = Balancer(lambda: 0.0)
     configure(balancer, *services, **changes)
     return balancer
-
-
-class Scenario:
-    """A balancer on a virtual clock, and servers that go up and down."""
-
-    def __init__(self, *services, dead=(), **changes):
-        self.dead = set(dead)
-        self.host = ServiceHost(lambda check: check.connect not in self.dead)
-        self.host.configure(configuration_of(*services, **changes))
-
-    def wait(self, seconds):
-        self.host.run(self.host.now + seconds)
-        return self
-
-    def reload(self, *services, **changes):
-        self.effects.clear()
-        self.host.configure(configuration_of(*services, **changes))
-        return [each.text if isinstance(each, Log) else each for each in self.effects]
-
-    @property
-    def effects(self):
-        return self.host.effects
-
-    def texts(self):
-        return [each.text for each in self.effects if isinstance(each, Log)]
-
-    def events(self):
-        return [each for each in self.effects if isinstance(each, ServerChanged | QuorumChanged)]
-
-    def table(self):
-        return {s.server.endpoint: s.server.weight for state in self.host.table.values() for s in state.servers}
 
 
 # -- checks -----------------------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ from relevo.node.balancer.config_consistency import CONFIG_GRACE_S, TABLE_GRACE_
 from relevo.node.balancer.inputs import PeerDigests
 from relevo.node.vrrp.peer_table import LOST_S
 from relevo.wire.hello import Hello
-from tests.unit.node.balancer.test_balancer import server, service
+from tests.unit.node.balancer.scenario import server, service
 
 BGP = Bgp(directors=("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"))
 

@@ -16,7 +16,7 @@ from relevo.model.sysctls import EXPIRE_NODEST_CONN
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.effects import Effect, ReconcileTable, StartProbe
 from relevo.node.balancer.inputs import ProbeFinished, UseConfiguration, UseOverrides
-from tests.unit.node.balancer.test_balancer import NAME, at, configuration_of, server, service, tcp
+from tests.unit.node.balancer.scenario import NAME, at, configuration_of, server, service, tcp
 
 TIMEOUT_S = 3.0
 SORRY = Endpoint("10.0.0.99", 80)

@@ -1,7 +1,7 @@
 """Two services of one group, whose names depend on their order in the file."""
 
 from relevo.model import Protocol, VirtualServer
-from tests.unit.node.balancer.test_balancer import Scenario, at, http, server, service, tcp
+from tests.unit.node.balancer.scenario import Scenario, at, http, server, service, tcp
 
 
 def test_dead_server_stays_down_when_same_name_services_swap_places() -> None:

@@ -12,7 +12,7 @@ from relevo.model.service_table import Handshakes, Traffic
 from relevo.node.balancer.effects import StartDiagnosis
 from relevo.node.balancer.inputs import CountersRead, Diagnosed
 from relevo.node.vrrp.effects import LocalAddresses
-from tests.unit.node.balancer.test_balancer import VIP, Scenario, at, server, service
+from tests.unit.node.balancer.scenario import VIP, Scenario, at, server, service
 
 KEY = ServiceKey(Protocol.TCP, VIP)
 PASSES, FAILS = (PathStatus.VERIFIED, None), (PathStatus.FAILED, Reason(ReasonKind.NO_RETURN_ROUTE))

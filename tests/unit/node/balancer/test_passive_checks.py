@@ -9,7 +9,7 @@ from relevo.model.checks import FileCheck
 from relevo.node.balancer.inputs import HandshakesFailing, ProbeFinished
 from relevo.node.balancer.passive_checks import MAX_PER_S, MIN_INTERVAL_S
 from tests.sim.service_host import ServiceHost
-from tests.unit.node.balancer.test_balancer import TIMING, VIP, at, configuration_of, server, service, tcp
+from tests.unit.node.balancer.scenario import TIMING, VIP, at, configuration_of, server, service, tcp
 
 KEY = ServiceKey(Protocol.TCP, VIP)
 TIMEOUT = Result(Failure.TIMEOUT)

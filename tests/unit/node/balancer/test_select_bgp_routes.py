@@ -13,7 +13,7 @@ from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, S
 from relevo.node.balancer.inputs import DrainRoutes, PlaneFailed, RoutesInstalled, TableReconciled
 from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged, WithholdReason
 from relevo.node.vrrp.effects import LocalAddresses
-from tests.unit.node.balancer.test_balancer import NAME, Scenario, at, server, service
+from tests.unit.node.balancer.scenario import NAME, Scenario, at, server, service
 
 PREFIX = "192.0.2.1/32"
 ROUTE = BgpRoute(PREFIX, ((64500, 80),))

@@ -10,11 +10,9 @@ from relevo.model.reason import ReasonKind
 from relevo.model.service_table import Handshakes
 from relevo.node.balancer.inputs import CountersRead
 from relevo.node.vrrp.effects import LocalAddresses
-from tests.unit.node.balancer.test_balancer import VIP, Scenario, at, server, service, tcp
+from tests.unit.node.balancer.scenario import IDLE, REFUSES, TIMES_OUT, VIP, WORKS, Scenario, at, server, service, tcp
 
 KEY = ServiceKey(Protocol.TCP, VIP)
-WORKS, IDLE = Handshakes(succeeded=50), Handshakes()
-TIMES_OUT, REFUSES = Handshakes(failed=50, confirmed=50), Handshakes(refused=50, confirmed=50)
 FIRST_FAILS = (Kind.HANDSHAKES_FAILING, "10.0.0.1:80")
 REFUSING = (Kind.CLIENTS_REFUSED, "TCP 192.0.2.1:80")
 

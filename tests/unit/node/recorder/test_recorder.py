@@ -55,7 +55,7 @@ from relevo.wire.vrrp import Advert, Envelope
 from relevo.wire.vrrp import encode as advert
 from tests import recordings
 from tests.sim.service_host import ServiceHost
-from tests.unit.node.balancer.test_balancer import Scenario, at, server, service, tcp
+from tests.unit.node.balancer.scenario import Scenario, at, server, service, tcp
 
 NETWORK = NetworkState({"eth0": Link("eth0", 1, up=True)}, (ObservedAddress(InterfaceAddress(1, "10.0.0.1", 24)),))
 INSTANCE = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=(VirtualAddress(address="10.0.0.100"),))

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-from collections.abc import Iterator
-
 import pytest
 from msgspec.structs import replace
 
@@ -29,6 +26,7 @@ from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.inputs import Configure, InterfaceAddress, PacketReceived
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
+from tests.recordings import encodings
 
 PASSWORD, OTHER, WEBHOOK, TLS = "kT9#xQ2m", "vB7!zR4w", "https://hooks.example/T0/sesame", "openSesame"
 SIGNATURE = 12
@@ -80,16 +78,6 @@ def packets(host: Host) -> list[PacketReceived]:
     (segment,) = segments(host.recording)
     inputs = [given for call in calls(unpack(segment.records)) for given in call.inputs]
     return [given for given in inputs if isinstance(given, PacketReceived)]
-
-
-def encodings(secret: bytes) -> Iterator[bytes]:
-    """Yield the possible encodings of a secret: raw, hexadecimal, and base64 at each of its three alignments."""
-    yield secret
-    yield secret.hex().encode()
-    yield secret.hex().upper().encode()
-    for before in range(3):
-        encoded = base64.b64encode(b"\0" * before + secret)
-        yield encoded[(before * 8 + 5) // 6 : len(secret + b"\0" * before) * 8 // 6]
 
 
 CASES = {

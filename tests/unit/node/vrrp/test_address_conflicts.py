@@ -6,14 +6,7 @@ from relevo.model import VirtualAddress
 from relevo.model.problem_kinds import Kind
 from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.sim.host import Host
-from tests.sim.test_segment import VIP, Cluster
-
-
-def pair(**changes):
-    cluster = Cluster((150, 100), **changes)
-    cluster.at(0.0, 0, "start")
-    cluster.at(0.0, 1, "start")
-    return cluster.run(10.0)
+from tests.sim.vrrp_cluster import VIP, pair
 
 
 def kinds(cluster):

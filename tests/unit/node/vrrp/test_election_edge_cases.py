@@ -12,8 +12,8 @@ from relevo.node.vrrp.inputs import Observation, Stalled
 from relevo.wire import vrrp as wire
 from relevo.wire.bfd import SessionState
 from relevo.wire.vrrp import Advert
-from tests.unit.node.vrrp.test_address_conflicts import pair
-from tests.unit.node.vrrp.test_engine import (
+from tests.sim.vrrp_cluster import pair
+from tests.unit.node.vrrp.simulated_host import (
     CHK,
     MACVLAN,
     PEER,

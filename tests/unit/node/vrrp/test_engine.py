@@ -22,19 +22,15 @@ from relevo.model import (
     HmacKey,
     HmacMode,
     LinkDelay,
-    Script,
     SyncGroup,
     Tracked,
     TrackerKind,
     Trackers,
     TrackFile,
     VirtualAddress,
-    VirtualLink,
-    VrrpInstance,
     VrrpScript,
     VrrpTransport,
 )
-from relevo.model.bfd import BfdSession
 from relevo.model.configuration import StaticNetwork
 from relevo.model.link import Link
 from relevo.model.routes import NextHop, Route, Rule
@@ -63,56 +59,30 @@ from relevo.node.vrrp.reconcile_host_network import LinkDelays
 from relevo.node.vrrp.resume_state import ResumeState
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
-from relevo.wire import ah, auth_hmac, bfd, rtnetlink
+from relevo.wire import ah, auth_hmac, rtnetlink
 from relevo.wire import vrrp as wire
-from relevo.wire.bfd import ControlPacket, SessionState
+from relevo.wire.bfd import SessionState
 from relevo.wire.vrrp import Advert, Envelope
+from tests.unit.node.vrrp.simulated_host import (
+    CHK,
+    MACVLAN,
+    PEER,
+    SESSION,
+    VIP,
+    bfd_packet,
+    configuration_of,
+    instance,
+    machine,
+    make_host,
+    on_one_segment,
+    receive_advert,
+    reject_address,
+    started,
+    texts,
+    wait,
+    with_session,
+)
 from tests.unit.reasons import because
-
-VIP = VirtualAddress(address="10.0.0.9", prefix_length=24)
-PEER = "10.0.0.2"
-
-
-def instance(name="V", **changes):
-    values = {"name": name, "interface": "eth0", "virtual_router_id": 51, "addresses": (VIP,), "garp": GarpPolicy(delay_s=0.0)}
-    return VrrpInstance(**values | changes)
-
-
-def configuration_of(*instances, groups=()):
-    return Configuration(vrrp_instances=instances, sync_groups=groups)
-
-
-def make_host(*links):
-    simulation = Simulation()
-    host = Host("a", simulation)
-    for number, name in enumerate(links or ("eth0", "eth1")):
-        link = host.kernel.add_link(name)
-        host.attach(name, name)
-        host.kernel.add(InterfaceAddress(link.index, f"10.0.{number}.1", 24))
-    return host
-
-
-def on_one_segment(count):
-    simulation, hosts = Simulation(), []
-    for number in range(1, count + 1):
-        host = Host(f"h{number}", simulation)
-        for network, name in enumerate(("eth0", "eth1")):
-            link = host.kernel.add_link(name)
-            host.attach(name, name)
-            host.kernel.add(InterfaceAddress(link.index, f"10.0.{network}.{number}", 24))
-        hosts.append(host)
-    return hosts
-
-
-def started(*instances, groups=(), settle=5.0, **options):
-    host = make_host()
-    host.start(configuration_of(*(instances or (instance(),)), groups=groups), ResumeState(**options))
-    host.simulation.run(settle)
-    return host
-
-
-def wait(host, seconds):
-    host.simulation.run(host.simulation.now + seconds)
 
 
 def set_link(host, name, *, up):
@@ -121,22 +91,9 @@ def set_link(host, name, *, up):
     host.observe()
 
 
-def machine(host, name="V"):
-    return host.engine.routers[name].machine
-
-
 def addresses(host):
     names = {link.index: name for name, link in host.kernel.links.items()}
     return {(names[each.set.index], each.set.address) for each in host.kernel.addresses}
-
-
-def texts(host):
-    return [line.text for line in host.log]
-
-
-def receive_advert(host, priority, *, source=PEER, vrid=51):
-    advert = Advert(2, vrid, priority, 1.0, ("10.0.0.9",))
-    host.deliver("eth0", source, "224.0.0.18", wire.encode(advert, source, "224.0.0.18"))
 
 
 def receive_adverts(host, priority, *, seconds):
@@ -244,21 +201,6 @@ def test_udp_transport_does_not_watch_for_address_conflicts():
 
 
 # -- BFD --------------------------------------------------------------------------------------------------------------
-
-SESSION = BfdSession(name="B", neighbour="10.0.0.3")
-
-
-def bfd_packet(host, state, *, source="10.0.0.3", ttl=255, yours=None):
-    own = host.engine.sessions.machines["B"].discriminator
-    packet = ControlPacket(state, 5, 9, own if yours is None else yours, 0.01, 0.01)
-    host._send_input(BfdReceived(source, ttl, bfd.encode(packet)))
-
-
-def with_session(**changes):
-    host = make_host()
-    tracked = (Tracked(TrackerKind.BFD, "B"),)
-    host.start(Configuration(vrrp_instances=(instance(tracked=tracked, **changes),), bfd_sessions=(SESSION,)))
-    return host
 
 
 def test_instance_waits_for_its_bfd_session_and_fails_with_it():
@@ -455,7 +397,6 @@ def test_a_macvlan_has_the_delays_of_its_interface_unless_this_node_sets_it_down
     assert seen.is_up("vrrp.51") is raised
 
 
-MACVLAN = VirtualLink(name="vrrp.51", base="eth0", hardware_address="00:00:5e:00:01:33")
 ON_MACVLAN = {
     "addresses": (VirtualAddress(address="10.0.0.9", device="vrrp.51"),),
     "virtual_links": (MACVLAN,),
@@ -984,13 +925,6 @@ def test_rejected_address_is_logged_once_for_each_level_and_retried():
     assert ("eth0", "10.0.0.9") in addresses(host)
 
 
-def reject_address(host, address="10.0.0.9"):
-    """Make the kernel of a host reject an address."""
-    add = host.kernel.add
-    host.kernel.add = lambda wanted, **options: "Permission denied" if wanted.address == address else add(wanted, **options)
-    return add
-
-
 def test_node_that_rejects_every_vip_lets_the_other_become_master():
     hosts = on_one_segment(2)
     add = reject_address(hosts[0])
@@ -1405,7 +1339,6 @@ def removed(effects):
 # -- trackers -----------------------------------------------------------------------------------------------------------
 
 SCRIPT, FILE = TrackerKind.SCRIPT, TrackerKind.FILE
-CHK = VrrpScript(name="chk", script=Script(("/bin/check",)))
 
 
 def tracking(*tracked, **changes):

@@ -11,8 +11,8 @@ from relevo.node.vrrp.engine import VrrpEngine, assume_success
 from relevo.node.vrrp.inputs import Configure, FailoverRequested, PacketReceived, StopRequested
 from relevo.node.vrrp.resume_state import ResumeState
 from relevo.wire import vrrp as wire
-from tests.unit.alerts.test_dispatch import FakeFifos, FakeNotifier, FakeOutbox, scripts
-from tests.unit.node.vrrp.test_engine import PEER, instance, make_host
+from tests.unit.alerts.dispatch_harness import FakeFifos, FakeNotifier, FakeOutbox, scripts
+from tests.unit.node.vrrp.simulated_host import PEER, instance, make_host
 
 V = instance("V", version=3, smtp_alert=True, notify=scripts("v"))
 W = instance("W", version=3, virtual_router_id=52, addresses=(VirtualAddress(address="10.0.0.8", prefix_length=24),))

@@ -8,7 +8,7 @@ from relevo.model.reason import Reason, ReasonKind
 from relevo.node.balancer.config_consistency import ServiceStatus, declared_digest, table_digest
 from relevo.node.vrrp.hello_exchange import HealthSummary, HelloSender, StepDownReasons
 from relevo.wire.hello import MAX_MASTERS, MAX_PREFIXES, MAX_TEXT
-from tests.unit.node.balancer.test_balancer import configuration_of, server, service
+from tests.unit.node.balancer.scenario import configuration_of, server, service
 
 WITH_SERVICE = configuration_of(service(server(1)))
 

@@ -13,7 +13,7 @@ from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, Network
 from relevo.node.vrrp.reconcile_addresses import VIRTUAL_LINK_METRIC, addition
 from relevo.node.vrrp.shared_context import OWN_ADDRESS_WAIT_S, RESTORE_PAUSE_S
 from relevo.wire.rtnetlink import NO_PREFIX_ROUTE
-from tests.unit.node.vrrp.test_engine import PEER, configuration_of, instance, machine, receive_advert, started, wait
+from tests.unit.node.vrrp.simulated_host import PEER, configuration_of, instance, machine, receive_advert, started, wait
 
 OWN = InterfaceAddress(2, "10.0.1.1", 24)
 VIPS = tuple(VirtualAddress(address=address, prefix_length=24, device="eth1") for address in ("10.0.1.8", "10.0.1.9"))

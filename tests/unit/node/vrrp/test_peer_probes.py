@@ -9,8 +9,8 @@ from relevo.node.vrrp.inputs import HelloReceived, HellosMissed, PacketReceived,
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
 from relevo.wire.hello import Hello
 from relevo.wire.vrrp import Advert, Envelope, encode
-from tests.sim.test_heartbeat import Cluster
-from tests.unit.node.vrrp.test_engine import instance, started, wait
+from tests.sim.heartbeat_cluster import Cluster
+from tests.unit.node.vrrp.simulated_host import instance, started, wait
 
 PEER = "10.0.0.2"
 

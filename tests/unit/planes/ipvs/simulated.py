@@ -23,6 +23,16 @@ SERVICE_KEY, SERVER_KEY = (1, 2, 3, 4, 5), (1, 2)
 SCHEDULER, ENGINE = 6, 11
 NO_CONNECTIONS = u32(7, 0) + u32(8, 0) + u32(9, 0)
 SCHEDULERS = ("rr", "wrr", "wlc", "sh", "mh", "nq")
+CONNECTIONS = """\
+Pro FromIP   FPrt ToIP     TPrt DestIP   DPrt State       Expires PEName PEData
+TCP 0A010002 CEE8 0A010064 0050 0A020001 1F90 ESTABLISHED     899
+TCP 0A010002 CEE9 0A010064 0050 0A020001 1F90 FIN_WAIT         60
+TCP 0A010002 CEEA 0A010064 0050 0A020001 1F90 SYN_RECV         60
+TCP 0A010003 0000 0A010064 0050 0A020002 1F90 ASSURED           0
+TCP 0A010004 0000 0A010064 FFFF 0A020002 FFFF NONE             30
+IP  0A010005 0000 00000007 0000 0A020002 0000 NONE             30
+SCTP 0A010002 CEE8 0A010064 0050 0A020001 1F90 ESTABLISHED     899
+"""
 
 
 def selected(body: bytes, group: int, kinds: Sequence[int]) -> tuple[tuple[bytes, ...], bytes]:
@@ -133,3 +143,14 @@ def simulate(monkeypatch: pytest.MonkeyPatch, proc: Path) -> SimulatedIpvs:
         monkeypatch.setattr(f"relevo.{reader}.PROC", proc)
     monkeypatch.setattr("relevo.planes.ipvs.plane.SYSCTLS", proc)
     return simulated
+
+
+class FailingKernel:
+    """A kernel that fails every command with an error number, except those for the scheduler that it ``has``."""
+
+    def __init__(self, error: int, has: bytes = b"?") -> None:
+        self.error = error
+        self.has = has
+
+    def change(self, wanted: Sequence[tuple[int, bytes]]) -> list[int]:
+        return [0 if self.has in body else self.error for _, body in wanted]

@@ -9,7 +9,7 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry
 from relevo.planes.ipvs.plane import IpvsPlane
 from tests.unit.complexity import grows_linearly
-from tests.unit.planes.ipvs.test_errors import FailingKernel
+from tests.unit.planes.ipvs.simulated import FailingKernel
 
 SERVER = ServerEntry(endpoint=Endpoint("10.0.0.1", 80))
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Sequence
 from typing import Any, cast
 
 import pytest
@@ -22,21 +21,11 @@ from relevo.model.service_table import (
     ServiceEntry,
 )
 from relevo.planes.ipvs.plane import IpvsPlane
+from tests.unit.planes.ipvs.simulated import FailingKernel
 
 WEB, ALL_PORTS = (ServiceKey(Protocol.TCP, Endpoint("192.0.2.80", port)) for port in (80, 0))
 AT = Endpoint("10.0.0.1", 80)
 SERVICE, SERVER = ServiceEntry(key=WEB), ServerEntry(endpoint=AT)
-
-
-class FailingKernel:
-    """A kernel that fails every command with an error number, except those for the scheduler that it ``has``."""
-
-    def __init__(self, error: int, has: bytes = b"?") -> None:
-        self.error = error
-        self.has = has
-
-    def change(self, wanted: Sequence[tuple[int, bytes]]) -> list[int]:
-        return [0 if self.has in body else self.error for _, body in wanted]
 
 
 def plane(error: int, has: bytes = b"?") -> IpvsPlane:

@@ -19,7 +19,7 @@ from relevo.planes.ipvs import reset_filter, sync
 from relevo.planes.ipvs.handover import Handover
 from relevo.planes.ipvs.reset_filter import MAX_ENDPOINTS, Endpoints
 from relevo.wire import ipvs_sync
-from tests.unit.planes.ipvs.test_plane import CONNECTIONS
+from tests.unit.planes.ipvs.simulated import CONNECTIONS
 
 pytestmark = pytest.mark.usefixtures("lone_host")
 

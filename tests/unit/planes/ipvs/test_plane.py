@@ -30,22 +30,12 @@ from relevo.planes.ipvs import convert
 from relevo.planes.ipvs.plane import IpvsPlane
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Command, Counters, Destination
-from tests.unit.planes.ipvs.simulated import SimulatedIpvs, simulate
+from tests.unit.planes.ipvs.simulated import CONNECTIONS, SimulatedIpvs, simulate
 
 WEB = ServiceKey(Protocol.TCP, Endpoint("10.1.0.100", 80))
 DNS = ServiceKey(Protocol.UDP, Endpoint("2001:db8::53", 53))
 FIRST, SECOND = (ServerEntry(endpoint=Endpoint(f"10.2.0.{number}", 8080)) for number in (1, 2))
 MASTER = SyncTask(roles=frozenset({SyncRole.MASTER}), interface="lo", sync_id=51)
-CONNECTIONS = """\
-Pro FromIP   FPrt ToIP     TPrt DestIP   DPrt State       Expires PEName PEData
-TCP 0A010002 CEE8 0A010064 0050 0A020001 1F90 ESTABLISHED     899
-TCP 0A010002 CEE9 0A010064 0050 0A020001 1F90 FIN_WAIT         60
-TCP 0A010002 CEEA 0A010064 0050 0A020001 1F90 SYN_RECV         60
-TCP 0A010003 0000 0A010064 0050 0A020002 1F90 ASSURED           0
-TCP 0A010004 0000 0A010064 FFFF 0A020002 FFFF NONE             30
-IP  0A010005 0000 00000007 0000 0A020002 0000 NONE             30
-SCTP 0A010002 CEE8 0A010064 0050 0A020001 1F90 ESTABLISHED     899
-"""
 
 
 @pytest.fixture(autouse=True)

@@ -14,7 +14,7 @@ from relevo.model import Endpoint
 from relevo.model.service_table import ServerEntry
 from tests.conftest import program, shell
 from tests.unit.planes.proxy.harness import SERVERS
-from tests.unit.planes.proxy.test_engine import Bench
+from tests.unit.planes.proxy.in_thread_engine import Bench
 
 UNACKED, SEGMENTS_IN = 24, 140  # offsets in struct tcp_info
 

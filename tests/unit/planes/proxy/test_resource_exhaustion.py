@@ -14,7 +14,7 @@ from relevo.model.service_table import DeleteService, EditService, ServerEntry, 
 from relevo.planes.proxy.engine import PORT_REUSE_S, RETRY_S
 from relevo.planes.proxy.listener import MAX_QUEUED_S
 from tests.unit.planes.proxy.harness import CLIENT, SERVERS, Backend, echo, reset
-from tests.unit.planes.proxy.test_engine import Bench, bench
+from tests.unit.planes.proxy.in_thread_engine import Bench, bench
 
 __all__ = ["bench"]
 pytestmark = pytest.mark.usefixtures("lone_host")

@@ -15,7 +15,7 @@ from relevo.planes.proxy import udp
 from relevo.planes.proxy.engine import SWEEP_S
 from relevo.planes.proxy.udp_sessions import DNS_IDLE_S, DNS_PORT, PORT_RANGE, STREAM_MIN_IDLE_S
 from tests.unit.planes.proxy.harness import CLIENT, VIRTUAL, Backend, DatagramBackend, echo
-from tests.unit.planes.proxy.test_engine import Bench
+from tests.unit.planes.proxy.in_thread_engine import Bench
 
 
 class Resolver(Bench):

@@ -1,0 +1,13 @@
+"""Reads the code blocks of the documentation."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+ROOT = Path(__file__).parents[3]
+
+
+def blocks(page: Path) -> list[str]:
+    """Return the text of each fenced block."""
+    return re.findall(r"^```\n(.*?)^```$", page.read_text(encoding="utf-8"), re.M | re.S)
