@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import shutil
 import sys
 import time
 from collections import Counter
@@ -16,7 +15,7 @@ from collections.abc import Sequence
 
 from tests.netns.master_change.load import Loss
 from tests.netns.master_change.rig import RELEVO, UNSYNCED_S, Rig, Setup, is_cut_off
-from tests.uml.rig import Kernels
+from tests.support.kernel import run_with_ipvs
 
 CHANGES = ("failover", "restart", "priority", "partition")
 """A restart is a graceful stop of the master, followed by its start and preemption."""
@@ -76,10 +75,7 @@ def main(rounds: int) -> None:
 
 
 def _run_in_user_mode_kernel(arguments: list[str]) -> int:
-    kernel = shutil.which("linux.uml")
-    assert kernel is not None, "user-mode-linux is not installed"
-    with contextlib.closing(Kernels(kernel, {"bench": [sys.executable, "-m", "bench.master_change", *arguments]})) as kernels:
-        result = kernels.wait("bench")
+    result = run_with_ipvs([sys.executable, "-m", "bench.master_change", *arguments])
     print(result.output, end="")
     return result.status
 

@@ -26,7 +26,7 @@ from functools import partial
 from typing import IO
 
 import msgspec
-from tests.uml.rig import ROOT, Kernels
+from tests.support.kernel import ROOT, run_with_ipvs
 
 from bench.forwarding import enable_ip_forwarding
 from bench.forwarding_paths import has_ipvs
@@ -167,10 +167,7 @@ def measure(name: str, rounds: int, seed: int) -> list[Round]:
     """Measure a program in another process, or in a user-mode kernel if it needs IPVS and the host has none."""
     argv = [sys.executable, "-m", "bench.server_failure", "--child", f"--rounds={rounds}", f"--seed={seed}", name]
     if name in ("keepalived", "ipvs") and not has_ipvs():
-        kernel = program("linux.uml")
-        assert kernel is not None, f"{name} needs IPVS or user-mode-linux"
-        with contextlib.closing(Kernels(kernel, {name: argv})) as kernels:
-            result = kernels.wait(name)
+        result = run_with_ipvs(argv)
         assert result.status == 0, result.output
         output = result.output
     else:

@@ -9,7 +9,7 @@ import shutil
 import pytest
 
 from tests.conftest import PATH, program
-from tests.uml.rig import CommandResult, Kernels
+from tests.support.kernel import CommandResult, Kernels
 
 STARTED = pytest.StashKey[Kernels]()
 

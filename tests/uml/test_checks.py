@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.uml.rig import PYTEST, CommandResult
+from tests.support.kernel import PYTEST, CommandResult
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.scale import sized
-from tests.uml.rig import PYTEST, CommandResult
+from tests.support.kernel import PYTEST, CommandResult
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 

@@ -15,7 +15,7 @@ from relevo.planes.ebpf.layout import Connection, ConnectionFlag, TcpState
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.pins import ROOT
 from tests.netns.conftest import wait_until
-from tests.uml.rig import CommandResult
+from tests.support.kernel import CommandResult
 
 CGROUP = Path("/sys/fs/cgroup/relevo")
 START = f"""set -e

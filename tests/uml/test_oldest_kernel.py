@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.uml.rig import CommandResult
+from tests.support.kernel import CommandResult
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ebpf")]
 

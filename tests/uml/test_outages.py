@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.uml.rig import CommandResult
+from tests.support.kernel import CommandResult
 
 SEEDS = "0 48 52 53 65"
 """Faults of routes, addresses and links. This kernel lacks the nftables families that the firewall faults need."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.conftest import program
-from tests.uml.rig import PYTEST, CommandResult
+from tests.support.kernel import PYTEST, CommandResult
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 

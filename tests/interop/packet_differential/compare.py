@@ -24,7 +24,7 @@ from tests.interop.packet_differential.known_differences import LIMITS, Known
 from tests.interop.packet_differential.packets import ReceivedPacket
 from tests.interop.packet_differential.player import Batch, Transcript, run_batch
 from tests.interop.packet_differential.reference import Expectation
-from tests.uml.rig import Kernels
+from tests.support.kernel import Kernels
 
 KERNEL_MAGLEV_SIZE = 4093
 BATCHES_PER_BOOT = 25

@@ -8,18 +8,20 @@ them on. A wrapper mounted over ``modprobe`` therefore passes a different root d
 
 from __future__ import annotations
 
+import contextlib
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tests.conftest import PATH
 from tests.scale import FRESH, FULL, sized
+from tests.support.network import PATH
+from tests.support.waiting import wait_until
 
 BOOT: Final = """#!/bin/sh
 export PATH={path} HOME=/root TMPDIR=/run/tmp {size}
@@ -82,6 +84,7 @@ class Kernels:
             steps.append(f"{limited} </dev/null >{output}.part 2>&1; mv {output}.part {output}")
         listing = self._directory / "steps"
         listing.write_text("\0".join(steps))
+        self._limit_s = LIMIT_S * (len(commands) + 1)
         self._process = subprocess.Popen([*CONTAINED, "xargs", "-0", "-a", listing, "-n1", f"-P{AT_ONCE}", "sh", "-c"])
 
     def _output(self, name: str) -> Path:
@@ -94,9 +97,8 @@ class Kernels:
     def wait(self, name: str) -> CommandResult:
         """Wait until a command has finished; return its result."""
         output = self._output(name)
-        while not output.exists():
-            assert self._process.poll() is None or output.exists(), "the process that runs the kernels died"
-            time.sleep(0.2)
+        wait_until(lambda: output.exists() or self._process.poll() is not None, self._limit_s, f"{name} ends")
+        assert output.exists(), "the process that runs the kernels died"
         text = output.read_text(errors="replace")
         found = re.search(r"^BEGIN\r?\n(.*)^END (\d+)\r?$", text, re.DOTALL | re.MULTILINE)
         assert found, text[-6000:]
@@ -107,6 +109,15 @@ class Kernels:
         self._process.kill()
         self._process.wait()
         self._temporary.cleanup()
+
+
+def run_with_ipvs(command: list[str]) -> CommandResult:
+    """Run one command in a new kernel that has loaded IPVS and IPv6, and wait for its result."""
+    kernel = shutil.which("linux.uml", path=PATH)
+    assert kernel is not None, "linux.uml is not installed"
+    with_modules = ["sh", "-c", 'modprobe -a ipv6 ip_vs && exec "$@"', "sh", *command]
+    with contextlib.closing(Kernels(kernel, {"command": with_modules})) as kernels:
+        return kernels.wait("command")
 
 
 def _registers(directory: Path) -> list[str]:
