@@ -63,7 +63,7 @@ fuzz: $(DEV) ## fuzz every parser: make fuzz FUZZ=1000000
 coverage: $(DEV) ## measure the unit test coverage of the core packages
 	@$(BIN)/coverage run -m pytest -q tests/unit && $(BIN)/coverage report --include 'src/relevo/model/*,src/relevo/config/*,src/relevo/wire/*,src/relevo/fsm/*,src/relevo/schedulers/*'
 
-mutate: $(VENV)/.python-mutate bpf ## list injected faults that no test detects: make mutate MUTATE="-n 50 src/relevo/fsm"
+mutate: $(VENV)/.python-mutate bpf ## list injected faults that no test detects: make mutate MUTATE="--since main -n 150"
 	@$(BIN)/python -m tests.mutation $(MUTATE)
 
 # A compiler error is fatal: the tests would otherwise use outdated objects, or be skipped.

@@ -52,12 +52,12 @@ class Mutant(NamedTuple):
     source: Callable[[], str]
 
 
-@cache
-def mutants_of(path):
-    """Return the mutants of a file by name. The name is FILE:LINE:NUMBER, and the numbers start at 1 in each line."""
-    found = (python_mutants if path.endswith(".py") else c_mutants)(path, Path(path).read_text())
+def mutants_of(path, lines):
+    """Return the mutants in some lines of a file by name. The name is FILE:LINE:NUMBER; the numbers start at 1 in each line."""
+    text = Path(path).read_text()
+    found = python_mutants(path, text, lines) if path.endswith(".py") else c_mutants(path, text)
     numbers, named = Counter(), {}
-    for mutant in sorted(found, key=lambda mutant: mutant.line):
+    for mutant in sorted((mutant for mutant in found if mutant.line in lines), key=lambda mutant: mutant.line):
         numbers[mutant.line] += 1
         named[f"{path}:{mutant.line}:{numbers[mutant.line]}"] = mutant
     return named
@@ -77,15 +77,21 @@ def c_mutants(path, text):
                 yield Mutant(path, code.count("\n", 0, match.start(1)) + 1, range(0), range(0), source)
 
 
-def python_mutants(path, text):
+def with_operator(text, operator, position):
+    """Return the text after the first mutation of a Cosmic Ray operator at a position."""
+    positions = [found for node in ast_nodes(get_ast(text)) for found in operator.mutation_positions(node)]
+    return mutate_code(text, operator, positions.index(position))
+
+
+def python_mutants(path, text, lines):
     starts = [0, 0, *(newline.end() for newline in re.finditer("\n", text))]
-    occurrences = Counter()
     for node in ast_nodes(get_ast(text)):
+        if lines.isdisjoint(range(node.start_pos[0], node.end_pos[0] + 1)):
+            continue
         changes = []
         for operator in OPERATORS:
             if positions := list(operator.mutation_positions(node)):
-                changes.append((positions[0][0][0], partial(mutate_code, text, operator, occurrences[operator])))
-                occurrences[operator] += len(positions)
+                changes.append((positions[0][0][0], partial(with_operator, text, operator, positions[0])))
         for first, last, replacement in replacements(node):
             start, end = (starts[line] + column for line, column in (first.start_pos, last.end_pos))
             changes.append((first.start_pos[0], partial(spliced, text, start, end, replacement)))

@@ -1,0 +1,118 @@
+"""Selects and orders the tests that can detect a mutant."""
+
+import re
+import sys
+from collections import Counter, defaultdict
+from functools import cache
+from pathlib import Path
+
+from tests.mutation.line_coverage import Record, line_keys
+from tests.mutation.runner import file_of
+from tests.run_changed import common_names
+
+DIRECTORIES = ("unit", "sim", "conformance", "ebpf")
+"""The tests in the other directories wait for real clusters, which takes too long for each mutant."""
+C_TESTS = {
+    "src/relevo/planes/ebpf/": ("tests/ebpf/", "tests/conformance/test_ebpf"),
+    "src/relevo/planes/proxy/": ("tests/unit/planes/proxy/", "tests/conformance/test_proxy"),
+}
+"""The tests of the C sources, which have no coverage records."""
+C_LIMIT_FACTOR = 4
+TEST_OVERHEAD_S, FILE_OVERHEAD_S = 0.003, 0.05
+"""Estimates of the time for fixtures, which the recorded durations omit."""
+
+
+def all_test_files():
+    return [str(path) for directory in DIRECTORIES for path in sorted(Path("tests", directory).rglob("test_*.py"))]
+
+
+@cache
+def source_texts():
+    return {str(path): path.read_text() for path in Path("src").rglob("*.py")}
+
+
+def keys_of_users(mutant):
+    """Return the keys of the lines that use the constant, field or function that the mutant's statement defines."""
+    first_line = source_texts()[mutant.path].split("\n")[mutant.statement.start - 1]
+    definition = re.match(r"\s*(?:async )?(?:def )?(\w+)", first_line)
+    if not definition:
+        return set()
+    name = definition[1]
+    return {
+        line_keys(path)[text.count("\n", 0, use.start()) + 1]
+        for path, text in source_texts().items()
+        if name in text
+        for use in re.finditer(rf"\b{name}\b", text)
+    }
+
+
+@cache
+def distance(test_file, source):
+    """Return a factor that is smaller if the two paths share more directories and words."""
+    words = set(Path(test_file).stem.split("_")) & set(Path(source).stem.split("_"))
+    return 0.3 ** (common_names(test_file, source) + len(words))
+
+
+def within_limit(tests, source, limit_s):
+    """Return the tests that fit into the limit. Near and fast tests are preferred, and so are the first cases of each test."""
+    costs, function_s = {}, Counter()
+    for test, seconds in tests.items():
+        function = test.partition("[")[0]
+        function_s[function] += seconds + TEST_OVERHEAD_S
+        costs[test] = function_s[function] * distance(file_of(test), source)
+    by_file = defaultdict(dict)  # the tests of one file run together, because they share fixtures
+    for test in sorted(tests, key=costs.get):
+        seconds = tests[test] + (TEST_OVERHEAD_S if file_of(test) in by_file else FILE_OVERHEAD_S)
+        if seconds <= limit_s or not by_file:
+            by_file[file_of(test)][test] = tests[test]
+            limit_s -= seconds
+    files = sorted(by_file, key=lambda file: distance(file, source))
+    return {test: seconds for file in files for test, seconds in by_file[file].items()}
+
+
+class Selector:
+    def __init__(self, limit_s):
+        self._limit_s = limit_s
+        self._records = {}
+        for file in all_test_files():
+            record = self._records[file] = Record(file)
+            record.lines = {sys.intern(key): tests for key, tests in record.lines.items()}  # a smaller process forks faster
+        self._imported = {key for record in self._records.values() for key in record.imported}
+        self.unusable = set()
+        """The tests that fail without a mutant."""
+
+    def runs_on_import(self, mutant):
+        if not mutant.path.endswith(".py"):
+            return False
+        return not mutant.function or not self._imported.isdisjoint(line_keys(mutant.path)[n] for n in mutant.statement)
+
+    def tests_for(self, mutant):
+        """Return the selected tests with their durations, and the number of related tests that exceed the limit."""
+        tests = next(filter(None, self._candidates(mutant)), {})
+        limit_s = self._limit_s * (1 if mutant.path.endswith(".py") else C_LIMIT_FACTOR)
+        selected = within_limit(tests, mutant.path, limit_s)
+        return selected, len(tests) - len(selected)
+
+    def _candidates(self, mutant):
+        """Yield the tests of ever wider scopes, because a line may be newer than the records."""
+        for sources, tests in C_TESTS.items():
+            if mutant.path.startswith(sources) and not mutant.path.endswith(".py"):
+                yield self._tests(prefix=tests)
+        keys = line_keys(mutant.path)
+        if self.runs_on_import(mutant):
+            yield self._tests({*keys, *keys_of_users(mutant)})
+        else:
+            yield self._tests({keys[line] for line in mutant.statement})
+            yield self._tests({keys[line] for line in mutant.function})
+            yield self._tests(set(keys))
+        for directory in Path(mutant.path).relative_to("src/relevo").parents:
+            yield self._tests(prefix=f"{'tests/unit' / directory}/")
+
+    def _tests(self, keys=None, prefix=""):
+        return {
+            test: seconds
+            for file, record in self._records.items()
+            if file.startswith(prefix)
+            for test, seconds in record.durations(keys).items()
+            if test not in self.unusable
+        }
