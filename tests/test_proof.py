@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.proof import record
-from tests.proof.__main__ import main
+from tests.proof.__main__ import describe_commit, main
+from tests.proof.inputs import WorkingTree, git
 from tests.proof.record import Outcome, Result
 from tests.proof.run_stage import run_stage
 from tests.proof.stages import GROUPS, Group, list_stages
@@ -23,7 +24,7 @@ ALONE = "import pytest\n@pytest.mark." + "alone\ndef test_alone(): pass\n"  # th
 
 @pytest.fixture
 def project(tmp_path, monkeypatch):
-    """Return a function that adds test files to a git clone, and returns a stage for each."""
+    """Return a function that adds test files to a git clone, and returns a group for each."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("PYTEST_XDIST_WORKER", raising=False)
     monkeypatch.delenv("PYTEST_XDIST_WORKER_COUNT", raising=False)
@@ -31,13 +32,13 @@ def project(tmp_path, monkeypatch):
     Path("tests").mkdir()
     Path("tests/conftest.py").write_text("def pytest_addoption(parser): parser.addoption('--part')")
     Path(".gitignore").write_text("build\n__pycache__\n")
-    record.git("init", "-q")
-    record.git("-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "-q", "--allow-empty", "-m", "Begin")
+    git("init", "-q")
+    git("-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "-q", "--allow-empty", "-m", "Begin")
 
     def add(**files):
         for name, text in files.items():
             Path(f"tests/test_{name}.py").write_text(text)
-        return list_stages([Group(name, (f"tests/test_{name}.py",)) for name in files])
+        return [Group(name, (f"tests/test_{name}.py",)) for name in files]
 
     return add
 
@@ -51,25 +52,25 @@ def test_every_test_file_is_in_the_stages_of_exactly_one_group(monkeypatch):
 
 
 def test_proof_repeats_a_stage_only_if_it_has_not_passed_and_keeps_the_seed_of_a_failure(project, capsys, monkeypatch):
-    stages = project(good=f"import pytest\n{PASSES}def test_skips(): pytest.skip('no IPVS')", bad="def test_fails(): assert 0")
+    groups = project(good=f"import pytest\n{PASSES}def test_skips(): pytest.skip('no IPVS')", bad="def test_fails(): assert 0")
     monkeypatch.setattr("tests.proof.__main__.FRESH", 11)
-    assert main(stages, []) == 1
+    assert main(groups, []) == 1
     capsys.readouterr()
     monkeypatch.setattr("tests.proof.__main__.FRESH", 22)
-    assert main(stages, []) == 1
+    assert main(groups, []) == 1
     assert re.sub(r" +\d+:\d\d ", "", capsys.readouterr().out).splitlines() == [
         "proof: stage bad with seed 11",
         "good: skipped 1: tests/test_good.py: no IPVS",
         "bad: failed: tests/test_bad.py::test_fails",
         "",
-        f"proof of commit {record.current_tree()}",
+        f"proof of commit {describe_commit()}",
         "stage                   seed  duration  result",
         "good                      11 passed: 1 tests, 1 skipped",
         "bad                       11 failed: 1 of 1 tests (earlier failed runs: 1)",
     ]
     Path("tests/test_bad.py").write_text(PASSES)
-    assert main(stages, ["bad"]) == 0
-    assert re.search(r"good +- +- +not run\nbad +22 .* passed: 1 tests\n", capsys.readouterr().out)
+    assert main(groups, ["bad"]) == 0
+    assert re.search(r"good +11 .* passed: 1 tests, 1 skipped\nbad +22 .* passed: 1 tests\n", capsys.readouterr().out)
 
 
 @pytest.mark.parametrize(
@@ -79,24 +80,73 @@ def test_proof_repeats_a_stage_only_if_it_has_not_passed_and_keeps_the_seed_of_a
         ("import pytest\npytest.skip('no IPVS', allow_module_level=True)", 60, Outcome.SKIPPED, "no test ran"),
         (f"{PASSES}def test_crashes(): import os; os.abort()", 60, Outcome.FAILED, "pytest exited with status -6"),
         ("def test_hangs(): import signal; signal.pause()", 0.5, Outcome.FAILED, "not finished after 0 minutes"),
-        ("def test_edits(): open('new', 'w').close()", 60, Outcome.FAILED, "the working tree changed during the stage"),
+        ("def test_edits(): open('new', 'w').close()", 60, Outcome.FAILED, "the product or the tests changed during the stage"),
     ],
 )
 def test_incomplete_stage_is_not_recorded_as_passed(project, text, limit_s, outcome, reason):
-    (stage,) = project(one=text)
-    tree = record.current_tree()
-    run_stage(stage, Result(tree, 1), limit_s)
-    result = record.load("one", tree)
+    (stage,) = list_stages(project(one=text))
+    fingerprint = WorkingTree().fingerprint(stage)
+    run_stage(stage, Result(fingerprint, 1), limit_s)
+    result = record.load("one", fingerprint)
     assert (result.outcome, result.reason) == (outcome, reason)
 
 
+def test_result_depends_on_the_product_and_on_the_files_that_the_stage_uses(project):
+    used = {
+        "src/product.py": "",
+        "pyproject.toml": "",
+        "tests/conftest.py": "",
+        "tests/test_one.py": 'from tests.support import network\nrun("python -m tests.site")',
+        "tests/support/__init__.py": "",
+        "tests/support/network.py": '"""See docs/design.md for the reason."""\ndef build(): from . import links',
+        "tests/support/links.py": 'TESTS / "corpus", f"docs/es/pair-{name}"',
+        "tests/support/data/rules.nft": "",
+        "tests/site/__main__.py": 'ROOT / "docs" / "guides", ROOT / "README.md", "pytest tests/nested"',
+        "tests/nested/test_nested.py": "",
+        "tests/corpus/a.conf": "",
+        "docs/es/pair-a.md": "",
+        "examples/pair-a/master.conf": "",
+        "docs/guides/dns.md": "",
+        "docs/declared.md": "",
+        "README.md": "",
+    }
+    unused = dict.fromkeys(("tests/test_two.py", "tests/support/other.py", "docs/design.md", "bench/run.py", "CHANGELOG.md"), "")
+    (stage,) = list_stages([replace(*project(one=""), reads=("docs/declared.md",))])
+    for name, text in (used | unused).items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text)
+
+    def invalidates(action, *arguments):
+        before = WorkingTree().fingerprint(stage)
+        action(*arguments)
+        return WorkingTree().fingerprint(stage) != before
+
+    assert [name for name, text in (used | unused).items() if invalidates(Path(name).write_text, f"{text}\n")] == list(used)
+    assert not invalidates(git, "add", ".")
+    assert not invalidates(git, "-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "-q", "-m", "Add")
+    assert invalidates(Path("docs/guides/new.md").touch)
+    assert invalidates(Path("src/product.py").chmod, 0o755)
+    assert invalidates(Path("src/product.py").unlink)
+
+
+def test_expected_failure_is_not_listed_as_skipped_and_notes_are_printed(project, capsys):
+    text = "import pytest\n@pytest.mark.xfail\ndef test_it(record_property): record_property('note', '3 simulations'); assert 0"
+    assert main(project(one=text), []) == 0
+    output = capsys.readouterr().out
+    assert "one: test_it: 3 simulations\n" in output
+    assert output.endswith("passed: 0 tests, 1 failed as expected\n")
+
+
 def test_interrupted_stage_is_recorded_as_failed_and_ends_the_proof(project, capsys, monkeypatch):
+    groups = project(one=PASSES, two=PASSES)
+    fingerprint = WorkingTree().fingerprint(list_stages(groups)[0])
+
     def interrupt(*_):
-        assert record.load("one", record.current_tree()).outcome is Outcome.FAILED, "SIGKILL must leave a failure too"
+        assert record.load("one", fingerprint).outcome is Outcome.FAILED, "SIGKILL must leave a failure too"
         raise KeyboardInterrupt
 
     monkeypatch.setattr("tests.proof.run_stage.run_pytest", interrupt)
-    assert main(project(one=PASSES, two=PASSES), []) == 1
+    assert main(groups, []) == 1
     assert re.search(r"one .* failed: interrupted\ntwo .* not run\n", capsys.readouterr().out)
 
 

@@ -1,1 +1,1 @@
-"""``make proof``: runs every test at full size, in stages, and records the result of each stage for the current working tree."""
+"""``make proof``: runs every test at full size, in stages, and records the result of each stage."""

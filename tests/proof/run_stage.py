@@ -17,6 +17,7 @@ import msgspec
 from pytest import ExitCode
 
 from tests.proof import record
+from tests.proof.inputs import WorkingTree
 from tests.proof.record import KnownDifferences, Outcome, Result
 from tests.proof.stages import Stage
 
@@ -38,7 +39,7 @@ def run_stage(stage: Stage, result: Result, limit_s: float = LIMIT_S) -> None:
                 statuses.append(run_pytest([f"--junitxml={report}", *arguments], result.seed, begun + limit_s))
             finally:
                 add_report(result, report)
-        result.outcome, result.reason = evaluate(result, statuses)
+        result.outcome, result.reason = evaluate(stage, result, statuses)
     except subprocess.TimeoutExpired:
         result.reason = f"not finished after {limit_s / 60:.0f} minutes"
     finally:
@@ -73,22 +74,26 @@ def add_report(result: Result, report: Path) -> None:
             result.failed.append(f"{file}::{case.get('name')}")
         elif skip is None:
             result.passed += 1
+        elif skip.get("type") == "pytest.xfail":
+            result.expected_failures += 1
         else:  # for a skipped module, only the text has the reason
             reasons.append(f"{file}: {skip.get('message') if skip.get('type') else skip.text}")
         for reason in reasons:
             result.skipped[reason] = result.skipped.get(reason, 0) + 1
+        for each in case.iterfind(".//property[@name='note']"):
+            result.notes.append(f"{case.get('name')}: {each.get('value')}")
         for each in case.iterfind(".//property[@name='known_differences']"):
             result.known_differences.append(msgspec.json.decode(each.attrib["value"], type=KnownDifferences))
 
 
-def evaluate(result: Result, statuses: Sequence[int]) -> tuple[Outcome, str]:
+def evaluate(stage: Stage, result: Result, statuses: Sequence[int]) -> tuple[Outcome, str]:
     if result.failed:
         return Outcome.FAILED, f"{len(result.failed)} of {len(result.failed) + result.passed} tests"
     # One run of a stage may be empty: a part need not contain a test that is marked "alone".
     if errors := [status for status in statuses if status not in (ExitCode.OK, ExitCode.NO_TESTS_COLLECTED)]:
         return Outcome.FAILED, f"pytest exited with status {errors[0]}"
-    if record.current_tree() != result.tree:
-        return Outcome.FAILED, "the working tree changed during the stage"
-    if result.passed:
+    if WorkingTree().fingerprint(stage) != result.fingerprint:
+        return Outcome.FAILED, "the product or the tests changed during the stage"
+    if result.passed or result.expected_failures:
         return Outcome.PASSED, f"{result.passed} tests"
     return (Outcome.SKIPPED, "no test ran") if result.skipped else (Outcome.FAILED, "no test was collected")

@@ -23,8 +23,12 @@ class Group:
     """The number of stages among which the tests are distributed."""
     variants: tuple[str, ...] = ()
     """Instead of parts: one stage for each of these test parameters."""
+    reads: tuple[str, ...] = ()
+    """Files and directories that the tests use, but neither import nor name in a string."""
 
 
+MANUAL: Final = ("docs", "README.md", "CHANGELOG.md", "SECURITY.md")
+"""The documentation in the packages."""
 GROUPS: Final = (
     Group("unit", ("tests",), processes=3),
     Group("simulation", ("tests/sim",), processes=2, parts=3),
@@ -35,13 +39,13 @@ GROUPS: Final = (
     Group("heartbeats", ("tests/interop/test_heartbeats_vs_vrrp.py",)),
     Group("releases", ("tests/releases",), processes=3),
     Group("outages", ("tests/outages", "tests/uml/test_outages.py")),
-    Group("wheel", ("tests/test_package.py",)),
-    Group("packages", ("tests/packages",)),
+    Group("wheel", ("tests/test_package.py",), reads=MANUAL),
+    Group("packages", ("tests/packages",), reads=MANUAL),
     Group("databases", ("tests/databases",)),
     Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2, parts=2),
     Group("ipvs", ("tests/uml",), parts=2),
     Group("oldest-kernel", ("tests/uml/test_oldest_kernel.py",)),
-    Group("system", ("tests/system", "tests/interop/test_track_process_vs_keepalived.py")),
+    Group("system", ("tests/system", "tests/interop/test_track_process_vs_keepalived.py"), reads=MANUAL),
     Group("linux", ("tests/platforms/test_kernels.py",), variants=PLATFORMS),
     Group("python-versions", ("tests/platforms/test_python_versions.py",)),
     Group("ansible", ("tests/platforms/test_ansible.py",)),
@@ -55,6 +59,7 @@ class Stage:
 
     name: str
     runs: tuple[tuple[str, ...], ...]
+    reads: tuple[str, ...] = ()
 
 
 def group_of(file: Path, groups: Sequence[Group]) -> Group:
@@ -79,9 +84,11 @@ def list_stages(groups: Sequence[Group] = GROUPS) -> list[Stage]:
     for group in groups:
         runs = pytest_runs(group, [file for file in files if group_of(file, groups) is group])
         if group.variants:
-            stages += [Stage(f"{group.name}-{each}", tuple(("-k", each, *run) for run in runs)) for each in group.variants]
+            stages += [
+                Stage(f"{group.name}-{each}", tuple(("-k", each, *run) for run in runs), group.reads) for each in group.variants
+            ]
             continue
         for part in range(1, group.parts + 1):
             name = group.name if group.parts == 1 else f"{group.name}-{part}"
-            stages.append(Stage(name, tuple((f"--part={part}/{group.parts}", *run) for run in runs)))
+            stages.append(Stage(name, tuple((f"--part={part}/{group.parts}", *run) for run in runs), group.reads))
     return stages

@@ -16,11 +16,13 @@ def table(results: Mapping[str, Result | None]) -> Iterator[str]:
             continue
         minutes, seconds = divmod(round(result.seconds), 60)
         line = f"{stage:18}{result.seed:10}{minutes:7}:{seconds:02}  {result.outcome}: {result.reason}"
+        line += f", {result.expected_failures} failed as expected" if result.expected_failures else ""
         line += f", {sum(result.skipped.values())} skipped" if result.skipped else ""
         yield line + (f" (earlier failed runs: {result.earlier_failures})" if result.earlier_failures else "")
 
 
 def details(stage: str, result: Result) -> Iterator[str]:
+    yield from (f"{stage}: {note}" for note in result.notes)
     yield from (f"{stage}: skipped {count}: {reason}" for reason, count in sorted(result.skipped.items()))
     yield from (f"{stage}: failed: {test}" for test in result.failed)
 
