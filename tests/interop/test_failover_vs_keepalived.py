@@ -10,15 +10,15 @@ import pytest
 
 from relevo.sim.fault_events import Event, Fault
 from tests.conftest import program
-from tests.interop.failover_differential.compare import UNCERTAINTY_S, compare_run
+from tests.interop.failover_differential.compare import SIMULATIONS, UNCERTAINTY_S, compare_run
 from tests.interop.failover_differential.known_differences import Known
 from tests.interop.failover_differential.pair_scenarios import FIRST, SECOND, Action, Scenario, Tracker, scenario_of
 from tests.interop.failover_differential.real_cluster import Edge, Record
 from tests.interop.failover_differential.real_pair import Outcome
-from tests.interop.failover_differential.run_seeds import Trial, run_trials, trial_of, usage_of
+from tests.interop.failover_differential.run_seeds import Trial, describe_simulations, run_trials, trial_of, usage_of
 from tests.interop.failover_differential.side_by_side import compare_outcomes, compare_scenarios
 from tests.interop.failover_differential.switch import TUN
-from tests.scale import seeds
+from tests.scale import seeds, sized
 from tests.sim.random_clusters import random_cluster
 
 pytestmark = [
@@ -51,8 +51,9 @@ EXAMPLES = {
 """A seed and events for each known difference, because random scenarios seldom have some of them."""
 
 
-def assert_agree(trials: list[Trial]) -> list[Trial]:
+def assert_agree(trials: list[Trial], record_property) -> list[Trial]:
     done = list(run_trials(trials))
+    record_property("note", describe_simulations(done))
     differing = [str(trial) for trial in done if trial.result.differences]
     assert not differing, "\n".join(differing)
     for simulated_s, measured_s in (gap for trial in done for gap in trial.result.gaps):
@@ -60,9 +61,9 @@ def assert_agree(trials: list[Trial]) -> list[Trial]:
     return done
 
 
-def test_crash_and_recovery_match_the_simulator() -> None:
+def test_crash_and_recovery_match_the_simulator(record_property) -> None:
     crash = (Event(0.0, Fault.CRASH, "lb1", 2.5),)
-    assert_agree([Trial(FAST_PAIR, crash, keepalived) for keepalived in ("", program("keepalived"))])
+    assert_agree([Trial(FAST_PAIR, crash, keepalived) for keepalived in ("", program("keepalived"))], record_property)
 
 
 def test_known_difference_accepts_only_its_own_result(monkeypatch) -> None:
@@ -84,8 +85,30 @@ def test_known_difference_accepts_only_its_own_result(monkeypatch) -> None:
     assert compare(1.0, is_keepalived=False) == ([f"lb1 does not hold {vip}"], [])
 
 
+@pytest.mark.parametrize("crash_at", [2.0, 2.25], ids=["between adverts", "just before an advert"])
+def test_takeover_that_is_300_ms_late_matches_no_simulation(crash_at, monkeypatch) -> None:
+    """The second case is the hardest: a simulated master may send one more advert, which delays the takeover by 0.5 s."""
+    monkeypatch.setattr("tests.interop.failover_differential.compare.SIMULATIONS", sized(12, SIMULATIONS))
+    cluster = random_cluster(FAST_PAIR)
+    edges = [Edge(Event(0.0, Fault.CRASH, node), False, at, at + 0.02) for node, at in (("lb2", 0.0), ("lb1", 0.05))]
+    edges.append(Edge(Event(0.0, Fault.CRASH, "lb1"), True, crash_at, crash_at + 0.02))
+
+    def compare(takeover_at):
+        record = Record(edges, ends_at=4.3)
+        for vip in (router.address for router in cluster.routers):
+            record.holds |= {("lb1", vip): [1.77, crash_at], ("lb2", vip): [takeover_at]}
+            record.replies[vip] = [at / 100 for at in range(177, 430) if not crash_at < at / 100 < takeover_at]
+        for node in cluster.nodes:
+            record.scripts |= {(node, name): [(0, "BACKUP"), (0, "MASTER")] for name in ("G", "VI_1", "VI_2")}
+        return compare_run(cluster, record, is_keepalived=False)
+
+    punctual = compare(3.57)
+    assert (punctual.differences, punctual.simulations) == ([], 1)
+    assert compare(3.87).differences
+
+
 @pytest.mark.full
-def test_run_with_two_races_matches_a_simulation() -> None:
+def test_run_with_two_races_matches_a_simulation(record_property) -> None:
     """A run of keepalived with equal priorities: both nodes win the first election, and only lb2 wins the last one."""
     cluster, check = random_cluster(8), Event(0.0, Fault.CHECK_FAILS, "lb2", subject="file check")
     removal = Event(0.0, Fault.ADDRESS_REMOVED, "lb1", subject=cluster.routers[1].address)
@@ -98,7 +121,10 @@ def test_run_with_two_races_matches_a_simulation() -> None:
     for name, after_removal in (("G", ""), ("VI_1", "BACKUP"), ("VI_2", "BACKUP")):
         record.scripts["lb1", name] = [(0, state) for state in f"BACKUP MASTER BACKUP MASTER {after_removal}".split()]
         record.scripts["lb2", name] = [(0, state) for state in ("BACKUP", "MASTER", "FAULT", "BACKUP", "MASTER")]
-    assert compare_run(cluster, record, is_keepalived=True).differences == []
+    result = compare_run(cluster, record, is_keepalived=True)
+    record_property("note", f"simulations until a match: {result.simulations}")
+    assert result.differences == []
+    assert result.simulations > 1
 
 
 @pytest.mark.parametrize(
@@ -159,14 +185,15 @@ def test_random_actions_are_no_worse_than_with_keepalived(part) -> None:
 @pytest.mark.full
 @pytest.mark.alone
 @pytest.mark.parametrize("part", range(PARTS))
-def test_random_scenarios_match_the_simulator(part, check_usage) -> None:
+def test_random_scenarios_match_the_simulator(part, check_usage, record_property) -> None:
     trials = [trial_of(seed, keepalived) for seed in seeds(0, 30)[part::PARTS] for keepalived in ("", program("keepalived"))]
-    check_usage(usage_of(assert_agree(trials)))
+    check_usage(usage_of(assert_agree(trials, record_property)))
 
 
 @pytest.mark.full
 @pytest.mark.alone
-def test_example_of_each_known_difference_matches_the_simulator_with_both_programs(check_usage) -> None:
-    done = assert_agree([Trial(*EXAMPLES[known], keepalived) for keepalived in (program("keepalived"), "") for known in Known])
+def test_example_of_each_known_difference_matches_the_simulator_with_both_programs(check_usage, record_property) -> None:
+    trials = [Trial(*EXAMPLES[known], keepalived) for keepalived in (program("keepalived"), "") for known in Known]
+    done = assert_agree(trials, record_property)
     assert [known for known, trial in zip(Known, done, strict=False) if known not in trial.result.applied] == []
     check_usage(usage_of(done))

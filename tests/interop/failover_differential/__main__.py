@@ -13,7 +13,14 @@ from tests.conftest import PATH
 from tests.interop.config_differential.__main__ import seeds
 from tests.interop.failover_differential import side_by_side
 from tests.interop.failover_differential.pair_scenarios import scenario_of
-from tests.interop.failover_differential.run_seeds import Trial, run_trials, shrink_trial, trial_of, usage_of
+from tests.interop.failover_differential.run_seeds import (
+    Trial,
+    describe_simulations,
+    run_trials,
+    shrink_trial,
+    trial_of,
+    usage_of,
+)
 
 
 def main() -> int:
@@ -41,7 +48,7 @@ def main() -> int:
         trials.append(trial)
         if trial.result.differences:
             print(trial if options.whole else shrink_trial(trial), flush=True)  # noqa: T201
-    print(*_summary(trials), usage_of(trials), sep="\n")  # noqa: T201
+    print(*_summary(trials), describe_simulations(trials), usage_of(trials), sep="\n")  # noqa: T201
     return 1 if any(trial.result.differences for trial in trials) else 0
 
 

@@ -3,6 +3,8 @@
 Two real runs of one scenario differ: a takeover depends on when the last advert was sent, which depends on how long a daemon took
 to start. Each run is therefore compared with its own simulation, which uses the measured event times. Those are only accurate to
 a few milliseconds, which can decide a race, so a run passes if any simulation within that uncertainty matches it.
+
+More simulations do not widen the tolerance. It does include the measured duration of each event, such as a start or a reload.
 """
 
 from __future__ import annotations
@@ -45,6 +47,8 @@ class RunResult:
     timeline: str = ""
     applied: list[Known] = field(default_factory=list)
     """The known differences without which the run does not match its simulation."""
+    simulations: int = 0
+    """The number of simulations up to the first that matches; 0 if none does."""
 
 
 def compare_run(cluster: Cluster, real: Record, is_keepalived: bool) -> RunResult:
@@ -53,6 +57,7 @@ def compare_run(cluster: Cluster, real: Record, is_keepalived: bool) -> RunResul
     for number in range(SIMULATIONS):
         results.append(result := _Simulation(cluster, real, number, known).compare())
         if not result.differences:
+            result.simulations = number + 1
             result.applied = [one for one in known if _Simulation(cluster, real, number, known - {one}).compare().differences]
             return result
     return max(results, key=lambda result: (round(result.differences[0].at), -len(result.differences)))

@@ -51,6 +51,15 @@ def usage_of(trials: Iterable[Trial]) -> DifferenceUsage:
     return usage
 
 
+def describe_simulations(trials: Iterable[Trial]) -> str:
+    """Return the number of simulations that each matching run needed, highest first."""
+    counts: dict[str, list[int]] = {}
+    for trial in trials:
+        if trial.result.simulations:
+            counts.setdefault("keepalived" if trial.keepalived else "Relevo", []).append(trial.result.simulations)
+    return "simulations until a match: " + "; ".join(f"{name} {sorted(each, reverse=True)}" for name, each in counts.items())
+
+
 def run_trials(trials: Iterable[Trial], parallel: int = 8) -> Iterator[Trial]:
     """Run the trials and yield them with their results."""
     with ProcessPoolExecutor(parallel, get_context("fork")) as pool:
