@@ -17,9 +17,10 @@ import sys
 import time
 
 from tests.interop.pair import Pair
+from tests.support.processes import process_tree
 
 from bench.failover import ping_gap
-from bench.measure import cpu_s, print_table, process_tree
+from bench.measure import cpu_s, print_table
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.wire.checksum import internet_checksum

@@ -22,9 +22,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+from tests.support.processes import program
+
 from bench.compile import configuration
 from bench.measure import round_order
-from bench.rig import program
 from relevo.config import compile_text
 from relevo.fsm.pool import PoolMachine
 from relevo.model.service_table import EditServer

@@ -18,8 +18,10 @@ from ipaddress import ip_address
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from bench.mass_server_failure import wait
-from bench.measure import cpu_s, print_table, process_tree
+from tests.support.processes import process_tree
+from tests.support.waiting import wait_until
+
+from bench.measure import cpu_s, print_table
 from bench.rig import SERVERS, VIP, Rig
 from bench.xdp_live_frames import compile_native
 from relevo.host.processes.privileges import raise_descriptor_limit
@@ -63,10 +65,11 @@ def director(method: str, protocol: str, port: int) -> Iterator[tuple[Rig, int]]
         daemon = rig.start(
             "director", relevo(rig, "run", "-f", str(rig.directory / "conf"), "--state-dir", str(rig.directory / "state"))
         )
-        wait(
-            "all real servers are in service",
+        wait_until(
             lambda: f"(weight {len(SERVERS)}, quorum" in rig.run("director", relevo(rig, "status")),
-            1.0,
+            90,
+            "all real servers are in service",
+            interval_s=1.0,
         )
         yield rig, daemon.pid
     finally:
@@ -176,7 +179,12 @@ def exceed_capacity(method: str) -> list[str]:
         pipes = [multiprocessing.Pipe() for _ in range(CONNECTIONS // PER_PROCESS)]
         for number in range(len(pipes)):
             fork(f"server-{number % 2 + 1}", echo)
-        wait("the servers are listening", lambda: rig.run("server-2", ["ss", "-Hlt"]).count("\n") == len(pipes) // 2)
+        wait_until(
+            lambda: rig.run("server-2", ["ss", "-Hlt"]).count("\n") == len(pipes) // 2,
+            90,
+            "the servers are listening",
+            interval_s=0.2,
+        )
         for number, (_, child_end) in enumerate(pipes):
             fork("client", run_clients, number, child_end)
         outcomes = sum((parent_end.recv() for parent_end, _ in pipes), Counter[str]())

@@ -18,6 +18,8 @@ import tempfile
 import time
 from pathlib import Path
 
+from tests.support.processes import wait_for_child
+
 from bench.measure import cpu_s, print_table
 from relevo.host import libc
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
@@ -74,7 +76,7 @@ def measure(source: str, kind: str, count: int, body: str) -> tuple[float, int]:
                 with (directory / "log").open("w") as log:
                     daemon = subprocess.Popen(argv, env={**os.environ, "PYTHONPATH": source}, stdout=log, stderr=log)
             try:
-                balancer = _wait_for_balancer(daemon.pid)
+                balancer = wait_for_child(daemon.pid, "balancer", 60)
                 time.sleep(WARM_UP_S)
                 before = cpu_s(balancer)
                 time.sleep(MEASURED_S)
@@ -92,17 +94,6 @@ def measure(source: str, kind: str, count: int, body: str) -> tuple[float, int]:
         finally:
             namespaces.close()
     return 1000 * used / MEASURED_S, up
-
-
-def _wait_for_balancer(supervisor: int) -> int:
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        children = Path(f"/proc/{supervisor}/task/{supervisor}/children").read_text().split()
-        for child in children:
-            if Path(f"/proc/{child}/comm").read_text().strip().endswith("balancer"):
-                return int(child)
-        time.sleep(0.2)
-    raise SystemExit("the balancer process did not start")
 
 
 def main(rounds: int = 3) -> None:

@@ -16,11 +16,14 @@ import tempfile
 import time
 from pathlib import Path
 
+from tests.support.processes import wait_for_child
+
 sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from tests.support.processes import program
 
 from bench import checks
 from bench.measure import HEADER, Comparison, cpu_s, print_table
-from bench.rig import program
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 
 MEASURED_S = 20.0
@@ -44,17 +47,6 @@ CHECKERS = {"relevo": "balancer", "keepalived": "keepalived"}
 """Substring of the name of the health-check process. keepalived's has the same name as its parent."""
 
 
-def wait_for_checker(parent: int, name: str) -> int:
-    """Wait for the health-check process and return its PID."""
-    deadline = time.monotonic() + 120
-    while time.monotonic() < deadline:
-        for child in Path(f"/proc/{parent}/task/{parent}/children").read_text().split():
-            if name in Path(f"/proc/{child}/comm").read_text():
-                return int(child)
-        time.sleep(0.2)
-    raise SystemExit("the health-check process did not start")
-
-
 def measure(name: str, text: str, interval_s: float) -> float:
     """Return the CPU time in ms per second."""
     namespaces = NetworkNamespaces()
@@ -73,7 +65,7 @@ def measure(name: str, text: str, interval_s: float) -> float:
                 argv[0] = program(argv[0]) if name == "keepalived" else argv[0]
                 daemon = subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             try:
-                checker = wait_for_checker(daemon.pid, CHECKERS[name])
+                checker = wait_for_child(daemon.pid, CHECKERS[name], 120)
                 time.sleep(10 + 2 * interval_s)
                 before, started = cpu_s(checker), time.monotonic()
                 time.sleep(MEASURED_S)

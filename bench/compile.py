@@ -10,9 +10,10 @@ from itertools import product
 from pathlib import Path
 from typing import Final
 
+from tests.support.processes import program
+
 import relevo
 from bench.measure import HEADER, Comparison, command_cpu_time, print_table, save
-from bench.rig import program
 
 
 def configuration(servers: int) -> str:

@@ -10,7 +10,8 @@ import time
 from collections import Counter, deque
 from pathlib import Path
 
-from bench.measure import process_tree
+from tests.support.processes import process_tree
+
 from bench.proxy import wait_for
 from bench.rig import SERVERS, VIP, Rig
 

@@ -17,8 +17,10 @@ import sys
 import threading
 import time
 
+from tests.support.processes import process_tree
+
 from bench.forwarding import CONF, enable_ip_forwarding, start_relevo
-from bench.measure import process_tree, save
+from bench.measure import save
 from bench.rig import BIG_FILE_SIZE, VIP, Rig
 from bench.syns import FLOOD_SOURCES, Flood
 from relevo.api import schema

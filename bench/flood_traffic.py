@@ -27,12 +27,14 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import msgspec
-from tests.netns.conftest import state_of, wait_for_state, wait_until
+from tests.netns.conftest import state_of, wait_for_state
 from tests.support.forged_sync import SYNC_ID, forged_entry
+from tests.support.processes import process_tree
+from tests.support.waiting import wait_until
 
 from bench.advert_flood import SECONDS, director_cpu_s, frames
 from bench.failover import ping_gap
-from bench.measure import print_table, process_tree
+from bench.measure import print_table
 from relevo.api import schema
 from relevo.api.client import SOCKET_NAME
 from relevo.daemon.config.compile_file import compile_file

@@ -8,8 +8,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from bench.measure import Comparison, command_cpu_time, print_table, process_tree, pss, save
-from bench.rig import program
+from tests.support.processes import process_tree, program
+
+from bench.measure import Comparison, command_cpu_time, print_table, pss, save
 from relevo.daemon.config.compile_file import compile_file
 from relevo.lab.backends import choose_backend
 from relevo.lab.cluster import Cluster

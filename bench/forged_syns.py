@@ -22,6 +22,8 @@ from functools import partial
 from pathlib import Path
 
 from tests.ebpf.rig import PORT, VIRTUAL, Network
+from tests.support.daemon import count_servers_in_plane
+from tests.support.waiting import wait_until
 
 from bench.measure import print_table, save
 from bench.steady_load import Server, connecting
@@ -29,7 +31,6 @@ from bench.syns import FLOOD_SOURCES, Flood
 from bench.xdp_live_frames import compile_native
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.errors import ControlError
 from relevo.lab.namespaces import index_of, mount_private_bpffs, netlink
 from relevo.model import Endpoint
 from relevo.observe.event_history import EventKind
@@ -82,13 +83,7 @@ def daemon(network: Network, method: str) -> Iterator[Path]:
 
 
 def wait_for_servers(run_dir: Path) -> None:
-    deadline = time.monotonic() + START_TIMEOUT_S
-    while time.monotonic() < deadline:
-        with contextlib.suppress(ControlError):
-            if sum(server.in_plane for server in send_request(run_dir, schema.Status()).balancer.servers) == len(SERVERS):
-                return
-        time.sleep(0.2)
-    raise SystemExit("the data plane did not start")
+    wait_until(lambda: count_servers_in_plane(run_dir) == len(SERVERS), START_TIMEOUT_S, "the data plane has the servers")
 
 
 def watch_health(run_dir: Path, seconds: int) -> set[str]:

@@ -6,17 +6,16 @@ separate port. The nftables table exists only while it is measured, because conn
 
 from __future__ import annotations
 
-import contextlib
 import subprocess
 import sys
-import time
+
+from tests.support.daemon import count_servers_in_plane
+from tests.support.processes import program
+from tests.support.waiting import wait_until
 
 from bench.measure import HEADER, Comparison, print_table, round_order, save
 from bench.proxy import start_haproxy, wait_for
-from bench.rig import DIRECT_PORT, SERVERS, VIP, Rig, program
-from relevo.api import schema
-from relevo.api.client import send_request
-from relevo.errors import ControlError
+from bench.rig import DIRECT_PORT, SERVERS, VIP, Rig
 from relevo.host.processes.privileges import raise_descriptor_limit
 
 SECONDS = 3
@@ -77,14 +76,7 @@ def start_relevo(rig: Rig, conf: str = CONF) -> subprocess.Popen[bytes]:
 
 def wait_for_plane(rig: Rig) -> None:
     """Wait until this daemon's data plane has the servers. A stopped daemon's programs keep forwarding for a moment."""
-    deadline = time.monotonic() + 10
-    while time.monotonic() < deadline:
-        with contextlib.suppress(ControlError):
-            status = send_request(rig.directory / "run", schema.Status())
-            if any(server.in_plane for service in status.balancer.services for server in service.servers):
-                return
-        time.sleep(0.02)
-    raise SystemExit("the data plane did not start")
+    wait_until(lambda: count_servers_in_plane(rig.directory / "run"), 10, "the data plane has the servers")
 
 
 def enable_ip_forwarding(rig: Rig) -> None:

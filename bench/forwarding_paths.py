@@ -9,7 +9,9 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from bench.rig import VIP, Rig, program
+from tests.support.processes import program
+
+from bench.rig import VIP, Rig
 from bench.xdp_live_frames import Generator
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry

@@ -11,10 +11,11 @@ import time
 from pathlib import Path
 
 from tests.interop.pair import Node, Pair
+from tests.support.processes import program
+from tests.support.waiting import wait_until
 
 from bench.advert_flood import director_cpu_s
 from bench.measure import HEADER, Comparison, print_table, save
-from bench.rig import program
 from relevo.config import compile_text
 
 COUNT = 1000
@@ -60,12 +61,10 @@ def vip_count(pair: Pair, node: Node) -> int:
 
 
 def wait_for_all(pair: Pair, node: Node, count: int) -> float:
-    started = time.monotonic()
-    while (present := vip_count(pair, node)) < count:
-        if time.monotonic() - started > TIMEOUT_S:
-            raise SystemExit(f"{node.program} has {present} of {count} addresses after {TIMEOUT_S:.0f} s:\n{pair.logs()[-2000:]}")
-        time.sleep(0.02)
-    return time.monotonic() - started
+    def describe() -> str:
+        return f"{node.program} has {count} addresses; it has {vip_count(pair, node)}\n{pair.logs()[-2000:]}"
+
+    return wait_until(lambda: vip_count(pair, node) >= count, TIMEOUT_S, describe, interval_s=0.02)
 
 
 def cpu_ms_per_s(pair: Pair, node: Node) -> float:

@@ -21,6 +21,8 @@ import time
 from email import message_from_string
 from pathlib import Path
 
+from tests.support.waiting import wait_until
+
 from bench.checks import BASE, PORT, serve
 from bench.measure import print_table
 from relevo.api import schema
@@ -161,16 +163,6 @@ class Rack:
         return len(records), set(down)
 
 
-def wait(description: str, condition: object, pause_s: float = 0.2) -> float:
-    """Wait until ``condition`` is true and return the elapsed seconds."""
-    started = time.monotonic()
-    while not condition():  # type: ignore[operator]
-        if time.monotonic() - started > TIMEOUT_S:
-            raise SystemExit(f"timed out after {TIMEOUT_S:g} s waiting until {description}")
-        time.sleep(pause_s)
-    return time.monotonic() - started
-
-
 def servers_in_plane(run: Path) -> int:
     """Return the number of servers in the eBPF maps. The maps are read directly, as a status request would take a second."""
     services = Map.open(str(pin_directory(run) / "maps" / "services"))
@@ -201,7 +193,7 @@ def measure(rack: Rack, namespaces: NetworkNamespaces) -> list[list[str]]:
     rack.fork(lambda: servers.serve(Service("inbox", MAIL_PORT), "inbox", "127.0.0.1", rack.directory / "mail"))
     alive = rack.fork(lambda: serve(False))
     rack.start()
-    wait("every server has been checked", lambda: _all_checked(rack.snapshot()), 1.0)
+    wait_until(lambda: _all_checked(rack.snapshot()), TIMEOUT_S, "every server has been checked", interval_s=1.0)
     with namespaces.inside("lan"):
         baseline = AdvertCapture()
         time.sleep(5.0)
@@ -210,9 +202,9 @@ def measure(rack: Rack, namespaces: NetworkNamespaces) -> list[list[str]]:
     os.kill(alive, signal.SIGKILL)
     os.waitpid(alive, 0)
     started = time.monotonic()
-    wait("every server has failed", lambda: rack.log().count("Removing service") >= SERVERS, 0.05)
+    wait_until(lambda: rack.log().count("Removing service") >= SERVERS, TIMEOUT_S, "every server has failed", interval_s=0.05)
     detected = time.monotonic() - started
-    wait("the data plane is updated", lambda: servers_in_plane(rack.directory / "run") == 0, 0.01)
+    wait_until(lambda: servers_in_plane(rack.directory / "run") == 0, TIMEOUT_S, "the data plane is updated", interval_s=0.01)
     applied = time.monotonic() - started
     during = adverts.stop()
     assert rack.daemon is not None
@@ -222,7 +214,7 @@ def measure(rack: Rack, namespaces: NetworkNamespaces) -> list[list[str]]:
     rack.fork(lambda: serve(False))
     rack.start()
     with contextlib.suppress(SystemExit):  # on a timeout, the table shows how many are missing
-        wait("all emails have arrived", lambda: len(rack.emails()[1]) >= SERVERS, 1.0)
+        wait_until(lambda: len(rack.emails()[1]) >= SERVERS, TIMEOUT_S, "all emails have arrived", interval_s=1.0)
     mails, reported = rack.emails()
     return [
         ["time until all servers are down", f"{detected:.1f} s", ""],

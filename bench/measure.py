@@ -79,12 +79,6 @@ def cpu_s(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")  # utime and stime of proc(5)
 
 
-def process_tree(parent: int) -> list[int]:
-    """Return a process and all of its descendants."""
-    children = map(int, Path(f"/proc/{parent}/task/{parent}/children").read_text().split())
-    return [parent, *(pid for child in children for pid in process_tree(child))]
-
-
 def pss(pid: int) -> int:
     """Return the proportional set size in bytes, which divides each shared page among the processes that map it."""
     for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():

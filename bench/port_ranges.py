@@ -9,10 +9,12 @@ import contextlib
 import socket
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
 
-from bench.measure import HEADER, Comparison, print_table, process_tree, pss, round_order, save
+from tests.support.processes import process_tree
+from tests.support.waiting import wait_until
+
+from bench.measure import HEADER, Comparison, print_table, pss, round_order, save
 from bench.rig import SERVERS, VIP, Rig
 from relevo.api import schema
 from relevo.api.client import send_request
@@ -53,14 +55,6 @@ def map_bytes(run: Path) -> int:
     return total
 
 
-def wait_until(condition: Callable[[], bool], description: str) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise SystemExit(f"timed out after {TIMEOUT_S:g} s waiting until {description}")
-        time.sleep(0.01)
-
-
 def is_served(rig: Rig) -> bool:
     with rig.inside("client"), socket.socket() as client:
         client.settimeout(0.05)
@@ -89,9 +83,9 @@ def measure(rig: Rig, ports: str, scheduler: str) -> dict[str, float]:
         daemon = rig.start("director", ["sh", "-c", command])
         stack.callback(remove_pins, pin_directory(run))
         stack.callback(rig.terminate, daemon)
-        wait_until(lambda: is_served(rig), "the last port is served")
+        wait_until(lambda: is_served(rig), TIMEOUT_S, "the last port is served", interval_s=0.01)
         values = {"start-up": time.monotonic() - started}
-        wait_until(lambda: servers_in_plane(run) == len(SERVERS), "the daemon responds")
+        wait_until(lambda: servers_in_plane(run) == len(SERVERS), TIMEOUT_S, "the daemon responds", interval_s=0.01)
 
         file.write_text(configuration(ports, scheduler, 2))
         started = time.monotonic()
@@ -102,8 +96,8 @@ def measure(rig: Rig, ports: str, scheduler: str) -> dict[str, float]:
 
         before = cpu_time_s(daemon.pid)
         listeners[0].close()
-        wait_until(lambda: "Removing service" in log.read_text(), "the server has failed")
-        wait_until(lambda: servers_in_plane(run) == 1, "the server is removed from the data plane")
+        wait_until(lambda: "Removing service" in log.read_text(), TIMEOUT_S, "the server has failed", interval_s=0.01)
+        wait_until(lambda: servers_in_plane(run) == 1, TIMEOUT_S, "the server is removed from the data plane", interval_s=0.01)
         values["CPU time of a failure"] = 1000 * (cpu_time_s(daemon.pid) - before)
     return values
 

@@ -17,8 +17,11 @@ import sys
 import time
 from functools import partial
 
-from bench.measure import HEADER, Comparison, print_table, process_tree, pss, round_order, save
-from bench.rig import BIG_FILE_SIZE, SERVERS, VIP, Rig, program
+from tests.support.processes import process_tree, program
+from tests.support.waiting import wait_until
+
+from bench.measure import HEADER, Comparison, print_table, pss, round_order, save
+from bench.rig import BIG_FILE_SIZE, SERVERS, VIP, Rig
 from relevo.host.processes.privileges import raise_descriptor_limit
 
 SECONDS = 4
@@ -85,15 +88,11 @@ def max_connections() -> int:
 
 
 def wait_for(rig: Rig, port: int) -> None:
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        with rig.inside("client"):
-            sock = socket.socket()
-        with sock:
-            if sock.connect_ex((VIP, port)) == 0:
-                return
-        time.sleep(0.05)
-    raise AssertionError(f"no server listens on port {port}")
+    def connects() -> bool:
+        with rig.inside("client"), socket.socket() as sock:
+            return sock.connect_ex((VIP, port)) == 0
+
+    wait_until(connects, 60, f"a server listens on port {port}", interval_s=0.05)
 
 
 def digest_through(rig: Rig, port: int) -> tuple[int, str]:

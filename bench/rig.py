@@ -22,6 +22,8 @@ import tempfile
 import time
 from pathlib import Path
 
+from tests.support.processes import program
+
 from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
 
 VIP = "10.1.0.240"
@@ -32,11 +34,6 @@ THIRD_PORT = 8082
 """Third server port, for a second load balancer that is measured alternately with the first."""
 BIG_FILE_SIZE = 1_000_000_000
 """Size of the page ``/big`` in bytes."""
-
-
-def program(name: str) -> str | None:
-    """Return the path of a program, also searching the directories that only root has in PATH."""
-    return shutil.which(name, path=os.environ["PATH"] + ":/usr/sbin:/sbin")
 
 
 class Rig:

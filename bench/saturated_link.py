@@ -17,8 +17,9 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from itertools import product
 
+from tests.support.processes import program
+
 from bench.measure import print_table
-from bench.rig import program
 from bench.split_brain import PORTS, PROGRAMS, Rig
 
 DURATION_S = 600.0

@@ -27,11 +27,12 @@ from typing import IO
 
 import msgspec
 from tests.support.kernel import ROOT, run_with_ipvs
+from tests.support.processes import program
 
 from bench.forwarding import enable_ip_forwarding
 from bench.forwarding_paths import has_ipvs
 from bench.measure import print_table, save
-from bench.rig import SERVERS, VIP, Rig, program
+from bench.rig import SERVERS, VIP, Rig
 from bench.steady_load import TIMEOUT_S, Server, connecting
 from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.lab.namespaces import mount_private_bpffs

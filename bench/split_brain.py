@@ -28,7 +28,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from bench.measure import print_table, process_tree, pss
+from tests.support.processes import process_tree
+
+from bench.measure import print_table, pss
 from relevo.host.network.addresses import AddressTable
 from relevo.host.network.netlink import ROUTE, NetlinkSocket
 from relevo.lab.namespaces import NetworkNamespaces

@@ -12,9 +12,11 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+from tests.support.waiting import wait_until
 
 from relevo.api import schema
 from relevo.api.client import send_request
@@ -57,15 +59,6 @@ def write_configs(directory: Path) -> list[str]:
     return written
 
 
-def wait_until(condition: Callable[[], bool], limit_s: float, description: str) -> float:
-    started = time.monotonic()
-    while not condition():
-        if time.monotonic() - started > limit_s:
-            raise TimeoutError(f"timed out after {limit_s} s waiting until {description}")
-        time.sleep(0.02)
-    return time.monotonic() - started
-
-
 class Bench:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -87,7 +80,7 @@ class Bench:
         wait_until(
             lambda: self.state(master) == "MASTER" and self.state(backup) == "BACKUP", 60, "there is one master and one backup"
         )
-        wait_until(lambda: self.in_sync(backup), 60, "the backup is in sync")
+        wait_until(lambda: self.in_sync(backup), 60, "the backup is in sync", interval_s=0.02)
 
     def relevo(self, director: Host, *arguments: str) -> None:
         command = [sys.executable, "-m", "relevo", *arguments, "--run-dir", str(self.cluster.run_dir(director))]
@@ -116,13 +109,13 @@ class Bench:
         self.settle(self.second, self.first)
         with self.holding_connections(number, "failback"):
             self.relevo(self.first, "failover", "--back", "VI_1")
-            wait_until(lambda: self.state(self.first) == "MASTER", 30, "the first node is master again")
+            wait_until(lambda: self.state(self.first) == "MASTER", 30, "the first node is master again", interval_s=0.02)
         self.settle(self.first, self.second)
 
     def crash(self, number: int) -> None:
         with self.holding_connections(number, "crash (3 advert intervals of 1 s)"):
             self.cluster.crash_director(self.first)
-            wait_until(lambda: self.state(self.second) == "MASTER", 30, "the backup takes over")
+            wait_until(lambda: self.state(self.second) == "MASTER", 30, "the backup takes over", interval_s=0.02)
         self.cluster.revive_director(self.first)
         self.settle(self.first, self.second)
 
@@ -146,13 +139,13 @@ class Bench:
         state = self.sync(self.first)
         assert state is not None
         print(f"{state.local} connections on the master, created in {time.monotonic() - started:.1f} s", flush=True)
-        wait_until(lambda: self.in_sync(self.second), 30, "the backup is in sync")
+        wait_until(lambda: self.in_sync(self.second), 30, "the backup is in sync", interval_s=0.02)
         self._show("incremental sync", self.second)
         self.cluster.stop_director(self.second)
         started = time.monotonic()
         self.cluster.start_director(self.second)
         responded_after = time.monotonic() - started
-        wait_until(lambda: self.in_sync(self.second), 60, "the backup is in sync")
+        wait_until(lambda: self.in_sync(self.second), 60, "the backup is in sync", interval_s=0.02)
         elapsed = time.monotonic() - started
         print(
             f"backup restarted with an empty table: in sync {elapsed:.2f} s after its start ({responded_after:.2f} s "
@@ -162,12 +155,17 @@ class Bench:
 
     def preempt(self) -> None:
         self.cluster.stop_director(self.first)
-        wait_until(lambda: self.state(self.second) == "MASTER", 30, "the backup takes over")
+        wait_until(lambda: self.state(self.second) == "MASTER", 30, "the backup takes over", interval_s=0.02)
         started = time.monotonic()
         self.cluster.start_director(self.first)
-        wait_until(lambda: self.in_sync(self.first) or self.state(self.first) == "MASTER", 60, "the first node is in sync")
+        wait_until(
+            lambda: self.in_sync(self.first) or self.state(self.first) == "MASTER",
+            60,
+            "the first node is in sync",
+            interval_s=0.02,
+        )
         synced, state_when_synced = time.monotonic() - started, self.state(self.first)
-        wait_until(lambda: self.state(self.first) == "MASTER", 60, "the first node takes over")
+        wait_until(lambda: self.state(self.first) == "MASTER", 60, "the first node takes over", interval_s=0.02)
         elapsed = time.monotonic() - started
         print(
             f"preferred master restarted: in sync after {synced:.2f} s in state {state_when_synced}; took over after "

@@ -8,7 +8,8 @@ import re
 import time
 from pathlib import Path
 
-from tests.netns.master_change.rig import wait_until
+from tests.support.daemon import LIMIT_S
+from tests.support.waiting import wait_until
 
 from bench.measure import HEADER, Comparison, print_table, round_order
 from bench.sustained.pair import Pair
@@ -37,7 +38,7 @@ def _prepare(pair: Pair, clients: int) -> tuple[Traffic, Connections, int]:
     pair.send_to("a")
     connections = pair.traffic.open(CLIENTS, Group.IDLE, OPEN, clients)
     pair.traffic.finish()
-    wait_until(lambda: not pair.sync("a").problem, "connection sync is idle")
+    wait_until(lambda: not pair.sync("a").problem, LIMIT_S, "connection sync is idle")
     (pin,) = pin_directory(pair.directory / "a").glob("programs-*/relevo_xdp")
     return pair.traffic, connections, pair.enter_context(syscall.opened(pin))
 

@@ -10,9 +10,11 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.netns.master_change.rig import wait_until
+from tests.support.daemon import LIMIT_S
+from tests.support.processes import process_tree
+from tests.support.waiting import wait_until
 
-from bench.measure import Series, cpu_s, process_tree, pss
+from bench.measure import Series, cpu_s, pss
 from bench.port_ranges import map_bytes
 from bench.sustained.pair import Pair
 from bench.sustained.traffic import DATA, FIN, OPEN, Connections, Group
@@ -37,7 +39,7 @@ def run(pair: Pair, rate: int, seconds: float) -> None:
     pair.send_to("a")
     if pair.daemons:
         pair.start("b")
-        wait_until(lambda: pair.is_in_sync("a", "b"), "the backup is in sync")
+        wait_until(lambda: pair.is_in_sync("a", "b"), LIMIT_S, "the backup is in sync")
     idle = {"idle connections": _open_idle(pair, rate), "idle connections with a forged FIN": _open_idle(pair, rate)}
     traffic.repeat(idle["idle connections with a forged FIN"], Group.FORGED, FIN, offset=1 << 30)
     _steady(pair, rate, seconds)

@@ -18,9 +18,10 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from tests.netns.master_change.rig import END_WITH_PARENT, LIMIT_S, RELEVO, wait_until
+from tests.netns.master_change.rig import END_WITH_PARENT, LIMIT_S, RELEVO
+from tests.support.processes import process_tree
+from tests.support.waiting import wait_until
 
-from bench.measure import process_tree
 from bench.sustained.traffic import Traffic
 from bench.xdp_live_frames import Generator
 from relevo.api import schema
@@ -143,7 +144,7 @@ class Pair(contextlib.ExitStack):
     def send_to(self, node: str) -> None:
         """Wait until a node is master, and direct the clients to it."""
         if self.daemons:
-            wait_until(lambda: SyncRole.MASTER in self.sync(node).roles and self._serves(node), f"node {node} is master")
+            wait_until(lambda: SyncRole.MASTER in self.sync(node).roles and self._serves(node), LIMIT_S, f"node {node} is master")
         self.traffic.send_through(f"front-{node}", _mac(f"10.1.0.{NODES[node]}"), _mac(ROUTERS[0]))
 
     def _serves(self, node: str) -> bool:

@@ -12,7 +12,7 @@ import pytest
 
 from tests.conftest import program
 from tests.processes import alive
-from tests.unit.in_process_daemon import until
+from tests.support.waiting import wait_until
 
 VALID = """\
 virtual_server 127.0.9.1 80 {
@@ -123,7 +123,7 @@ def files(place: Path) -> tuple[str, ...]:
 def test_daemonises_writes_pid_files_reloads_and_stops(place: Path) -> None:
     started = run(OURS, *files(place))
     assert started.returncode == 0
-    until(lambda: all((place / name).exists() for name in ("main", "vrrp", "check")))
+    wait_until(lambda: all((place / name).exists() for name in ("main", "vrrp", "check")), 30)
     pids = [int((place / name).read_text()) for name in ("main", "vrrp", "check")]
     try:
         assert all(map(alive, pids))
@@ -133,7 +133,7 @@ def test_daemonises_writes_pid_files_reloads_and_stops(place: Path) -> None:
         os.kill(pids[0], signal.SIGHUP)
     finally:
         os.kill(pids[0], signal.SIGTERM)
-    until(lambda: not any(map(alive, pids)))
+    wait_until(lambda: not any(map(alive, pids)), 30)
     assert not any((place / name).exists() for name in ("main", "vrrp", "check"))
 
 
@@ -154,22 +154,22 @@ def test_daemons_with_different_pid_files_run_side_by_side(place: Path) -> None:
     finally:
         for pid in pids:
             os.kill(pid, signal.SIGTERM)
-    until(lambda: not any(map(alive, pids)))
+    wait_until(lambda: not any(map(alive, pids)), 30)
 
 
 @pytest.mark.parametrize(("option", "missing"), [("-P", "check"), ("--check", "vrrp")])
 def test_vrrp_and_check_options_start_only_one_worker(place: Path, option: str, missing: str) -> None:
     assert run(OURS, option, *files(place)).returncode == 0
     present = ({"vrrp", "check"} - {missing}).pop()
-    until((place / present).exists)
+    wait_until((place / present).exists, 30)
     os.kill(int((place / "main").read_text()), signal.SIGTERM)
     assert not (place / missing).exists()
-    until(lambda: not (place / "main").exists())
+    wait_until(lambda: not (place / "main").exists(), 30)
 
 
 def test_dont_respawn_stops_daemon_when_worker_dies(place: Path) -> None:
     assert run(OURS, "-P", "-R", *files(place)).returncode == 0
-    until((place / "vrrp").exists)
+    wait_until((place / "vrrp").exists, 30)
     main = int((place / "main").read_text())
     os.kill(int((place / "vrrp").read_text()), signal.SIGKILL)
-    until(lambda: not alive(main))
+    wait_until(lambda: not alive(main), 30)

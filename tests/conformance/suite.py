@@ -39,7 +39,7 @@ from relevo.model.services import PersistenceGroup
 from relevo.model.sysctls import EXPIRE_QUIESCENT
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.planes.interface import Refused
-from tests.unit.planes.proxy.harness import wait_until
+from tests.support.waiting import wait_until
 
 TCP, UDP = Transport.TCP, Transport.UDP
 REFUSED = "refused"
@@ -323,7 +323,7 @@ class PlaneSuite:
         assert plane.apply(DeleteService(key)) == []
         assert [link.was_reset() for link in links] == [True] * 3
         assert plane.connect(key, plane.client(0, 1)).server == REFUSED
-        wait_until(lambda: plane.connections() == [], "no connection is left")
+        wait_until(lambda: plane.connections() == [], 5, "no connection is left")
 
     def test_service_with_only_weight_0_servers_rejects_and_counts_clients(self, plane: Adapter) -> None:
         key = self.add_service(plane, (("A", 0), ("B", 0)))
@@ -390,7 +390,7 @@ class PlaneSuite:
         assert self.names(links) == "BA"
         assert plane.apply(DeleteServer(key, plane.endpoint("B", UDP))) == []
         assert links[1].alive()
-        wait_until(lambda: {c.server for c in plane.connections()} == {plane.endpoint("A", UDP)}, "all flows use A")
+        wait_until(lambda: {c.server for c in plane.connections()} == {plane.endpoint("A", UDP)}, 5, "all flows use A")
 
     # -- persistence -------------------------------------------------------------------------------------------
 
@@ -577,7 +577,7 @@ class PlaneSuite:
         assert before == [(2, 0, 2), (2, 0, 2)]
         assert self.service(plane, key).traffic.connections == 4
         links[0].half_close()
-        wait_until(lambda: self.server(plane, key, "B").inactive == 1, "one connection is inactive")
+        wait_until(lambda: self.server(plane, key, "B").inactive == 1, 5, "one connection is inactive")
         assert self.server(plane, key, "B").active == 1
         for link in links:
             link.close()

@@ -22,7 +22,7 @@ from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import DATA, SelftestSuite, Topology
 from tests.conformance.suite import PlaneSuite
 from tests.ebpf.rig import Network, Plane, Servers, running
-from tests.unit.planes.proxy.harness import wait_until
+from tests.support.waiting import wait_until
 
 __all__ = ["director", "host", "loaded_programs"]
 
@@ -53,7 +53,7 @@ class TestEbpfPlane(PlaneSuite):
             link.socket.close()
         servers.release()
         loaded.clear()
-        wait_until(lambda: not loaded.connections(), "the table is empty")
+        wait_until(lambda: not loaded.connections(), 5, "the table is empty")
 
 
 class TestEbpfHosts(HostSuite):

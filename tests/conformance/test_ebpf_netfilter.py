@@ -4,12 +4,10 @@ and nothing else consumes the packet.
 
 from __future__ import annotations
 
-import asyncio
 import os
 import select
 import socket
 import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -23,7 +21,7 @@ from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from tests.conformance.ebpf_director import Director, director, host, loaded_programs
 from tests.conformance.host_setups import CLIENT_BAN, SECOND_CLIENT, TIMEOUT_S, TUN, UNRELATED_RULE, Host
 from tests.conformance.selftest import CLIENT, PORT, SERVER, VIRTUAL, Topology
-from tests.unit.planes.proxy.harness import wait_until
+from tests.support.waiting import async_wait_until, wait_until
 
 __all__ = ["director", "host", "loaded_programs"]
 pytestmark = [
@@ -58,7 +56,7 @@ def test_queued_packets_arrive_once_when_released(host: Host, director: Director
         queue.flowing.clear()
         for text in (b"one", b"attack", b"two", b"three"):
             client.send(text)
-        wait_until(lambda: delta("pass_filters") == 4, "all datagrams are queued")
+        wait_until(lambda: delta("pass_filters") == 4, 5, "all datagrams are queued")
         queue.flowing.set()
         assert [server.recv(99) for _ in range(3)] == [b"one", b"two", b"three"]
         client.send(b"last")
@@ -83,9 +81,9 @@ def test_reinjection_overflow_is_counted(host: Host, director: Director, monkeyp
     with host.rules("input", UNRELATED_RULE):
         for _ in range(sent):
             client.send(bytes(60_000))
-        wait_until(lambda: delta("again_from_stack") == sent, "the firewall has accepted all")
+        wait_until(lambda: delta("again_from_stack") == sent, 5, "the firewall has accepted all")
         resume.set()
-        wait_until(lambda: len(taken) + delta("drop_late") == sent, "each is reinjected or counted")
+        wait_until(lambda: len(taken) + delta("drop_late") == sent, 5, "each is reinjected or counted")
     assert 0 < delta("drop_late") < sent
 
 
@@ -178,24 +176,18 @@ def test_bridge_forwards_packets_of_known_connections_to_another_host(host: Host
     guest = host.socket("server", socket.SOCK_DGRAM)
     guest.bind((VIRTUAL[4], PORT))
     host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.3".split())
-    wait_until(lambda: client.send(b"bridged") and select.select([guest], [], [], 0.1)[0], "the guest receives a datagram")
+    wait_until(lambda: client.send(b"bridged") and select.select([guest], [], [], 0.1)[0], 5, "the guest receives a datagram")
 
 
 def test_new_rule_and_new_interface_take_effect_without_an_audit(host: Host, director: Director) -> None:
     host.serve()
 
-    async def wait_for(happened: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + TIMEOUT_S
-        while not happened():
-            assert time.monotonic() < deadline
-            await asyncio.sleep(0.02)
-
     async def change() -> None:
         await director.plane.observe()
         assert host.serves(source=(CLIENT[4], 0))
         host.run("director", "nft", f"table ip t {{ chain c {{ type filter hook input priority 0; {CLIENT_BAN[0]}; }}; }}")
-        await wait_for(lambda: not host.request(source=(CLIENT[4], 0), limit_s=0.3))
+        await async_wait_until(lambda: not host.request(source=(CLIENT[4], 0), limit_s=0.3), TIMEOUT_S)
         host.run("director", "ip", "link", "add", "name", "fresh", "type", "veth", "peer", "name", "other")
-        await wait_for(lambda: any(line.startswith("fresh: tc") for line in director.plane.attachments()))
+        await async_wait_until(lambda: any(line.startswith("fresh: tc") for line in director.plane.attachments()), TIMEOUT_S)
 
     director._run(change)

@@ -18,6 +18,7 @@ from tests.conformance.packet_links import SocketLink
 from tests.conformance.selftest import Topology
 from tests.conformance.suite import RESET, TCP, Link, OptionalFeature, PlaneSuite
 from tests.ebpf.rig import socket_type
+from tests.support.waiting import wait_until
 from tests.unit.planes.proxy.harness import (
     RELAYS,
     VIRTUAL,
@@ -27,7 +28,6 @@ from tests.unit.planes.proxy.harness import (
     echo,
     free_port,
     proxy_process,
-    wait_until,
 )
 
 NAMES = "ABCD"
@@ -87,7 +87,7 @@ class ProxyLink(SocketLink):
             self._adapter.servers.release()
             return self.local not in {c.client for c in self._adapter.connections()}
 
-        wait_until(gone, "the data plane has removed the connection")
+        wait_until(gone, 5, "the data plane has removed the connection")
 
 
 class ProxyAdapter(BlockingPlane):

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from pg8000.native import Connection, Error
 
 from tests.databases.servers import LIMIT_S, PASSWORD, USER, Server
-from tests.netns.conftest import wait_until
 from tests.netns.maintenance_rig import VIP, Rig
+from tests.support.waiting import wait_until
 from tests.unit.docs.code_blocks import ROOT, blocks
 
 WRITE_INTERVAL_S, CLIENT_TIMEOUT_S = 0.05, 2.0

@@ -24,7 +24,7 @@ from typing import Any, Final, Self
 import pytest
 
 from tests.conftest import PATH, program
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 from tests.unit.probes.certificates import self_signed
 
 USER, PASSWORD = "monitor", "Zq7-k9Xw-ñ4Tv"

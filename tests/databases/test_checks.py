@@ -8,7 +8,7 @@ from relevo.fsm.check import Failure
 from relevo.model import Endpoint
 from tests.conftest import shell
 from tests.databases.servers import PASSWORD, USER, MariaDb, Postgres, Redis, Server, resolving
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 from tests.unit.probes.certificates import self_signed
 from tests.unit.probes.from_text import outcome, results
 

@@ -19,8 +19,9 @@ from relevo.errors import ControlError
 from relevo.model import Endpoint
 from tests.conftest import shell
 from tests.databases.servers import LIMIT_S, PASSWORD, USER, Galera, MariaDb, Postgres, Redis, resolving
-from tests.netns.conftest import daemon_command, wait_until
+from tests.netns.conftest import daemon_command
 from tests.recordings import encodings
+from tests.support.waiting import wait_until
 from tests.unit.probes.from_text import results
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]

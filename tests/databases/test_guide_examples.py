@@ -14,9 +14,9 @@ from relevo.model.problem_kinds import Kind
 from tests.conftest import program
 from tests.databases.guide_rig import WritingClient, database_servers, start_example, write_postgres
 from tests.databases.servers import LIMIT_S, PASSWORD, USER, Galera, Postgres
-from tests.netns.conftest import wait_until
 from tests.netns.maintenance_rig import VIP, Rig
 from tests.netns.server_roles import await_state
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
 

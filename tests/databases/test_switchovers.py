@@ -19,9 +19,9 @@ from relevo.observe.health import health_of
 from tests.conftest import program
 from tests.databases.guide_rig import WritingClient, database_servers, start_example, write_postgres, write_redis
 from tests.databases.servers import LIMIT_S, PASSWORD, Postgres, Redis, Server
-from tests.netns.conftest import wait_until
 from tests.netns.maintenance_rig import DIRECTORS, Rig
 from tests.netns.server_roles import await_state, role_endpoint
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
 

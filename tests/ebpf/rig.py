@@ -22,7 +22,7 @@ from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.wire.rtnetlink import NODAD
 from tests.blocking_plane import BlockingPlane
-from tests.unit.planes.proxy.harness import wait_until
+from tests.support.waiting import wait_until
 
 VIRTUAL = "10.1.0.240"
 VIRTUAL_6 = "fd00:1::240"
@@ -42,7 +42,7 @@ def add_address(ip: Any, interface: int, address: str, length: int) -> None:
     """
     ip.addr("add", index=interface, address=address, prefixlen=length, flags=NODAD if ":" in address else 0)
     if ":" in address:
-        wait_until(lambda: list(ip.route("dump", family=socket.AF_INET6, type=RTN_LOCAL, dst=address)), f"{address} is local", 60)
+        wait_until(lambda: list(ip.route("dump", family=socket.AF_INET6, type=RTN_LOCAL, dst=address)), 60, f"{address} is local")
 
 
 class Hosts:

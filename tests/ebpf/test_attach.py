@@ -21,7 +21,7 @@ from relevo.planes.ebpf import attach, syscall
 from relevo.planes.ebpf import attach as clsact
 from relevo.planes.ebpf.select_interfaces import Device, devices
 from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
-from tests.unit.in_process_daemon import until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
@@ -173,7 +173,7 @@ def test_hooks_tc_detaches_a_previous_xdp_program(network: Network) -> None:
         plane.plane._hooks = "tc"
         plane.observe()
         assert not any("xdp" in line for line in plane.plane.attachments())
-        until(lambda: not has_xdp())  # the kernel frees a link shortly after its pin is removed
+        wait_until(lambda: not has_xdp(), 30)  # the kernel frees a link shortly after its pin is removed
 
 
 @pytest.fixture
@@ -239,7 +239,7 @@ def test_every_unpinned_or_detached_link_is_restored_and_reported(network: Netwo
         for pin, lose in product(pins, (Path.unlink, detach)):
             assert restored() == []
             lose(pin)
-            until(restored, f"{pin.name} is restored")  # the kernel releases an unpinned link a moment later
+            wait_until(restored, 30, f"{pin.name} is restored")  # the kernel releases an unpinned link a moment later
             assert sorted((plane.path / "links").iterdir()) == pins
         assert restored() == []
 

@@ -26,7 +26,7 @@ from relevo.planes.errors import Kind
 from tests.ebpf import packets as p
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, LOCAL, PORT, SERVER, SERVER_PORT, VIRTUAL, from_client
 from tests.ebpf.rig import ADDRESS_FAMILY, IP_MTU_DISCOVER, PAYLOAD, Network, Plane, Servers, add_address, socket_type
-from tests.unit.planes.proxy.harness import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.parametrize(("front", "back"), [(6, 4), (4, 6)], ids=["IPv6-to-IPv4", "IPv4-to-IPv6"])
 
@@ -159,7 +159,7 @@ def test_next_ipv4_hop_below_1280_bytes_gets_fragments(network, plane, front, ba
     target, link = (p.GATEWAY[4], "outside") if front == 4 else (SERVER[4], "inside")
     with network.low_mtu(target, link, 1000), connected(network, plane, Protocol.UDP, front, back) as sock:
         sock.settimeout(0.05)
-        wait_until(lambda: is_answered(sock, PAYLOAD[:size]), "the sender has lowered its path MTU to 1280")
+        wait_until(lambda: is_answered(sock, PAYLOAD[:size]), 5, "the sender has lowered its path MTU to 1280")
 
 
 def is_answered(sock, payload):

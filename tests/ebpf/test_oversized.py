@@ -34,7 +34,7 @@ from tests.ebpf.rig import (
     Plane,
 )
 from tests.forked import errno_of
-from tests.unit.planes.proxy.harness import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
@@ -162,7 +162,7 @@ def test_server_fragments_without_the_first_do_not_leak_its_address(network: Net
         flow.server.sendto(b"afterwards", flow.peer)
         assert flow.client.recv(100) == b"afterwards"
         assert SERVER[family] not in sources(wire)
-        wait_until(lambda: plane.reasons().get("again_held", 0) == before + 2, "both fragments are held")
+        wait_until(lambda: plane.reasons().get("again_held", 0) == before + 2, 5, "both fragments are held")
 
 
 # -- above the MTU -----------------------------------------------------------------------------------------------------
@@ -222,7 +222,7 @@ def test_oversized_datagram_with_df_returns_an_error_to_the_sender(network: Netw
             level, option = (socket.IPPROTO_IP, IP_MTU_DISCOVER) if family == 4 else (socket.IPPROTO_IPV6, 23)
             flow.client.setsockopt(level, option, IP_PMTUDISC_DO)
             flow.client.send(PAYLOAD[:1440])
-            wait_until(lambda: errno_of(flow.client.send, PAYLOAD[:1440]) == errno.EMSGSIZE, "send fails")
+            wait_until(lambda: errno_of(flow.client.send, PAYLOAD[:1440]) == errno.EMSGSIZE, 5, "send fails")
     finally:
         set_mtu(network, [("director", "inside")], 1500)
 

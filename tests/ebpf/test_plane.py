@@ -27,7 +27,7 @@ from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.wire.traffic_control import INGRESS
 from tests.ebpf.packets import Director
 from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers, marking_program, running, socket_type
-from tests.unit.planes.proxy.harness import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
@@ -255,7 +255,9 @@ def test_local_server_can_have_its_own_address_and_port(
                 (state,) = plane.observe()
                 assert (state.servers[0].active, state.servers[0].traffic.connections) == (1, 1)
                 assert state.servers[0].traffic.bytes_in > 100
-    wait_until(lambda: [each.state for each in plane.connections()] in (["FIN_WAIT"], ["TIME_WAIT"], ["CLOSE"]), "it is closed")
+    wait_until(
+        lambda: [each.state for each in plane.connections()] in (["FIN_WAIT"], ["TIME_WAIT"], ["CLOSE"]), 5, "it is closed"
+    )
 
 
 def test_hz_is_the_rate_of_the_programs_clock(plane: Plane) -> None:

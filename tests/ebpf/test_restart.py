@@ -14,7 +14,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import attach
 from tests.ebpf.rig import VIRTUAL, Network, Plane, running
-from tests.unit.in_process_daemon import until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
@@ -63,7 +63,7 @@ def test_data_that_is_sent_during_a_restart_arrives_after_it(
         stop_for_restart(plane)
         for end in ends:
             end.sendall(b"x")
-        until(lambda: all(map(has_retransmitted, ends)))
+        wait_until(lambda: all(map(has_retransmitted, ends)), 30)
         with network.socket("client") as new, pytest.raises(ConnectionRefusedError):
             new.connect((VIRTUAL, 81))
         plane.observe()

@@ -20,6 +20,7 @@ from relevo.wire import ipvs_sync
 from relevo.wire.sync_messages import Hello, Message, ResyncEnd, verify
 from tests.ebpf.packets import Director, syn
 from tests.ebpf.sync_entries import entry
+from tests.support.waiting import async_wait_until
 
 KEY = "a key for tests only"
 MASTER, BACKUP = frozenset((SyncRole.MASTER,)), frozenset((SyncRole.BACKUP,))
@@ -61,12 +62,6 @@ def entries(peer: socket.socket) -> list[ipvs_sync.Entry]:
 
 def entries_received(peer: socket.socket) -> int:
     return len(entries(peer))
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 def export(director: Director, count: int) -> None:
@@ -152,9 +147,7 @@ def test_failed_resync_is_marked_incomplete_and_the_next_one_is_sent(
 
     async def resync(daemon: SyncDaemon) -> list[ResyncEnd]:
         daemon._perform([StartSync(full=True, half_open=False)])
-        async with asyncio.timeout(10):
-            while daemon._sync_task is not None:
-                await asyncio.sleep(0.01)
+        await async_wait_until(lambda: daemon._sync_task is None, 10)
         messages = [verify(each, KEY.encode()) for each in datagrams(peer)]
         return [each.body for each in messages if isinstance(each, Message) and isinstance(each.body, ResyncEnd)]
 
@@ -211,7 +204,7 @@ def test_changes_that_overflow_the_ring_are_reported_and_sent_without_another_pa
         director.run_segments("S", "A", "PA", port=3)
         director.run_segments("FA", port=4)
         assert daemon.problem == BEHIND
-        await until(lambda: not daemon.problem)
+        await async_wait_until(lambda: not daemon.problem, 30)
         states = {each.client_port: each.state for each in entries(peer)}
         assert [states[port] for port in (2, 3, 4)] == [TcpState.CLOSE_WAIT, TcpState.ESTABLISHED, TcpState.CLOSE_WAIT]
 
@@ -225,7 +218,7 @@ def test_handover_ends_while_the_ring_overflows_and_sends_open_connections_first
 
     async def scenario(daemon: SyncDaemon) -> None:
         handover = asyncio.create_task(daemon.complete())
-        await until(lambda: handover.done() or fill_ring(director))
+        await async_wait_until(lambda: handover.done() or fill_ring(director), 30)
         sent = {each.client_port: each.state for each in entries(peer) if each.client_port != 1}
         assert list(sent.values()) == states
 
@@ -242,8 +235,8 @@ def test_hellos_announce_an_overflow_until_a_scan_succeeds(
             patch.setitem(director.instance.programs, "relevo_sync_export", peer.fileno())
             fill_ring(director)
             for _ in range(2):
-                await until(lambda: any(hello.behind for hello in hellos(peer)))
-        await until(lambda: any(not hello.behind for hello in hellos(peer)))
+                await async_wait_until(lambda: any(hello.behind for hello in hellos(peer)), 30)
+        await async_wait_until(lambda: any(not hello.behind for hello in hellos(peer)), 30)
 
     run(director, task(peer, key_file=str(key_file)), scenario)
 
@@ -253,7 +246,7 @@ def test_hello_announces_a_backlog_in_the_receive_buffer(director: Director, pee
         for _ in range(2000):
             peer.sendto(bytes(1400), ("127.0.0.2", task(peer).port))
         for busy in (True, False):
-            await until(lambda busy=busy: any(hello.busy is busy for hello in hellos(peer)))
+            await async_wait_until(lambda busy=busy: any(hello.busy is busy for hello in hellos(peer)), 30)
 
     run(director, task(peer, BACKUP, str(key_file)), scenario)
 
@@ -269,7 +262,7 @@ def test_messages_lost_in_the_socket_buffer_are_a_problem_without_a_key(
             before = daemon.state(None, None).entries_received
             for _ in range(count):
                 peer.sendto(message, ("127.0.0.2", task(peer).port))
-            await until(lambda before=before: daemon.state(None, None).entries_received != before)
+            await async_wait_until(lambda before=before: daemon.state(None, None).entries_received != before, 30)
             assert daemon.problem == problem
         monkeypatch.setattr("relevo.planes.ebpf.sync_daemon.LOSS_REPORT_S", 0)
         assert daemon.problem == ""

@@ -25,8 +25,8 @@ from relevo.planes.ebpf.layout import BUCKET_SLOTS, SEGMENT_BUCKETS, Bucket, Con
 from relevo.planes.ebpf.map_sizes import Sizes
 from relevo.planes.ebpf.pins import remove_pins
 from tests.ebpf.packets import PORT, SERVER, Director, server, syn
-from tests.netns.conftest import wait_until
 from tests.scale import sized
+from tests.support.waiting import wait_until
 
 BUCKETS = sized(512, SEGMENT_BUCKETS)
 """The buckets of each segment that the programs use."""

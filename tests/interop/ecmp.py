@@ -19,8 +19,8 @@ from relevo.lab.cluster import DIRECTOR_AS, ROUTER_AS, Cluster
 from relevo.lab.topology import Host, Topology, plan_topology
 from relevo.model import Endpoint
 from tests.interop.routing_daemons import RoutingDaemon, run_frr
-from tests.netns.conftest import wait_until
 from tests.netns.load import Load
+from tests.support.waiting import wait_until
 
 PREFIX, SERVICE = "192.0.2.80/32", Endpoint("192.0.2.80", 80)
 CONF = """

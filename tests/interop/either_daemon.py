@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program, shell
-from tests.unit.in_process_daemon import RunningDaemon, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import RunningDaemon
 
 OWN, VIP = "10.4.0.1", "10.4.0.100"
 
@@ -63,7 +64,7 @@ def start(request: pytest.FixtureRequest, host: None, tmp_path: Path) -> Iterato
             file.write_text(text)
             command = [program("keepalived"), "-nlGP", "-f", file, "-p", tmp_path / "main.pid", "-r", pid_file]
             running.callback(running.enter_context(subprocess.Popen(command)).terminate)
-            until(pid_file.exists, "keepalived has started")
+            wait_until(pid_file.exists, 30, "keepalived has started")
             return lambda: int(pid_file.read_text())
 
         yield relevo if request.param == "relevo" else keepalived

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.conftest import program
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 
 KEEPALIVED_MIB = ".1.3.6.1.4.1.9586.100.5"
 VRRP = f"{KEEPALIVED_MIB}.2"

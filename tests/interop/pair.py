@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from dataclasses import dataclass
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -14,6 +13,7 @@ from relevo.host.network.addresses import AddressTable
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, Topology
+from tests.support.waiting import wait_until
 
 VIP = "192.168.6.240"
 VIPS6 = ("fe80::240", "2001:db8:6::240")
@@ -96,12 +96,11 @@ class Pair:
         with self.cluster.backend.inside(host), pyroute2.IPRoute() as ip:
             index = ip.link_lookup(ifname="eth0")[0]
             ip.addr("add", index=index, address=address, prefixlen=64, flags=NODAD)
-            deadline = time.monotonic() + 20
-            while not any(m["scope"] == LINK and not m["flags"] & TENTATIVE for m in ip.get_addr(family=10, index=index)):
-                assert time.monotonic() < deadline, (
-                    f"{host.name} has no link-local address: {ip.get_addr(family=10, index=index)}"
-                )
-                time.sleep(0.05)
+            wait_until(
+                lambda: any(m["scope"] == LINK and not m["flags"] & TENTATIVE for m in ip.get_addr(family=10, index=index)),
+                20,
+                lambda: f"{host.name} has a link-local address: {ip.get_addr(family=10, index=index)}",
+            )
 
     def start(self, node: Node) -> None:
         if node.program == "relevo":
@@ -142,12 +141,12 @@ class Pair:
 
     def wait_for_master(self, node: Node, limit_s: float = 12.0, *others: Node) -> float:
         """Wait until ``node`` is the only one that holds the VIPs; return the elapsed seconds."""
-        started = time.monotonic()
-        while time.monotonic() - started < limit_s:
-            if self.has_address(node) and not any(self.has_address(other) for other in others):
-                return time.monotonic() - started
-            time.sleep(0.01)
-        raise AssertionError(f"{node.host.name} ({node.program}) is not the only master within {limit_s} s:\n{self.logs()}")
+        return wait_until(
+            lambda: self.has_address(node) and not any(map(self.has_address, others)),
+            limit_s,
+            lambda: f"{node.host.name} ({node.program}) is the only master\n{self.logs()}",
+            interval_s=0.01,
+        )
 
     def logs(self) -> str:
         return "\n".join(f"--- {n.host.name} {n.program}\n{self.cluster.log_text(n.host)}" for n in self.nodes)

@@ -15,7 +15,7 @@ from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import DIRECTOR_AS, EXPORT_FILTER, HIGH_PRIORITY, ROUTER_AS, Cluster
 from relevo.lab.topology import Host, Topology
 from tests import conftest
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/usr/lib/frr"
 CONTROLS = {"bird": "bird.ctl", "frr": "", "exabgp": "exabgp.sock"}

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import PATH, program
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 
 NAME = "org.keepalived.Vrrp1"
 ROOT = "/org/keepalived/Vrrp1"

@@ -12,7 +12,8 @@ from collections.abc import Iterator
 import pytest
 
 from tests.interop.routing_daemons import RouterLab, program
-from tests.netns.conftest import state_of, wait_for_state, wait_until
+from tests.netns.conftest import state_of, wait_for_state
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

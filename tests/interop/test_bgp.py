@@ -22,7 +22,8 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, Service, Topology
 from relevo.observe.snapshot import BgpRouteSnapshot
 from tests.interop.routing_daemons import RoutingDaemon, program
-from tests.netns.conftest import wait_for_log, wait_until
+from tests.netns.conftest import wait_for_log
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.interop.system_bus import ACCOUNTS, NAME, RELEVO_KEEPALIVED, ROOT, BusHost, bus_host, instance
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -12,7 +12,7 @@ import pytest
 from tests.conftest import program, shell
 from tests.interop import either_daemon
 from tests.interop.either_daemon import VIP, configuration, has_vip
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("host")]
 host = either_daemon.host

@@ -12,7 +12,8 @@ import pytest
 from relevo.api import schema
 from relevo.api.client import send_request
 from tests.interop.ecmp import PREFIX, Rack
-from tests.netns.conftest import wait_for_log, wait_until
+from tests.netns.conftest import wait_for_log
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
 

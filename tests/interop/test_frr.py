@@ -11,7 +11,8 @@ import pytest
 from relevo.lab.namespaces import bring_up, index_of, netlink
 from tests.interop.pair import CONF
 from tests.interop.routing_daemons import RouterLab
-from tests.netns.conftest import state_of, wait_for_state, wait_until
+from tests.netns.conftest import state_of, wait_for_state
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces"), pytest.mark.parametrize("family", ["IPv4", "IPv6"])]
 

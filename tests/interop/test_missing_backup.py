@@ -10,7 +10,7 @@ from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
 from tests.conftest import program
 from tests.interop.pair import Node, Pair
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -11,7 +11,6 @@ import hashlib
 import os
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -26,6 +25,7 @@ from relevo.probes import run_probe
 from relevo.wire import dns
 from tests.conftest import free_ports, program
 from tests.interop.keepalived_checks import keepalived_check_results, skip_without_ipvs
+from tests.support.waiting import wait_until
 from tests.unit.probes.certificates import self_signed
 
 ADDRESS = "127.0.44.1"
@@ -90,11 +90,12 @@ def run_check(block: str) -> Result:
 
 
 def wait_until_passing(block: str, process: subprocess.Popen[bytes]) -> None:
-    deadline = time.monotonic() + 20.0
-    while not run_check(block).passed:
-        assert process.poll() is None, "the server has exited"
-        assert time.monotonic() < deadline, "the server does not respond"
-        time.sleep(0.05)
+    def passes() -> bool:
+        passed = run_check(block).passed
+        assert passed or process.poll() is None, "the server has exited"
+        return passed
+
+    wait_until(passes, 20, "the server responds", interval_s=0.05)
 
 
 @contextlib.contextmanager

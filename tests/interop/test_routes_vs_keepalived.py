@@ -10,7 +10,7 @@ import pytest
 
 from tests.conftest import program
 from tests.interop.pair import Node, Pair
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -18,7 +18,7 @@ import pytest
 
 from tests.conftest import program
 from tests.interop.keepalived_checks import skip_without_ipvs
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
 

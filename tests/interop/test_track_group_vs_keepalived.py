@@ -7,7 +7,7 @@ import pytest
 from tests.conftest import shell
 from tests.interop import either_daemon
 from tests.interop.either_daemon import Start, configuration, has_vip
-from tests.unit.in_process_daemon import until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.namespaces
 host, start = either_daemon.host, either_daemon.start
@@ -17,8 +17,8 @@ def test_instance_is_in_fault_while_the_interface_of_a_static_address_is_down(st
     shell("ip link add uplink up type veth peer name switch")
     shell("ip link set switch up")
     start("track_group G {\ngroup {\nV\n}\n}\nstatic_ipaddress {\n10.5.0.1/24 dev uplink track_group G\n}\n" + configuration())
-    until(has_vip, "the node is master")
+    wait_until(has_vip, 30, "the node is master")
     shell("ip link set switch down")
-    until(lambda: not has_vip(), "the node has released the VIP")
+    wait_until(lambda: not has_vip(), 30, "the node has released the VIP")
     shell("ip link set switch up")
-    until(has_vip, "the node is master again")
+    wait_until(has_vip, 30, "the node is master again")

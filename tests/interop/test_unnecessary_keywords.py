@@ -30,7 +30,8 @@ from tests.interop import either_daemon
 from tests.interop.config_differential.keepalived import build_library, run_in_sandbox
 from tests.interop.either_daemon import OWN, VIP, Start, configuration, has_vip, vrrp_pid
 from tests.interop.tracker_cases import kernel_reports_processes
-from tests.unit.in_process_daemon import RunningDaemon, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import RunningDaemon
 
 pytestmark = pytest.mark.namespaces
 host, start = either_daemon.host, either_daemon.start
@@ -53,7 +54,9 @@ def test_every_unnecessary_keyword_has_a_test() -> None:
 def paused(pid: int) -> Iterator[None]:
     os.kill(pid, signal.SIGSTOP)
     try:
-        until(lambda: Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("T"), "the process has stopped")
+        wait_until(
+            lambda: Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("T"), 30, "the process has stopped"
+        )
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
@@ -83,13 +86,13 @@ def has_dropped_netlink_events() -> bool:
 @covers(" ".join(netlink_buffers("vrrp")))
 def test_link_failure_is_detected_after_a_burst_of_netlink_events(start: Start, request: pytest.FixtureRequest) -> None:
     pid = start(configuration(large_buffers("vrrp")))
-    until(has_vip, "the node is master")
+    wait_until(has_vip, 30, "the node is master")
     with paused(pid()):
         flood_netlink()
         shell("ip link set eth1 down")
-        until(lambda: "NO-CARRIER" in shell("ip link show eth0"), "the carrier is lost")
+        wait_until(lambda: "NO-CARRIER" in shell("ip link show eth0"), 30, "the carrier is lost")
         assert has_dropped_netlink_events() is (request.node.callspec.params["start"] == "relevo")
-    until(lambda: not has_vip(), "the node has released the VIP")
+    wait_until(lambda: not has_vip(), 30, "the node has released the VIP")
 
 
 @covers(" ".join(netlink_buffers("lvs")))
@@ -126,7 +129,7 @@ def test_tracked_process_is_found_after_its_event_was_dropped(tmp_path: Path, mo
         assert has_dropped_netlink_events()
         with subprocess.Popen([tmp_path / "rl-overflow", "60"]) as tracked:
             try:
-                until(lambda: Path(f"/proc/{tracked.pid}/comm").read_text() == "rl-overflow\n", "the program runs")
+                wait_until(lambda: Path(f"/proc/{tracked.pid}/comm").read_text() == "rl-overflow\n", 30, "the program runs")
                 watcher.read_events()
                 assert watcher.counts() == {"tracked": 1}
             finally:
@@ -145,7 +148,7 @@ def test_no_advert_of_a_thousand_is_dropped_while_the_vrrp_process_is_busy(tmp_p
     packet = bytes.fromhex("45c0 0020 0000 0000 ff70 d095 0a04 0002 e000 0012") + advert
     text = configuration("vrrp_rx_bufs_policy ADVERT\nvrrp_rx_bufs_multiplier 1000", "kernel_rx_buf_size 2000000")
     with RunningDaemon(tmp_path, text) as daemon, socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender:
-        until(has_vip, "the node is master")
+        wait_until(has_vip, 30, "the node is master")
         with paused(vrrp_pid(daemon)):
             for _ in range(1000):
                 sender.sendto(packet, ("eth1", 0x0800, 0, 0, bytes.fromhex("01005e000012")))
@@ -161,7 +164,7 @@ def test_vrrp_process_has_real_time_priority_before_any_timer_is_late(tmp_path: 
     if subprocess.run([program("chrt"), "--rr", "1", "true"], check=False, capture_output=True).returncode:
         pytest.skip("this host does not allow real-time scheduling")
     with RunningDaemon(tmp_path, configuration("max_auto_priority 1\nmin_auto_priority_delay 1000")) as daemon:
-        until(has_vip, "the node is master")
+        wait_until(has_vip, 30, "the node is master")
         assert os.sched_getscheduler(vrrp_pid(daemon)) & ~os.SCHED_RESET_ON_FORK == os.SCHED_RR
 
 
@@ -170,7 +173,7 @@ def test_vrrp_process_has_real_time_priority_before_any_timer_is_late(tmp_path: 
 def test_process_that_runs_bfd_has_no_cpu_time_limit_to_raise(tmp_path: Path) -> None:
     session = "bfd_instance B {\nneighbor_ip 10.4.0.2\n}\n"
     with RunningDaemon(tmp_path, configuration("bfd_rlimit_rttime 100000\nbfd_rlimit_rtime 100000") + session) as daemon:
-        until(has_vip, "the node is master")
+        wait_until(has_vip, 30, "the node is master")
         limits = Path(f"/proc/{vrrp_pid(daemon)}/limits").read_text().splitlines()
         assert limits[resource.RLIMIT_RTTIME + 1].split() == ["Max", "realtime", "timeout", "unlimited", "unlimited", "us"]
 
@@ -180,11 +183,11 @@ def test_process_that_runs_bfd_has_no_cpu_time_limit_to_raise(tmp_path: Path) ->
 
 def test_vip_follows_the_carrier_of_a_polled_interface(start: Start) -> None:
     start("linkbeat_interfaces {\neth0 ETHTOOL\n}\n" + configuration(instance="linkbeat_use_polling"))
-    until(has_vip, "the node is master")
+    wait_until(has_vip, 30, "the node is master")
     shell("ip link set eth1 down")
-    until(lambda: not has_vip(), "the node has released the VIP")
+    wait_until(lambda: not has_vip(), 30, "the node has released the VIP")
     shell("ip link set eth1 up")
-    until(has_vip, "the node is master again")
+    wait_until(has_vip, 30, "the node is master again")
 
 
 @covers("dynamic_interfaces")
@@ -194,7 +197,7 @@ def test_instance_uses_an_interface_that_is_created_and_recreated_later(start: S
         shell("ip link add late0 up type veth peer name late1")
         shell("ip address add 10.5.0.1/24 dev late0")
         shell("ip link set late1 up")
-        until(has_vip, "the node is master")
+        wait_until(has_vip, 30, "the node is master")
         shell("ip link delete late0")
 
 
@@ -209,9 +212,9 @@ def test_no_accept_blocks_the_vip_in_a_network_namespace(start: Start) -> None:
 
     program("nft")
     start("namespace_with_ipsets\n" + configuration("nftables\nnftables_ifindex\nvrrp_ipsets vips", "no_accept"))
-    until(has_vip, "the node is master")
+    wait_until(has_vip, 30, "the node is master")
     with socket.create_server(("", 8080)):
-        until(lambda: isinstance(connection_error(VIP), TimeoutError), "packets to the VIP are dropped")
+        wait_until(lambda: isinstance(connection_error(VIP), TimeoutError), 30, "packets to the VIP are dropped")
         assert connection_error(OWN) is None
 
 
@@ -233,7 +236,7 @@ def test_no_accept_lets_no_packet_through_during_the_takeover(start: Start) -> N
 def test_daemon_leaves_no_copy_of_the_configuration_in_tmp_config_directory(start: Start, tmp_path: Path) -> None:
     (directory := tmp_path / "copies").mkdir()
     start(configuration(f"tmp_config_directory {directory}"))
-    until(has_vip, "the node is master")
+    wait_until(has_vip, 30, "the node is master")
     assert list(directory.iterdir()) == []
 
 

@@ -6,7 +6,6 @@ import contextlib
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host
 from relevo.planes import registry
 from tests.netns.shared_clusters import FILES, SharedCluster, build
+from tests.support.waiting import wait_until
 
 __all__ = ["FILES", "StartExample", "build"]
 
@@ -25,17 +25,6 @@ StartExample = Callable[..., Cluster]
 Clusters = dict[tuple[str, str], SharedCluster]
 START_LIMIT_S = 60.0
 """Limit for the start of a daemon, which needs seconds of CPU time and competes for it with the other tests."""
-
-
-def wait_until(condition: Callable[[], bool], limit_s: float, description: str) -> float:
-    """Poll until a condition is true; return the elapsed seconds."""
-    started = poll_started = time.monotonic()
-    while not condition():
-        poll_ended = time.monotonic()
-        assert poll_ended - started < limit_s, f"not within {limit_s} s: {description}"
-        time.sleep(min(0.2, max(0.01, 4 * (poll_ended - poll_started))))  # poll expensive conditions less often
-        poll_started = time.monotonic()
-    return time.monotonic() - started
 
 
 def state_of(cluster: Cluster, director: Host) -> str:

@@ -19,7 +19,8 @@ from relevo.planes import registry
 from relevo.planes.ebpf.pins import remove_pins
 from relevo.wire.arp import ETHERTYPE, gratuitous_arp
 from tests.conftest import PATH, program
-from tests.netns.conftest import run_relevo, wait_for_state, wait_until
+from tests.netns.conftest import run_relevo, wait_for_state
+from tests.support.waiting import wait_until
 from tests.unit.probes.certificates import DAY, self_signed
 
 KEY = "a key of thirty-two bytes or so."

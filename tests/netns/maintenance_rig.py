@@ -23,7 +23,7 @@ from relevo.errors import ControlError
 from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, mount_private_bpffs, netlink
 from relevo.observe.snapshot import Snapshot
 from relevo.planes import ipvs
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 
 SOURCE = Path(relevo.__file__).parents[1]
 VIP, PORT = "10.73.0.9", 80

@@ -10,8 +10,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from relevo.errors import ControlError
 from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
-from tests.netns.conftest import wait_until
 from tests.netns.maintenance_rig import TIMEOUT_S, VIP, Rig
+from tests.support.waiting import wait_until
 
 
 @contextlib.contextmanager

@@ -16,8 +16,9 @@ from relevo.wire import ndp
 from relevo.wire.arp import ETHERTYPE, Claim, gratuitous_arp
 from tests.conftest import program
 from tests.interop.pair import HOST_ADDRESS6, VIPS6, Pair
-from tests.netns.conftest import StartExample, state_of, wait_for_log, wait_until
+from tests.netns.conftest import StartExample, state_of, wait_for_log
 from tests.netns.example_cluster import web
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

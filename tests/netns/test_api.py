@@ -22,9 +22,10 @@ from relevo.lab.topology import Host
 from relevo.observe.snapshot import Snapshot
 from relevo.web.api_routes import BASE, STREAM
 from tests.conftest import program
-from tests.netns.conftest import StartExample, state_of, wait_until
+from tests.netns.conftest import StartExample, state_of
 from tests.netns.example_cluster import WEB_URL, with_web
 from tests.scale import FRESH, sized
+from tests.support.waiting import wait_until
 from tests.unit.probes.certificates import self_signed
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]

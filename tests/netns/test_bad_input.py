@@ -13,7 +13,8 @@ from relevo.lab.backends import NamespaceBackend
 from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host
 from tests.interop.pair import PASS, VIP, Pair
-from tests.netns.conftest import build, proxy_configs, state_of, wait_for_log, wait_until
+from tests.netns.conftest import build, proxy_configs, state_of, wait_for_log
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("namespaces")]
 

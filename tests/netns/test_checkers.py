@@ -19,7 +19,8 @@ from relevo.errors import ControlError
 from relevo.host.network.ping_group_range import SETTING
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from tests.conftest import program
-from tests.netns.conftest import daemon_command, wait_until
+from tests.netns.conftest import daemon_command
+from tests.support.waiting import wait_until
 from tests.unit.probes.certificates import self_signed
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]

@@ -19,7 +19,8 @@ from relevo.model import Endpoint
 from relevo.planes import ebpf, ipvs
 from relevo.wire.ipvs_proc import read_connections
 from tests.conftest import program
-from tests.netns.conftest import FILES, addresses_of, build, run_relevo, wait_until
+from tests.netns.conftest import FILES, addresses_of, build, run_relevo
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

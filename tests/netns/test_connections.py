@@ -15,7 +15,7 @@ from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from tests.netns.conftest import on_backends
 from tests.netns.example_cluster import web
-from tests.unit.in_process_daemon import until
+from tests.support.waiting import wait_for_value
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]
 
@@ -79,5 +79,7 @@ def test_sandboxed_balancer_starts_to_record_ended_connections_on_request(cluste
     (held,) = Client(cluster.backend, cluster.topology.client).open_connections(web(cluster), 1)
     with held:
         port = held.getsockname()[1]
-    (record,) = until(lambda: [each for each in decode(send_request(directory, watch).records) if each.client.port == port])
+    (record,) = wait_for_value(
+        lambda: [each for each in decode(send_request(directory, watch).records) if each.client.port == port], 30
+    )
     assert (record.service, record.duration_s > 0) == (web(cluster), True)

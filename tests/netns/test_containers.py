@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

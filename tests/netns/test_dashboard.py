@@ -22,9 +22,10 @@ from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.model import Endpoint
 from tests.netns.browser import chromium, emulate_colour_scheme, emulate_screen, fresh_tab, text
-from tests.netns.conftest import build, run_all, wait_until
+from tests.netns.conftest import build, run_all
 from tests.netns.example_cluster import WEB_URL, with_web
 from tests.scale import sized
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -23,8 +23,9 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import ControlError
 from tests.conftest import free_ports, program
-from tests.netns.conftest import START_LIMIT_S, daemon_command, wait_until
+from tests.netns.conftest import START_LIMIT_S, daemon_command
 from tests.support.knot import KNOT
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

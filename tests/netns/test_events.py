@@ -15,7 +15,8 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.lab.cluster import Cluster
 from relevo.observe.event_history import Event
-from tests.netns.conftest import on_backends, run_relevo, wait_for_state, wait_until
+from tests.netns.conftest import on_backends, run_relevo, wait_for_state
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]
 

@@ -13,7 +13,8 @@ from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
-from tests.netns.conftest import build, on_backends, wait_until
+from tests.netns.conftest import build, on_backends
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,8 @@ import time
 import pytest
 
 from relevo.lab.cluster import Cluster
-from tests.netns.conftest import on_backends, run_relevo, state_of, wait_for_state, wait_until
+from tests.netns.conftest import on_backends, run_relevo, state_of, wait_for_state
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

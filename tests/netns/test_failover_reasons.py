@@ -12,7 +12,8 @@ import pytest
 from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.lab.cluster import Cluster
-from tests.netns.conftest import StartExample, edited_example, run_relevo, wait_for_state, wait_until
+from tests.netns.conftest import StartExample, edited_example, run_relevo, wait_for_state
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow]
 

@@ -15,7 +15,8 @@ from relevo.api.client import send_request
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.model import Endpoint
-from tests.netns.conftest import FILES, StartExample, proxy_configs, run_relevo, wait_for_state, wait_until
+from tests.netns.conftest import FILES, StartExample, proxy_configs, run_relevo, wait_for_state
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -15,9 +15,10 @@ from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client, still_alive
 from relevo.lab.cluster import Cluster
 from relevo.wire import ipvs_sync
-from tests.netns.conftest import build, edited_example, run_all, state_of, wait_for_state, wait_until
+from tests.netns.conftest import build, edited_example, run_all, state_of, wait_for_state
 from tests.netns.example_cluster import WEB, sync
 from tests.support.forged_sync import SYNC_ID, forged_entry
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -11,7 +11,8 @@ from relevo.config import compile_text
 from relevo.lab.backends import LoopbackBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, Topology
-from tests.netns.conftest import wait_for_log, wait_until
+from tests.netns.conftest import wait_for_log
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

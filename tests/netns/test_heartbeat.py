@@ -9,14 +9,14 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from bench.measure import process_tree
 from bench.split_brain import VRRP, YIELD, Rig
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from tests.netns.conftest import wait_until
 from tests.processes import write_script
 from tests.recordings import relevo, replayed
+from tests.support.processes import process_tree
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.slow,

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.netns.conftest import wait_until
 from tests.netns.single_daemon import daemon, directory, no_daemon_is_left, relevo
+from tests.support.waiting import wait_until
 
 __all__ = ["directory", "no_daemon_is_left"]
 

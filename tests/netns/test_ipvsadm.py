@@ -18,7 +18,8 @@ from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.model import Endpoint
 from relevo.planes import ebpf, ipvs
-from tests.netns.conftest import FILES, build, proxy_configs, run_all, wait_until
+from tests.netns.conftest import FILES, build, proxy_configs, run_all
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -26,8 +26,9 @@ from relevo.lab.cluster import Cluster
 from relevo.model import Forwarding
 from relevo.planes import ebpf, registry
 from relevo.planes.interface import Capabilities
-from tests.netns.conftest import build, run_all, wait_until
+from tests.netns.conftest import build, run_all
 from tests.scale import sized
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

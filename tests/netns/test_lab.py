@@ -21,8 +21,9 @@ import pytest
 
 from tests import processes
 from tests.conftest import program
-from tests.netns.conftest import FILES, StartExample, addresses_of, on_backends, wait_until
+from tests.netns.conftest import FILES, StartExample, addresses_of, on_backends
 from tests.scale import cell
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 ONE_MAIL_SERVER = """

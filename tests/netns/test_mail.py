@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from relevo.lab.cluster import Cluster
-from tests.netns.conftest import on_backends, state_of, wait_for_log, wait_for_state, wait_until
+from tests.netns.conftest import on_backends, state_of, wait_for_log, wait_for_state
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

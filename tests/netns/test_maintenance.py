@@ -21,9 +21,9 @@ from relevo.model import ServerMode
 from relevo.observe.event_history import EventKind
 from relevo.wire import hello
 from relevo.wire.cluster_command import is_command_message
-from tests.netns.conftest import wait_until
 from tests.netns.maintenance_rig import DIRECTORS, DOWNLOAD, REQUEST, TIMEOUT_S, Rig, await_hellos, orders, plane
 from tests.releases.builds import built_release
+from tests.support.waiting import wait_until
 
 __all__ = ["plane"]
 

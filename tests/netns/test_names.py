@@ -25,7 +25,8 @@ from relevo.cli.server import server
 from relevo.cli.status import status
 from relevo.cli.trace import trace
 from relevo.web.metrics import exposition
-from tests.netns.conftest import daemon_command, wait_until
+from tests.netns.conftest import daemon_command
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

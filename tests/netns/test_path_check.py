@@ -28,8 +28,8 @@ from relevo.wire import tcp
 from tests.conftest import shell
 from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network
 from tests.forked import in_child
-from tests.netns.conftest import wait_until
-from tests.unit.in_process_daemon import RunningDaemon, until
+from tests.support.waiting import wait_for_value, wait_until
+from tests.unit.in_process_daemon import RunningDaemon
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -101,7 +101,7 @@ def test_missing_vip_fails_dr_and_tun_but_not_nat_and_fullnat(network):
     add_vips(network)
     run(network, "director", "ip neighbour flush all")
     assert check(network, both_versions(Forwarding.DR)) == [VERIFIED] * 2
-    until(lambda: not run(network, "servers", "ss -Htn state syn-recv"), "the resets")
+    wait_until(lambda: not run(network, "servers", "ss -Htn state syn-recv"), 30, "the resets")
     assert not run(network, "servers", "ss -Htn state established")
 
 
@@ -251,7 +251,7 @@ def test_sample_names_the_setting_that_stops_the_clients(network, name):
     with network.inside("director"), contextlib.closing(DiscardedPackets()) as discarded:
         before = discarded.count(ipv6=True)
         with clients(network, vip, "10.7.0.5" if vip == VIRTUAL else ""):
-            (found,) = until(lambda: [each for each in sample(network, vip) if each.are_failing], "failing clients")
+            (found,) = wait_for_value(lambda: [each for each in sample(network, vip) if each.are_failing], 30, "failing clients")
         assert (found.addresses, found.fault, found.may_be_ban) == (1, fault, may_be_ban)
         assert discarded.count(ipv6=True) != before or "route" in name
 
@@ -281,13 +281,13 @@ def test_served_clients_and_repeated_forged_syns_are_not_failing_clients(network
         listener.bind((VIRTUAL, PORT))
         listener.listen()
         with clients(network, VIRTUAL):
-            (served,) = until(lambda: sample(network, VIRTUAL))
+            (served,) = wait_for_value(lambda: sample(network, VIRTUAL), 30)
     assert (served.subnet, served.are_failing, served.fault) == ("10.1.0.0/24", False, None)
     syn = tcp.encode(tcp.Segment(Endpoint("10.9.0.1", 1234), Endpoint(VIRTUAL, PORT), tcp.SYN, 1), 64)
     with network.inside("client"):
         raw = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
     with raw, repeating(lambda stopped: (raw.sendto(syn, (VIRTUAL, 0)), stopped.wait(0.1))):
-        (forged,) = until(lambda: sample(network, VIRTUAL))
+        (forged,) = wait_for_value(lambda: sample(network, VIRTUAL), 30)
     assert (forged.addresses, forged.are_failing) == (0, False)
 
 

@@ -20,10 +20,11 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
 from relevo.model.reload_plan import Step, StepAction
-from tests.netns.conftest import addresses_of, build, run_all, wait_until
+from tests.netns.conftest import addresses_of, build, run_all
 from tests.netns.example_cluster import VIP, use_external_client_address
 from tests.netns.load import Load
 from tests.scale import sized
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

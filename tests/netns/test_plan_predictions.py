@@ -18,8 +18,9 @@ import pytest
 
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
-from tests.netns.conftest import addresses_of, build, run_all, wait_until
+from tests.netns.conftest import addresses_of, build, run_all
 from tests.netns.example_cluster import VIP, use_external_client_address
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 

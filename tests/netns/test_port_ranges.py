@@ -19,8 +19,9 @@ from relevo.model import Endpoint
 from relevo.planes.ebpf.pins import remove_pins
 from relevo.planes.registry import pin_directory
 from tests.ebpf.rig import Network, Servers
-from tests.netns.conftest import daemon_command, wait_until
+from tests.netns.conftest import daemon_command
 from tests.releases.builds import built_release
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

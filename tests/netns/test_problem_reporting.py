@@ -20,8 +20,9 @@ from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import REPORTED_AS_STATE_CHANGES, Kind
 from relevo.observe.health import health_of
 from tests.conftest import program
-from tests.netns.conftest import FILES, StartExample, wait_until
+from tests.netns.conftest import FILES, StartExample
 from tests.netns.failure_scenarios import KEY, SCENARIOS, Scenario, ScenarioRig, adverts_lost_one_way, host_down_and_four_problems
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.namespaces]
 

@@ -11,8 +11,9 @@ from urllib.error import URLError
 import pytest
 
 from tests.conftest import program
-from tests.netns.conftest import StartExample, wait_until
+from tests.netns.conftest import StartExample
 from tests.netns.example_cluster import WEB_URL, get, with_web
+from tests.support.waiting import wait_until
 from tests.unit.web.grafana import QUERIES
 
 MONITORING = Path(__file__).parents[2] / "packaging" / "monitoring"

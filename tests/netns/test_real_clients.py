@@ -26,7 +26,7 @@ from relevo.model.service_table import AddServer, AddService, ServerEntry, Servi
 from tests.blocking_plane import BlockingPlane
 from tests.conftest import program
 from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, running
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 from tests.unit.planes.proxy.harness import proxy_process
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]

@@ -14,8 +14,9 @@ import pytest
 
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
-from tests.netns.conftest import StartExample, run_relevo, wait_for_state, wait_until
+from tests.netns.conftest import StartExample, run_relevo, wait_for_state
 from tests.recordings import replayed
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -12,7 +12,8 @@ import pytest
 
 from relevo.lab.cluster import Cluster
 from relevo.observe.snapshot import ServiceSnapshot
-from tests.netns.conftest import addresses_of, on_backends, state_of, wait_for_log, wait_until
+from tests.netns.conftest import addresses_of, on_backends, state_of, wait_for_log
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ import pytest
 from relevo.daemon.components import SUPERVISOR_CAPABILITIES
 from relevo.host.processes import landlock, seccomp
 from relevo.lab.namespaces import mount_private_bpffs
-from tests.netns.conftest import wait_until
 from tests.sandbox_escape_attempts import files_in
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.slow,

@@ -16,9 +16,10 @@ from relevo.model.web import DEFAULT_PORT
 from relevo.observe.health import health_of
 from relevo.planes import registry
 from relevo.planes.ebpf.pins import remove_pins
-from tests.netns.conftest import FILES, START_LIMIT_S, state_of, wait_for_log, wait_until
+from tests.netns.conftest import FILES, START_LIMIT_S, state_of, wait_for_log
 from tests.netns.failure_scenarios import plane_cannot_be_rebuilt
 from tests.scale import sized
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces]
 

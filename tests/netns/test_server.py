@@ -13,8 +13,9 @@ from relevo.lab.client import Client, still_alive
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, ServerMode
-from tests.netns.conftest import on_backends, wait_until
+from tests.netns.conftest import on_backends
 from tests.netns.load import Load
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("master_only")]
 

@@ -18,10 +18,10 @@ from relevo.cli.commands import relevo
 from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
 from relevo.web.rows import ServiceRow
-from tests.netns.conftest import wait_until
 from tests.netns.maintenance_rig import DOWNLOAD, PORT, TIMEOUT_S, VIP, Rig, plane
 from tests.netns.server_roles import await_state, role_endpoint
 from tests.releases.builds import built_release
+from tests.support.waiting import wait_until
 
 __all__ = ["plane"]
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]

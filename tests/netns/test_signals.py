@@ -10,7 +10,8 @@ import pytest
 
 from relevo.lab.cluster import Cluster
 from relevo.observe.snapshot import Snapshot, VrrpSnapshot
-from tests.netns.conftest import on_backends, wait_until
+from tests.netns.conftest import on_backends
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("master_only")
 

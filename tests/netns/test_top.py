@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.netns.conftest import daemon_command, wait_until
+from tests.netns.conftest import daemon_command
 from tests.netns.terminal import Terminal
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow]
 

@@ -22,9 +22,10 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.dashboards import Dashboards
 from relevo.lab.topology import Host
 from tests.conftest import program
-from tests.netns.conftest import build, run_relevo, wait_until
+from tests.netns.conftest import build, run_relevo
 from tests.netns.example_cluster import get
 from tests.netns.known_load import NODE, KnownLoad
+from tests.support.waiting import wait_until
 from tests.unit.web.grafana import PANELS
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]

@@ -10,8 +10,9 @@ import pytest
 
 from relevo.lab.client import Client, Prober, ProbeResults
 from relevo.lab.cluster import Cluster
-from tests.netns.conftest import state_of, wait_until
+from tests.netns.conftest import state_of
 from tests.netns.example_cluster import web
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

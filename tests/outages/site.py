@@ -18,12 +18,11 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from bench.measure import process_tree
-
 from relevo.lab.namespaces import NetworkNamespaces, mount_private_bpffs
 from tests.conftest import PATH
 from tests.outages.judge import LIMIT_S, PARTIAL_LIMIT_S, Attempt, Problem, Record, Verdict
 from tests.outages.scenario import BANNED, CLIENTS, INSIDE, NODE, OUTSIDE, ROUTER, WEB_PORT, Scenario
+from tests.support.processes import process_tree
 
 RELEVO: Final = (sys.executable, "-m", "relevo")
 CLIENT_INTERVAL_S, HEALTH_INTERVAL_S = 0.25, 0.5

@@ -16,8 +16,8 @@ from contextlib import ExitStack
 from typing import Final
 
 from relevo.lab.namespaces import NetworkNamespaces
-from tests.netns.conftest import wait_until
 from tests.packages.commands import ROOT, run
+from tests.support.waiting import wait_until
 
 VIP: Final = "10.5.0.100"
 LIMIT_S: Final = 90.0

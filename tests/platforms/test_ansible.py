@@ -21,10 +21,10 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.netns.conftest import wait_until
 from tests.platforms.client import Connection, repeating
 from tests.platforms.network import DR_SERVERS, VIP, Network
 from tests.releases.builds import ROOT, released_package
+from tests.support.waiting import wait_until
 from tests.system.booted import DIRECTOR, BootedSystem, make_root
 from tests.system.queued_emails import assert_delivered_once, queued_emails
 

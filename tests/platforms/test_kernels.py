@@ -20,12 +20,12 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.netns.conftest import wait_until
 from tests.platforms import PLATFORMS
 from tests.platforms.client import Connection, query_udp
 from tests.platforms.guest import PORTS, Guest, build_image
 from tests.platforms.network import DR_SERVERS, GATEWAY, GATEWAY6, MAIL_SERVER, NAT_SERVERS, NAT_SERVERS6, VIP, VIP6, Network
 from tests.releases.builds import ROOT
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow]
 

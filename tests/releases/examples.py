@@ -10,7 +10,6 @@ import http.client
 import json
 import shlex
 import socket
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -18,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from tests.conftest import shell
+from tests.support.waiting import wait_until
 
 Run = Callable[[list[str]], tuple[int, str]]
 """Runs ``relevo`` with these arguments, and returns its exit status and standard output."""
@@ -112,14 +112,14 @@ def real_servers() -> Iterator[None]:
 
 def wait_until_settled() -> None:
     """Wait until the daemon is master and has a result for every health check."""
-    deadline = time.monotonic() + START_TIMEOUT_S
-    while True:
+
+    def is_settled() -> bool:
         with contextlib.suppress(OSError, KeyError, ValueError):
             snapshot = json.loads(_get("/api/v1/status")[1])
             servers = [server for service in snapshot["balancer"]["services"] for server in service["servers"]]
             is_checked = all(check["last_at"] for server in servers for check in server["checks"])
             is_master = [instance["state"] for instance in snapshot["director"]["instances"]] == ["MASTER"]
-            if is_master and is_checked and [server["up"] for server in servers] == [True, False] * len(PORTS):
-                return
-        assert time.monotonic() < deadline, "the daemon did not become master with checked servers"
-        time.sleep(0.05)
+            return is_master and is_checked and [server["up"] for server in servers] == [True, False] * len(PORTS)
+        return False
+
+    wait_until(is_settled, START_TIMEOUT_S, "the daemon is master, and has checked its servers", interval_s=0.05)

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from relevo.model import Endpoint
 from tests.ebpf.rig import Network, Servers
-from tests.netns.conftest import wait_until
 from tests.releases.examples import WEB_PORT, facts
+from tests.support.waiting import wait_until
 
 VIP: Final = "10.1.0.240"
 SERVERS: Final = {"A": "10.2.0.11", "B": "10.2.0.12"}

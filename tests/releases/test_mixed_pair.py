@@ -13,9 +13,9 @@ import pytest
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from tests.netns.conftest import wait_until
 from tests.netns.maintenance_rig import DIRECTORS, PORT, REQUEST, TIMEOUT_S, VIP, Rig, await_hellos, orders
 from tests.releases.builds import WORKING_TREE, built_release
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
 

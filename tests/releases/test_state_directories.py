@@ -20,8 +20,9 @@ from aiosmtpd.controller import Controller
 
 from relevo.api import schema
 from tests.conftest import shell
+from tests.support.waiting import wait_until
 from tests.unit.alerts.smtp import Inbox
-from tests.unit.in_process_daemon import RunningDaemon, until
+from tests.unit.in_process_daemon import RunningDaemon
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
 
@@ -119,7 +120,7 @@ def test_state_directory_of_a_release_opens_completely(commit: str, tmp_path: Pa
             (late, lambda: mailed(inbox, "late@example.com")),
             (webhook, lambda: posted),
         ):
-            until(lambda: len(received()) >= len(expected), "the stored alerts")  # noqa: B023 - called in this iteration
+            wait_until(lambda: len(received()) >= len(expected), 30, "the stored alerts")  # noqa: B023 - called in this iteration
             assert [subject for subject, line in zip(expected, received(), strict=False) if subject not in line] == []
         if stored.rollback:
             assert [(change.former, change.latter) for change in daemon.request(schema.ReloadPrevious()).changes] == [(7, 1)]

@@ -81,3 +81,10 @@ class Daemon:
 
     def log(self) -> str:
         return self.log_file.read_text(errors="replace")
+
+
+def count_servers_in_plane(run_dir: Path) -> int:
+    """Return the number of real servers in a daemon's data plane, or 0 if the daemon does not respond yet."""
+    with contextlib.suppress(ControlError):
+        return sum(server.in_plane for server in send_request(run_dir, schema.Status()).balancer.servers)
+    return 0

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import os
 import subprocess
-import time
 from pathlib import Path
 from typing import Final
 
 from tests.conftest import program
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 
 DIRECTOR: Final = "systemd,systemd-sysv,dbus,python3,iproute2,libbpf1,libseccomp2,procps"
 PACKAGES: Final = f"{DIRECTOR},perl-openssl-defaults,lintian,keepalived"
@@ -56,13 +55,15 @@ class BootedSystem:
             raise
 
     def _await_boot(self) -> None:
-        ends = time.monotonic() + BOOT_S
-        while self._state() not in ("running", "degraded"):
-            if time.monotonic() > ends:
-                reason = self.run("systemctl list-jobs; systemctl --failed; journalctl -b -n 60", check=False)
-                raise AssertionError(f"systemd has not booted: {self._state()}\n{reason}")
+        def has_booted() -> bool:
             assert self._process.poll() is None, "the system exited during boot"
-            time.sleep(0.2)
+            return self._state() in ("running", "degraded")
+
+        def describe() -> str:
+            jobs = self.run("systemctl list-jobs; systemctl --failed; journalctl -b -n 60", check=False)
+            return f"systemd has booted; its state is {self._state()}\n{jobs}"
+
+        wait_until(has_booted, BOOT_S, describe, interval_s=0.2)
 
     def init_pid(self) -> str:
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children").read_text().split()

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 from tests.system.booted import BootedSystem
 from tests.system.installed_node import CONFIGURATION, HELD, NETWORK, status
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 from tests.system.booted import DIRECTOR, ENVIRONMENT, BootedSystem, make_root
 from tests.system.installed_node import CONFIGURATION, HELD, NETWORK, status
 

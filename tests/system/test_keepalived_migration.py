@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 from tests.system.booted import BootedSystem
 from tests.system.queued_emails import QUEUED_EMAILS, assert_delivered_once, queued_emails
 

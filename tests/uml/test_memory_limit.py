@@ -14,8 +14,8 @@ from relevo.planes.ebpf.control_calls import Outcome
 from relevo.planes.ebpf.layout import Connection, ConnectionFlag, TcpState
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.pins import ROOT
-from tests.netns.conftest import wait_until
 from tests.support.kernel import CommandResult
+from tests.support.waiting import wait_until
 
 CGROUP = Path("/sys/fs/cgroup/relevo")
 START = f"""set -e

@@ -14,7 +14,6 @@ import socketserver
 import sys
 import tempfile
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
 from pathlib import Path
@@ -29,6 +28,7 @@ from relevo.errors import NoResponse
 from relevo.host import libc
 from relevo.host.processes.fork import fork
 from relevo.observe.snapshot import Snapshot
+from tests.support.waiting import wait_for_value
 
 VIRTUAL, FIRST, SECOND = "127.0.41.100", "127.0.41.11", "127.0.41.12"
 TIMEOUT_S = 30.0
@@ -70,7 +70,9 @@ def start_relevo(arguments: Sequence[object], out: int, err: int, stdin: int = 0
 def status_of(pid: int) -> int:
     """Wait for a process to exit, and kill it after the timeout."""
     try:
-        return os.waitstatus_to_exitcode(until(lambda: (end := os.waitpid(pid, os.WNOHANG))[0] and end, "process exit")[1])
+        return os.waitstatus_to_exitcode(
+            wait_for_value(lambda: (end := os.waitpid(pid, os.WNOHANG))[0] and end, TIMEOUT_S, "process exit")[1]
+        )
     except AssertionError:
         os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)
@@ -96,15 +98,6 @@ def following(*arguments: object) -> Iterator[Callable[[], list[str]]]:
         finally:
             os.kill(pid, signal.SIGTERM)
             status_of(pid)
-
-
-def until(predicate: Callable[[], Result], what: str = "") -> Result:
-    """Poll a function until it returns a true value, and return that value."""
-    ends_at = time.monotonic() + TIMEOUT_S
-    while not (seen := predicate()):
-        assert time.monotonic() < ends_at, f"timed out after {TIMEOUT_S:g} s waiting for: {what}"
-        time.sleep(0.005)
-    return seen
 
 
 class RunningDaemon:
@@ -155,7 +148,7 @@ class RunningDaemon:
                 return snapshot if predicate(snapshot) else None
             return None
 
-        return until(matching_snapshot, "the snapshot")
+        return wait_for_value(matching_snapshot, TIMEOUT_S, "the snapshot")
 
     def wait_for_state(self, state: str) -> Snapshot:
         return self.wait_for(lambda snapshot: snapshot.vrrp.instances[0].state == state)

@@ -36,6 +36,7 @@ from relevo.wire import arp, ndp
 from tests.conftest import program
 from tests.interop.failover_differential.switch import VRRP, Port, Switch
 from tests.sim.random_clusters import random_files
+from tests.support.waiting import async_wait_until
 
 T = TypeVar("T")
 
@@ -270,10 +271,7 @@ class RealCluster:
         return ip.returncode == 0
 
     async def _wait_until(self, node: str, is_done: Callable[[], bool]) -> None:
-        deadline = self.now + TIMEOUT_S
-        while not is_done():
-            assert self.now < deadline, self._log(node)
-            await asyncio.sleep(0.003)
+        await async_wait_until(is_done, TIMEOUT_S, partial(self._log, node), interval_s=0.003)
 
     # -- daemons -----------------------------------------------------------------------------------------------
 

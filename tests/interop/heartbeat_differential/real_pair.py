@@ -21,8 +21,6 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 
-from bench.measure import process_tree
-
 from relevo.host.network.addresses import AddressTable
 from relevo.lab.namespaces import NetworkNamespaces, mount_private_bpffs
 from tests.conftest import program
@@ -30,6 +28,8 @@ from tests.heartbeat_trade_offs.runs import Connectivity, State
 from tests.interop.heartbeat_differential.clients import Client, Experience, Service
 from tests.interop.heartbeat_differential.network import Network
 from tests.interop.heartbeat_differential.scenario import FENCE_S, NODES, NUMBER, PEER, Fault, Scenario
+from tests.support.processes import process_tree
+from tests.support.waiting import async_wait_until
 
 TICK_S = 0.05
 """Interval of the probes and of the samples. All times of a record are tick numbers."""
@@ -224,10 +224,10 @@ class _RealPair:
         assert ip.returncode == 0, lines
 
     async def _wait_until(self, is_done: Callable[[], bool]) -> None:
-        deadline = self._loop.time() + TIMEOUT_S
-        while not is_done():
-            assert self._loop.time() < deadline, "\n".join((str(self._scenario), *map(self._log, NODES)))
-            await asyncio.sleep(0.02)
+        def describe() -> str:
+            return "\n".join((str(self._scenario), *map(self._log, NODES)))
+
+        await async_wait_until(is_done, TIMEOUT_S, describe, interval_s=0.02)
 
     def _note(self, text: str) -> None:
         self._record.log.append((time.time() - self._started_at, text))

@@ -19,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -30,6 +30,7 @@ from relevo.errors import ControlError
 from relevo.lab.namespaces import NetworkNamespaces, mount_private_bpffs
 from relevo.model.service_table import SyncState
 from tests.netns.master_change.load import Load, Loss, Result, Target
+from tests.support.waiting import wait_until
 
 SIDES: Final = {"a": 1, "b": 2}
 PRIORITIES: Final = {"a": 150, "b": 100}
@@ -61,13 +62,6 @@ class Setup:
     sync: str = "lvs_sync_daemon front V"
     programs: tuple[tuple[str, ...], tuple[str, ...]] = (RELEVO, RELEVO)
     """The commands of the two nodes, for a comparison with another release."""
-
-
-def wait_until(condition: Callable[[], bool], description: str) -> None:
-    deadline = time.monotonic() + LIMIT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {LIMIT_S:g} s: {description}"
-        time.sleep(0.02)
 
 
 class Rig:
@@ -201,7 +195,7 @@ class Rig:
     def start(self) -> None:
         for side in SIDES:
             self.start_daemon(side)
-        wait_until(lambda: self.sync_state("a") is not None and self.sync_state("b") is not None, "both nodes run")
+        wait_until(lambda: self.sync_state("a") is not None and self.sync_state("b") is not None, LIMIT_S, "both nodes run")
         self._await_master("a")
         self._await_sync("b")
 
@@ -224,11 +218,11 @@ class Rig:
         return False
 
     def _await_master(self, side: str) -> None:
-        wait_until(lambda: self.has_vip(side) and not self.has_vip(_other(side)), f"only {side} has the VIP")
+        wait_until(lambda: self.has_vip(side) and not self.has_vip(_other(side)), LIMIT_S, f"only {side} has the VIP")
 
     def _await_sync(self, side: str) -> None:
         if self.setup.key:
-            wait_until(lambda: bool((state := self.sync_state(side)) and state.in_sync), f"{side} is in sync")
+            wait_until(lambda: bool((state := self.sync_state(side)) and state.in_sync), LIMIT_S, f"{side} is in sync")
 
     # -- changes of the master -------------------------------------------------------------------------------------------
 
@@ -267,7 +261,7 @@ class Rig:
         """Separate the sides until both nodes have been master for ``seconds``. Return the time of the separation."""
         self._connect_sides(False)
         cut_at = time.monotonic()
-        wait_until(lambda: self.has_vip("b"), "b takes over")
+        wait_until(lambda: self.has_vip("b"), LIMIT_S, "b takes over")
         time.sleep(seconds)
         self._connect_sides(True)
         self._await_master("a")

@@ -147,14 +147,6 @@ def settings(server: Endpoint | None, **mail: object) -> Mail:
     return Mail(server=server, **{**known, **mail})  # type: ignore[arg-type]
 
 
-async def until(check: Callable[[], object], what: str, limit_s: float = 5.0) -> None:
-    """Poll until ``check`` is true."""
-    ends = time.monotonic() + limit_s
-    while not check():
-        assert time.monotonic() < ends, f"not within {limit_s:g} s: {what}"
-        await asyncio.sleep(0.005)
-
-
 def send(box: MailOutbox, *subjects: str) -> None:
     for subject in subjects:
         queue(box, Alert(subject, f"body of {subject}"))

@@ -17,6 +17,7 @@ from relevo.alerts.fifo import Fifos
 from relevo.model import GlobalDefs, Script
 from relevo.model.process import NotifyFifo, NotifyFifos
 from tests.processes import write_script
+from tests.support.waiting import async_wait_until
 from tests.unit.fake_reporter import FakeReporter
 
 SCRIPT_USER = {"script_user": "root"} if os.geteuid() == 0 else {}
@@ -55,12 +56,6 @@ def read(path: Path) -> str:
         os.close(descriptor)
 
 
-async def wait_for(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10.0):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 def test_each_fifo_gets_its_events_in_order_and_is_removed_on_close(tmp_path: Path) -> None:
     pipes = {name: tmp_path / name for name in ("everything", "vrrp", "services")}
 
@@ -92,7 +87,7 @@ def test_slow_reader_loses_no_lines(tmp_path: Path) -> None:
             found.extend(read(path).splitlines())
             return len(found) == count
 
-        await wait_for(all_read)
+        await async_wait_until(all_read, 10)
 
     assert run(work) == []
     assert found == [f'INSTANCE "V{number:04}" BACKUP 100' for number in range(count)]
@@ -132,7 +127,7 @@ def test_reload_with_changed_settings_keeps_fifo_and_lines(tmp_path: Path) -> No
                 text += read(path)
                 await asyncio.sleep(0.01)
         assert [int(line.split()[-1]) for line in text.splitlines()] == list(range(count + 1))
-        await wait_for(lambda: not harness.fifos._tasks)
+        await async_wait_until(lambda: not harness.fifos._tasks, 10)
         assert path.stat().st_ino == node[0], "closing the replaced FIFO must not remove the file"
 
     run(work)
@@ -154,11 +149,11 @@ def test_replaced_reader_gets_no_lines_after_reload(tmp_path: Path) -> None:
     async def work(harness: Harness) -> None:
         harness.configure(vrrp=NotifyFifo(path=str(path), script=reader("old")))
         harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", 0)
-        await wait_for(lambda: bool(lines("old")))
+        await async_wait_until(lambda: bool(lines("old")), 10)
         harness.configure(vrrp=NotifyFifo(path=str(path), script=reader("new")))
         for number in range(1, count):
             harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", number)
-        await wait_for(lambda: len(lines("new")) == count - 1)
+        await async_wait_until(lambda: len(lines("new")) == count - 1, 10)
         assert len(lines("old")) == 1
 
     assert run(work) == []
@@ -179,13 +174,13 @@ def test_reload_restarts_unchanged_reader_and_loses_no_line(
         table.write_text("old")
         harness.configure(vrrp=declared)
         harness.fifos.write_vrrp("INSTANCE", "V", "BACKUP", 0)
-        await wait_for(done.exists)
+        await async_wait_until(done.exists, 10)
         table.write_text("new")
         for number in (1, 2, 3):  # the later reloads arrive during the restart
             harness.configure(vrrp=declared)
             harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", number)
             await asyncio.sleep(0)
-        await wait_for(lambda: "MASTER 3" in done.read_text())
+        await async_wait_until(lambda: "MASTER 3" in done.read_text(), 10)
 
     assert run(work) == []
     assert done.read_text().splitlines() == ['old INSTANCE "V" BACKUP 0', *(f'new INSTANCE "V" MASTER {n}' for n in (1, 2, 3))]
@@ -199,9 +194,9 @@ def test_reader_finishes_a_recent_line_before_a_reload_restarts_it(tmp_path: Pat
     async def work(harness: Harness) -> None:
         harness.configure(vrrp=declared)
         harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", 1)
-        await wait_for(started.exists)
+        await async_wait_until(started.exists, 10)
         harness.configure(vrrp=declared)
-        await wait_for(done.exists)
+        await async_wait_until(done.exists, 10)
 
     assert run(work) == []
 
@@ -216,7 +211,7 @@ def test_reload_keeps_unchanged_fifo_and_closes_removed_one(tmp_path: Path) -> N
         harness.fifos.write_vrrp("INSTANCE", "B", "MASTER", 1)
         assert read(path) == 'INSTANCE "A" MASTER 1\nINSTANCE "B" MASTER 1\n'
         harness.configure()
-        await wait_for(lambda: not path.exists() and not other.exists())
+        await async_wait_until(lambda: not path.exists() and not other.exists(), 10)
 
     assert run(work) == []
 
@@ -242,7 +237,7 @@ def test_reader_script_receives_all_lines(tmp_path: Path) -> None:
     async def work(harness: Harness) -> None:
         harness.configure(vrrp=NotifyFifo(path=str(path), script=Script((str(script), "word"))))
         harness.fifos.write_vrrp("INSTANCE", "A", "BACKUP", 1)
-        await wait_for(lambda: copy.exists() and "BACKUP" in copy.read_text())
+        await async_wait_until(lambda: copy.exists() and "BACKUP" in copy.read_text(), 10)
         harness.fifos.write_vrrp("INSTANCE", "A", "STOP", 1)
 
     run(work)
@@ -258,7 +253,7 @@ def test_reader_script_is_restarted_after_exit(tmp_path: Path, monkeypatch: pyte
         harness.configure(vrrp=NotifyFifo(path=str(path), script=Script((str(script),))))
         for number in range(2):
             harness.fifos.write_vrrp("INSTANCE", f"V{number}", "BACKUP", 1)
-            await wait_for(lambda number=number: copy.exists() and f"V{number}" in copy.read_text())  # type: ignore[misc]
+            await async_wait_until(lambda number=number: copy.exists() and f"V{number}" in copy.read_text(), 10)  # type: ignore[misc]
 
     assert f"Reader script of {path} exited with status 0; restarting it" in run(work)
 

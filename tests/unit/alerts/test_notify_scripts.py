@@ -7,7 +7,6 @@ import gc
 import os
 import signal
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,7 @@ from relevo.host.processes import run_command
 from relevo.model import GlobalDefs, Script
 from relevo.model.configuration import TimeoutAction
 from tests.processes import alive, assert_exit, write_script
+from tests.support.waiting import async_wait_until
 from tests.unit.fake_reporter import FakeReporter
 
 SCRIPT_USER = {"script_user": "root"} if os.geteuid() == 0 else {}
@@ -205,12 +205,6 @@ async def test_idle_notifier_runs_next_script(tmp_path: Path) -> None:
 # -- scripts that do not end -----------------------------------------------------------------------------------------------
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(20.0):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 class Endless:
     """A notifier with a script that never ends, and one that ends at once. Both record their calls."""
 
@@ -246,9 +240,9 @@ async def test_running_script_delays_the_next_only_briefly_and_keeps_running(tmp
     rig = Endless(tmp_path)
     rig.enter_state("VI_1", rig.endless, urgent=urgent)
     rig.notifier.run("VI_1", rig.fast, "MASTER", urgent=urgent)
-    await until(lambda: rig.calls() and rig.pids())
+    await async_wait_until(lambda: rig.calls() and rig.pids(), 20)
     rig.enter_state("VI_1", rig.fast, "BACKUP", urgent=urgent)
-    await until(lambda: rig.calls() == ["MASTER", "BACKUP"])
+    await async_wait_until(lambda: rig.calls() == ["MASTER", "BACKUP"], 20)
     assert (alive(*rig.pids()), rig.reports) == (True, [])
     await rig.notifier.flush(0.0)
 
@@ -258,7 +252,7 @@ async def test_delays_of_queued_scripts_do_not_add_up(tmp_path: Path, monkeypatc
     rig = Endless(tmp_path)
     for _ in range(30):
         rig.enter_state("VI_1", rig.endless, urgent=True)
-    await until(lambda: len(rig.pids()) == 30)
+    await async_wait_until(lambda: len(rig.pids()) == 30, 20)
     await rig.notifier.flush(0.0)
 
 
@@ -267,7 +261,7 @@ async def test_delays_of_queued_scripts_do_not_add_up(tmp_path: Path, monkeypatc
 async def test_stop_runs_its_script_and_does_not_wait_for_an_outdated_one(tmp_path: Path) -> None:
     rig = Endless(tmp_path)
     rig.enter_state("VI_1", rig.endless, urgent=True)
-    await until(rig.pids)
+    await async_wait_until(rig.pids, 20)
     rig.enter_state("VI_1", rig.fast, "STOP", urgent=True)
     await rig.notifier.flush(50.0)
     assert rig.calls() == ["STOP"]
@@ -284,22 +278,22 @@ def test_script_may_take_any_time_to_exit_after_the_stop(tmp_path: Path, monkeyp
     async def stop_daemon() -> None:
         rig = Endless(tmp_path)
         rig.enter_state("VI_1", shell(f"trap '{shut_down}' TERM; touch {ready}; while :; do sleep 0.02; done"))
-        await until(ready.exists)
+        await async_wait_until(ready.exists, 20)
         await rig.notifier.flush(0.0)
 
     asyncio.run(stop_daemon())
     gc.collect()
     end.touch()
-    asyncio.run(until(ended.exists))
+    asyncio.run(async_wait_until(ended.exists, 20))
 
 
 async def test_long_script_is_a_problem_until_it_ends_and_is_not_terminated(tmp_path: Path) -> None:
     rig = Endless(tmp_path, script_timeout_s=0.05)
     rig.enter_state("VI_1", shell(f"until [ -e {tmp_path}/end ]; do sleep 0.02; done; touch {tmp_path}/ended"))
-    await until(lambda: rig.reports.problems)
+    await async_wait_until(lambda: rig.reports.problems, 20)
     assert "script /bin/sh: still running after 0.05 s; set script_timeout" in rig.reports.problems[0]
     (tmp_path / "end").touch()
-    await until(lambda: not rig.reports.problems)
+    await async_wait_until(lambda: not rig.reports.problems, 20)
     assert (tmp_path / "ended").exists()
 
 
@@ -318,8 +312,8 @@ async def test_oldest_copy_of_an_endless_script_is_terminated_at_the_limit(
     rig = Endless(tmp_path)
     for count in (1, 2, 3):
         rig.enter_state("VI_1", rig.endless, urgent=True)
-        await until(lambda count=count: len(rig.pids()) == count)
-    await until(lambda: list(map(alive, rig.pids())) == [False, True, True])
+        await async_wait_until(lambda count=count: len(rig.pids()) == count, 20)
+    await async_wait_until(lambda: list(map(alive, rig.pids())) == [False, True, True], 20)
     assert rig.reports == [f"script {tmp_path}/endless: terminated: it is the oldest of 2 copies that are still running for VI_1"]
     await rig.notifier.flush(0.0)
 
@@ -344,12 +338,12 @@ async def test_scripts_of_servers_wait_at_the_limit_but_urgent_scripts_do_not(
     rig.enter_state("web1", rig.endless)
     rig.enter_state("web2", rig.endless)
     rig.enter_state("web3", rig.fast, "web3")
-    await until(lambda: rig.reports.problems and len(rig.pids()) == 2)
+    await async_wait_until(lambda: rig.reports.problems and len(rig.pids()) == 2, 20)
     assert "delayed: 2 notify scripts are still running" in rig.reports.problems[0]
     rig.enter_state("VI_1", rig.fast, "VI_1", urgent=True)
-    await until(rig.calls)
+    await async_wait_until(rig.calls, 20)
     os.kill(rig.pids()[0], signal.SIGKILL)
-    await until(lambda: rig.calls() == ["VI_1", "web3"])
+    await async_wait_until(lambda: rig.calls() == ["VI_1", "web3"], 20)
     assert not any("delayed" in problem for problem in rig.reports.problems)
     await rig.notifier.flush(0.0)
 

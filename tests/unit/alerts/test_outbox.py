@@ -19,6 +19,7 @@ from relevo.alerts.mail_outbox import MailOutbox
 from relevo.alerts.spool import Spool
 from relevo.fsm import mail_queue
 from relevo.model import Endpoint
+from tests.support.waiting import async_wait_until
 from tests.unit.alerts.smtp import (
     ADDRESS,
     Inbox,
@@ -33,7 +34,6 @@ from tests.unit.alerts.smtp import (
     send,
     server_tls,
     settings,
-    until,
 )
 
 pytestmark = [pytest.mark.time_limit(20), pytest.mark.usefixtures("short_delays")]
@@ -58,7 +58,7 @@ async def test_emails_arrive_once_in_order_and_are_removed_from_disk(tmp_path: P
         box, log = outbox(tmp_path, server)
         send(box, *"abcdefgh")
         assert on_disk(tmp_path) == 8
-        await until(lambda: box.delivered == 8, "eight mails")
+        await async_wait_until(lambda: box.delivered == 8, 5, "eight mails")
     assert inbox.subjects == labelled(*"abcdefgh")
     assert on_disk(tmp_path) == 0
     assert log == ["SMTP alert successfully sent."] * 8
@@ -71,9 +71,9 @@ async def test_backlog_is_sent_as_one_email(tmp_path: Path, closed_port: Endpoin
     box, log = outbox(tmp_path, closed_port)
     for number in range(30):
         queue(box, server_alert(f"VS{number}", "RS", False, "TCP_CHECK", "timeout"))
-    await until(lambda: any("not sent" in text for text in log), "a failure")
+    await async_wait_until(lambda: any("not sent" in text for text in log), 5, "a failure")
     async with mail_server(inbox, closed_port.port):
-        await until(lambda: box.delivered == 30, "thirty alerts")
+        await async_wait_until(lambda: box.delivered == 30, 5, "thirty alerts")
     first = "Realserver RS of virtual server VS0 - DOWN"
     assert inbox.subjects[-1] in labelled(f"30 alerts, the first: {first}", f"29 alerts, the first: {first.replace('0', '1')}")
     lines = inbox.raw[-1].decode().partition("\r\n\r\n")[2].splitlines()
@@ -101,7 +101,7 @@ async def test_next_batch_follows_after_pause_or_immediately_on_flush(
         send(box, *"abcde")
         if flushed:
             await box.flush(10.0)
-        await until(lambda: box.delivered == 5, "five alerts")
+        await async_wait_until(lambda: box.delivered == 5, 5, "five alerts")
     assert inbox.subjects == labelled("a", "2 alerts, the first: b", "2 alerts, the first: d")
     assert log[-1] == "SMTP alert successfully sent (2 alerts in one message)."
 
@@ -114,7 +114,7 @@ async def test_envelope_uses_bare_addresses(tmp_path: Path) -> None:
             tmp_path, server, recipients=recipients, sender="Relevo <relevo@example.com>", helo_name="director-1.test"
         )
         send(box, "a")
-        await until(lambda: box.delivered, "a mail")
+        await async_wait_until(lambda: box.delivered, 5, "a mail")
     assert inbox.envelopes[0].rcpt_tos == ["admin@example.com", "night@example.com"]
     assert inbox.envelopes[0].mail_from == "relevo@example.com"
     assert inbox.sessions[0].host_name == "director-1.test"
@@ -126,7 +126,7 @@ async def test_body_with_leading_dots_arrives_unchanged(tmp_path: Path) -> None:
         box, _ = outbox(tmp_path, server)
         queue(box, Alert("dots", ".\n..\n.x\n.\nend"))
         send(box, "next")
-        await until(lambda: box.delivered == 2, "two mails")
+        await async_wait_until(lambda: box.delivered == 2, 5, "two mails")
     assert inbox.raw[0].split(b"\r\n\r\n", 1)[1] == b".\r\n..\r\n.x\r\n.\r\nend\r\n"
 
 
@@ -145,12 +145,12 @@ async def test_emails_stay_queued_in_order_while_server_is_down(tmp_path: Path) 
         inbox = Inbox()
         box, log = outbox(tmp_path, Endpoint(ADDRESS, port))
         send(box, "a", "b")
-        await until(lambda: box.machine.attempts >= 2, "attempts")
+        await async_wait_until(lambda: box.machine.attempts >= 2, 5, "attempts")
         send(box, "c")
         assert on_disk(tmp_path) == 3
         placeholder.close()
         async with mail_server(inbox, port):
-            await until(lambda: box.delivered == 3, "three mails")
+            await async_wait_until(lambda: box.delivered == 3, 5, "three mails")
         assert inbox.subjects == labelled("a", "b", "c")
         postponed = [line for line in log if "not sent" in line]
         assert postponed[0].startswith("SMTP alert not sent (127.0.0.1:")
@@ -164,7 +164,7 @@ async def test_temporary_failure_is_retried_without_duplicates_or_reordering(tmp
         async with mail_server(inbox) as server:
             box, log = outbox(tmp_path, server)
             send(box, "a", "b", "c")
-            await until(lambda: box.delivered == 3, stage)  # noqa: B023
+            await async_wait_until(lambda: box.delivered == 3, 5, stage)  # noqa: B023
         assert inbox.subjects == labelled("a", "b", "c"), stage
         assert "451 try again later" in log.text
 
@@ -175,7 +175,7 @@ async def test_permanent_rejection_drops_only_that_email(tmp_path: Path) -> None
     async with mail_server(inbox) as server:
         box, log = outbox(tmp_path, server)
         send(box, "a", "b", "c")
-        await until(lambda: box.delivered == 2, "two mails")
+        await async_wait_until(lambda: box.delivered == 2, 5, "two mails")
     assert inbox.subjects == labelled("a", "c")
     assert (box.delivered, box.dropped, on_disk(tmp_path)) == (2, 1, 0)
     assert "SMTP alert dropped: 550 we do not like it" in log
@@ -190,7 +190,7 @@ async def test_rejected_recipient_drops_email_but_rejected_sender_keeps_it(tmp_p
     async with mail_server(inbox) as server:
         box, log = outbox(tmp_path, server)
         send(box, "a", "b")
-        await until(lambda: box.delivered == len(arrive), "the other mail")
+        await async_wait_until(lambda: box.delivered == len(arrive), 5, "the other mail")
     assert inbox.subjects == labelled(*arrive)
     assert "550 no such user" in log.text
 
@@ -201,7 +201,7 @@ async def test_rejected_recipient_does_not_affect_others(tmp_path: Path) -> None
     async with mail_server(inbox) as server:
         box, _ = outbox(tmp_path, server, recipients=("gone@example.com", "here@example.com"))
         send(box, "a")
-        await until(lambda: box.delivered == 1, "a mail")
+        await async_wait_until(lambda: box.delivered == 1, 5, "a mail")
     assert inbox.envelopes[0].rcpt_tos == ["here@example.com"]
 
 
@@ -209,7 +209,7 @@ def test_restart_sends_previous_queue_before_new_alerts(tmp_path: Path, closed_p
     async def previous() -> None:
         box, _ = outbox(tmp_path, closed_port)
         send(box, "a", "b")
-        await until(lambda: box.machine.attempts, "an attempt")
+        await async_wait_until(lambda: box.machine.attempts, 5, "an attempt")
         await box.flush(0.1)
 
     async def next_() -> None:
@@ -220,7 +220,7 @@ def test_restart_sends_previous_queue_before_new_alerts(tmp_path: Path, closed_p
             box.configure(settings(server), "LVS_1")
             box.recover()
             send(box, "c")
-            await until(lambda: box.delivered == 3, "three mails")
+            await async_wait_until(lambda: box.delivered == 3, 5, "three mails")
             assert log[0] == "Sending 2 alerts queued by a previous run"
         assert inbox.subjects == labelled("a", "b", "c")
 
@@ -234,11 +234,11 @@ async def test_email_missing_from_disk_is_dropped_and_next_is_sent(tmp_path: Pat
     inbox = Inbox()
     box, log = outbox(tmp_path, closed_port)
     send(box, "a", "b")
-    await until(lambda: box.machine.attempts, "an attempt")
+    await async_wait_until(lambda: box.machine.attempts, 5, "an attempt")
     (tmp_path / "000000000001.mail").unlink()
     async with mail_server(inbox) as server:
         box.configure(settings(server), "LVS_1")
-        await until(lambda: box.delivered == 1, "the other mail")
+        await async_wait_until(lambda: box.delivered == 1, 5, "the other mail")
     assert inbox.subjects == labelled("b")
     assert "SMTP alert dropped" in log.text
 
@@ -251,7 +251,7 @@ async def test_disk_error_is_logged_once_and_emails_are_still_sent(tmp_path: Pat
         send(box, "a")
         send(box, "b")
         assert log == ["mail queue: Not a directory; alerts are kept in memory"]
-        await until(lambda: box.delivered == 2, "both mails")
+        await async_wait_until(lambda: box.delivered == 2, 5, "both mails")
     assert inbox.subjects == labelled("a", "b")
 
 
@@ -263,7 +263,7 @@ async def test_flush_skips_backoff_and_respects_timeout(tmp_path: Path, monkeypa
     async with mail_server(inbox) as server:
         box, _ = outbox(tmp_path, server)
         send(box, "a", "b")
-        await until(lambda: box.machine.state.value == "waiting", "a deferral")
+        await async_wait_until(lambda: box.machine.state.value == "waiting", 5, "a deferral")
         await box.flush(5.0)
     assert inbox.subjects == labelled("a", "b")
 
@@ -323,12 +323,12 @@ async def test_misbehaving_server_postpones_email(tmp_path: Path, serve: object)
     async with scripted_server(serve) as bad:  # type: ignore[arg-type]
         box, log = outbox(tmp_path, bad, connect_timeout_s=0.3)
         send(box, "a", "b")
-        await until(lambda: box.machine.attempts >= 2, "two attempts")
+        await async_wait_until(lambda: box.machine.attempts >= 2, 5, "two attempts")
         assert (box.dropped, on_disk(tmp_path)) == (0, 2)
         assert "SMTP alert not sent (" in log.text
         async with mail_server(inbox) as good:
             box.configure(settings(good), "LVS_1")
-            await until(lambda: box.delivered == 2, "two mails")
+            await async_wait_until(lambda: box.delivered == 2, 5, "two mails")
     assert inbox.subjects == labelled("a", "b")
 
 
@@ -347,7 +347,7 @@ async def test_disconnect_after_acceptance_causes_no_duplicate(tmp_path: Path) -
     async with scripted_server(closes_after_data) as server:
         box, _ = outbox(tmp_path, server)
         send(box, "a", "b")
-        await until(lambda: box.delivered == 2, "two mails")
+        await async_wait_until(lambda: box.delivered == 2, 5, "two mails")
     assert len(accepted) == 2
 
 
@@ -358,7 +358,7 @@ async def test_unresolvable_server_postpones_email(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(asyncio.BaseEventLoop, "getaddrinfo", no_such_host)
     box, log = outbox(tmp_path, Endpoint("mail.invalid", 25))
     send(box, "a")
-    await until(lambda: box.machine.attempts >= 2, "two attempts")
+    await async_wait_until(lambda: box.machine.attempts >= 2, 5, "two attempts")
     assert "Name or service not known" in log.text
     assert on_disk(tmp_path) == 1
     await box.flush(0.0)
@@ -371,7 +371,7 @@ async def test_timeout_is_logged(tmp_path: Path) -> None:
     async with scripted_server(silent) as server:
         box, log = outbox(tmp_path, server, connect_timeout_s=1.0)  # it also limits the TCP handshake on a busy host
         send(box, "a")
-        await until(lambda: box.machine.attempts, "an attempt")
+        await async_wait_until(lambda: box.machine.attempts, 5, "an attempt")
     assert f"SMTP alert not sent ({server}: Timed out waiting for server ready message)" in log.text
 
 
@@ -395,7 +395,7 @@ async def test_email_is_sent_with_starttls_and_password(tmp_path: Path, trusted:
         account = {"user": "relevo", "password_file": str(password)}
         box, log = outbox(tmp_path / "mail", server, security="starttls", **account)
         send(box, "a", "b")
-        await until(lambda: box.delivered == 2, log.text)
+        await async_wait_until(lambda: box.delivered == 2, 5, log.text)
     assert inbox.subjects == labelled("a", "b")
     assert inbox.sessions[0].ssl is not None
     assert inbox.sessions[0].authenticated
@@ -408,7 +408,7 @@ async def test_email_is_sent_with_implicit_tls(tmp_path: Path, trusted: tuple[st
     async with server:
         box, _ = outbox(tmp_path, Endpoint(*server.sockets[0].getsockname()), security="tls")
         send(box, "a")
-        await until(lambda: box.delivered == 1, "a mail")
+        await async_wait_until(lambda: box.delivered == 1, 5, "a mail")
     assert inbox.subjects == labelled("a")
 
 
@@ -424,7 +424,7 @@ async def test_untrusted_certificate_blocks_delivery(tmp_path: Path, certificate
     async with server:
         box, log = outbox(tmp_path, Endpoint(*server.sockets[0].getsockname()), security=security)
         send(box, "a")
-        await until(lambda: box.machine.attempts, "an attempt")
+        await async_wait_until(lambda: box.machine.attempts, 5, "an attempt")
         await box.flush(0.0)
     assert inbox.subjects == []
     assert on_disk(tmp_path) == 1
@@ -436,7 +436,7 @@ async def test_starttls_is_not_downgraded_to_plaintext(tmp_path: Path) -> None:
     async with mail_server(inbox) as server:
         box, _ = outbox(tmp_path, server, security="starttls")
         send(box, "a")
-        await until(lambda: box.machine.attempts, "an attempt")
+        await async_wait_until(lambda: box.machine.attempts, 5, "an attempt")
         await box.flush(0.0)
     assert inbox.subjects == []
     assert on_disk(tmp_path) == 1
@@ -453,11 +453,11 @@ async def test_invalid_password_postpones_email_and_is_not_logged(tmp_path: Path
     async with mail_server(inbox, **options) as server:
         box, log = outbox(tmp_path / "mail", server, user="relevo", password_file=str(file))
         send(box, "a")
-        await until(lambda: box.machine.attempts, "an attempt")
+        await async_wait_until(lambda: box.machine.attempts, 5, "an attempt")
         assert "wrong" not in log.text
         assert box.dropped == 0
         file.write_text("secret")  # the administrator fixes it
-        await until(lambda: box.delivered == 1, "a mail")
+        await async_wait_until(lambda: box.delivered == 1, 5, "a mail")
     assert inbox.subjects == labelled("a")
 
 
@@ -466,16 +466,16 @@ async def test_security_none_does_not_use_offered_starttls(tmp_path: Path, certi
     async with mail_server(inbox, tls_context=server_tls(*certificate)) as server:
         box, _ = outbox(tmp_path, server)
         send(box, "a")
-        await until(lambda: box.delivered == 1, "a mail")
+        await async_wait_until(lambda: box.delivered == 1, 5, "a mail")
     assert inbox.sessions[0].ssl is None
 
 
 async def test_queued_email_is_dropped_when_smtp_server_is_removed(tmp_path: Path, closed_port: Endpoint) -> None:
     box, log = outbox(tmp_path, closed_port)
     send(box, "a")
-    await until(lambda: box.machine.attempts, "an attempt")
+    await async_wait_until(lambda: box.machine.attempts, 5, "an attempt")
     box.configure(settings(None), "LVS_1")
-    await until(lambda: box.dropped == 1, "the mail is dropped")
+    await async_wait_until(lambda: box.dropped == 1, 5, "the mail is dropped")
     assert "smtp_server is no longer configured" in log.text
     assert on_disk(tmp_path) == 0
 
@@ -512,7 +512,7 @@ async def test_sender_helo_and_subject_prefix_default_to_fqdn(
         box, _ = outbox(tmp_path, server, sender="")
         box.configure(settings(server, sender=""), "")
         send(box, "a")
-        await until(lambda: box.delivered == 1, "a mail")
+        await async_wait_until(lambda: box.delivered == 1, 5, "a mail")
     assert inbox.subjects == [f"[{host}] a"]
     assert inbox.envelopes[0].mail_from == f"{pwd.getpwuid(os.getuid()).pw_name}@{host}"
     assert inbox.sessions[0].host_name == host

@@ -16,7 +16,8 @@ from relevo.alerts.spool import Spool
 from relevo.fsm import mail_queue
 from relevo.host.sockets import tcp_connect
 from relevo.model import Endpoint
-from tests.unit.alerts.smtp import Inbox, Log, labelled, mail_server, no_password, outbox, send, settings, until
+from tests.support.waiting import async_wait_until
+from tests.unit.alerts.smtp import Inbox, Log, labelled, mail_server, no_password, outbox, send, settings
 
 pytestmark = [pytest.mark.time_limit(20), pytest.mark.usefixtures("short_delays")]
 
@@ -50,12 +51,12 @@ async def test_deferred_recipient_gets_all_alerts_later_in_order(tmp_path: Path)
     async with mail_server(inbox) as server:
         box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
         send(box, "a", "b", "c")
-        await until(lambda: box.delivered == 3, "delivery to the day shift")
+        await async_wait_until(lambda: box.delivered == 3, 5, "delivery to the day shift")
         assert (inbox.received_by(DAY), inbox.received_by(NIGHT), box.waiting) == (["a", "b", "c"], [], 3)
         assert f"SMTP alert to {NIGHT} not sent (451 4.7.1 greylisted): retrying in 0.05 s" in log.text
         assert "greylisted" in box.last_error
         del inbox.to["night"]
-        await until(lambda: not box.waiting, "delivery to the night shift")
+        await async_wait_until(lambda: not box.waiting, 5, "delivery to the night shift")
     assert (inbox.received_by(DAY), inbox.received_by(NIGHT), box.last_error) == (["a", "b", "c"], ["a", "b", "c"], "")
     assert list(tmp_path.iterdir()) == []
 
@@ -66,9 +67,9 @@ async def test_deferred_recipient_is_not_retried_immediately(tmp_path: Path, mon
     async with mail_server(inbox) as server:
         box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
         send(box, "a")
-        await until(lambda: "mailbox full" in log.text, "the deferral")
+        await async_wait_until(lambda: "mailbox full" in log.text, 5, "the deferral")
         send(box, "b")
-        await until(lambda: box.delivered == 2, "delivery to the other recipient")
+        await async_wait_until(lambda: box.delivered == 2, 5, "delivery to the other recipient")
         assert inbox.attempted == ["day", "night", "day"]
 
 
@@ -78,13 +79,13 @@ async def test_restart_sends_backlog_of_one_recipient(tmp_path: Path) -> None:
         options = {"recipients": (DAY, f"The Night Shift <{NIGHT}>")}
         previous, _ = outbox(tmp_path, server, **options)
         send(previous, "a", "b")
-        await until(lambda: previous.delivered == 2, "delivery to the day shift")
+        await async_wait_until(lambda: previous.delivered == 2, 5, "delivery to the day shift")
         await previous.flush(1.0)
         inbox.to.clear()
         box = MailOutbox(Spool(tmp_path), Log(), no_password)
         box.configure(settings(server, **options), "LVS_1")
         box.recover()
-        await until(lambda: not box.waiting, "delivery to the night shift")
+        await async_wait_until(lambda: not box.waiting, 5, "delivery to the night shift")
     assert (inbox.received_by(DAY), inbox.received_by(NIGHT)) == (["a", "b"], ["a", "b"])
 
 
@@ -93,9 +94,9 @@ async def test_backlog_of_removed_recipient_is_dropped_and_corrupt_files_are_rep
     async with mail_server(inbox) as server:
         box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
         send(box, "a")
-        await until(lambda: box.waiting and box.delivered, "a deferred email")
+        await async_wait_until(lambda: box.waiting and box.delivered, 5, "a deferred email")
         box.configure(settings(server, recipients=(DAY,)), "LVS_1")
-        await until(lambda: not box.waiting, "it is dropped")
+        await async_wait_until(lambda: not box.waiting, 5, "it is dropped")
         assert f"{NIGHT} is no longer in notification_email" in log.text
         (tmp_path / "000000000001.late-0").write_bytes(b"{")
         box.recover()
@@ -108,7 +109,7 @@ async def test_permanently_rejected_recipient_is_reported_once(tmp_path: Path) -
     async with mail_server(inbox) as server:
         box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
         send(box, "a", "b")
-        await until(lambda: box.delivered == 2, "both")
+        await async_wait_until(lambda: box.delivered == 2, 5, "both")
     assert log.count(f"mails to {NIGHT} were rejected and are lost: 550 no such user") == 1
     assert (box.waiting, box.last_error) == (0, f"{NIGHT}: 550 no such user")
 
@@ -127,7 +128,7 @@ async def test_rejected_password_is_retried_only_after_it_changes(tmp_path: Path
     async with mail_server(inbox, **options) as server:
         box, log = outbox(tmp_path / "mail", server, user="relevo", password_file=str(file))
         send(box, "a")
-        await until(lambda: box.machine.attempts, "a rejection")
+        await async_wait_until(lambda: box.machine.attempts, 5, "a rejection")
         tries = len(passwords)
         box.configure(settings(server, user="relevo", password_file=str(file)), "other name")
         for _ in range(3):  # as a stop does
@@ -137,9 +138,9 @@ async def test_rejected_password_is_retried_only_after_it_changes(tmp_path: Path
         send(box, "b")
         box, log = outbox(tmp_path / "mail", server, user="relevo", password_file=str(file))
         box.recover()
-        await until(lambda: box.machine.attempts, "a rejection after the restart")
+        await async_wait_until(lambda: box.machine.attempts, 5, "a rejection after the restart")
         file.write_text("secret")
-        await until(lambda: box.delivered == 2, "both mails")
+        await async_wait_until(lambda: box.delivered == 2, 5, "both mails")
     assert inbox.subjects == labelled("a", "b")
 
 
@@ -149,7 +150,7 @@ async def test_authentication_required_reply_loses_no_alert(tmp_path: Path) -> N
     async with mail_server(inbox) as server:
         box, log = outbox(tmp_path, server)
         send(box, "a")
-        await until(lambda: box.delivered == 1, "delivery on the retry")
+        await async_wait_until(lambda: box.delivered == 1, 5, "delivery on the retry")
     assert "530 5.7.0 Authentication required" in log.text
 
 
@@ -196,7 +197,7 @@ async def test_address_without_greeting_is_replaced_by_the_next(tmp_path: Path, 
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: both)
         box, log = outbox(tmp_path, Endpoint("mail.example", server.port), connect_timeout_s=1.0)
         send(box, "a", "b")
-        await until(lambda: box.delivered == 2, "both mails")
+        await async_wait_until(lambda: box.delivered == 2, 5, "both mails")
     assert log.text.count("not sent") == 1
 
 
@@ -206,7 +207,7 @@ async def test_only_non_ascii_recipient_requires_smtputf8(tmp_path: Path, offere
     async with mail_server(inbox, enable_SMTPUTF8=offered) as server:
         box, log = outbox(tmp_path, server, recipients=(other, DAY))
         send(box, "a")
-        await until(lambda: not box.waiting, "both queues")
+        await async_wait_until(lambda: not box.waiting, 5, "both queues")
     assert (inbox.received_by(DAY), inbox.received_by(other)) == (["a"], ["a"] * offered)
     assert [envelope.smtp_utf8 for envelope in inbox.envelopes] == [False, True][: 1 + offered]
     assert f"To: {DAY}\r\n".encode() in inbox.raw[0]
@@ -224,5 +225,5 @@ async def test_non_ascii_recipient_is_tried_if_the_server_does_not_announce_smtp
     async with mail_server(inbox, enable_SMTPUTF8=True) as server:
         box, _ = outbox(tmp_path, server, recipients=(other,))
         send(box, "a")
-        await until(lambda: not box.waiting, "the queue is empty")
+        await async_wait_until(lambda: not box.waiting, 5, "the queue is empty")
     assert (inbox.received_by(other), [envelope.smtp_utf8 for envelope in inbox.envelopes]) == (["a"], [False])

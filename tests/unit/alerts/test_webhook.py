@@ -13,7 +13,8 @@ from relevo.alerts.alert_texts import Alert
 from relevo.alerts.spool import Spool
 from relevo.alerts.webhook import WebhookOutbox
 from relevo.model import Mail
-from tests.unit.alerts.smtp import Log, no_password, queue, until
+from tests.support.waiting import async_wait_until
+from tests.unit.alerts.smtp import Log, no_password, queue
 from tests.unit.alerts.webhook_receiver import Receiver, listening
 
 pytestmark = [pytest.mark.time_limit(20), pytest.mark.usefixtures("short_delays")]
@@ -35,7 +36,7 @@ async def test_alert_is_posted_with_text_and_structured_fields(tmp_path: Path) -
     async with listening(receiver) as url:
         box, log = outbox(tmp_path, url)
         queue(box, Alert("VRRP Instance VI_1 - Entering MASTER state", "=> …"), 1_700_000_000.5)
-        await until(lambda: box.delivered == 1, "the alert")
+        await async_wait_until(lambda: box.delivered == 1, 5, "the alert")
     (body,) = receiver.bodies
     at = body["alerts"][0].pop("at")
     assert at[14:23] == "13:20.500"
@@ -54,7 +55,7 @@ async def test_teams_connector_error_with_status_200_is_retried(tmp_path: Path) 
     async with listening(receiver) as url:
         box, log = outbox(tmp_path, url.replace("/hook", "/webhookb2/x/IncomingWebhook/y"))
         queue(box, Alert("a", ""))
-        await until(lambda: box.delivered == 1, "the alert")
+        await async_wait_until(lambda: box.delivered == 1, 5, "the alert")
     assert [body["type"] for body in receiver.bodies] == ["message", "message"]
     assert "not sent (status 429)" in log.text
     assert box.last_status == 202
@@ -65,7 +66,7 @@ async def test_credentials_in_url_are_sent_as_basic_auth(tmp_path: Path) -> None
     async with listening(receiver) as url:
         box, _ = outbox(tmp_path, url.replace("//", "//me:pass%21@"))
         queue(box, Alert("a", ""))
-        await until(lambda: box.delivered == 1, "the alert")
+        await async_wait_until(lambda: box.delivered == 1, 5, "the alert")
     assert f"Authorization: Basic {b64encode(b'me:pass!').decode()}\r\n" in receiver.heads[0]
     assert "\r\nHost: 127.0.0.1:" in receiver.heads[0]
 
@@ -76,7 +77,7 @@ async def test_after_failures_alerts_arrive_once_and_in_order(tmp_path: Path) ->
         box, log = outbox(tmp_path, url)
         for number in range(30):
             queue(box, Alert(f"{number}", ""))
-        await until(lambda: box.delivered == 30, "thirty alerts")
+        await async_wait_until(lambda: box.delivered == 30, 5, "thirty alerts")
     accepted = [alert["subject"] for body in receiver.bodies[5:] for alert in body["alerts"]]
     assert accepted == [f"{number}" for number in range(30)]
     assert [text for text in ("status 503", "status 500", "status 401") if text not in log.text] == []
@@ -88,7 +89,7 @@ async def test_status_303_counts_as_delivered_and_other_redirects_are_retried(tm
         box, _ = outbox(tmp_path, url)
         for subject in "ab":
             queue(box, Alert(subject, ""))
-        await until(lambda: box.delivered == 2, "both alerts")
+        await async_wait_until(lambda: box.delivered == 2, 5, "both alerts")
     assert receiver.subjects == ["a", "b", "b"]
 
 
@@ -97,7 +98,7 @@ async def test_retry_after_is_honoured(tmp_path: Path) -> None:
     async with listening(receiver) as url:
         box, log = outbox(tmp_path, url)
         queue(box, Alert("a", ""))
-        await until(lambda: box.machine.attempts, "a rejection")
+        await async_wait_until(lambda: box.machine.attempts, 5, "a rejection")
         await box.flush(0.0)
     assert "Webhook alert not sent (status 429): retrying in 30 s, 1 queued" in log.text
 
@@ -107,7 +108,7 @@ async def test_rejected_credentials_are_not_retried_soon(tmp_path: Path) -> None
     async with listening(receiver) as url:
         box, log = outbox(tmp_path, url.replace("//", "//me:secret@"))
         queue(box, Alert("a", ""))
-        await until(lambda: box.machine.attempts, "a rejection")
+        await async_wait_until(lambda: box.machine.attempts, 5, "a rejection")
         await box.flush(1.0)
         assert len(receiver.heads) == 1
         assert "retrying in 900 s" in log.text
@@ -120,7 +121,7 @@ async def test_permanent_status_drops_only_that_alert(tmp_path: Path) -> None:
         box, log = outbox(tmp_path, url)
         queue(box, Alert("a", ""))
         queue(box, Alert("b", ""))
-        await until(lambda: box.delivered == 1, "the second")
+        await async_wait_until(lambda: box.delivered == 1, 5, "the second")
     assert (receiver.subjects, box.dropped) == (["a", "b"], 1)
     assert log[:2] == ["Webhook alert dropped: status 400", "webhook alerts were rejected and are lost: status 400"]
 
@@ -142,7 +143,7 @@ async def test_restart_posts_previous_queue_and_reports_corrupt_alert(tmp_path: 
     async with listening(receiver) as url:
         box, _ = outbox(tmp_path, url)
         box.recover()
-        await until(lambda: box.delivered == 2, "both")
+        await async_wait_until(lambda: box.delivered == 2, 5, "both")
     assert receiver.subjects == ["left", "An alert that was damaged on the disk"]
     assert (tmp_path / "000000000002.webhook.damaged").read_bytes() == content
 
@@ -159,5 +160,5 @@ async def test_unresponsive_receiver_times_out(tmp_path: Path, monkeypatch: pyte
     async with server:
         box, log = outbox(tmp_path, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/")
         queue(box, Alert("a", ""))
-        await until(lambda: "no response within 0.1 s" in log.text, "the timeout")
+        await async_wait_until(lambda: "no response within 0.1 s" in log.text, 5, "the timeout")
         await box.flush(0.0)

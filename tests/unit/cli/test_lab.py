@@ -15,7 +15,8 @@ from rich.console import Console
 from relevo.cli import lab
 from relevo.lab.drill import StepResult
 from tests.forked import errno_of
-from tests.unit.in_process_daemon import FIRST, following, relevo, service, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import FIRST, following, relevo, service
 
 STEP = "[fd00:6::100]:443: it returns"
 
@@ -72,7 +73,7 @@ def test_lab_runs_until_a_signal_removes_it(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setattr(lab.Cluster, "start_director", lambda cluster, director: cluster.run_dir(director).mkdir())
     (file := tmp_path / "file").write_text(FILE)
     with following("lab", file, "--backend", "loopback") as lines:
-        until(lambda: "Press Ctrl-C to stop and remove the lab." in lines())
+        wait_until(lambda: "Press Ctrl-C to stop and remove the lab." in lines(), 30)
         run_dir = Path(next(line for line in lines() if line.startswith("relevo status")).split()[-1])
         assert (run_dir.exists(), errno_of(lambda: socket.create_connection((FIRST, 8080)).close())) == (True, 0)
     assert (run_dir.exists(), errno_of(socket.create_connection, (FIRST, 8080))) == (False, errno.ECONNREFUSED)

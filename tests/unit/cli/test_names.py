@@ -6,7 +6,8 @@ import json
 from pathlib import Path
 
 from relevo.api import schema
-from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, RunningDaemon, connection, real_server, servers, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, RunningDaemon, connection, real_server, servers
 
 PORT = 41080
 SHOP, WEB1, WEB2 = f"shop (TCP {VIRTUAL}:{PORT})", f"web1 ({FIRST}:{PORT})", f"web2 ({SECOND}:{PORT})"
@@ -53,7 +54,7 @@ def test_commands_show_and_accept_names_and_renaming_disturbs_nothing(tmp_path: 
         assert "web2" not in output("events", "web1") + output("events", "--json", "web2") + daemon.log()
         assert WEB1 in output("trace", "127.0.0.1", "shop")
         with connection(VIRTUAL, PORT):
-            until(lambda: WEB1 in output("connections", "--virtual", "shop", "--server", "web1"), "the connection")
+            wait_until(lambda: WEB1 in output("connections", "--virtual", "shop", "--server", "web1"), 30, "the connection")
             assert output("connections", "--server", "web2", "--count") == "0\n"
 
         for service in ("shop", "all", VIRTUAL):

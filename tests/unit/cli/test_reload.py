@@ -15,7 +15,8 @@ from relevo.host.files.run_dir import SOCKET_NAME
 from relevo.host.sockets.unix_socket import private_listener
 from relevo.model.problem_kinds import Kind
 from relevo.web.i18n import translate_message
-from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, following, relevo, service, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, following, relevo, service
 
 __all__ = ["events", "plan", "reload", "status"]  # they run in forks
 
@@ -86,9 +87,9 @@ def test_events_are_filtered_by_kind_name_and_count_and_can_be_followed(running:
     assert (kinds("--since", "1h"), kinds("--until", "1h")) == (kinds(), [])
     assert running.relevo("events", "--since", "soon").status == running.relevo("events", "-f", "--until", "1h").status == 2
     with following("events", "-f", "-n", 1, "--run-dir", running.run_dir) as lines:
-        until(lines)
+        wait_until(lines, 30)
         running.request(schema.Reload())
-        until(lambda: len(lines()) == 3)
+        wait_until(lambda: len(lines()) == 3, 30)
         assert [line.split()[2] for line in lines()] == ["request", "reload", "request"]
 
 

@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from relevo.cli import stop
 from relevo.errors import ControlError, NoResponse
 from relevo.host.processes.wait_for_exit import RunningDaemon
+from tests.support.waiting import wait_until
 from tests.unit import in_process_daemon
 
 DAEMON = """
@@ -70,7 +71,7 @@ def test_default_timeout_includes_the_configured_delays(tmp_path: Path, monkeypa
     with in_process_daemon.RunningDaemon(
         tmp_path, "global_defs {\nshutdown_script /bin/true\nshutdown_script_timeout 90\n}"
     ) as daemon:
-        in_process_daemon.until((daemon.run_dir / "control.sock").exists)
+        wait_until((daemon.run_dir / "control.sock").exists, 30)
         assert CliRunner().invoke(stop.stop, ["--run-dir", str(daemon.run_dir)]).exit_code == 0
         daemon.wait_for_exit()
     assert timeouts == [150]

@@ -14,7 +14,8 @@ from relevo.api import schema
 from relevo.cli.top import command as top
 from relevo.cli.top.cells import Style
 from relevo.model import ServerMode
-from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, start_relevo, status_of, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, start_relevo, status_of
 
 
 def test_top_requires_a_terminal(running: RunningDaemon) -> None:
@@ -47,7 +48,7 @@ def test_the_server_under_the_cursor_is_drained(name: str, running: RunningDaemo
 
     pid = start_relevo(["top", "--run-dir", running.run_dir], terminal, terminal, terminal)
     try:
-        until(lambda: shows(FIRST) and shows(SECOND), "both servers")
+        wait_until(lambda: shows(FIRST) and shows(SECOND), 30, "both servers")
         os.write(keyboard, b"\x1bOBdy")  # down, drain, yes
         snapshot = running.wait_for(
             lambda snapshot: shows("") and any(server.override for server in snapshot.balancer.services[0].servers)

@@ -12,7 +12,8 @@ from relevo.cli.trace import lines, trace
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, TraceDecision
-from tests.unit.in_process_daemon import SECOND, VIRTUAL, RunningDaemon, connection, following, real_server, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import SECOND, VIRTUAL, RunningDaemon, connection, following, real_server
 from tests.unit.observe.snapshots import NOW, node, server, service
 from tests.unit.web.fake_client import snapshot
 
@@ -113,8 +114,8 @@ def test_trace_predicts_the_server_and_watch_shows_connections_open_and_close(
     with real_server(SECOND, served_port), connection(VIRTUAL, served_port) as (client, server):
         assert server == predicted
         with following("trace", "--watch", "127.0.0.1", virtual, "--run-dir", running.run_dir) as lines:
-            until(lines)
+            wait_until(lines, 30)
             client.close()
             with connection(VIRTUAL, served_port):
-                until(lambda: len(lines()) == 3)
+                wait_until(lambda: len(lines()) == 3, 30)
                 assert [line.split()[1] for line in lines()] in (["open", "ended", "opened"], ["open", "opened", "ended"])

@@ -21,7 +21,8 @@ from relevo.daemon.options import Options
 from relevo.daemon.sandbox import Role, confine
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.model import Configuration, GlobalDefs
-from tests.unit.daemon.fake_daemon import FakeDaemon, until
+from tests.support.waiting import async_wait_until
+from tests.unit.daemon.fake_daemon import FakeDaemon
 
 WORKERS = [entry for entry in COMPONENTS if entry.needed is not None]
 SERVICE = "virtual_server 192.0.2.1 80 {{\n protocol TCP\n {} \n}}\n"
@@ -108,10 +109,10 @@ async def test_new_worker_needs_only_its_package_and_a_list_entry(tmp_path: Path
     assert [step.name for step in (await supervisor._apply(idle)).steps] == ["idler"]
     component = supervisor.find(IdlerComponent)
     (first,) = (await supervisor.snapshot()).workers
-    await until(lambda: component._ready)
+    await async_wait_until(lambda: component._ready, 10)
     component.force_stop()
-    await until(lambda: component.process is not None and component.process.pid != first.pid)
+    await async_wait_until(lambda: component.process is not None and component.process.pid != first.pid, 10)
     (second,) = (await supervisor.snapshot()).workers
     assert (first.role, first.restarts, second.restarts) == ("idler", 0, 1)
     await supervisor._apply(Configuration())
-    await until(lambda: component.process is None)
+    await async_wait_until(lambda: component.process is None, 10)

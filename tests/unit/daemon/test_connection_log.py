@@ -13,7 +13,8 @@ import pytest
 from relevo.model.connection_log import RECORD
 from relevo.model.problem_kinds import Kind
 from relevo.observe.snapshot import Snapshot
-from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, connection, following, relevo, servers, service, until
+from tests.support.waiting import wait_for_value, wait_until
+from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, connection, following, relevo, servers, service
 
 
 @pytest.fixture(autouse=True)
@@ -34,7 +35,7 @@ def connect(daemon: RunningDaemon, port: int) -> int:
 
 
 def lines(file: Path, count: int) -> list[str]:
-    until(lambda: file.exists() and file.read_text().count("\n") >= count)
+    wait_until(lambda: file.exists() and file.read_text().count("\n") >= count, 30)
     return file.read_text().splitlines()
 
 
@@ -50,7 +51,7 @@ def test_log_follows_rotation_and_reloads_and_is_complete_at_the_stop(tmp_path: 
             (line,) = lines(file, 1)
             assert re.fullmatch(rf"[\d-]+T[\d:.]+Z TCP {ends} duration_s=[\d.]+ end=closed bytes_in=0 bytes_out=11", line)
             assert file.rename(tmp_path / "rotated").stat().st_mode & 0o777 == 0o600
-        until(lambda: f"connection log: {file}, 2 lines written, 0 lost" in daemon.relevo("status").out)
+        wait_until(lambda: f"connection log: {file}, 2 lines written, 0 lost" in daemon.relevo("status").out, 30)
         daemon.reload(configuration(served_port, ""))
         daemon.wait_for(lambda snapshot: snapshot.balancer.connection_log is None)
         daemon.reload(configuration(served_port, "journal json"))
@@ -93,9 +94,9 @@ def test_hung_disk_blocks_neither_clients_nor_the_stop(tmp_path: Path, served_po
 def test_watch_shows_each_short_connection_without_a_configured_log(running: RunningDaemon, served_port: int) -> None:
     watch = ("trace", "--run-dir", running.run_dir, "-wj")
     with connection(VIRTUAL, served_port), following(*watch, "127.0.0.2") as others, following(*watch, "127.0.0.1") as output:
-        until(output)
+        wait_until(output, 30)
         ports = [connect(running, served_port) for _ in range(20)]
-        until(lambda: len(output()) >= 41)
+        wait_until(lambda: len(output()) >= 41, 30)
         shown = [(each["connection"]["client"]["port"], each["what"], each["end"]) for each in map(json.loads, output()[1:])]
         assert sorted(shown) == sorted((port, *change) for port in ports for change in (("opened", None), ("ended", "closed")))
         assert others() == []
@@ -106,14 +107,14 @@ def test_watch_reports_a_gap(tmp_path: Path, served_port: int, monkeypatch: pyte
     with RunningDaemon(tmp_path, configuration(served_port, "")) as daemon:
         connect(daemon, served_port)
         with following("trace", "--run-dir", daemon.run_dir, "-w", "127.0.0.2") as output:
-            assert "may be missing" in until(lambda: connect(daemon, served_port) and output())[0]
+            assert "may be missing" in wait_for_value(lambda: connect(daemon, served_port) and output(), 30)[0]
 
 
 def test_watch_states_that_it_only_polls_a_data_plane_without_records(tmp_path: Path) -> None:
     with RunningDaemon(tmp_path, configuration(80, "journal", "memory")) as daemon:
         assert daemon.wait_for(servers).balancer.connection_log is None
         with following("trace", "--run-dir", daemon.run_dir, "-w", "127.0.0.1") as output:
-            assert "may be missing: data plane memory does not report the end" in until(output)[0]
+            assert "may be missing: data plane memory does not report the end" in wait_for_value(output, 30)[0]
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,8 @@ import pytest
 
 from relevo.wire import arp
 from tests.conftest import program, shell
-from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, real_server, servers, service, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, real_server, servers, service
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 
@@ -50,14 +51,14 @@ def placed() -> list[bool]:
 def test_master_maintains_addresses_routes_and_rules_and_removes_them(tmp_path: Path, keyword: str, link: str) -> None:
     shell("ip addr add 10.4.0.1/24 dev eth0")
     with RunningDaemon(tmp_path, FILE % keyword) as daemon:
-        until(lambda: all(placed()), "address, route and rule are set")
+        wait_until(lambda: all(placed()), 30, "address, route and rule are set")
         assert IGMP.read_text() == "0\n"
         for removal in (f"addr del 10.4.0.100/24 dev {link}", "rule del priority 77"):
             shell(f"ip {removal}")
-            until(lambda: all(placed()), f"{removal} is undone")
+            wait_until(lambda: all(placed()), 30, f"{removal} is undone")
         shell("ip link set eth0 down")
         daemon.wait_for_state("FAULT")
-        until(lambda: not any(placed()), "address, route and rule are removed")
+        wait_until(lambda: not any(placed()), 30, "address, route and rule are removed")
     assert (any(placed()), "vrrp.41" in shell("ip link"), IGMP.read_text()) == (False, False, "1\n")
 
 
@@ -74,12 +75,12 @@ def test_only_one_node_has_the_vip_even_during_a_vrrp_process_restart(tmp_path: 
         second.wait_for_state("MASTER")
         with RunningDaemon(tmp_path / "1", text % "priority 200") as first:
             (director,) = first.wait_for_state("MASTER").workers
-            until(lambda: holders() == ["eth0"], "the first has it")
+            wait_until(lambda: holders() == ["eth0"], 30, "the first has it")
             assert second.wait_for_state("BACKUP").vrrp.instances[0].master_address == "10.4.0.1"
             os.kill(director.pid, signal.SIGKILL)
             first.wait_for(lambda snapshot: snapshot.workers[0].restarts and snapshot.vrrp.instances[0].state == "MASTER")
-            until(lambda: holders() == ["eth0"], "the first has it")
-        until(lambda: holders() == ["eth1"], "the second has it")
+            wait_until(lambda: holders() == ["eth0"], 30, "the first has it")
+        wait_until(lambda: holders() == ["eth1"], 30, "the second has it")
 
 
 def test_unicast_peer_is_probed_at_the_mac_address_in_the_neighbour_table(tmp_path: Path) -> None:
@@ -149,7 +150,7 @@ def test_reloads_that_add_or_remove_directors_end_in_the_state_of_a_fresh_start(
         daemon.wait_for(servers)
         for text in (directors, plain, directors):
             daemon.reload(text)
-            until(lambda text=text: state(daemon) == fresh[text], "the state is that of a fresh start")
+            wait_until(lambda text=text: state(daemon) == fresh[text], 30, "the state is that of a fresh start")
         daemon.reload(directors + service(8001, FIRST, check=""))  # a new proxy process gets a new control socket
         daemon.wait_for(lambda snapshot: snapshot.balancer.services[0].servers[0].in_plane)
 
@@ -168,11 +169,11 @@ def test_virtual_server_on_the_proxy_is_reachable_in_strict_mode(tmp_path: Path)
     text = FILE.replace("disable_local_igmp", "vrrp_strict\ndata_plane proxy") % ""
     with real_server(FIRST, 8041), RunningDaemon(tmp_path, text + service(8041, FIRST).replace(VIRTUAL, vip)) as daemon:
         daemon.wait_for(lambda snapshot: servers(snapshot)[FIRST])
-        until(lambda: placed()[0] and is_dropped(8042), "other ports of the VIP are blocked")
+        wait_until(lambda: placed()[0] and is_dropped(8042), 30, "other ports of the VIP are blocked")
         with socket.create_connection((vip, 8041), 5, ("10.4.0.1", 0)) as client:
             assert client.recv(100).decode() == FIRST
         daemon.reload(text)
-        until(lambda: is_dropped(8041), "the exception is removed with the virtual server")
+        wait_until(lambda: is_dropped(8041), 30, "the exception is removed with the virtual server")
 
 
 def test_vrrp_process_runs_with_process_names_bfd_settings_and_a_low_cpu_time_limit(tmp_path: Path) -> None:

@@ -16,7 +16,8 @@ from relevo.model.reason import text_reason
 from relevo.node import alert_debounce
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.hello_exchange import HealthSummary
-from tests.unit.daemon.fake_daemon import FakeDaemon, until
+from tests.support.waiting import async_wait_until
+from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.observe.snapshots import node
 
 
@@ -58,9 +59,9 @@ async def test_problems_with_one_cause_produce_one_event_and_alert_when_raised_a
     daemon = ProblemsDaemon(tmp_path)
     for number in range(1000):
         daemon.report(RaiseProblem(Kind.NOTIFY_FAILED, f"VI_{number}", "status 1"))
-    await until(lambda: daemon.alerts)
+    await async_wait_until(lambda: daemon.alerts, 10)
     daemon.report(ClearProblem(Kind.NOTIFY_FAILED))
-    await until(lambda: len(daemon.alerts) == 2)
+    await async_wait_until(lambda: len(daemon.alerts) == 2, 10)
     what = "has a failed notify script"
     assert daemon.events() == [("VI_0", state, f"{what} (1000 affected in total): status 1") for state in ("WARNING", "OVER")]
     assert daemon.alerts == [(f"Problem {state} - VI_0 has a script that failed", True) for state in ("WARNING", "OVER")]
@@ -69,21 +70,21 @@ async def test_problems_with_one_cause_produce_one_event_and_alert_when_raised_a
 async def test_no_email_without_smtp_alert_or_for_an_email_problem(tmp_path):
     daemon = ProblemsDaemon(tmp_path)
     daemon.report(RaiseProblem(Kind.ALERTS_LOST, MAILS, "554"))
-    await until(lambda: daemon.alerts)
+    await async_wait_until(lambda: daemon.alerts, 10)
     daemon.configuration = Configuration()
     daemon.report(RaiseProblem(Kind.FIFO_FAILS, "/run/events", "full"))
-    await until(lambda: len(daemon.alerts) == 2)
+    await async_wait_until(lambda: len(daemon.alerts) == 2, 10)
     assert [mail for _, mail in daemon.alerts] == [False, False]
 
 
 async def test_lasting_snapshot_problem_is_published_and_not_duplicated(tmp_path):
     daemon = ProblemsDaemon(tmp_path)
     daemon.state = node(reload_error="line 3")
-    await until(daemon.events)
+    await async_wait_until(daemon.events, 10)
     snapshot = await daemon.snapshot()
     assert (snapshot.raised_problems, list(snapshot.noticed_at)) == ((), [f"reload_refused {snapshot.file}"])
     daemon.state = node()
-    await until(lambda: len(daemon.events()) == 2)
+    await async_wait_until(lambda: len(daemon.events()) == 2, 10)
     assert [state for _, state, _ in daemon.events()] == ["WARNING", "OVER"]
 
 
@@ -92,12 +93,12 @@ async def test_peers_learn_of_a_change_before_the_next_regular_poll_of_a_large_n
     monkeypatch.setattr(publish_problems, "SLOW_POLL_S", 3600)
     daemon = ProblemsDaemon(tmp_path)
     daemon.configuration = compile_text("global_defs {\ndirectors 192.0.2.1 192.0.2.2\n}\n", "test.conf").configuration
-    await until(lambda: daemon.levels_for_peers == ["ok"])
+    await async_wait_until(lambda: daemon.levels_for_peers == ["ok"], 10)
     daemon.report(RaiseProblem(Kind.FIFO_FAILS, "/run/events", "full"))
-    await until(lambda: daemon.levels_for_peers == ["ok", "warning"])
+    await async_wait_until(lambda: daemon.levels_for_peers == ["ok", "warning"], 10)
     daemon.state = node(reload_error="line 3")
     daemon.report(ClearProblem(Kind.FIFO_FAILS))
-    await until(lambda: len(daemon.levels_for_peers) > 3)  # a problem that a poll finds causes another poll
+    await async_wait_until(lambda: len(daemon.levels_for_peers) > 3, 10)  # a problem that a poll finds causes another poll
 
 
 async def test_clock_step_preserves_the_age_of_a_problem(tmp_path, monkeypatch):
@@ -132,7 +133,7 @@ async def test_incidents_are_events_and_are_rate_limited_per_kind(tmp_path):
 async def test_problem_is_not_cleared_while_its_worker_is_unresponsive(tmp_path):
     daemon = ProblemsDaemon(tmp_path)
     daemon.state = node(balancer={"plane_error": "gone"})
-    await until(daemon.events)
+    await async_wait_until(daemon.events, 10)
     daemon.state = node(workers=(replace(daemon.state.workers[0], answered=False),))
-    await until(lambda: len(daemon.events()) == 2)
+    await async_wait_until(lambda: len(daemon.events()) == 2, 10)
     assert [(name, state) for name, state, _ in daemon.events()[1:]] == [("process director", "CRITICAL")]

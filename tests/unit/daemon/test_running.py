@@ -23,6 +23,7 @@ from relevo.observe.snapshot import Snapshot
 from tests.conftest import free_ports
 from tests.forked import errno_of
 from tests.processes import write_script
+from tests.support.waiting import wait_until
 from tests.unit.alerts.smtp import Inbox
 from tests.unit.in_process_daemon import (
     FIRST,
@@ -36,7 +37,6 @@ from tests.unit.in_process_daemon import (
     servers,
     serves,
     service,
-    until,
 )
 
 
@@ -102,7 +102,7 @@ def test_reloads_start_and_stop_workers_and_notify_systemd(tmp_path: Path, port:
 
         def expect_notifications(*words: str) -> None:
             for word in words:
-                until(lambda word=word: systemd.recv(200).decode().startswith(word))
+                wait_until(lambda word=word: systemd.recv(200).decode().startswith(word), 30)
 
         with RunningDaemon(tmp_path, "") as daemon:
             expect_notifications("READY=1")
@@ -204,7 +204,7 @@ def test_startup_and_shutdown_scripts_run_and_signals_write_private_dumps(tmp_pa
             (signal.SIGRTMIN + 2, "run/relevo.json", '"workers"'),
         ):
             os.kill(daemon.pid, number)
-            until((file := tmp_path / name).exists, name)
+            wait_until((file := tmp_path / name).exists, 30, name)
             mode = 0o600 if name.startswith("run/") else 0o640  # only keepalived's files follow the umask
             assert (content in file.read_text(), file.stat().st_mode & 0o777) == (True, mode)
         assert json.loads((daemon.run_dir / "relevo.stats.json").read_text())["instances"][0]["name"] == "V"
@@ -227,7 +227,7 @@ def test_web_process_requires_the_token(tmp_path: Path, port: int) -> None:
         status, body = get("/api/v1/status", Authorization="Bearer sesame-sesame-sesame")
         assert (status, json.loads(body)["pid"], get("/api/v1/status")[0]) == (200, daemon.pid, 401)
         daemon.reload(instance(port))
-        until(lambda: errno_of(get, "/") == errno.ECONNREFUSED)
+        wait_until(lambda: errno_of(get, "/") == errno.ECONNREFUSED, 30)
 
 
 @pytest.mark.parametrize(
@@ -255,7 +255,7 @@ def test_emails_are_sent_including_the_one_at_stop(tmp_path: Path, port: int) ->
     server.start()
     try:
         with RunningDaemon(tmp_path, mailing + instance(port, "smtp_alert")) as daemon:
-            until(lambda: any("MASTER" in subject for subject in inbox.subjects))
+            wait_until(lambda: any("MASTER" in subject for subject in inbox.subjects), 30)
             daemon.wait_for(lambda snapshot: snapshot.mail.delivered == len(inbox.subjects))
             assert daemon.relevo("alert", "test").status == 0
     finally:
@@ -285,7 +285,7 @@ def test_status_reports_stopping_during_the_shutdown_script(tmp_path: Path, port
     with RunningDaemon(tmp_path, f"global_defs {{\n shutdown_script {script} {user}\n}}\n{instance(port)}") as daemon:
         daemon.wait_for_state("MASTER")
         daemon.request(schema.Stop())
-        until(begun.exists, "the script")
+        wait_until(begun.exists, 30, "the script")
         ran = daemon.relevo("status")
         go.touch()
         daemon.wait_for_exit()

@@ -10,7 +10,8 @@ from pathlib import Path
 from relevo.api import schema
 from tests.conftest import free_ports
 from tests.processes import write_script
-from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, instance, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, instance
 
 
 def test_output_of_failing_scripts_is_only_in_the_log(tmp_path: Path) -> None:
@@ -41,7 +42,9 @@ def test_output_of_failing_scripts_is_only_in_the_log(tmp_path: Path) -> None:
         }}
     """
     with RunningDaemon(tmp_path / "daemon", text) as daemon:
-        until(lambda: all(f"password=secret-{use}" in daemon.log() for use in ("startup", "notify", "check")), "the log lines")
+        wait_until(
+            lambda: all(f"password=secret-{use}" in daemon.log() for use in ("startup", "notify", "check")), 30, "the log lines"
+        )
         failures = ("line 1: invalid server", "startup_script", "notify_failed", "script failed: exited with status 1")
         snapshot = daemon.wait_for(lambda snapshot: all(failure in repr(snapshot) for failure in failures))
         # The web API, the dashboard, SNMP and the cluster commands show the snapshot and the events.

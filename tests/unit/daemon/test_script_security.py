@@ -21,7 +21,8 @@ from relevo.host.processes.resolve_script import use_scripts
 from tests.conftest import free_ports
 from tests.forked import in_child
 from tests.processes import ROOT_ONLY, write_script
-from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, RunningDaemon, instance, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, RunningDaemon, instance
 
 pytestmark = ROOT_ONLY
 
@@ -121,7 +122,7 @@ def replacing_links(directory: Path) -> Iterator[None]:
 
     pid = fork(replace_links, "replace links", [])
     try:
-        until(lambda: "other" in os.readlink(directory / USES[-1] / "link"), "the links are being replaced")
+        wait_until(lambda: "other" in os.readlink(directory / USES[-1] / "link"), 30, "the links are being replaced")
         yield
     finally:
         os.kill(pid, signal.SIGKILL)
@@ -157,7 +158,7 @@ def test_every_use_runs_a_script_through_a_link_of_root_by_its_resolved_path(dir
     expected.add(f"{directory}/interpreter/link interpreter")  # arguments are never changed
     with RunningDaemon(directory / "daemon", configuration(directory)):
         run_fence_script(directory)
-        until(lambda: len(runs(directory)) >= len(USES) - 1, "all scripts but shutdown_script have run")
+        wait_until(lambda: len(runs(directory)) >= len(USES) - 1, 30, "all scripts but shutdown_script have run")
     assert runs(directory) == expected
 
 
@@ -165,7 +166,7 @@ def test_replaceable_run_and_state_directories_are_reported(tmp_path: Path) -> N
     (tmp_path / "daemon").mkdir()
     os.chown(tmp_path / "daemon", NOBODY, NOBODY)
     with RunningDaemon(tmp_path / "daemon", "") as daemon:
-        until(lambda: "Nothing to run yet" in daemon.log(), "the daemon has started")
+        wait_until(lambda: "Nothing to run yet" in daemon.log(), 30, "the daemon has started")
     assert "other users can replace the state directory" in daemon.log()
     assert f"the run directory {daemon.run_dir} and take control of the daemon: {tmp_path}/daemon is writable" in daemon.log()
 
@@ -187,7 +188,9 @@ def test_no_use_runs_a_script_through_a_link_that_another_user_replaces(director
         fenced = run_fence_script(directory)
         with RunningDaemon(directory / "daemon", configuration(directory)) as daemon:
             daemon.wait_for_state("MASTER")
-            until(lambda: runs(directory) or not_rejected(fenced + reports(daemon)) == ["shutdown_script"], "all are rejected")
+            wait_until(
+                lambda: runs(directory) or not_rejected(fenced + reports(daemon)) == ["shutdown_script"], 30, "all are rejected"
+            )
     assert runs(directory) == set()
     assert "shutdown_script" not in not_rejected(reports(daemon))
 

@@ -20,7 +20,8 @@ from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
 from relevo.planes.registry import Choice
 from tests.forked import in_child
-from tests.unit.in_process_daemon import FIRST, RunningDaemon, following, instance, service, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import FIRST, RunningDaemon, following, instance, service
 
 SERVED = "global_defs {\ndata_plane memory\n}\n" + service(4180, FIRST, check="")
 INTERRUPTED = """
@@ -62,16 +63,16 @@ def test_command_reports_that_a_daemon_without_a_socket_is_starting(tmp_path: Pa
 
 def test_early_signals_and_commands_are_handled_once_the_daemon_is_ready(tmp_path: Path) -> None:
     with RunningDaemon(tmp_path, blocked_startup(tmp_path)) as daemon:
-        until((tmp_path / "waits").exists, "the script")
+        wait_until((tmp_path / "waits").exists, 30, "the script")
         for number in (signal.SIGHUP, signal.SIGUSR1):
             os.kill(daemon.pid, number)
         with following("status", "--run-dir", daemon.run_dir) as lines:
             with pytest.raises(NoResponse, match=r"no response from the daemon at .*: timed out"):
                 send_request(daemon.run_dir, schema.Status(), timeout_s=0.4)
             (tmp_path / "go").touch()
-            until(lambda: any("data plane memory" in line for line in lines()), "the answer")
-        until((daemon.run_dir / "relevo.data.json").exists, "the dump")
-        until(lambda: "Reloaded the configuration" in daemon.log(), "the reload")
+            wait_until(lambda: any("data plane memory" in line for line in lines()), 30, "the answer")
+        wait_until((daemon.run_dir / "relevo.data.json").exists, 30, "the dump")
+        wait_until(lambda: "Reloaded the configuration" in daemon.log(), 30, "the reload")
 
 
 def test_a_request_waits_until_the_plane_is_chosen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,13 +86,13 @@ def test_a_request_waits_until_the_plane_is_chosen(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(PlaneSelector, "choose", slowly)
     monkeypatch.setattr("relevo.daemon.control.component.response_timeout_s", lambda _: 0.02)
     with RunningDaemon(tmp_path, SERVED) as daemon:
-        until((daemon.run_dir / "control.sock").exists, "the socket")
+        wait_until((daemon.run_dir / "control.sock").exists, 30, "the socket")
         try:
             with pytest.raises(NoResponse, match="is still starting"):
                 daemon.request(schema.Plane())
         finally:
             (tmp_path / "go").touch()
-            until(lambda: "data plane: memory" in daemon.log(), "the start")
+            wait_until(lambda: "data plane: memory" in daemon.log(), 30, "the start")
         assert not daemon.request(schema.Reload()).problems
 
 

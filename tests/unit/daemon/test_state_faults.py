@@ -34,7 +34,8 @@ from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
 from tests.conftest import program, shell
 from tests.forked import in_child
-from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, real_server, serves, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import FIRST, VIRTUAL, RunningDaemon, real_server, serves
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
 
@@ -110,7 +111,7 @@ class Node:
     def list_servers(self, daemon: RunningDaemon, *addresses: str) -> None:
         """Let discovery find these servers until the daemon stops."""
         self.server_list.write_text("".join(f"{address}:{PORT}\n" for address in addresses))
-        until(lambda: discovered(daemon) == [set(addresses)] * 2, "the discovered servers")
+        wait_until(lambda: discovered(daemon) == [set(addresses)] * 2, 30, "the discovered servers")
 
     def populate(self) -> None:
         """Leave the weights 1 and 2, overrides for ``A`` and ``B``, the server ``LISTED``, and two test alerts."""
@@ -137,7 +138,7 @@ class Node:
 
     def make_read_only(self) -> None:
         # The kernel rejects this while a file is open for writing.
-        until(lambda: remounts(self.state, "ro"), "the read-only mount")
+        wait_until(lambda: remounts(self.state, "ro"), 30, "the read-only mount")
 
     def make_writable(self) -> None:
         assert remounts(self.state, "rw")
@@ -158,7 +159,7 @@ def queue_alert(daemon: RunningDaemon) -> None:
     """Send a test alert, and wait until the mail process has tried to deliver it."""
     attempts = daemon.log().count("Webhook alert not sent")
     daemon.request(schema.TestAlert())
-    until(lambda: daemon.log().count("Webhook alert not sent") > attempts + 1, "two attempts to deliver")
+    wait_until(lambda: daemon.log().count("Webhook alert not sent") > attempts + 1, 30, "two attempts to deliver")
 
 
 def deliver_alerts(daemon: RunningDaemon) -> None:
@@ -217,7 +218,7 @@ def change_everything(node: Node, daemon: RunningDaemon) -> None:
     node.list_servers(daemon, LISTED, RELISTED)
     wait_for_problem(daemon, Kind.STATE_NOT_SAVED)
     deliver_alerts(daemon)
-    until(lambda: "relevo-mail" not in child_names(daemon.pid), "the exit of the mail process")
+    wait_until(lambda: "relevo-mail" not in child_names(daemon.pid), 30, "the exit of the mail process")
     deliver_alerts(daemon)
     assert count_alerts(TEST_ALERT) == 4
     Webhook.is_up = False
@@ -372,7 +373,7 @@ def test_files_that_are_damaged_while_running_are_kept_and_restored(tmp_path: Pa
         files = files_of_every_kind(node)
         originals = {path: path.read_bytes() for path in files.values()}
         with node.run(2) as daemon:
-            until(lambda: not files[StateName.PENDING_ALERTS].exists() and not files[StateName.UNSAVED_QUEUE].exists())
+            wait_until(lambda: not files[StateName.PENDING_ALERTS].exists() and not files[StateName.UNSAVED_QUEUE].exists(), 30)
             damaged = {path: DAMAGES[damage](content) for path, content in originals.items()}
             with suspended(daemon.pid):  # otherwise the daemon could append an event to a half-written file
                 for path, content in damaged.items():

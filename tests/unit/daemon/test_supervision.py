@@ -24,7 +24,8 @@ from relevo.model.problem_kinds import Kind, Level
 from relevo.observe.health import health_of
 from relevo.observe.snapshot import Snapshot
 from tests.conftest import free_ports
-from tests.unit.in_process_daemon import FIRST, TIMEOUT_S, RunningDaemon, instance, service, until
+from tests.support.waiting import wait_until
+from tests.unit.in_process_daemon import FIRST, TIMEOUT_S, RunningDaemon, instance, service
 
 OPTIONAL = r"""
     os\.(?:pidfd_open|P_PIDFD|memfd_create|MFD_\w+|eventfd\w*|EFD_\w+|splice|SPLICE_\w+|copy_file_range|getrandom|GRND_\w+
@@ -106,7 +107,7 @@ def test_unhandled_exception_makes_the_node_critical(
         monkeypatch.setattr(BalancerWorker, "_send_status", lambda _: asyncio.get_running_loop().call_soon(fail))
     daemon = RunningDaemon(tmp_path, SCRIPT + instance(served_port, TRACK) + service(served_port, FIRST))
     try:
-        until(lambda: "supervision has failed" in daemon.log(), "the log line")
+        wait_until(lambda: "supervision has failed" in daemon.log(), 30, "the log line")
         health = health_of(daemon.request(schema.Status()))
     finally:
         os.kill(daemon.pid, signal.SIGTERM)

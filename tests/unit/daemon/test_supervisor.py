@@ -27,7 +27,8 @@ from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.worker_component import ProcessStarted
 from relevo.errors import PartialReload
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
-from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess, until
+from tests.support.waiting import async_wait_until
+from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
 
 SERVER = RealServer(endpoint=Endpoint("10.0.0.1", 80))
 BURST = 600
@@ -57,7 +58,7 @@ async def test_worker_started_during_a_snapshot_is_not_included(tmp_path: Path) 
     supervisor = supervisor_in(tmp_path)
     supervisor.find(BalancerComponent).process = (process := FakeProcess()).as_process()
     taking = asyncio.create_task(supervisor._take_snapshot())
-    await until(lambda: process.sent != [])
+    await async_wait_until(lambda: process.sent != [], 10)
     supervisor.find(VrrpComponent).process = FakeProcess().as_process()
     process.requests.resolve_all(None)
     assert [worker.role for worker in (await taking).workers] == ["balancer"]
@@ -82,7 +83,7 @@ async def test_sigint_stops_the_daemon_unless_it_is_ignored(tmp_path: Path, igno
     supervisor.log = lambda text, *_: calls.append(text)
     supervisor._handle_signals(asyncio.get_running_loop())
     os.kill(os.getpid(), signal.SIGINT)
-    await until(lambda: calls != [])
+    await async_wait_until(lambda: calls != [], 10)
     assert calls[0] == ("Ignoring SIGINT (--ignore-sigint)" if ignore_sigint else "stop")
 
 
@@ -117,7 +118,7 @@ async def test_worker_is_replaced_only_after_the_reload(tmp_path: Path, monkeypa
     monkeypatch.setattr(component, "reloaded", replaced.set)
     monkeypatch.setattr(component, "start", lambda: None)
     reload = asyncio.create_task(supervisor._apply(served))
-    await until(lambda: any(isinstance(message, Reload) for message in process.sent))
+    await async_wait_until(lambda: any(isinstance(message, Reload) for message in process.sent), 10)
     assert not replaced.is_set()
     process.requests.resolve_all(ReloadSteps(1))
     await reload

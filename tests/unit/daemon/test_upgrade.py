@@ -8,7 +8,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -21,6 +20,7 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import NoResponse
 from tests.conftest import free_ports
+from tests.support.waiting import wait_until
 from tests.unit.alerts.smtp import Inbox
 from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, real_server, serves, service
 
@@ -32,13 +32,14 @@ TIMEOUT_S = 60.0
 
 
 def until(predicate: Callable[[], object], what: str) -> None:
-    ends_at = time.monotonic() + TIMEOUT_S
-    while True:
+    """Wait for a condition that cannot be read while the daemon restarts."""
+
+    def holds() -> object:
         with contextlib.suppress(NoResponse, OSError):
-            if predicate():
-                return
-        assert time.monotonic() < ends_at, f"timed out waiting for {what}"
-        time.sleep(0.02)
+            return predicate()
+        return False
+
+    wait_until(holds, TIMEOUT_S, what, interval_s=0.02)
 
 
 @contextlib.contextmanager

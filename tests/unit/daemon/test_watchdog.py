@@ -16,7 +16,7 @@ from relevo.daemon.ipc_channel import AsyncChannel
 from relevo.daemon.ipc_messages import Stop
 from relevo.daemon.watchdog import Watchdog
 from relevo.host.processes import systemd
-from tests.unit.daemon.fake_daemon import until
+from tests.support.waiting import async_wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -55,7 +55,7 @@ async def run_task(dog, task):
     process.channel.probe = lambda: probes.append(None) or probe()
     tasks = [asyncio.create_task(each) for each in (process.listen(print, print), dog.watch(process))]
     try:
-        await until(lambda: len(probes) >= 2)
+        await async_wait_until(lambda: len(probes) >= 2, 10)
         process.channel.send(Stop())
         async with asyncio.timeout(60):
             return await wait_for_exit(process.pid)
@@ -81,7 +81,7 @@ async def test_slow_worker_is_reported_but_not_killed():
     dog, released = Watchdog(), mmap.mmap(-1, 1)
     status = asyncio.create_task(run_task(dog, compute_until_released))
     try:
-        await until(lambda: dog.is_unresponsive)  # this takes twice as long as the limit for a blocked worker
+        await async_wait_until(lambda: dog.is_unresponsive, 10)  # this takes twice as long as the limit for a blocked worker
     finally:
         released[0] = 1
     assert (await status, dog.kill_reason) == (0, "")
@@ -110,7 +110,7 @@ async def test_pause_of_worker_and_supervisor_kills_nothing(monkeypatch):
 
     loop, process.channel.probe = asyncio.get_running_loop(), pause_during_probe
     tasks = [asyncio.create_task(each) for each in (process.listen(print, print), dog.watch(process))]
-    await until(lambda: len(probes) > 3 or bool(dog.kill_reason))
+    await async_wait_until(lambda: len(probes) > 3 or bool(dog.kill_reason), 10)
     tasks[1].cancel()
     process.kill()
     await asyncio.gather(tasks[0], wait_for_exit(process.pid))

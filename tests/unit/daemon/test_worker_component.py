@@ -24,7 +24,8 @@ from relevo.host.processes.run_command import Outcome, run_command, use_pidfd_wa
 from relevo.model import Configuration, VrrpInstance
 from relevo.node.vrrp.effects import GroupChanged
 from relevo.node.vrrp.inputs import Synced
-from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess, until
+from tests.support.waiting import async_wait_until
+from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
 
 ONE_INSTANCE = Configuration(vrrp_instances=(VrrpInstance(name="VI", interface="lo", virtual_router_id=1),))
 
@@ -170,7 +171,7 @@ async def test_unneeded_worker_is_not_replaced(tmp_path: Path, monkeypatch: pyte
     component.reloaded()
     daemon.configuration = Configuration()  # another reload before the worker has exited
     try:
-        await until(lambda: component.process is None)
+        await async_wait_until(lambda: component.process is None, 10)
     finally:
         component.force_stop()
 

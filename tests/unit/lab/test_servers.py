@@ -19,7 +19,7 @@ from relevo.lab.processes import Processes
 from relevo.lab.topology import Host, Service
 from relevo.model import Endpoint
 from tests.forked import in_child
-from tests.unit.in_process_daemon import until
+from tests.support.waiting import wait_for_value, wait_until
 
 BACKEND, HOST = LoopbackBackend(""), Host("server-4", "127.0.42.4")
 CLIENT = Client(BACKEND, HOST)
@@ -45,14 +45,14 @@ def test_server_responds_keeps_connections_and_its_stop_is_detected(
         pytest.skip("nginx is not installed")
     service = Endpoint(HOST.address, port)
     with serving(kind, port, tmp_path):
-        assert until(lambda: CLIENT.identify_server(service)) == HOST.name
+        assert wait_for_value(lambda: CLIENT.identify_server(service), 30) == HOST.name
         held = CLIENT.open_connections(service, 2)
         assert [still_alive(sock, service) for sock in held] == [True, True]
         assert held[0].getsockname()[0] != held[1].getsockname()[0]
         with Prober(CLIENT, service, 0.005).running() as answered:
-            until(lambda: len(answered.responses) > 2)
+            wait_until(lambda: len(answered.responses) > 2, 30)
     with Prober(CLIENT, service, 0.005).running() as refused:
-        until(lambda: refused.failed > 2)
+        wait_until(lambda: refused.failed > 2, 30)
     assert (answered.failed, refused.responses, CLIENT.identify_server(service)) == (0, [], "")
     assert [still_alive(sock, service) for sock in held] == [False, False]
     for sock in held:
@@ -62,7 +62,7 @@ def test_server_responds_keeps_connections_and_its_stop_is_detected(
 def test_inbox_stores_emails_with_envelopes(tmp_path: Path) -> None:
     assert servers.inbox_records(tmp_path) == []
     with serving("inbox", 8025, tmp_path):
-        until(lambda: CLIENT.identify_server(Endpoint(HOST.address, 8025)))
+        wait_until(lambda: CLIENT.identify_server(Endpoint(HOST.address, 8025)), 30)
         with smtplib.SMTP(HOST.address, 8025, "lab") as smtp:
             for text in ("one", "two"):
                 smtp.sendmail("lb@lab", ["root@lab"], text)
@@ -79,7 +79,7 @@ def test_udp_echo_includes_server_name(tmp_path: Path) -> None:
 
     with serving("udp", 8053, tmp_path), socket.socket(type=socket.SOCK_DGRAM) as sock:
         sock.settimeout(0.02)
-        assert until(answer) == b"server-4 ping"
+        assert wait_for_value(answer, 30) == b"server-4 ping"
 
 
 def test_dashboard_relay_waits_for_starting_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -100,7 +100,7 @@ def test_web_server_accepts_requests_with_and_without_a_proxy_header(tmp_path: P
     service = Endpoint(HOST.address, 8080)
     version_2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c" + bytes(12)
     with serving("http", service.port, tmp_path, proxy_protocol=True):
-        assert until(lambda: CLIENT.identify_server(service)) == HOST.name
+        assert wait_for_value(lambda: CLIENT.identify_server(service), 30) == HOST.name
         for header in (b"PROXY TCP4 192.0.2.1 192.0.2.80 40000 80\r\n", version_2):
             with socket.create_connection((service.address, service.port), 5) as sock:
                 sock.sendall(header)

@@ -25,6 +25,7 @@ from relevo.probes.http import HttpExchange, ProbeResponse, check_response
 from relevo.probes.probe_protocol import READ_SIZE
 from relevo.probes.regex_search import OVERLAP, WINDOW, RegexSearch
 from tests.forked import in_child
+from tests.support.waiting import async_wait_until
 from tests.unit.probes.misbehaving_servers import ADDRESS, OK, forever, http, read_request, responding, server, with_tls
 from tests.unit.reasons import because
 
@@ -471,9 +472,7 @@ def test_body_in_one_byte_chunks_does_not_starve_other_probes() -> None:
         with server(responding(body)) as endless, server(responding(OK)) as quick:
             engine.start("endless", http(endless, page))
             engine.start("quick", http(quick, Url(path="/", digest=HELLO)))
-            async with asyncio.timeout(10.0):
-                while len(order) < 2:
-                    await asyncio.sleep(0.001)
+            await async_wait_until(lambda: len(order) >= 2, 10.0)
         engine.close()
         return order
 

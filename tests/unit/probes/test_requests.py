@@ -12,7 +12,7 @@ import pytest
 from relevo.model import Endpoint
 from relevo.probes import Engine, probe_protocol
 from relevo.probes.quote_reply import quote_reply
-from tests.netns.conftest import wait_until
+from tests.support.waiting import wait_until
 from tests.unit.probes.from_text import outcome, results
 from tests.unit.probes.misbehaving_servers import ADDRESS, read_request, server, tcp
 

@@ -17,7 +17,7 @@ from relevo.model import Endpoint
 from relevo.probes import Engine, engine, probe_socket, run_probe
 from relevo.probes.probe_socket import connection_error_result
 from tests.conftest import shell
-from tests.unit.planes.proxy.harness import wait_until
+from tests.support.waiting import async_wait_until, wait_until
 from tests.unit.probes.misbehaving_servers import ADDRESS, http, server, tcp
 from tests.unit.reasons import because
 
@@ -32,7 +32,7 @@ def test_a_server_that_accepts_passes_and_receives_a_fin() -> None:
     ends: list[bytes] = []
     with server(lambda sock: ends.append(sock.recv(1))) as target:
         assert probe(tcp(target)) == Result()
-        wait_until(lambda: ends, "the server to read the end of the connection")
+        wait_until(lambda: ends, 5, "the server to read the end of the connection")
     assert ends == [b""]  # a FIN, not a reset
 
 
@@ -67,9 +67,7 @@ def test_process_stall_does_not_fail_servers(answers: bool) -> None:
         for key in range(number):
             running.start(key, tcp(target, 0.2) if answers else http(target, timeout_s=0.2))
         time.sleep(0.2 + 2 * engine.STALLED_S)
-        async with asyncio.timeout(10.0):
-            while len(done) < number:
-                await asyncio.sleep(0.001)
+        await async_wait_until(lambda: len(done) >= number, 10.0)
         running.close()
         return [result for _, result in done]
 
@@ -229,9 +227,7 @@ async def test_ten_thousand_probes_that_fail_immediately_all_report_a_result(mon
     running: Engine[int] = Engine(lambda results: done.extend(key for key, _ in results))
     for key in range(10_000):
         running.start(key, tcp(Endpoint(ADDRESS, 1)))
-    async with asyncio.timeout(20.0):
-        while len(done) < 10_000:
-            await asyncio.sleep(0.001)
+    await async_wait_until(lambda: len(done) >= 10_000, 20.0)
     running.close()
     assert len(set(done)) == 10_000
 
@@ -247,9 +243,7 @@ async def test_cancelled_probe_has_no_result_and_frees_its_slot(monkeypatch: pyt
             running.start(key, tcp(target))
         running.cancel("first")
         running.cancel("third")
-        async with asyncio.timeout(5.0):
-            while len(done) < 2:
-                await asyncio.sleep(0.001)
+        await async_wait_until(lambda: len(done) >= 2, 5.0)
     running.close()
     assert done == [("second", Result()), ("fourth", Result())]
 
@@ -257,6 +251,6 @@ async def test_cancelled_probe_has_no_result_and_frees_its_slot(monkeypatch: pyt
 @pytest.mark.usefixtures("lone_host")
 def test_link_local_server_is_reached_through_the_interface_in_its_address() -> None:
     shell("ip address add fe80::7/64 dev eth0 nodad")
-    wait_until(lambda: "fe80::7 " in shell("ip -6 route show table local"), "the kernel to add the local route")
+    wait_until(lambda: "fe80::7 " in shell("ip -6 route show table local"), 5, "the kernel to add the local route")
     with socket.create_server(("::", 8080), family=socket.AF_INET6):
         assert probe(tcp(Endpoint("fe80::7%eth0", 8080))) == Result()

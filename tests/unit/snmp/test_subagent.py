@@ -20,6 +20,7 @@ from relevo.snmp.mibs.keepalived_checker import CHECK, SERVERS
 from relevo.snmp.subagent import Subagent
 from relevo.wire import agentx
 from relevo.wire.agentx import Error, Oid, Pdu, PduReader, PduType, Syntax, VarBind
+from tests.support.waiting import async_wait_until
 from tests.unit.snmp.sample_node import FILE, SampleNode, compiled
 
 ROUTER_ID = (*GLOBAL.oid, 2, 0)
@@ -69,19 +70,14 @@ class Master:
             str(each.reason if isinstance(each, RaiseProblem) else each.text) for each in self.reports if isinstance(each, kind)
         ]
 
-    async def wait(self, condition: Callable[[], object]) -> None:
-        async with asyncio.timeout(10):
-            while not condition():
-                await asyncio.sleep(0.002)
-
     async def connected(self, times: int = 1) -> None:
-        await self.wait(lambda: sum(isinstance(report, ClearProblem) for report in self.reports) >= times)
+        await async_wait_until(lambda: sum(isinstance(report, ClearProblem) for report in self.reports) >= times, 10)
 
     async def request(self, kind: int, payload: bytes) -> tuple[int, bytes]:
         """Return the error status and the variables of the response."""
         before = len(self.of_type(PduType.RESPONSE))
         self.sockets[-1].send(agentx.encode_pdu(kind, 5, 77, payload))
-        await self.wait(lambda: len(self.of_type(PduType.RESPONSE)) > before)
+        await async_wait_until(lambda: len(self.of_type(PduType.RESPONSE)) > before, 10)
         response = self.of_type(PduType.RESPONSE)[-1]
         return agentx.decode_error(response), response.payload[8:]
 
@@ -152,7 +148,7 @@ async def test_silent_master_is_detected_by_a_ping(
     monkeypatch.setattr(session, "RESPONSE_TIMEOUT_S", 0.05)
     master.is_silent = True
     master.sockets[0].send(partial)
-    await master.wait(lambda: master.texts(RaiseProblem))
+    await async_wait_until(lambda: master.texts(RaiseProblem), 10)
     assert problem in master.texts(RaiseProblem)[0]
     master.is_silent = False
     await master.connected(2)
@@ -203,7 +199,7 @@ async def test_get_bulk_repeats_only_the_repeaters(master: Master) -> None:
 async def test_subtree_of_another_daemon_is_a_problem_until_it_is_free(master: Master) -> None:
     for subtree in (GLOBAL.oid, CHECK):
         master.errors[agentx.register_payload(subtree)] = Error.DUPLICATE_REGISTRATION
-    await master.wait(lambda: master.texts(RaiseProblem))
+    await async_wait_until(lambda: master.texts(RaiseProblem), 10)
     assert "refused to register 1.3.6.1.4.1.9586.100.5.3 (duplicate registration);" in master.texts(RaiseProblem)[0]
     del master.errors[agentx.register_payload(CHECK)]
     await master.connected()
@@ -217,7 +213,7 @@ async def test_reload_opens_a_new_session_only_if_the_mibs_change(master: Master
     await master.assert_serves()
     assert len(master.sockets) == 1
     master.subagent.configure(compiled(FILE.replace("enable_snmp_rfc", "")))
-    await master.wait(lambda: len(master.of_type(PduType.ADD_AGENT_CAPS)) == 5 + 3)
+    await async_wait_until(lambda: len(master.of_type(PduType.ADD_AGENT_CAPS)) == 5 + 3, 10)
     assert master.texts(RaiseProblem) == []
 
 
@@ -227,10 +223,10 @@ async def test_traps_wait_for_the_master_and_dropped_ones_are_reported(master: M
     master.is_down = True
     for state in ("BACKUP", "FAULT", "BACKUP", "FAULT", "STOP"):
         master.subagent.receive(state_change(state))
-    await master.wait(lambda: master.texts(RaiseProblem) and master.node.fetched)
+    await async_wait_until(lambda: master.texts(RaiseProblem) and master.node.fetched, 10)
     await asyncio.sleep(0.02)  # the subagent builds one trap in each iteration of the event loop
     master.is_down = False
-    await master.wait(lambda: master.texts(Incident))
+    await async_wait_until(lambda: master.texts(Incident), 10)
     assert len(master.of_type(PduType.NOTIFY)) == 2
     assert master.texts(Incident) == ["SNMP: traps dropped because snmpd was unreachable, was too slow or rejected them: 3"]
 
@@ -240,10 +236,10 @@ async def test_trap_without_a_response_is_sent_again_in_the_next_session(master:
     await master.connected()
     master.is_silent = True
     master.subagent.receive(state_change("FAULT"))
-    await master.wait(lambda: master.of_type(PduType.NOTIFY))
+    await async_wait_until(lambda: master.of_type(PduType.NOTIFY), 10)
     master.is_silent = False
     master.sockets[0].shutdown(socket.SHUT_RDWR)
-    await master.wait(lambda: len(master.of_type(PduType.NOTIFY)) == 2)
+    await async_wait_until(lambda: len(master.of_type(PduType.NOTIFY)) == 2, 10)
     assert len({trap.payload for trap in master.of_type(PduType.NOTIFY)}) == 1
 
 

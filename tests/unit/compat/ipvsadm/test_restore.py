@@ -15,7 +15,7 @@ from relevo.compat.ipvsadm.daemon_table import BATCH, Change
 from relevo.compat.ipvsadm.options import REFUSED
 from relevo.compat.ipvsadm.program import Program
 from relevo.wire.ipvs_netlink import Command
-from tests.unit.in_process_daemon import until
+from tests.support.waiting import wait_until
 
 SAVED = "-A -t 192.0.2.1:80 -s rr\n-a -t 192.0.2.1:80 -r 10.0.0.1:80 -m -w 1\n"
 ENCODINGS = {
@@ -80,5 +80,5 @@ def test_lines_are_applied_while_the_input_pipe_stays_open() -> None:
         restoring.start()
         with open(theirs, "wb", 0) as writer:
             writer.write(SAVED.encode())
-            until(lambda: len(table.changes_made) == 2, "both lines")
+            wait_until(lambda: len(table.changes_made) == 2, 30, "both lines")
         restoring.join()

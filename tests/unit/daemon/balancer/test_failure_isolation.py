@@ -25,6 +25,7 @@ from relevo.node.recorder.ring_buffer import SIZE
 from relevo.planes.capacity import Resource
 from relevo.planes.interface import Refused
 from relevo.planes.memory import MemoryPlane
+from tests.support.waiting import async_wait_until
 
 SERVERS = (RealServer(endpoint=Endpoint("10.0.0.1", 80)), RealServer(endpoint=Endpoint("10.0.0.2", 80)))
 WEB = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=SERVERS)
@@ -94,7 +95,7 @@ class Supervisor:
         count = len(self.of(ReloadSteps))
         if request is not None:
             self.outbox.put_nowait(request)
-        await until(lambda: len(self.of(ReloadSteps)) > count)
+        await async_wait_until(lambda: len(self.of(ReloadSteps)) > count, 10)
         return cast(ReloadSteps, self.of(ReloadSteps)[-1])
 
     def remove_server(self, *servers: RealServer) -> None:
@@ -109,17 +110,12 @@ class Supervisor:
         return {subject: str(report.reason) for subject, report in reports.items() if isinstance(report, RaiseProblem)}
 
 
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():
-        await asyncio.sleep(0.001)
-
-
 @contextlib.asynccontextmanager
 async def running(plane: LimitedPlane) -> AsyncIterator[Supervisor]:
     supervisor = Supervisor(plane)
     async with asyncio.timeout(10):
         task = asyncio.create_task(supervisor.worker.run([], CheckFiles()))
-        await until(supervisor.routes)
+        await async_wait_until(supervisor.routes, 10)
         plane.batches.clear()
         yield supervisor
         supervisor.outbox.put_nowait(Stop())
@@ -208,9 +204,9 @@ async def test_server_is_removed_while_a_reload_waits_for_a_resize() -> None:
     async with running(plane := LimitedPlane(size=4, max_size=100)) as supervisor:
         assert (await supervisor.response(DryRun(1, configuration(8)))).rejections == ()
         supervisor.outbox.put_nowait(Reload(2, configuration(8)))
-        await until(lambda: supervisor.of(PrepareResize))
+        await async_wait_until(lambda: supervisor.of(PrepareResize), 10)
         supervisor.remove_server(SERVERS[0])
-        await until(lambda: any(REMOVAL in batch for batch in plane.batches))
+        await async_wait_until(lambda: any(REMOVAL in batch for batch in plane.batches), 10)
         assert len(supervisor.of(ReloadSteps)) == 1
 
         supervisor.outbox.put_nowait(ResizePrepared())
@@ -222,7 +218,7 @@ async def test_server_is_removed_while_a_reload_waits_for_a_resize() -> None:
 async def test_stop_does_not_wait_for_a_resize() -> None:
     async with running(LimitedPlane(size=4, max_size=100)) as supervisor:
         supervisor.outbox.put_nowait(Reload(1, configuration(8)))
-        await until(lambda: supervisor.of(PrepareResize))
+        await async_wait_until(lambda: supervisor.of(PrepareResize), 10)
     assert [response.rejections for response in supervisor.of(ReloadSteps)] == [(TOO_MANY,)]
     assert len(supervisor.of(PrepareResize)) == 1
 
@@ -231,12 +227,12 @@ async def test_failed_resize_is_a_problem_until_a_retry_succeeds(monkeypatch: py
     monkeypatch.setattr(plane_capacity, "RESIZE_RETRY_S", 0.0)
     async with running(plane := LimitedPlane(size=4, max_size=100)) as supervisor:
         supervisor.outbox.put_nowait(Reload(1, configuration(8)))
-        await until(lambda: supervisor.of(PrepareResize))
+        await async_wait_until(lambda: supervisor.of(PrepareResize), 10)
         supervisor.outbox.put_nowait(ResizePrepared("out of memory"))
         assert (await supervisor.response()).rejections == (f"{TOO_MANY}; cannot resize the data plane: out of memory",)
         assert supervisor.problems().keys() == {"data plane", "data plane memory (capacity)"}
 
-        await until(lambda: len(supervisor.of(PrepareResize)) == 2)
+        await async_wait_until(lambda: len(supervisor.of(PrepareResize)) == 2, 10)
         supervisor.outbox.put_nowait(ResizePrepared())
-        await until(lambda: not supervisor.problems())
+        await async_wait_until(lambda: not supervisor.problems(), 10)
         assert len(plane.table.services) == 9

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from relevo.api import schema
-from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, CommandOutput, RunningDaemon, relevo, until
+from tests.support.waiting import wait_for_value
+from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, CommandOutput, RunningDaemon, relevo
 
 
 def ipvsadm(running: RunningDaemon, monkeypatch: pytest.MonkeyPatch, line: str) -> CommandOutput:
@@ -26,7 +27,7 @@ def test_reverted_change_is_an_incident_and_not_a_plan_step(
     assert f"table: {server}, NAT, weight 0" in running.relevo("events").out
     assert running.request(schema.Plan()).steps == []
     running.request(schema.Reload())  # triggers the next reconciliation immediately
-    (incident,) = until(undone)  # the override is not an incident
+    (incident,) = wait_for_value(undone, 30)  # the override is not an incident
     assert f"{server}: weight 0 → 1" in incident
 
 

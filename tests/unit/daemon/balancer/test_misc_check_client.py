@@ -18,6 +18,7 @@ from relevo.host.processes.run_command import use_pidfd_watcher
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, Script, VirtualServer
 from relevo.model.checks import CheckTiming, MiscCheck
 from tests.processes import write_script
+from tests.support.waiting import async_wait_until
 from tests.unit.fake_reporter import FakeReporter
 
 TIMING = CheckTiming(delay_loop_s=5.0, retry=0, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
@@ -87,9 +88,7 @@ def run(configuration: Configuration, *requests: RunCheck | CancelCheck, answers
         for each in requests:
             scripts.handle(each)
             await asyncio.sleep(0)
-        async with asyncio.timeout(10.0):
-            while len(sent) < answers:
-                await asyncio.sleep(0.01)
+        await async_wait_until(lambda: len(sent) >= answers, 10.0)
         await scripts.stop()
 
     asyncio.run(work())
@@ -195,9 +194,7 @@ async def test_check_cancelled_before_its_start_leaves_no_task(tmp_path: Path) -
         await asyncio.sleep(0)
         await asyncio.sleep(0)
     scripts.handle(run_request(5))
-    async with asyncio.timeout(10.0):
-        while not sent:
-            await asyncio.sleep(0.01)
+    await async_wait_until(lambda: sent, 10.0)
     assert sent == [CheckEnded(5, 0)]
 
 

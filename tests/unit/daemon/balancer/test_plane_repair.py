@@ -7,7 +7,7 @@ import pytest
 
 from relevo.daemon.balancer import plane_repair
 from relevo.daemon.balancer.plane_repair import PlaneRepair
-from tests.unit.daemon.fake_daemon import until
+from tests.support.waiting import async_wait_until
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ async def test_lasting_failure_is_rebuilt_with_growing_pauses_and_gives_up_the_v
         rig.repair.record_failure("no pins")
         rig.now += 0.5
     assert rig.rebuilds == [1, 6, 16, 36, 66, 96]
-    await until(lambda: rig.repair.has_failed)
+    await async_wait_until(lambda: rig.repair.has_failed, 10)
     rig.repair.record_success()
     assert rig.states == [(True, False), (True, True), (False, False)]
     rig.repair.record_success()

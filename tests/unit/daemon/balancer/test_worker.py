@@ -45,6 +45,7 @@ from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Capabilities, Refused
 from relevo.planes.memory import MemoryPlane
 from relevo.speakers.base import SpeakerState
+from tests.support.waiting import async_wait_until
 
 SERVICE = VirtualServer(
     endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(RealServer(endpoint=Endpoint("10.0.0.1", 80)),)
@@ -75,9 +76,7 @@ async def reload(plane: MemoryPlane) -> ReloadSteps:
     effects = worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
     worker._reload = pending_reload(7, before, effects)
     reconciler = asyncio.create_task(worker._reconcile_loop())
-    async with asyncio.timeout(10):
-        while not channel.answers():
-            await asyncio.sleep(0.005)
+    await async_wait_until(channel.answers, 10)
     reconciler.cancel()
     return channel.answers()[0]
 

@@ -12,6 +12,7 @@ from relevo.daemon.ipc_messages import Stop
 from relevo.errors import SpeakerRefusal
 from relevo.fsm.events import Log
 from relevo.model.bgp import BgpRoute
+from tests.support.waiting import async_wait_until
 from tests.unit.daemon.bgp.memory_speaker import MemorySpeaker
 
 ONE, OTHER = BgpRoute("192.0.2.1/32"), BgpRoute("192.0.2.2/32")
@@ -49,11 +50,6 @@ class Harness:
                 case SpeakerReport():
                     self.reports.append(message)
 
-    async def until(self, condition):
-        async with asyncio.timeout(5):
-            while not condition():
-                await asyncio.sleep(0.001)
-
 
 @pytest.fixture
 def rig(monkeypatch):
@@ -63,8 +59,8 @@ def rig(monkeypatch):
 async def test_routes_are_announced_and_withdrawn_at_stop(rig):
     async with rig() as harness:
         harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
-        await harness.until(lambda: harness.speaker.present == {ONE, OTHER})
-        await harness.until(lambda: "192.0.2.1/32 is announced to neighbour" in harness.lines)
+        await async_wait_until(lambda: harness.speaker.present == {ONE, OTHER}, 5)
+        await async_wait_until(lambda: "192.0.2.1/32 is announced to neighbour" in harness.lines, 5)
     assert harness.speaker.present == frozenset()
 
 
@@ -74,20 +70,22 @@ async def test_routes_are_announced_and_withdrawn_at_stop(rig):
 async def test_external_change_is_reverted_and_reported(rig, changed_routes, what):
     async with rig() as harness:
         harness.supervisor.send(AnnounceRoutes((ONE,)))
-        await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
+        await async_wait_until(lambda: harness.reports and harness.reports[-1].present.exported_to, 5)
         harness.speaker.present = changed_routes
-        await harness.until(lambda: harness.speaker.present == {ONE})
-        await harness.until(lambda: f"the routes in memory were changed externally ({what}): restoring them" in harness.lines)
+        await async_wait_until(lambda: harness.speaker.present == {ONE}, 5)
+        await async_wait_until(
+            lambda: f"the routes in memory were changed externally ({what}): restoring them" in harness.lines, 5
+        )
 
 
 async def test_error_and_recovery_are_each_logged_once(rig):
     async with rig() as harness:
         harness.speaker.error = "no answer"
         harness.supervisor.send(AnnounceRoutes((ONE,)))
-        await harness.until(lambda: "no answer" in harness.lines)
+        await async_wait_until(lambda: "no answer" in harness.lines, 5)
         harness.speaker.error = ""
-        await harness.until(lambda: "memory accepts Relevo's routes again" in harness.lines)
-        await harness.until(lambda: harness.speaker.present == {ONE})
+        await async_wait_until(lambda: "memory accepts Relevo's routes again" in harness.lines, 5)
+        await async_wait_until(lambda: harness.speaker.present == {ONE}, 5)
         assert harness.lines.count("no answer") == 1
 
 
@@ -104,8 +102,8 @@ async def test_routes_that_the_speaker_alters_are_not_reannounced_in_a_loop(rig,
         monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 0.001)
         monkeypatch.setattr("relevo.daemon.bgp.worker.INITIAL_BACKOFF_S", 60)
         harness.supervisor.send(AnnounceRoutes((ONE,)))
-        await harness.until(
-            lambda: "memory does not accept Relevo's routes: 192.0.2.1/32 with different attributes" in harness.lines
+        await async_wait_until(
+            lambda: "memory does not accept Relevo's routes: 192.0.2.1/32 with different attributes" in harness.lines, 5
         )
         reads, routes = [], harness.speaker.routes
 
@@ -115,23 +113,23 @@ async def test_routes_that_the_speaker_alters_are_not_reannounced_in_a_loop(rig,
 
         harness.speaker.routes = counted
         before = len(told)
-        await harness.until(lambda: len(reads) > 20)
+        await async_wait_until(lambda: len(reads) > 20, 5)
         assert len(told) == before
         harness.speaker.present = frozenset()  # something has changed
-        await harness.until(lambda: len(told) > before)
+        await async_wait_until(lambda: len(told) > before, 5)
 
 
 async def test_report_after_a_rejection_has_the_error_and_the_existing_routes(rig):
     async with rig() as harness:
         harness.supervisor.send(AnnounceRoutes((ONE,)))
-        await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
+        await async_wait_until(lambda: harness.reports and harness.reports[-1].present.exported_to, 5)
 
         async def refuse(routes):
             raise SpeakerRefusal("not that one")
 
         announce, harness.speaker.announce = harness.speaker.announce, refuse
         harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
-        await harness.until(lambda: harness.reports[-1].error == "not that one")
+        await async_wait_until(lambda: harness.reports[-1].error == "not that one", 5)
         assert harness.reports[-1].present.routes == {ONE}
         harness.speaker.announce = announce
 
@@ -140,18 +138,18 @@ async def test_speaker_change_notification_triggers_reconciliation(rig, monkeypa
     async with rig() as harness:
         monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 3600)
         harness.supervisor.send(AnnounceRoutes((ONE,)))
-        await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
+        await async_wait_until(lambda: harness.reports and harness.reports[-1].present.exported_to, 5)
         harness.speaker.present = frozenset()
         harness.speaker.touched.set()
-        await harness.until(lambda: harness.speaker.present == {ONE})
+        await async_wait_until(lambda: harness.speaker.present == {ONE}, 5)
 
 
 async def test_unparsable_line_is_logged_once(rig):
     async with rig() as harness:
         for line in ("odd", "odd", "strange"):
             harness.speaker.unparsed_lines = {line}
-            await harness.until(lambda: not harness.speaker.unparsed_lines)
-        await harness.until(lambda: any("'strange'" in line for line in harness.lines))
+            await async_wait_until(lambda: not harness.speaker.unparsed_lines, 5)
+        await async_wait_until(lambda: any("'strange'" in line for line in harness.lines), 5)
         assert sum("'odd'" in line for line in harness.lines) == 1
 
 
@@ -162,4 +160,4 @@ async def test_first_report_is_always_sent_to_clear_the_previous_error(rig):
     harness = rig()
     harness.speaker.exports = told
     async with harness:
-        await harness.until(lambda: harness.reports == [SpeakerReport()])
+        await async_wait_until(lambda: harness.reports == [SpeakerReport()], 5)

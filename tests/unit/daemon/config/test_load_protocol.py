@@ -22,7 +22,7 @@ from relevo.daemon.config.reader_process import load_in_child
 from relevo.daemon.config.validate_candidate import load_async
 from relevo.daemon.options import Options
 from relevo.errors import ConfigurationError
-from tests.unit.planes.proxy.harness import wait_until
+from tests.support.waiting import wait_until
 
 EXAMPLE = Path(__file__).parents[3] / "corpus" / "two-node-nat-master.conf"  # a file with warnings
 SOURCE = Path(__file__).parents[4] / "src" / "relevo"
@@ -128,7 +128,7 @@ def test_load_times_out_and_the_reader_is_killed(monkeypatch: pytest.MonkeyPatch
     in_the_compiler(monkeypatch, lambda: time.sleep(3600))
     assert read(EXAMPLE) is reader_process.TIMED_OUT
     assert started
-    wait_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in started), "the end of the reader")
+    wait_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in started), 5, "the end of the reader")
 
 
 def test_fork_failure_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,8 @@ from relevo.daemon.config.scheduled_reload import ScheduledReload, reload_time
 from relevo.model import Configuration, GlobalDefs
 from relevo.model.process import ReloadSettings
 from tests.processes import ROOT_ONLY
-from tests.unit.daemon.fake_daemon import FakeDaemon, until
+from tests.support.waiting import async_wait_until
+from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.file_system import NOBODY, link
 
 NOW = datetime(2026, 3, 10, 12, 0, 0, tzinfo=UTC).timestamp()
@@ -102,11 +103,11 @@ async def test_creating_changing_and_removing_the_file_updates_the_schedule(tmp_
     harness = Harness(path)
     assert harness.scheduled.at is None
     path.write_text(at(500))
-    await until(lambda: harness.scheduled.at == NOW + 500)
+    await async_wait_until(lambda: harness.scheduled.at == NOW + 500, 10)
     path.write_text(at(600))
-    await until(lambda: harness.scheduled.at == NOW + 600)
+    await async_wait_until(lambda: harness.scheduled.at == NOW + 600, 10)
     path.unlink()
-    await until(lambda: harness.scheduled.at is None)
+    await async_wait_until(lambda: harness.scheduled.at is None, 10)
     assert [line.split(" ")[0] for line in harness.daemon.lines] == ["Scheduling", "Reload", "Cancelling"]
     await harness.scheduled.shutdown()
 
@@ -124,7 +125,7 @@ async def test_reload_runs_on_time_and_removes_the_file_unless_it_repeats(tmp_pa
     harness = Harness(path, repeat=repeat)
     assert harness.scheduled.at == NOW + 1
     harness.now = NOW + 1
-    await until(harness.daemon.reloaded.is_set)
+    await async_wait_until(harness.daemon.reloaded.is_set, 10)
     assert harness.daemon.reloads == 1
     assert path.exists() is stays
     assert harness.scheduled.at == (NOW + 86_401 if stays else None)
@@ -167,7 +168,7 @@ async def test_reload_runs_even_if_the_file_cannot_be_removed(tmp_path, monkeypa
     harness = Harness(path)
     monkeypatch.setattr(os, "unlink", refuse)
     harness.now = NOW + 1
-    await until(harness.daemon.reloaded.is_set)
+    await async_wait_until(harness.daemon.reloaded.is_set, 10)
     assert any(f"cannot remove reload_time_file {path}: Read-only file system" in line for line in harness.daemon.lines)
     await harness.scheduled.shutdown()
 

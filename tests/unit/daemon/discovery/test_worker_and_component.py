@@ -17,7 +17,8 @@ from relevo.daemon.ipc_messages import Stop
 from relevo.fsm.events import Log
 from relevo.host.files import state_file
 from relevo.model.discovery import FoundServer, Source, SourceKind
-from tests.unit.daemon.fake_daemon import FakeDaemon, until
+from tests.support.waiting import async_wait_until
+from tests.unit.daemon.fake_daemon import FakeDaemon
 
 ONE, OTHER = FoundServer("10.0.0.1", 80), FoundServer("10.0.0.2", 80)
 SOURCE = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
@@ -166,9 +167,7 @@ async def test_invalid_command_output_can_be_encoded_in_the_snapshot(monkeypatch
     monkeypatch.setattr(component, "prepare", lambda *_: None)
     monkeypatch.setattr(component, "run_for_output", output_of)
     harness = Harness(tmp_path, 'command "/bin/true"')
-    async with asyncio.timeout(5):
-        while not harness.daemon.lines:
-            await asyncio.sleep(0.001)
+    await async_wait_until(lambda: harness.daemon.lines, 5)
     (shown,) = (await harness.component.snapshot())["sources"]
     assert msgspec.json.decode(msgspec.json.encode(shown))["problem"] == "entry 1: invalid server"
     await harness.component.shutdown()
@@ -197,7 +196,7 @@ async def test_first_balancer_waits_until_every_service_has_servers(monkeypatch,
     discovery.configure(discovery.augment(configuration))
     one, other = (service.discovery.sources[0] for service in configuration.virtual_servers)
     discovery.handle_message(SourceResult(one, (ONE,)))
-    await until(lambda: daemon.news != [])  # the first servers have been broadcast
+    await async_wait_until(lambda: daemon.news != [], 10)  # the first servers have been broadcast
     await asyncio.sleep(0.01)
     assert balancer.awaits_servers
     assert not balancer.started.is_set()
@@ -222,11 +221,11 @@ async def test_new_token_reaches_the_worker_and_a_missing_one_is_logged_once(mon
     monkeypatch.setattr(harness.component, "send", sent.append)
     harness.component.entry_point()
     file.write_text("two\n")
-    await until(lambda: Tokens({str(file): "two"}) in sent)
+    await async_wait_until(lambda: Tokens({str(file): "two"}) in sent, 10)
     file.unlink()
-    await until(lambda: Tokens({}) in sent)
+    await async_wait_until(lambda: Tokens({}) in sent, 10)
     seen = len(reads)
-    await until(lambda: len(reads) > seen + 2)
+    await async_wait_until(lambda: len(reads) > seen + 2, 10)
     assert len([line for line in harness.daemon.lines if str(file) in str(line)]) == 1
     await harness.component.shutdown()
 
@@ -242,7 +241,7 @@ async def test_command_runs_again_after_any_error(monkeypatch, tmp_path):
     monkeypatch.setattr(component, "run_for_output", output_of)
     monkeypatch.setattr(component, "poll_interval", lambda _: 0.001)
     harness = Harness(tmp_path, 'command "/bin/true"')
-    await until(lambda: len(runs) > 1)
+    await async_wait_until(lambda: len(runs) > 1, 10)
     await harness.component.shutdown()
 
 

@@ -27,7 +27,8 @@ from relevo.fsm import mail_queue
 from relevo.host.files.state_file import StateName
 from relevo.model import Endpoint, Mail
 from relevo.observe.snapshot import MailSnapshot
-from tests.unit.alerts.smtp import Inbox, Log, authenticator, mail_server, server_tls, settings, until
+from tests.support.waiting import async_wait_until
+from tests.unit.alerts.smtp import Inbox, Log, authenticator, mail_server, server_tls, settings
 from tests.unit.alerts.webhook_receiver import Receiver, listening
 from tests.unit.probes.certificates import self_signed
 
@@ -60,11 +61,13 @@ async def test_alerts_arrive_in_order_and_the_idle_process_exits(tmp_path: Path,
         box, _ = mailbox(tmp_path, server)
         for subject in "abc":
             box.send(Alert(subject, "body"))
-        await until(lambda: len(inbox.subjects) == 3 and box._process is None, "three emails, and the exit of the process")
+        await async_wait_until(
+            lambda: len(inbox.subjects) == 3 and box._process is None, 5, "three emails, and the exit of the process"
+        )
         assert inbox.subjects == ["[LVS_1] a", "[LVS_1] b", "[LVS_1] c"]
         assert os.listdir(tmp_path / "mail") == []
         box.send(Alert("d", "body"))
-        await until(lambda: box.mail_snapshot().delivered == 4, "a fourth, by another process")
+        await async_wait_until(lambda: box.mail_snapshot().delivered == 4, 5, "a fourth, by another process")
         await box.flush(1.0)
 
 
@@ -74,7 +77,7 @@ async def arrives_and_logs(directory: Path, line: str) -> None:
     async with mail_server(inbox) as server:
         box, log = mailbox(directory, server)
         box.send(Alert("a", "body"))
-        await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
+        await async_wait_until(lambda: inbox.subjects == ["[LVS_1] a"], 5, "the email")
         assert line in log.text
         await box.flush(1.0)
 
@@ -157,7 +160,7 @@ async def test_process_that_dies_or_sends_an_invalid_message_is_replaced(
         monkeypatch.setattr(mailer, "serve", faulty_serve)
         box.send(Alert("a", "body"))
         monkeypatch.setattr(mailer, "serve", serve)
-        await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
+        await async_wait_until(lambda: inbox.subjects == ["[LVS_1] a"], 5, "the email")
         assert logged in log.text
         await box.flush(1.0)
 
@@ -171,7 +174,7 @@ async def test_stop_sends_the_alerts_of_a_dead_process(tmp_path: Path, monkeypat
         monkeypatch.setattr(mailer, "serve", lambda directory, sock: os.kill(os.getpid(), 9))
         box.send(Alert("a", "body"))
         monkeypatch.setattr(mailer, "serve", serve)
-        await until(lambda: box._process is None, "the death of the process")
+        await async_wait_until(lambda: box._process is None, 5, "the death of the process")
         await box.flush(10.0)
         assert inbox.subjects == ["[LVS_1] a"]
 
@@ -193,18 +196,18 @@ async def test_queued_emails_are_sent_after_a_crash_and_after_a_restart(tmp_path
     async with mail_server(inbox) as server:
         box, _ = mailbox(tmp_path, server)
         box.send(Alert("a", "body"))
-        await until(lambda: box.mail_snapshot().last_error != "", "a rejection")
+        await async_wait_until(lambda: box.mail_snapshot().last_error != "", 5, "a rejection")
         os.kill(process_of(box), 9)
-        await until(lambda: box._process is None, "its exit")
+        await async_wait_until(lambda: box._process is None, 5, "its exit")
         inbox.answers.clear()
-        await until(lambda: inbox.subjects == ["[LVS_1] a"], "the mail, by the next process")
+        await async_wait_until(lambda: inbox.subjects == ["[LVS_1] a"], 5, "the mail, by the next process")
         inbox.answers = ["451 later"] * 3
         box.send(Alert("b", "body"))
         await box.flush(0.2)
         inbox.answers.clear()
         later, _ = mailbox(tmp_path, server)
         later.recover()
-        await until(lambda: inbox.subjects[1:] == ["[LVS_1] b"], "the email of the previous daemon")
+        await async_wait_until(lambda: inbox.subjects[1:] == ["[LVS_1] b"], 5, "the email of the previous daemon")
         await later.flush(1.0)
 
 
@@ -216,7 +219,7 @@ async def test_queue_files_of_the_first_release_are_sent(tmp_path: Path) -> None
         box._directory.mkdir(exist_ok=True)
         (box._directory / "000000000001.eml").write_text(f"{headers}\n\nbody\n")
         box.recover()
-        await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
+        await async_wait_until(lambda: inbox.subjects == ["[LVS_1] a"], 5, "the email")
         await box.flush(1.0)
     assert list(tmp_path.rglob("*.eml")) == []
 
@@ -233,7 +236,7 @@ async def test_process_and_queue_belong_to_the_mail_user(tmp_path: Path) -> None
     tmp_path.chmod(0o700)
     box, _ = mailbox(tmp_path, Endpoint("127.0.0.1", 9))
     box.send(Alert("a", "body"))
-    await until(lambda: box.mail_snapshot().last_error != "", "a connection that is refused")
+    await async_wait_until(lambda: box.mail_snapshot().last_error != "", 5, "a connection that is refused")
     number, _ = sandbox.identity(ROLE)
     known = dict(line.split(":\t", 1) for line in Path(f"/proc/{process_of(box)}/status").read_text().splitlines())
     assert set(known["Uid"].split()) == set(known["Gid"].split()) == {str(number)}
@@ -277,7 +280,7 @@ def _deliver_with_everything(tmp_path: Path, context: ssl.SSLContext) -> None:
             account = {"user": "relevo", "password_file": str(tmp_path / "password"), "security": "starttls"}
             box, log = mailbox(tmp_path, Endpoint("localhost", server.port), **account)
             box.send(Alert("a", "body with ü"))
-            await until(lambda: inbox.subjects or log.text, "the email")
+            await async_wait_until(lambda: inbox.subjects or log.text, 5, "the email")
             assert inbox.subjects == ["[LVS_1] a"], log.text
             await box.flush(1.0)
 
@@ -294,7 +297,7 @@ async def test_webhook_url_is_read_from_a_private_file(tmp_path: Path) -> None:
         box = PendingAlerts(StateStore(tmp_path, tmp_path, log), log)
         box.configure(Mail(webhook=f"file:{secret}"), "LVS_1")
         box.send(Alert("a", "body"))
-        await until(lambda: box.webhook_snapshot().delivered == 1, "the alert")
+        await async_wait_until(lambda: box.webhook_snapshot().delivered == 1, 5, "the alert")
         assert (receiver.subjects, box.mail_snapshot()) == (["a"], MailSnapshot())
         await box.flush(1.0)
     assert "127.0.0.1" not in log.text
@@ -309,11 +312,11 @@ async def test_alert_waits_until_the_webhook_file_is_valid_and_private(tmp_path:
         box = PendingAlerts(StateStore(tmp_path, tmp_path, log), log)
         box.configure(Mail(webhook=f"file:{file}"), "LVS_1")
         box.send(Alert("a", "body"))
-        await until(lambda: "Webhook alert not sent" in log.text, "a failure")
+        await async_wait_until(lambda: "Webhook alert not sent" in log.text, 5, "a failure")
         assert str(file) in log.text
         file.write_text(url)
         file.chmod(0o600)
-        await until(lambda: box.webhook_snapshot().delivered == 1, "the alert")
+        await async_wait_until(lambda: box.webhook_snapshot().delivered == 1, 5, "the alert")
         await box.flush(1.0)
     assert receiver.subjects == ["a"]
 
@@ -329,13 +332,13 @@ async def test_alerts_that_no_process_stored_are_sent_once_by_the_next_daemon(
             broken.setattr(mailer, "serve", lambda *_: os._exit(1))
             box, _ = mailbox(tmp_path, server)
             box.send(Alert("a", "body"))
-            await until(saved.exists, "the file, which a killed daemon would leave too")
+            await async_wait_until(saved.exists, 5, "the file, which a killed daemon would leave too")
             box.send(Alert("b", "body"))
             await box.flush(1.0)
         saved.write_bytes(saved.read_bytes() + b'{"type": "QueueAlert", "subj')
         box, log = mailbox(tmp_path, server)
         box.recover()
-        await until(lambda: inbox.subjects == ["[LVS_1] a", "[LVS_1] b"] and not saved.exists(), "both emails")
+        await async_wait_until(lambda: inbox.subjects == ["[LVS_1] a", "[LVS_1] b"] and not saved.exists(), 5, "both emails")
         await box.flush(1.0)
         assert f"{saved} is damaged (1 of its 3 lines" in log.text
         assert not saved.exists()

@@ -9,7 +9,8 @@ from relevo.host.processes.run_command import CommandResult, Outcome
 from relevo.model import Configuration, GlobalDefs, Script, VrrpScript
 from relevo.model.trackers import Trackers
 from tests.processes import ROOT_ONLY, write_script
-from tests.unit.daemon.fake_daemon import FakeDaemon, until
+from tests.support.waiting import async_wait_until
+from tests.unit.daemon.fake_daemon import FakeDaemon
 
 
 async def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
@@ -30,7 +31,7 @@ async def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
     daemon.configuration = Configuration(trackers=Trackers(scripts=scripts))
     trackers = TrackersComponent(daemon)
     trackers.start()
-    await until(lambda: len(seen) >= len(scripts))
+    await async_wait_until(lambda: len(seen) >= len(scripts), 10)
     await trackers.shutdown()
     assert max(seen) == STARTS_AT_ONCE
 
@@ -46,15 +47,15 @@ async def test_script_that_becomes_insecure_is_not_run_and_keeps_its_status(monk
     daemon.configuration = Configuration(global_defs=defaults, trackers=Trackers(scripts=(script,)))
     trackers = TrackersComponent(daemon)
     trackers.start()
-    await until(lambda: daemon.news)
+    await async_wait_until(lambda: daemon.news, 10)
 
     directory.chmod(0o777)
-    await until(lambda: any(f"{directory} is writable by users other than root" in line for line in daemon.lines))
+    await async_wait_until(lambda: any(f"{directory} is writable by users other than root" in line for line in daemon.lines), 10)
     write_script(directory / "check", "exit 1")
     await asyncio.sleep(0.1)
     assert [observation.value for observation in daemon.news] == [1]
 
     directory.chmod(0o755)
-    await until(lambda: len(daemon.news) == 2)
+    await async_wait_until(lambda: len(daemon.news) == 2, 10)
     await trackers.shutdown()
     assert daemon.news[1].value == 0

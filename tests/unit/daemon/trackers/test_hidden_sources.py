@@ -16,7 +16,8 @@ from relevo.model import Configuration, Tracked, TrackerKind, TrackFile, TrackPr
 from relevo.model.trackers import Trackers
 from tests.forked import in_child
 from tests.processes import ROOT_ONLY
-from tests.unit.daemon.fake_daemon import FakeDaemon, until
+from tests.support.waiting import async_wait_until
+from tests.unit.daemon.fake_daemon import FakeDaemon
 
 pytestmark = [ROOT_ONLY, pytest.mark.namespaces]
 
@@ -44,7 +45,7 @@ def observe(tmp_path, trackers, confine, change=None, instances=()):
         driver.start()
         if change is not None:
             change()
-            await until(lambda: len(daemon.news) == 2)
+            await async_wait_until(lambda: len(daemon.news) == 2, 10)
         await driver.shutdown()
         return [observation.value for observation in daemon.news], "\n".join(daemon.lines)
 

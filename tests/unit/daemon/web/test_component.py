@@ -17,7 +17,8 @@ from relevo.daemon.web.ipc_messages import ApiCall, CertificateInUse
 from relevo.model import Configuration, PlaneTimeouts, ServerMode
 from relevo.model.certificate import Certificate
 from relevo.model.web import Web
-from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess, until
+from tests.support.waiting import async_wait_until
+from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
 
 READS = (schema.Status(), schema.Events(), schema.Rates(), schema.Connections(), schema.Sync(), schema.Plan())
 CHANGES = (
@@ -63,7 +64,7 @@ async def test_request_is_attributed_to_the_web_client(tmp_path: Path, monkeypat
 
     component, process = component_with(tmp_path, monkeypatch, handle)
     component.handle_message(ApiCall(1, schema.Reload(by="from 10.1.1.1")))
-    await until(lambda: process.sent != [])
+    await async_wait_until(lambda: process.sent != [], 10)
     assert [each.by for each in requests] == ["web, from 10.1.1.1"]
 
 

@@ -35,8 +35,8 @@ from relevo.model import GlobalDefs, TrackFile
 from relevo.model.process import NotifyFifo
 from relevo.planes.ebpf.pins import chown_pins
 from tests.processes import ROOT_ONLY
+from tests.support.waiting import wait_until
 from tests.unit.file_system import NOBODY, link
-from tests.unit.in_process_daemon import until
 
 pytestmark = ROOT_ONLY
 
@@ -187,7 +187,7 @@ def test_link_that_is_replaced_in_a_loop_never_redirects_a_write(tree: Path) -> 
     link(tree / "user/link", "own", NOBODY)
     pid = fork(replace_link, "replace link", [])
     try:
-        until(write_once, "both targets have been seen")
+        wait_until(write_once, 30, "both targets have been seen")
     finally:
         os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)

@@ -14,7 +14,7 @@ from relevo.host.network.netlink import ROUTE
 from relevo.host.network.netlink_monitor import DEBOUNCE_S, NetlinkMonitor
 from relevo.model.routes import PROTOCOL
 from tests.conftest import shell
-from tests.unit.daemon.fake_daemon import until
+from tests.support.waiting import async_wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 
@@ -66,7 +66,7 @@ async def test_monitor_calls_back_on_subscribe_and_once_per_burst() -> None:
         assert len(calls) == burst
         for host in (1, 2):
             shell(f"ip address add 10.0.{burst}.{host}/32 dev eth0")
-        await until(lambda burst=burst: len(calls) > burst)
+        await async_wait_until(lambda burst=burst: len(calls) > burst, 10)
     changes.close()
     shell("ip address add 10.0.3.1/32 dev eth0")
     await asyncio.sleep(2 * DEBOUNCE_S)

@@ -19,6 +19,7 @@ from relevo.planes.ipvs import reset_filter, sync
 from relevo.planes.ipvs.handover import Handover
 from relevo.planes.ipvs.reset_filter import MAX_ENDPOINTS, Endpoints
 from relevo.wire import ipvs_sync
+from tests.support.waiting import async_wait_until
 from tests.unit.planes.ipvs.simulated import CONNECTIONS
 
 pytestmark = pytest.mark.usefixtures("lone_host")
@@ -72,9 +73,7 @@ async def test_resets_are_dropped_on_a_backup_and_until_shortly_after_its_takeov
     assert not arrives(WEB.address, 80, 1, RST)
     await handover.configure(replace(backup, roles=frozenset({SyncRole.MASTER}), masters=frozenset({"V"})))
     assert not arrives(WEB.address, 80, 1, RST)
-    async with asyncio.timeout(10):
-        while not arrives(WEB.address, 80, 1, RST):
-            await asyncio.sleep(0.02)
+    await async_wait_until(lambda: arrives(WEB.address, 80, 1, RST), 10)
     await handover.configure(None)
     assert events == []
 

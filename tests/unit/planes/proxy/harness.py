@@ -9,12 +9,11 @@ import socket
 import struct
 import tempfile
 import threading
-import time
 import traceback
 from collections.abc import Callable, Iterator
 from ctypes import CDLL
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -31,6 +30,7 @@ from relevo.model.service_table import (
 from relevo.planes.proxy import native_relay, worker
 from relevo.planes.proxy.control_client import ProxyPlane
 from tests.blocking_plane import BlockingPlane
+from tests.support.waiting import wait_for_value
 
 VIRTUAL = "127.0.40.1"
 SERVERS = "127.0.41."
@@ -39,8 +39,6 @@ TIMEOUT_S = 5.0
 
 RELAYS = ("compiled", "Python")
 """The relay backends."""
-
-T = TypeVar("T")
 
 
 def library_of(relay: str) -> CDLL | None:
@@ -51,17 +49,6 @@ def library_of(relay: str) -> CDLL | None:
         return native_relay.load()
     except OSError as error:
         pytest.skip(f"the native relay is unavailable: {error}")
-
-
-def wait_until(check: Callable[[], T], what: str, timeout_s: float = TIMEOUT_S) -> T:
-    """Poll until ``check`` is true; return its value."""
-    ends = time.monotonic() + timeout_s
-    while True:
-        found = check()
-        if found:
-            return found
-        assert time.monotonic() < ends, f"timed out after {timeout_s:g} s waiting for: {what}"
-        time.sleep(0.005)
 
 
 def free_port(address: str, kind: socket.SocketKind = socket.SOCK_STREAM) -> int:
@@ -177,7 +164,7 @@ class ProxyProcess(BlockingPlane):
             state = self.service(key)
             return None if any(s.active or s.inactive for s in state.servers) else state
 
-        return wait_until(idle, "no open connection")
+        return wait_for_value(idle, 5, "no open connection")
 
 
 def _run_worker(

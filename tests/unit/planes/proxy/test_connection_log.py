@@ -12,6 +12,7 @@ import pytest
 from relevo.model import Endpoint, PlaneTimeouts, Protocol
 from relevo.model.connection_log import RECORD
 from relevo.model.service_table import ConnectionFilter, DeleteServer, ServerEntry
+from tests.support.waiting import wait_for_value
 from tests.unit.planes.proxy.harness import (
     Backend,
     DatagramBackend,
@@ -23,7 +24,6 @@ from tests.unit.planes.proxy.harness import (
     proxy_process,
     read_exactly,
     reset,
-    wait_until,
 )
 
 SIZE = 300_000
@@ -57,7 +57,7 @@ def test_tcp_connection_has_one_record(plane: ProxyProcess, backend: Callable[..
             "server_removed": lambda: plane.apply(DeleteServer(key, server.endpoint)),
             "timeout": lambda: plane._run(lambda: plane.plane.set_timeouts(PlaneTimeouts(tcp_s=1))),
         }[end]()
-        (record,) = wait_until(plane.logged, "the record", 30)
+        (record,) = wait_for_value(plane.logged, 30, "the record")
     assert (record.client, record.service, record.server, record.end) == (source, key.endpoint, server.endpoint, end)
     assert (record.bytes_in, record.bytes_out, plane.logged()) == (SIZE + (end == "server_reset"), 5, [])
     assert 0 < record.duration_s <= time.monotonic() - started

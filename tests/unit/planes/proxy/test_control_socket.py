@@ -20,6 +20,7 @@ from relevo.planes.proxy.control_client import ProxyPlane
 from relevo.planes.proxy.engine import SPARE_DESCRIPTORS
 from relevo.planes.proxy.ipc_messages import Apply, ListConnections, Observe, Reply, decode_reply, encode, pack
 from relevo.wire.ipc_framing import LENGTH_SIZE, MAX_BODY, body_size
+from tests.support.waiting import wait_until
 from tests.unit.planes.proxy.harness import (
     Backend,
     ProxyProcess,
@@ -30,7 +31,6 @@ from tests.unit.planes.proxy.harness import (
     read_all,
     read_exactly,
     read_line,
-    wait_until,
 )
 
 Make = Callable[..., Backend]
@@ -144,7 +144,7 @@ def test_a_reply_longer_than_the_socket_buffer_arrives_whole(plane: ProxyProcess
     assert plane.apply(*(AddServer(key, server) for server in servers[:3000])) == []
     with connect_control(plane) as sock:
         sock.sendall(pack(Observe()) * 20)
-        wait_until(plane.observe, "a reply on another connection")
+        wait_until(plane.observe, 5, "a reply on another connection")
         for _ in range(20):
             assert len(read_reply(sock).services[0].servers) == 3000
 
@@ -159,7 +159,7 @@ def test_balancer_disconnect_leaves_connections_and_no_descriptors(plane: ProxyP
                 sock.sendall(pack(Observe())[:3])
         client.sendall(b"x")
         assert client.recv(1) == b"x"
-        wait_until(lambda: sorted(plane.descriptors()) == before, "their descriptors to be closed")
+        wait_until(lambda: sorted(plane.descriptors()) == before, 5, "their descriptors to be closed")
     assert_still_serving(plane, key)
 
 
@@ -181,7 +181,7 @@ def test_proxy_exits_with_the_supervisor(plane: ProxyProcess, backend: Make) -> 
         with dial(key) as client:
             read_line(client)
             other._alive.close()
-            wait_until(lambda: not Path(f"/proc/{other.pid}").exists() or not other.running(), "the process to exit")
+            wait_until(lambda: not Path(f"/proc/{other.pid}").exists() or not other.running(), 5, "the process to exit")
             with pytest.raises(ConnectionResetError):
                 read_all(client)
 
@@ -277,7 +277,7 @@ def test_descriptor_exhaustion_rejects_clients_and_keeps_connections(backend: Ma
             assert read_line(first) == b"A\n"
             first.sendall(b"x")
             assert first.recv(1) == b"x"
-            wait_until(lambda: not plane.running() or plane.service(key).refused, "a rejected client")  # noqa: B023
+            wait_until(lambda: not plane.running() or plane.service(key).refused, 5, "a rejected client")  # noqa: B023
             assert plane.running(), f"the proxy process has died with {descriptors} descriptors"
             for client in clients:
                 client.close()
@@ -290,7 +290,7 @@ def test_client_without_descriptor_is_not_counted_repeatedly(backend: Make, rela
     with proxy_process(30, relay) as plane:
         key = plane.serve(server)
         clients = connect_many(key)
-        wait_until(lambda: not plane.running() or plane.service(key).refused, "a rejected client")
+        wait_until(lambda: not plane.running() or plane.service(key).refused, 5, "a rejected client")
         assert plane.running(), "the proxy process has died"
         time.sleep(0.3)
         assert sum(plane.service(key).refused.values()) <= CLIENT_COUNT

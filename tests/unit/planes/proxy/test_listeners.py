@@ -10,7 +10,8 @@ import pytest
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, ServerEntry, ServiceEntry
 from relevo.planes.proxy.listener import bound_socket
-from tests.unit.planes.proxy.harness import VIRTUAL, Backend, ProxyProcess, dial, echo, free_port, greeting, read_line, wait_until
+from tests.support.waiting import wait_until
+from tests.unit.planes.proxy.harness import VIRTUAL, Backend, ProxyProcess, dial, echo, free_port, greeting, read_line
 
 Make = Callable[..., Backend]
 
@@ -23,7 +24,7 @@ def test_port_in_use_is_reported_and_bound_once_free(plane: ProxyProcess, backen
     assert plane.service(key).listen_error == f"cannot listen on {occupant.endpoint}: Address already in use"
     assert greeting(key) == b"occupant\n"
     occupant.close()
-    wait_until(lambda: plane.service(key).listen_error == "", "the proxy to bind the port")
+    wait_until(lambda: plane.service(key).listen_error == "", 5, "the proxy to bind the port")
     assert greeting(key) == b"A\n"
 
 
@@ -46,7 +47,7 @@ def test_udp_port_in_use_is_reported(plane: ProxyProcess, backend: Make) -> None
         key = ServiceKey(Protocol.UDP, Endpoint(*occupant.getsockname()))
         assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
         assert plane.service(key).listen_error.endswith("Address already in use")
-    wait_until(lambda: plane.service(key).listen_error == "", "the proxy to bind the port")
+    wait_until(lambda: plane.service(key).listen_error == "", 5, "the proxy to bind the port")
 
 
 def test_loopback_service_listens_only_while_its_vip_is_local(plane: ProxyProcess, backend: Make) -> None:

@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 
 from relevo.model import Endpoint, Protocol
 from relevo.wire.proxy_protocol import header
-from tests.unit.planes.proxy.harness import Backend, DatagramBackend, ProxyProcess, closed_port_server, dial, read_all, wait_until
+from tests.support.waiting import wait_until
+from tests.unit.planes.proxy.harness import Backend, DatagramBackend, ProxyProcess, closed_port_server, dial, read_all
 
 Make = Callable[..., Backend]
 V4 = Endpoint("192.0.2.1", 40_000), Endpoint("198.51.100.7", 443)
@@ -81,6 +82,6 @@ def test_each_datagram_carries_a_header_of_version_2(plane: ProxyProcess) -> Non
             assert client.recv(1000).endswith(data)
         port = client.getsockname()[1]
     front = bytes.fromhex(SIGNATURE + "2112000c" + "7f070304" + "7f002801") + struct.pack("!HH", port, key.endpoint.port)
-    wait_until(lambda: len(server.received) == 2, "both datagrams")
+    wait_until(lambda: len(server.received) == 2, 5, "both datagrams")
     assert server.received == [front + b"one", front + b"two"]
     server.close()

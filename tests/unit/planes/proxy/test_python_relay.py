@@ -20,6 +20,7 @@ from relevo.planes.proxy.connection_log import LogBuffer
 from relevo.planes.proxy.python_relay import CHUNK, Relay
 from relevo.planes.proxy.splice_pipes import PipePool
 from tests.scale import sized
+from tests.support.waiting import wait_until
 from tests.unit.planes.proxy.harness import (
     SERVERS,
     TIMEOUT_S,
@@ -32,7 +33,6 @@ from tests.unit.planes.proxy.harness import (
     read_exactly,
     read_line,
     reset,
-    wait_until,
 )
 
 Make = Callable[..., Backend]
@@ -123,7 +123,7 @@ def test_bulk_in_both_directions_at_once_arrives_byte_for_byte(plane: ProxyProce
     key = plane.serve(backend(lambda sock: duplex(sock, down, at_server)).entry)
     with dial(key, timeout_s=30.0) as client:
         duplex(client, up, at_client)
-    wait_until(lambda: at_server, "the server to receive everything")
+    wait_until(lambda: at_server, 5, "the server to receive everything")
     assert at_server == [f"{BULK} {up.hash.hexdigest()}"]
     assert at_client == [f"{BULK} {down.hash.hexdigest()}"]
     traffic = plane.wait_idle(key).traffic
@@ -193,7 +193,7 @@ def test_slow_client_applies_backpressure_to_the_server(plane: ProxyProcess, bac
 
     key = plane.serve(backend(flood).entry)
     with dial(key) as client:
-        wait_until(lambda: sent, "the server to block", 10.0)
+        wait_until(lambda: sent, 10.0, "the server to block")
         assert sent[0] < 64 << 20
         assert len(read_all(client)) == sent[0]
 
@@ -218,9 +218,9 @@ def test_connection_burst_leaks_no_descriptors(plane: ProxyProcess, backend: Mak
             if ending == "half":
                 client.shutdown(socket.SHUT_WR)
             client.close()
-    wait_until(lambda: plane.service(key).traffic.connections == 480, "all clients to be served")
+    wait_until(lambda: plane.service(key).traffic.connections == 480, 5, "all clients to be served")
     state = plane.wait_idle(key)
-    wait_until(lambda: sorted(plane.descriptors()) == before, "the same descriptors as at the start")
+    wait_until(lambda: sorted(plane.descriptors()) == before, 5, "the same descriptors as at the start")
     assert state.refused == {}
 
 

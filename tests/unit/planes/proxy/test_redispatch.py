@@ -12,17 +12,8 @@ from msgspec.structs import replace
 
 from relevo.model.service_table import AddService, EditServer, EditService, ServiceEntry
 from relevo.schedulers import SCHEDULERS
-from tests.unit.planes.proxy.harness import (
-    SERVERS,
-    Backend,
-    ProxyProcess,
-    closed_port_server,
-    dial,
-    echo,
-    greeting,
-    read_all,
-    wait_until,
-)
+from tests.support.waiting import wait_until
+from tests.unit.planes.proxy.harness import SERVERS, Backend, ProxyProcess, closed_port_server, dial, echo, greeting, read_all
 
 Make = Callable[..., Backend]
 
@@ -105,7 +96,7 @@ def test_burst_on_refusing_servers_leaks_no_descriptors_or_counts(plane: ProxyPr
         thread.start()
     for thread in threads:
         thread.join()
-    wait_until(lambda: plane.service(key).servers[0].traffic.connections == 300, "all clients to be served")
+    wait_until(lambda: plane.service(key).servers[0].traffic.connections == 300, 5, "all clients to be served")
     state = plane.wait_idle(key)
     assert [(s.active, s.inactive) for s in state.servers] == [(0, 0)] * 3
     assert sorted(plane.descriptors()) == before

@@ -11,7 +11,8 @@ import pytest
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import DeleteService
 from relevo.planes.proxy.ipc_messages import Unserved, pack
-from tests.unit.planes.proxy.harness import SERVERS, DatagramBackend, ProxyProcess, closed_port_server, wait_until
+from tests.support.waiting import wait_until
+from tests.unit.planes.proxy.harness import SERVERS, DatagramBackend, ProxyProcess, closed_port_server
 
 UDP = Protocol.UDP
 
@@ -98,5 +99,5 @@ def test_datagrams_are_dropped_and_counted_when_all_weights_are_0(plane: ProxyPr
     with udp_client() as client:
         for _ in range(3):
             client.sendto(b"x", (key.endpoint.address, key.endpoint.port))
-        wait_until(lambda: plane.service(key).refused == {"no_destination": 3}, "three rejected datagrams")
+        wait_until(lambda: plane.service(key).refused == {"no_destination": 3}, 5, "three rejected datagrams")
     assert plane.connections() == []
