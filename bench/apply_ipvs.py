@@ -22,7 +22,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from tests.support.processes import program
+from tests.support.processes import find_program
 
 from bench.compile import configuration
 from bench.measure import round_order
@@ -120,7 +120,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    keepalived, kernel, text = program("keepalived"), KernelIpvs(), file_text()
+    keepalived, kernel, text = find_program("keepalived"), KernelIpvs(), file_text()
     if keepalived is None:
         sys.exit("keepalived is not installed")
     with tempfile.TemporaryDirectory() as directory:

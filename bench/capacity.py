@@ -22,7 +22,7 @@ from tests.support.processes import process_tree
 from tests.support.waiting import wait_until
 
 from bench.measure import cpu_s, print_table
-from bench.rig import SERVERS, VIP, Rig
+from bench.rig import SERVERS, VIP, RoutedNetwork
 from bench.xdp_live_frames import compile_native
 from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.lab.namespaces import netlink
@@ -46,9 +46,9 @@ SERVED = "served"
 
 
 @contextlib.contextmanager
-def director(method: str, protocol: str, port: int) -> Iterator[tuple[Rig, int]]:
+def director(method: str, protocol: str, port: int) -> Iterator[tuple[RoutedNetwork, int]]:
     """Run a daemon whose connection table and source ports suffice for ``CAPACITY`` connections; yield the rig and the PID."""
-    rig = Rig(big=False)
+    rig = RoutedNetwork(big=False)
     try:
         with rig.inside("client"), netlink() as ip:
             ip.route("add", dst=f"{CLIENTS}/10", oif=1, table=255, type="local", scope=254)
@@ -77,11 +77,11 @@ def director(method: str, protocol: str, port: int) -> Iterator[tuple[Rig, int]]
         remove_pins(pin_directory(rig.directory / "run"))  # the eBPF data plane stays attached after the daemon exits
 
 
-def relevo(rig: Rig, *words: str) -> list[str]:
+def relevo(rig: RoutedNetwork, *words: str) -> list[str]:
     return [sys.executable, "-m", "relevo", *words, "--run-dir", str(rig.directory / "run")]
 
 
-def problems(rig: Rig) -> str:
+def problems(rig: RoutedNetwork) -> str:
     return rig.run("director", relevo(rig, "status", "--problems")).strip()
 
 

@@ -20,7 +20,7 @@ from tests.support.processes import wait_for_child
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from tests.support.processes import program
+from tests.support.processes import find_program
 
 from bench import checks
 from bench.measure import HEADER, Comparison, cpu_s, print_table
@@ -62,7 +62,7 @@ def measure(name: str, text: str, interval_s: float) -> float:
                 if server == 0:
                     checks.serve(False)
                 argv = [part.format(file=directory / "conf", directory=directory) for part in COMMANDS[name]]
-                argv[0] = program(argv[0]) if name == "keepalived" else argv[0]
+                argv[0] = find_program(argv[0]) if name == "keepalived" else argv[0]
                 daemon = subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             try:
                 checker = wait_for_child(daemon.pid, CHECKERS[name], 120)

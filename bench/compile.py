@@ -10,7 +10,7 @@ from itertools import product
 from pathlib import Path
 from typing import Final
 
-from tests.support.processes import program
+from tests.support.processes import find_program
 
 import relevo
 from bench.measure import HEADER, Comparison, command_cpu_time, print_table, save
@@ -80,7 +80,7 @@ def packaged_python(directory: Path) -> str:
 
 
 def main(rounds: int = 7) -> None:
-    keepalived = program("keepalived")
+    keepalived = find_program("keepalived")
     comparisons = []
     with tempfile.TemporaryDirectory() as directory:
         python = packaged_python(Path(directory) / "environment")

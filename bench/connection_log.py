@@ -13,13 +13,13 @@ from pathlib import Path
 from tests.support.processes import process_tree
 
 from bench.proxy import wait_for
-from bench.rig import SERVERS, VIP, Rig
+from bench.rig import SERVERS, VIP, RoutedNetwork
 
 RATE = 5000
 CONCURRENCY = 400
 
 
-def connect(rig: Rig, count: int) -> Counter[int]:
+def connect(rig: RoutedNetwork, count: int) -> Counter[int]:
     """Send HTTP requests at ``RATE``, each on its own connection; return how often each source port was used."""
     ports: Counter[int] = Counter()
     pending: deque[socket.socket] = deque()
@@ -46,7 +46,7 @@ def cpu_us(pid: int) -> Counter[str]:
     )
 
 
-def measure(rig: Rig, plane: str, count: int, *, logs: bool) -> None:
+def measure(rig: RoutedNetwork, plane: str, count: int, *, logs: bool) -> None:
     file, log, run_dir = rig.directory / "relevo.conf", rig.directory / "connections", str(rig.directory / "run")
     servers = "".join(f"real_server {address} 80 {{\n}}\n" for address in SERVERS)
     services = "".join(f"virtual_server {VIP} {port} {{\nprotocol TCP\nlb_algo rr\n{servers}}}\n" for port in (80, 81))
@@ -76,7 +76,7 @@ def measure(rig: Rig, plane: str, count: int, *, logs: bool) -> None:
 def main(count: int = 100_000) -> None:
     for plane in ("proxy", "ebpf"):
         for logs in (False, True):
-            with contextlib.closing(Rig(big=False)) as rig:
+            with contextlib.closing(RoutedNetwork(big=False)) as rig:
                 measure(rig, plane, count, logs=logs)
 
 

@@ -14,9 +14,8 @@ from bench import datagrams
 from bench.forwarding import enable_ip_forwarding
 from bench.forwarding_paths import PATHS, Service, has_ipvs
 from bench.measure import HEADER, Comparison, print_table, round_order, save
-from bench.rig import SERVERS, VIP, Rig
+from bench.rig import SERVERS, VIP, RoutedNetwork
 from bench.xdp_live_frames import compile_native
-from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.model import Protocol
 
 SECONDS = 3
@@ -25,17 +24,14 @@ DIRECT_LINK = ("10.9.0.1", "10.9.0.2")
 DATAGRAMS = 200_000
 
 
-def add_direct_link(rig: Rig) -> None:
+def add_direct_link(rig: RoutedNetwork) -> None:
     """Connect the client directly to a server."""
-    with rig.inside("client"), netlink() as ip:
-        ip.link("add", ifname="x0", kind="veth", peer={"ifname": "x1", "net_ns_fd": rig.namespace_fd("server-1")})
-    for namespace, name, address in (("client", "x0", DIRECT_LINK[0]), ("server-1", "x1", DIRECT_LINK[1])):
-        with rig.inside(namespace), netlink() as ip:
-            ip.addr("add", index=index_of(ip, name), address=address, prefixlen=24)
-            bring_up(ip, name)
+    rig.hosts["client"].add_veth("x0", rig.hosts["server-1"], "x1")
+    rig.hosts["client"].ip(f"address add {DIRECT_LINK[0]}/24 dev x0")
+    rig.hosts["server-1"].ip(f"address add {DIRECT_LINK[1]}/24 dev x1")
 
 
-def measure_crr(rig: Rig, peers: list[str], rounds: int) -> dict[str, list[float]]:
+def measure_crr(rig: RoutedNetwork, peers: list[str], rounds: int) -> dict[str, list[float]]:
     """Return connections per second for each path. Each has its own port, as a TIME_WAIT socket rejects another's timestamps."""
     add_direct_link(rig)
     program = str(compile_native("crr"))
@@ -66,7 +62,7 @@ def compare(name: str, rates: dict[str, list[float]], target: str) -> list[Compa
 
 def main(rounds: int = 7) -> None:
     peers = ["nftables", *(["IPVS"] if has_ipvs() else [])]
-    rig = Rig(big=False)
+    rig = RoutedNetwork(big=False)
     try:
         enable_ip_forwarding(rig)
         comparisons = compare("TCP connections (CRR)", measure_crr(rig, peers, rounds), "≥ 1.2")

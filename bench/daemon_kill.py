@@ -21,7 +21,7 @@ from tests.support.processes import process_tree
 
 from bench.forwarding import CONF, enable_ip_forwarding, start_relevo
 from bench.measure import save
-from bench.rig import BIG_FILE_SIZE, VIP, Rig
+from bench.rig import BIG_FILE_SIZE, VIP, RoutedNetwork
 from bench.syns import FLOOD_SOURCES, Flood
 from relevo.api import schema
 from relevo.api.client import send_request
@@ -35,11 +35,11 @@ ESTABLISHED = 1000
 FLOOD_S = 6.0
 
 
-def connection_count(rig: Rig) -> int:
+def connection_count(rig: RoutedNetwork) -> int:
     return sum(service.connections for service in send_request(rig.directory / "run", schema.Status(), 5.0).balancer.services)
 
 
-def kill(rig: Rig, relevo: object) -> dict[str, object]:
+def kill(rig: RoutedNetwork, relevo: object) -> dict[str, object]:
     """Kill all processes of the daemon under load, then restart it."""
     pid: int = relevo.pid  # type: ignore[attr-defined]
     original = hashlib.sha256((rig.directory / "big").read_bytes()).hexdigest()
@@ -85,7 +85,7 @@ def kill(rig: Rig, relevo: object) -> dict[str, object]:
     return result
 
 
-def slow_digest(rig: Rig) -> tuple[int, str]:
+def slow_digest(rig: RoutedNetwork) -> tuple[int, str]:
     """Download the large file slowly enough that the transfer lasts as long as the load."""
     with rig.inside("client"):
         sock = socket.socket()
@@ -124,7 +124,7 @@ def latencies(connections: list[socket.socket], seconds: float) -> tuple[list[fl
     return times, lost
 
 
-def flood(rig: Rig) -> dict[str, object]:
+def flood(rig: RoutedNetwork) -> dict[str, object]:
     """Send SYNs from one CPU core and measure the latency of established connections."""
     for server in ("server-1", "server-2"):  # drop the servers' replies to the spoofed source addresses
         with rig.inside(server), netlink() as ip:
@@ -167,7 +167,7 @@ def responds(sock: socket.socket) -> bool:
 
 def main() -> None:
     raise_descriptor_limit()
-    rig = Rig()
+    rig = RoutedNetwork()
     try:
         enable_ip_forwarding(rig)
         rig.start_nginx()

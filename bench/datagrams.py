@@ -9,7 +9,7 @@ import time
 
 from bench.forwarding_paths import PATHS, Service, accepting_xdp_frames, counting_sinks, through_relevo
 from bench.measure import round_order
-from bench.rig import SERVERS, VIP, Rig
+from bench.rig import SERVERS, VIP, RoutedNetwork
 from bench.xdp_live_frames import Generator
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Protocol
@@ -20,7 +20,7 @@ UNLIMITED_FLOWS = (1 << 32) - 1
 """A flow count so large that no flow number is reused."""
 
 
-def frame(rig: Rig) -> bytes:
+def frame(rig: RoutedNetwork) -> bytes:
     """Return a 64-byte Ethernet frame with a UDP packet from the client to the VIP."""
     from scapy.layers.inet import IP, UDP
     from scapy.layers.l2 import Ether
@@ -33,7 +33,7 @@ def frame(rig: Rig) -> bytes:
     return bytes(ether / IP(src="10.1.0.2", dst=VIP) / UDP(sport=1024, dport=DNS_SERVICE.port, chksum=0) / (b"x" * 22))
 
 
-def add_server_neighbours(rig: Rig) -> None:
+def add_server_neighbours(rig: RoutedNetwork) -> None:
     """Add permanent neighbour entries for the servers on the director, because the sinks do not answer ARP."""
     for number, address in enumerate(SERVERS, 1):
         with rig.inside(f"server-{number}"), netlink() as ip:
@@ -42,7 +42,7 @@ def add_server_neighbours(rig: Rig) -> None:
             ip.neigh("replace", dst=address, lladdr=mac, ifindex=index_of(ip, f"s{number}d"), state=128)
 
 
-def rates(rig: Rig, peers: list[str], rounds: int, count: int, *, new_flows: bool) -> dict[str, list[float]]:
+def rates(rig: RoutedNetwork, peers: list[str], rounds: int, count: int, *, new_flows: bool) -> dict[str, list[float]]:
     """Return the datagrams received per second for each path. With ``new_flows``, every datagram starts a new flow."""
     add_server_neighbours(rig)
     packet = frame(rig)
@@ -70,7 +70,7 @@ def rates(rig: Rig, peers: list[str], rounds: int, count: int, *, new_flows: boo
     return arrived
 
 
-def _send(rig: Rig, sinks: list[Generator], generator: Generator, packet: bytes, count: int) -> float:
+def _send(rig: RoutedNetwork, sinks: list[Generator], generator: Generator, packet: bytes, count: int) -> float:
     with rig.inside("client"):
         generator.send("traffic_send", packet, FLOWS * 2)  # warm-up: resolves the routes to the servers and creates the flows
         time.sleep(0.2)

@@ -147,7 +147,7 @@ KINDS: dict[str, tuple[Callable[[bytes], Iterator[bytes]] | None, bool]] = {
 """For each flood: its frame generator, if it sends frames, and whether the directors have a sync key."""
 
 
-class Rig:
+class FloodedCluster:
     """Two directors, two web servers and a client. The floods are sent from the sorry server's host."""
 
     def __init__(self, with_key: bool) -> None:
@@ -216,7 +216,7 @@ class Rig:
 class Flood:
     """A process that sends as fast as one CPU core can: to the LAN or, with ``baseline``, to an interface that drops frames."""
 
-    def __init__(self, rig: Rig, kind: str, baseline: bool) -> None:
+    def __init__(self, rig: FloodedCluster, kind: str, baseline: bool) -> None:
         make, _ = KINDS[kind]
         self._reader, writer = os.pipe()
         if kind == NOTHING:
@@ -255,7 +255,7 @@ class Flood:
         return int(count)
 
 
-def _control_request_sender(rig: Rig, baseline: bool) -> Callable[[int], object]:
+def _control_request_sender(rig: FloodedCluster, baseline: bool) -> Callable[[int], object]:
     """Return a function that sends one request to the master's control socket and closes without reading the reply."""
     path = str(rig.cluster.run_dir(rig.master) / SOCKET_NAME)
     request = msgspec.json.encode(schema.Status()) + b"\n"
@@ -271,7 +271,7 @@ def _control_request_sender(rig: Rig, baseline: bool) -> Callable[[int], object]
 
 
 def measure(kind: str) -> list[str]:
-    rig = Rig(KINDS[kind][1])
+    rig = FloodedCluster(KINDS[kind][1])
     try:
         rates: dict[bool, list[float]] = {True: [], False: []}
         seconds = SECONDS / 2

@@ -8,7 +8,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.support.processes import process_tree, program
+from tests.support.processes import find_program, process_tree
 
 from bench.measure import Comparison, command_cpu_time, print_table, pss, save
 from relevo.daemon.config.compile_file import compile_file
@@ -48,7 +48,7 @@ def main(rounds: int = 11) -> None:
                 f"{len(pids)} processes",
             ]
         )
-        keepalived = program("keepalived")
+        keepalived = find_program("keepalived")
         if keepalived is not None and cluster.backend.name == "namespaces":
             theirs = _keepalived_pss(cluster, keepalived)
             rows.append(["keepalived, proportional (PSS)", f"{theirs / 1e6:.1f} MB", f"ratio {ours / theirs:.1f}"])

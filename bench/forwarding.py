@@ -10,12 +10,12 @@ import subprocess
 import sys
 
 from tests.support.daemon import count_servers_in_plane
-from tests.support.processes import program
+from tests.support.processes import find_program
 from tests.support.waiting import wait_until
 
 from bench.measure import HEADER, Comparison, print_table, round_order, save
 from bench.proxy import start_haproxy, wait_for
-from bench.rig import DIRECT_PORT, SERVERS, VIP, Rig
+from bench.rig import DIRECT_PORT, SERVERS, VIP, RoutedNetwork
 from relevo.host.processes.privileges import raise_descriptor_limit
 
 SECONDS = 3
@@ -65,7 +65,7 @@ TARGETS = {
 KINDS = {"keep": ("keep-alive requests", "/s"), "close": ("one connection per request", "/s"), "bulk": ("bulk", "GB/s")}
 
 
-def start_relevo(rig: Rig, conf: str = CONF) -> subprocess.Popen[bytes]:
+def start_relevo(rig: RoutedNetwork, conf: str = CONF) -> subprocess.Popen[bytes]:
     (rig.directory / "relevo.conf").write_text(conf)
     argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(rig.directory / "relevo.conf")]
     process = rig.start("director", [*argv, "--run-dir", str(rig.directory / "run"), "--state-dir", str(rig.directory / "state")])
@@ -74,24 +74,24 @@ def start_relevo(rig: Rig, conf: str = CONF) -> subprocess.Popen[bytes]:
     return process
 
 
-def wait_for_plane(rig: Rig) -> None:
+def wait_for_plane(rig: RoutedNetwork) -> None:
     """Wait until this daemon's data plane has the servers. A stopped daemon's programs keep forwarding for a moment."""
     wait_until(lambda: count_servers_in_plane(rig.directory / "run"), 10, "the data plane has the servers")
 
 
-def enable_ip_forwarding(rig: Rig) -> None:
+def enable_ip_forwarding(rig: RoutedNetwork) -> None:
     with rig.inside("director"), open("/proc/sys/net/ipv4/ip_forward", "w") as file:
         file.write("1")
 
 
-def nft(rig: Rig, *arguments: str, text: str = "") -> None:
-    binary = program("nft")
+def nft(rig: RoutedNetwork, *arguments: str, text: str = "") -> None:
+    binary = find_program("nft")
     assert binary is not None
     with rig.inside("director"):
         subprocess.run([binary, *arguments], input=text, text=True, check=True)
 
 
-def measure(rig: Rig, path: str) -> dict[str, float]:
+def measure(rig: RoutedNetwork, path: str) -> dict[str, float]:
     if path == "nftables DNAT":
         nft(rig, "-f", "-", text=NFT)
     try:
@@ -107,12 +107,12 @@ def measure(rig: Rig, path: str) -> dict[str, float]:
 
 
 def main(rounds: int = 7) -> None:
-    missing = [name for name in ("haproxy", "nginx", "nft", "wrk", "curl") if program(name) is None]
+    missing = [name for name in ("haproxy", "nginx", "nft", "wrk", "curl") if find_program(name) is None]
     if missing:
         print(f"forwarding: not installed: {', '.join(missing)}; nothing to compare with", file=sys.stderr)
         return
     raise_descriptor_limit()
-    rig = Rig()
+    rig = RoutedNetwork()
     relevo = None
     try:
         enable_ip_forwarding(rig)

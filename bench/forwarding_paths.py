@@ -9,9 +9,9 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from tests.support.processes import program
+from tests.support.processes import find_program
 
-from bench.rig import VIP, Rig
+from bench.rig import VIP, RoutedNetwork
 from bench.xdp_live_frames import Generator
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
@@ -34,7 +34,7 @@ class Service(NamedTuple):
 
 
 @contextlib.contextmanager
-def through_relevo(rig: Rig, services: Sequence[Service], hooks: str = "auto") -> Iterator[EbpfPlane]:
+def through_relevo(rig: RoutedNetwork, services: Sequence[Service], hooks: str = "auto") -> Iterator[EbpfPlane]:
     """Set up the eBPF data plane without a daemon."""
     plane = EbpfPlane(PIN, Sizes(connections=CONNECTIONS), hooks=hooks)
     operations: list[Operation] = []
@@ -63,11 +63,11 @@ def has_ipvs() -> bool:
         subprocess.run(["modprobe", *arguments], capture_output=True, check=False)
         for arguments in (["ip_vs", bits], ["ip_vs_rr"])
     ]
-    return all(module.returncode == 0 for module in loaded) and program("ipvsadm") is not None
+    return all(module.returncode == 0 for module in loaded) and find_program("ipvsadm") is not None
 
 
 @contextlib.contextmanager
-def through_ipvs(rig: Rig, services: Sequence[Service]) -> Iterator[None]:
+def through_ipvs(rig: RoutedNetwork, services: Sequence[Service]) -> Iterator[None]:
     lines = []
     for service in services:
         option = f"-{service.protocol.value[0].lower()} {VIP}:{service.port}"
@@ -82,7 +82,7 @@ def through_ipvs(rig: Rig, services: Sequence[Service]) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def through_nftables(rig: Rig, services: Sequence[Service]) -> Iterator[None]:
+def through_nftables(rig: RoutedNetwork, services: Sequence[Service]) -> Iterator[None]:
     """Set up nftables DNAT. The table is deleted afterwards, because conntrack also slows down the other paths."""
     rules = []
     for service in services:
@@ -105,7 +105,7 @@ PATHS = {"Relevo": through_relevo, "nftables": through_nftables, "IPVS": through
 
 
 @contextlib.contextmanager
-def accepting_xdp_frames(rig: Rig, interface: str) -> Iterator[None]:
+def accepting_xdp_frames(rig: RoutedNetwork, interface: str) -> Iterator[None]:
     """Let a director interface receive frames sent from XDP. A veth does so only if it has an XDP program itself."""
     with rig.inside("director"):
         helper = Generator()
@@ -115,7 +115,7 @@ def accepting_xdp_frames(rig: Rig, interface: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def counting_sinks(rig: Rig, *, at_xdp: bool) -> Iterator[list[Generator]]:
+def counting_sinks(rig: RoutedNetwork, *, at_xdp: bool) -> Iterator[list[Generator]]:
     """Count and drop the datagrams that arrive at the servers. Set ``at_xdp`` if they are sent from XDP."""
     sinks = []
     for number in (1, 2):

@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from tests.interop.pair import Node, Pair
-from tests.support.processes import program
+from tests.support.processes import find_program
 from tests.support.waiting import wait_until
 
 from bench.advert_flood import director_cpu_s
@@ -95,7 +95,7 @@ def measure(name: str, keepalived: str, count: int) -> tuple[float, float, float
 
 
 def main(rounds: int = 3, count: int = COUNT) -> None:
-    keepalived = program("keepalived")
+    keepalived = find_program("keepalived")
     if keepalived is None:
         print("instances: keepalived is not installed; nothing to compare with", file=sys.stderr)
         return

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from bench.measure import print_table
-from bench.rig import SERVERS, VIP, Rig
+from bench.rig import SERVERS, VIP, RoutedNetwork
 
 PORT, CHECK_PORT = 80, 81
 CHECK_INTERVAL_S = 0.1
@@ -60,7 +60,7 @@ def configuration(plane: str, others: str) -> str:
     return f"global_defs {{\ndata_plane {plane}\n}}\nvirtual_server {VIP} {PORT} {{\n{settings}\n{servers}}}\n{others}"
 
 
-def listen(rig: Rig, number: int, port: int) -> socket.socket:
+def listen(rig: RoutedNetwork, number: int, port: int) -> socket.socket:
     """Start a server that sends its number to each client. ``shutdown`` of the returned socket stops it."""
     with rig.inside(f"server-{number}"):
         listener = socket.create_server((SERVERS[number - 1], port), backlog=1024)
@@ -75,7 +75,7 @@ def listen(rig: Rig, number: int, port: int) -> socket.socket:
     return listener
 
 
-def wait_for_replies(rig: Rig, expected: bytes) -> float:
+def wait_for_replies(rig: RoutedNetwork, expected: bytes) -> float:
     """Connect until consecutive clients have reached the servers ``expected``; return the seconds until the first of them."""
     started = time.monotonic()
     replies, times = b"", []
@@ -90,7 +90,7 @@ def wait_for_replies(rig: Rig, expected: bytes) -> float:
     return times[-len(expected)] if replies.endswith(expected) else TIMEOUT_S
 
 
-def longest_removal_s(rig: Rig, is_running: Callable[[], bool]) -> float:
+def longest_removal_s(rig: RoutedNetwork, is_running: Callable[[], bool]) -> float:
     """Let the second server pass and fail its check while ``is_running``, and once more. Return the longest delay of either."""
     delays = []
     for is_last in iter(lambda: not is_running(), None):
@@ -105,7 +105,7 @@ def longest_removal_s(rig: Rig, is_running: Callable[[], bool]) -> float:
 
 def measure(source: str, plane: str, before: str, after: str) -> str:
     """Run one reload with the revision in ``source``, and describe the result."""
-    rig = Rig(big=False)
+    rig = RoutedNetwork(big=False)
     file, log, run = rig.directory / "conf", rig.directory / "log", ["--run-dir", str(rig.directory / "run")]
     relevo = ["env", f"PYTHONPATH={source}", sys.executable, "-m", "relevo"]
     listeners = [listen(rig, 1, PORT), listen(rig, 2, PORT), listen(rig, 1, CHECK_PORT)]

@@ -6,7 +6,7 @@ import contextlib
 import time
 from collections import Counter
 
-from tests.netns.master_change.rig import Rig, Setup
+from tests.netns.master_change.rig import PartitionablePair, Setup
 
 from bench.measure import Series
 
@@ -15,7 +15,7 @@ RATE, HELD = 200, 1000
 
 def measure(forwarding: str, rounds: int) -> None:
     outages = Series()
-    with contextlib.closing(Rig(Setup(forwarding=forwarding, key=False, sync=""))) as rig:
+    with contextlib.closing(PartitionablePair(Setup(forwarding=forwarding, key=False, sync=""))) as rig:
         rig.preempt_by_start()
         time.sleep(3)  # the data plane may start after VRRP
         with rig.loaded(RATE, HELD) as result:

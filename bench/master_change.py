@@ -14,7 +14,8 @@ from collections import Counter
 from collections.abc import Sequence
 
 from tests.netns.master_change.load import Loss
-from tests.netns.master_change.rig import RELEVO, UNSYNCED_S, Rig, Setup, is_cut_off
+from tests.netns.master_change.rig import UNSYNCED_S, PartitionablePair, Setup, is_cut_off
+from tests.support.daemon import RELEVO
 from tests.support.kernel import run_with_ipvs
 
 CHANGES = ("failover", "restart", "priority", "partition")
@@ -30,7 +31,7 @@ def _summary(losses: Sequence[Loss]) -> str:
     return f"{len(losses)} lost" + "".join(f", {count} {kind}" for kind, count in kinds.items())
 
 
-def measure(rig: Rig, change: str, rounds: int, rate: int, held: int) -> int:
+def measure(rig: PartitionablePair, change: str, rounds: int, rate: int, held: int) -> int:
     """Print the losses over ``rounds`` changes of one kind; return their number. Node ``a`` is master before and afterwards."""
     cuts: list[float] = []
     rounds += rounds % 2 if change in ("failover", "priority") else 0
@@ -64,7 +65,7 @@ def measure(rig: Rig, change: str, rounds: int, rate: int, held: int) -> int:
 def run(setup: Setup, changes: Sequence[str], rounds: int, rate: int, held: int) -> int:
     extras = [name for name in ("key", "directors", "vmac", "ipv6", "fwmark") if getattr(setup, name)]
     print(", ".join([setup.plane, setup.forwarding, *extras]), flush=True)
-    with contextlib.closing(Rig(setup)) as rig:
+    with contextlib.closing(PartitionablePair(setup)) as rig:
         rig.start()
         return sum(measure(rig, change, -(-rounds // 2) if change == "partition" else rounds, rate, held) for change in changes)
 

@@ -15,7 +15,7 @@ from tests.support.processes import process_tree
 from tests.support.waiting import wait_until
 
 from bench.measure import HEADER, Comparison, print_table, pss, round_order, save
-from bench.rig import SERVERS, VIP, Rig
+from bench.rig import SERVERS, VIP, RoutedNetwork
 from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import ControlError
@@ -55,7 +55,7 @@ def map_bytes(run: Path) -> int:
     return total
 
 
-def is_served(rig: Rig) -> bool:
+def is_served(rig: RoutedNetwork) -> bool:
     with rig.inside("client"), socket.socket() as client:
         client.settimeout(0.05)
         return client.connect_ex((VIP, LAST_PORT)) == 0
@@ -67,7 +67,7 @@ def servers_in_plane(run: Path) -> int:
     return 0
 
 
-def measure(rig: Rig, ports: str, scheduler: str) -> dict[str, float]:
+def measure(rig: RoutedNetwork, ports: str, scheduler: str) -> dict[str, float]:
     """Return one value for each of ``UNITS``."""
     file, run, log = rig.directory / "conf", rig.directory / "run", rig.directory / "log"
     file.write_text(configuration(ports, scheduler, 1))
@@ -103,7 +103,7 @@ def measure(rig: Rig, ports: str, scheduler: str) -> dict[str, float]:
 
 
 def main(rounds: int = 5) -> None:
-    rig, comparisons = Rig(big=False), []
+    rig, comparisons = RoutedNetwork(big=False), []
     try:
         with rig.inside("director"):
             Path("/proc/sys/net/ipv4/ip_forward").write_text("1")

@@ -17,11 +17,11 @@ import sys
 import time
 from functools import partial
 
-from tests.support.processes import process_tree, program
+from tests.support.processes import find_program, process_tree
 from tests.support.waiting import wait_until
 
 from bench.measure import HEADER, Comparison, print_table, pss, round_order, save
-from bench.rig import BIG_FILE_SIZE, SERVERS, VIP, Rig
+from bench.rig import BIG_FILE_SIZE, SERVERS, VIP, RoutedNetwork
 from relevo.host.processes.privileges import raise_descriptor_limit
 
 SECONDS = 4
@@ -64,7 +64,7 @@ listen web
 """
 
 
-def start_relevo(rig: Rig) -> subprocess.Popen[bytes]:
+def start_relevo(rig: RoutedNetwork) -> subprocess.Popen[bytes]:
     (rig.directory / "relevo.conf").write_text(CONF)
     argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(rig.directory / "relevo.conf")]
     process = rig.start("director", [*argv, "--run-dir", str(rig.directory / "run"), "--state-dir", str(rig.directory / "state")])
@@ -72,8 +72,8 @@ def start_relevo(rig: Rig) -> subprocess.Popen[bytes]:
     return process
 
 
-def start_haproxy(rig: Rig) -> subprocess.Popen[bytes]:
-    binary = program("haproxy")
+def start_haproxy(rig: RoutedNetwork) -> subprocess.Popen[bytes]:
+    binary = find_program("haproxy")
     assert binary is not None
     # HAProxy refuses to start if the file descriptor limit is too low for maxconn.
     (rig.directory / "haproxy.cfg").write_text(HAPROXY.replace("@MAXCONN@", str(min(15_000, max_connections()))))
@@ -87,7 +87,7 @@ def max_connections() -> int:
     return resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 2 - 500
 
 
-def wait_for(rig: Rig, port: int) -> None:
+def wait_for(rig: RoutedNetwork, port: int) -> None:
     def connects() -> bool:
         with rig.inside("client"), socket.socket() as sock:
             return sock.connect_ex((VIP, port)) == 0
@@ -95,7 +95,7 @@ def wait_for(rig: Rig, port: int) -> None:
     wait_until(connects, 60, f"a server listens on port {port}", interval_s=0.05)
 
 
-def digest_through(rig: Rig, port: int) -> tuple[int, str]:
+def digest_through(rig: RoutedNetwork, port: int) -> tuple[int, str]:
     """Download the large file and return its length and SHA-256 digest."""
     with rig.inside("client"):
         sock = socket.socket()
@@ -112,7 +112,7 @@ def digest_through(rig: Rig, port: int) -> tuple[int, str]:
     return length, sha.hexdigest()
 
 
-def hold_idle(rig: Rig, count: int) -> tuple[int, float, float]:
+def hold_idle(rig: RoutedNetwork, count: int) -> tuple[int, float, float]:
     """Open ``count`` connections, leave them idle, then use each; return the number alive and the median and maximum ms."""
     held = []
     for _ in range(count):
@@ -134,7 +134,7 @@ def hold_idle(rig: Rig, count: int) -> tuple[int, float, float]:
     return alive, times[len(times) // 2] * 1000, times[-1] * 1000
 
 
-def compare(rig: Rig, rounds: int, seconds: int, *, bulk: bool) -> list[Comparison]:
+def compare(rig: RoutedNetwork, rounds: int, seconds: int, *, bulk: bool) -> list[Comparison]:
     """Measure the running Relevo and HAProxy alternately, and print the ratios."""
     haproxy = start_haproxy(rig)
     keep = Comparison("keep-alive requests", "/s", "HAProxy", "≥ 1.05")
@@ -157,12 +157,12 @@ def compare(rig: Rig, rounds: int, seconds: int, *, bulk: bool) -> list[Comparis
 
 
 def main(rounds: int = 7, *, instructions: bool = False) -> None:
-    missing = [name for name in ("haproxy", "nginx", "wrk", "curl") if program(name) is None]
+    missing = [name for name in ("haproxy", "nginx", "wrk", "curl") if find_program(name) is None]
     if missing:
         print(f"proxy: not installed: {', '.join(missing)}; nothing to compare with", file=sys.stderr)
         return
     raise_descriptor_limit()
-    rig = Rig(big=not instructions)
+    rig = RoutedNetwork(big=not instructions)
     try:
         rig.start_nginx()
         relevo = start_relevo(rig)

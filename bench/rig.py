@@ -22,9 +22,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.support.processes import program
-
-from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
+from tests.support.network import Host, Network, kill_group
+from tests.support.processes import find_program
 
 VIP = "10.1.0.240"
 SERVERS = ("10.2.1.11", "10.2.2.11")
@@ -36,48 +35,36 @@ BIG_FILE_SIZE = 1_000_000_000
 """Size of the page ``/big`` in bytes."""
 
 
-class Rig:
+class RoutedNetwork(Network):
     """Four network namespaces, and the programs that run in them."""
 
     def __init__(self, big: bool = True) -> None:
+        super().__init__()
         self.directory = Path(tempfile.mkdtemp(prefix="relevo-bench-"))
-        self._namespaces = NetworkNamespaces()
-        self.inside = self._namespaces.inside
-        self.namespace_fd = self._namespaces.descriptor
+        self.callback(shutil.rmtree, self.directory, ignore_errors=True)
         self._running: list[subprocess.Popen[bytes]] = []
-        for name in ("client", "director", "server-1", "server-2"):
-            self._namespaces.create(name)
-        self._connect("client", "director", "10.1.0.2", "10.1.0.1", "c0")
-        with self.inside("director"), netlink() as ip:
-            ip.addr("add", index=index_of(ip, "c0d"), address=VIP, prefixlen=32)
-        with self.inside("client"):
-            # A client that closes first would exhaust its ports within seconds, and the port search would dominate the result.
-            Path("/proc/sys/net/ipv4/tcp_max_tw_buckets").write_text("1000")
+        self.callback(self._terminate_all)
+        director = self.add_host("director")
+        # A client that closes first would exhaust its ports within seconds, and the port search would dominate the result.
+        self._connect_to_director(self.add_host("client", {"ipv4/tcp_max_tw_buckets": 1000}), "c0", "10.1.0.2", "10.1.0.1")
+        director.ip(f"address add {VIP}/32 dev c0d")
         for number, address in enumerate(SERVERS, 1):
-            self._connect(f"server-{number}", "director", address, f"10.2.{number}.1", f"s{number}")
+            self._connect_to_director(self.add_host(f"server-{number}"), f"s{number}", address, f"10.2.{number}.1")
         if big:
             with open(self.directory / "big", "wb") as file:
                 block = os.urandom(1_000_000)
                 for _ in range(BIG_FILE_SIZE // len(block)):
                     file.write(block)
 
-    def _connect(self, host: str, router: str, address: str, gateway: str, name: str) -> None:
-        with self.inside(router), netlink() as ip:
-            bring_up(ip, "lo")
-            ip.link("add", ifname=f"{name}d", kind="veth", peer={"ifname": name, "net_ns_fd": self._namespaces.descriptor(host)})
-            ip.addr("add", index=index_of(ip, f"{name}d"), address=gateway, prefixlen=24)
-            bring_up(ip, f"{name}d")
-        with self.inside(host), netlink() as ip:
-            bring_up(ip, "lo")
-            ip.addr("add", index=index_of(ip, name), address=address, prefixlen=24)
-            bring_up(ip, name)
-            await_carrier(ip, name)
-            ip.route("add", dst="0.0.0.0/0", gateway=gateway)
+    def _connect_to_director(self, host: Host, interface: str, address: str, gateway: str) -> None:
+        director = self.hosts["director"]
+        director.add_veth(f"{interface}d", host, interface)
+        director.ip(f"address add {gateway}/24 dev {interface}d")
+        host.ip(f"address add {address}/24 dev {interface}", f"route add default via {gateway}")
 
     def start(self, namespace: str, argv: list[str], output: int = subprocess.DEVNULL) -> subprocess.Popen[bytes]:
         """Start a program in a namespace, with stdout and stderr sent to ``output``. ``close`` terminates its process group."""
-        with self.inside(namespace):
-            process = subprocess.Popen(argv, stdout=output, stderr=subprocess.STDOUT, start_new_session=True)
+        process = self.hosts[namespace].start(argv, stdout=output, stderr=subprocess.STDOUT)
         self._running.append(process)
         return process
 
@@ -107,8 +94,7 @@ class Rig:
         try:
             process.wait(5)
         except subprocess.TimeoutExpired:
-            os.killpg(process.pid, signal.SIGKILL)
-            process.wait()
+            kill_group(process)
         self._running.remove(process)
 
     def start_nginx(self) -> None:
@@ -129,13 +115,11 @@ class Rig:
                 f"uwsgi_temp_path {directory}/u; scgi_temp_path {directory}/s;\n"
                 f"server {{ {listens} root {self.directory}; }} }}\n"
             )
-            nginx = program("nginx")
+            nginx = find_program("nginx")
             assert nginx is not None
             self.start(f"server-{number}", [nginx, "-e", str(directory / "error"), "-c", str(directory / "nginx.conf")])
         time.sleep(0.3)
 
-    def close(self) -> None:
+    def _terminate_all(self) -> None:
         for process in list(self._running):
             self.terminate(process)
-        self._namespaces.close()
-        shutil.rmtree(self.directory, ignore_errors=True)

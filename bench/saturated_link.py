@@ -1,6 +1,6 @@
 """Takeovers while TCP transfers saturate a link that also carries the heartbeats, compared with keepalived.
 
-The network is that of ``bench.split_brain``. The link has 10 Mbit/s and a queue of 300 ms. It is a node's switch port for traffic
+The network is that of ``TwoSwitchPair``. The link has 10 Mbit/s and a queue of 300 ms. It is a node's switch port for traffic
 to that node, and the trunk for traffic from it. Each variant has its own cluster, and all run at the same time.
 """
 
@@ -12,15 +12,15 @@ import contextlib
 import json
 import random
 import socket
-import subprocess
 import time
 from concurrent.futures import ProcessPoolExecutor
 from itertools import product
 
-from tests.support.processes import program
+from tests.support.processes import find_program
+from tests.support.two_switch_pair import PORTS, TwoSwitchPair
 
 from bench.measure import print_table
-from bench.split_brain import PORTS, PROGRAMS, Rig
+from bench.split_brain import PROGRAMS
 
 DURATION_S = 600.0
 RATE_BIT_S = 10_000_000
@@ -36,9 +36,9 @@ async def _discard(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -
             pass
 
 
-async def _transfer(rig: Rig, sender: str, receiver: str, *, endless: bool) -> None:
+async def _transfer(rig: TwoSwitchPair, sender: str, receiver: str, *, endless: bool) -> None:
     loop = asyncio.get_running_loop()
-    with rig.namespaces.inside(sender):
+    with rig.inside(sender):
         sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     with sock:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"cubic")  # BBR would keep the queue short
@@ -50,8 +50,8 @@ async def _transfer(rig: Rig, sender: str, receiver: str, *, endless: bool) -> N
         await loop.sock_recv(sock, 1)
 
 
-async def _load(rig: Rig, sender: str, receiver: str, load: str, seconds: float) -> None:
-    with rig.namespaces.inside(receiver):
+async def _load(rig: TwoSwitchPair, sender: str, receiver: str, load: str, seconds: float) -> None:
+    with rig.inside(receiver):
         listener = socket.create_server(("", 5001))
     with contextlib.suppress(TimeoutError):
         async with await asyncio.start_server(_discard, sock=listener), asyncio.timeout(seconds):
@@ -60,15 +60,14 @@ async def _load(rig: Rig, sender: str, receiver: str, load: str, seconds: float)
                 await asyncio.sleep(random.uniform(1, 3))
 
 
-def _tc(rig: Rig, switch: str, arguments: str) -> str:
-    with rig.namespaces.inside(switch):
-        return subprocess.check_output([program("tc") or "tc", *arguments.split()], text=True)
+def _tc(rig: TwoSwitchPair, switch: str, arguments: str) -> str:
+    return rig.hosts[switch].run("tc", *arguments.split())
 
 
 def measure(name: str, load: str, direction: str, node: str, seconds: float) -> str:
     switch, client = PORTS[node][0], "c2" if node == "a" else "c1"
     link, ends = (f"to-{node}", (client, node)) if direction == "to" else ("trunk", (node, client))
-    with Rig(name) as rig:
+    with TwoSwitchPair(name) as rig:
         rig.settle()
         _tc(rig, switch, f"qdisc add dev {link} root tbf rate {RATE_BIT_S} burst 16k latency 300ms")
         started = time.monotonic()
@@ -80,7 +79,7 @@ def measure(name: str, load: str, direction: str, node: str, seconds: float) -> 
 
 
 def main(seconds: float = DURATION_S) -> None:
-    programs = PROGRAMS if program("keepalived") else PROGRAMS[:1]
+    programs = PROGRAMS if find_program("keepalived") else PROGRAMS[:1]
     variants = list(product(("steady", "bursts"), ("to", "from"), ROLES))
     with ProcessPoolExecutor(len(variants) * len(programs)) as pool:
         results = {variant: [pool.submit(measure, name, *variant, seconds) for name in programs] for variant in variants}

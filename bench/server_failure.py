@@ -27,12 +27,12 @@ from typing import IO
 
 import msgspec
 from tests.support.kernel import ROOT, run_with_ipvs
-from tests.support.processes import program
+from tests.support.processes import find_program
 
 from bench.forwarding import enable_ip_forwarding
 from bench.forwarding_paths import has_ipvs
 from bench.measure import print_table, save
-from bench.rig import SERVERS, VIP, Rig
+from bench.rig import SERVERS, VIP, RoutedNetwork
 from bench.steady_load import TIMEOUT_S, Server, connecting
 from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.lab.namespaces import mount_private_bpffs
@@ -100,15 +100,15 @@ def haproxy_conf(ports: Sequence[int]) -> str:
     )
 
 
-def start(rig: Rig, name: str, ports: Sequence[int]) -> IO[bytes]:
+def start(rig: RoutedNetwork, name: str, ports: Sequence[int]) -> IO[bytes]:
     """Start a program with one service on each port, and return its log."""
     here, file = rig.directory, rig.directory / "conf"
     if name == "haproxy":
         file.write_text(haproxy_conf(ports))
-        argv = [program(name), "-db", "-f", file]
+        argv = [find_program(name), "-db", "-f", file]
     elif name == "keepalived":
         file.write_text(keepalived_conf(ports))
-        argv = [program(name), "-C", "-n", "-l", "-G", "-f", file, "-p", here / "pid", "-c", here / "checker.pid"]
+        argv = [find_program(name), "-C", "-n", "-l", "-G", "-f", file, "-p", here / "pid", "-c", here / "checker.pid"]
     else:
         file.write_text(f"global_defs {{\n data_plane {name}\n}}\n" + keepalived_conf(ports))
         argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", file, "--run-dir", here / "run", "--state-dir", here / "state"]
@@ -126,7 +126,7 @@ async def watch_removals(log: IO[bytes], removed: dict[int, asyncio.Event]) -> N
             removed[int(match[1] or match[2])].set()
 
 
-async def run_round(rig: Rig, port: int, fault: str, delay_s: float, removed: asyncio.Event) -> Round:
+async def run_round(rig: RoutedNetwork, port: int, fault: str, delay_s: float, removed: asyncio.Event) -> Round:
     first, _ = (Server(partial(rig.inside, f"server-{n}"), Endpoint(address, port)) for n, address in enumerate(SERVERS, 1))
     await asyncio.sleep(delay_s)
     async with connecting(partial(rig.inside, "client"), Endpoint(VIP, port), RATE) as outcomes:
@@ -141,7 +141,7 @@ async def run_round(rig: Rig, port: int, fault: str, delay_s: float, removed: as
     return Round(fault, removed_s, outcomes.unserved + late, late, outcomes.opened)
 
 
-async def run_rounds(rig: Rig, name: str, rounds: int, seed: int) -> list[Round]:
+async def run_rounds(rig: RoutedNetwork, name: str, rounds: int, seed: int) -> list[Round]:
     faults = dict(enumerate([*FAULTS] * rounds, FIRST_PORT))
     removed: dict[int, asyncio.Event] = defaultdict(asyncio.Event)
     moments = random.Random(seed)
@@ -159,7 +159,7 @@ async def run_rounds(rig: Rig, name: str, rounds: int, seed: int) -> list[Round]
 def measure_here(name: str, rounds: int, seed: int) -> list[Round]:
     raise_descriptor_limit()
     mount_private_bpffs()
-    with contextlib.closing(Rig(big=False)) as rig:
+    with contextlib.closing(RoutedNetwork(big=False)) as rig:
         enable_ip_forwarding(rig)
         return asyncio.run(run_rounds(rig, name, rounds, seed))
 

@@ -18,14 +18,14 @@ from bench import datagrams
 from bench.forwarding import enable_ip_forwarding
 from bench.forwarding_paths import PATHS, Service, has_ipvs
 from bench.measure import round_order
-from bench.rig import DIRECT_PORT, SERVERS, THIRD_PORT, VIP, Rig
+from bench.rig import DIRECT_PORT, SERVERS, THIRD_PORT, VIP, RoutedNetwork
 from relevo.model import Protocol
 
 KINDS = {"keep": "keep-alive requests/s", "close": "requests/s, one connection per request"}
 PORTS = {"IPVS": THIRD_PORT, "Relevo": 80}
 
 
-def measure(rig: Rig, rounds: int, seconds: int) -> dict[str, dict[str, list[float]]]:
+def measure(rig: RoutedNetwork, rounds: int, seconds: int) -> dict[str, dict[str, list[float]]]:
     """Measure each kind of request on each path. Every path has one server, because plain routing has only one."""
     values: dict[str, dict[str, list[float]]] = {path: {kind: [] for kind in KINDS} for path in ("routing", *PORTS)}
     for number in range(rounds):
@@ -59,7 +59,7 @@ def main() -> None:
     options = parser.parse_args()
     if os.geteuid() != 0 or not has_ipvs():
         sys.exit("this benchmark requires root and IPVS")
-    rig = Rig(big=False)
+    rig = RoutedNetwork(big=False)
     try:
         enable_ip_forwarding(rig)
         rig.start_nginx()

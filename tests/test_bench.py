@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from bench.rig import SERVERS, Rig
+from bench.rig import SERVERS, RoutedNetwork
 from bench.xdp_live_frames import compile_bpf
 
 
 def test_rig_client_has_routes_to_the_servers(namespaces: None) -> None:
-    rig = Rig(big=False)
+    rig = RoutedNetwork(big=False)
     try:
         assert all(rig.run("client", ["ip", "route", "get", address]) for address in SERVERS)
     finally:

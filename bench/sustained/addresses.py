@@ -39,7 +39,7 @@ def _prepare(pair: Pair, clients: int) -> tuple[Traffic, Connections, int]:
     connections = pair.traffic.open(CLIENTS, Group.IDLE, OPEN, clients)
     pair.traffic.finish()
     wait_until(lambda: not pair.sync("a").problem, LIMIT_S, "connection sync is idle")
-    (pin,) = pin_directory(pair.directory / "a").glob("programs-*/relevo_xdp")
+    (pin,) = pin_directory(pair.daemons["a"].run_dir).glob("programs-*/relevo_xdp")
     return pair.traffic, connections, pair.enter_context(syscall.opened(pin))
 
 

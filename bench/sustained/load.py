@@ -70,7 +70,7 @@ def _open_idle(pair: Pair, rate: int) -> Connections:
 
 
 def _steady(pair: Pair, rate: int, seconds: float) -> None:
-    processes = {node: process_tree(daemon.pid) for node, daemon in pair.daemons.items()}
+    processes = {node: process_tree(daemon.process.pid) for node, daemon in pair.daemons.items()}
     used = {node: sum(map(cpu_s, pids)) for node, pids in processes.items()}
     with ThreadPoolExecutor() as pool:
         lag = pool.submit(_sync_lag, pair, seconds) if pair.path == "ebpf" else None
@@ -81,10 +81,10 @@ def _steady(pair: Pair, rate: int, seconds: float) -> None:
         balancer = pair.balancer(node)
         usage = f"{(sum(map(cpu_s, pids)) - used[node]) / seconds:.0%} of a CPU, processes {sum(map(pss, pids)) / 1e6:.0f} MB"
         if pair.path == "ebpf":
-            usage += f", maps {map_bytes(pair.directory / node) / 1e6:.0f} MB, {balancer.packets}, {pair.sync(node).refused}"
+            usage += f", maps {map_bytes(pair.daemons[node].run_dir) / 1e6:.0f} MB, {balancer.packets}, {pair.sync(node).refused}"
         show(f"node {node}", f"{balancer.usage['connections'].used} entries, {usage}")
     if not processes:
-        show("node a", f"{int(pair.run('a', 'sysctl', '-n', 'net.netfilter.nf_conntrack_count'))} entries")
+        show("node a", f"{int(pair.hosts['a'].run('sysctl', '-n', 'net.netfilter.nf_conntrack_count'))} entries")
     if route:
         show("last reply to the old router after a route change", f"{route.result():.2f} s")
     if lag:
@@ -130,7 +130,9 @@ def _peak(pair: Pair, rate: int) -> None:
 
 def _stall(pair: Pair, rate: int) -> Connections:
     """Stop the master's balancer process until its sync ring overflows. Return idle connections that were opened then."""
-    (balancer,) = (pid for pid in process_tree(pair.daemons["a"].pid) if "balancer" in Path(f"/proc/{pid}/comm").read_text())
+    (balancer,) = (
+        pid for pid in process_tree(pair.daemons["a"].process.pid) if "balancer" in Path(f"/proc/{pid}/comm").read_text()
+    )
     os.kill(balancer, signal.SIGSTOP)
     pair.traffic.load(Group.PEAK, rate, STALL_S)
     idle = pair.traffic.open(min(IDLE, rate), Group.IDLE, OPEN)

@@ -11,7 +11,6 @@ import contextlib
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 from scapy.layers.inet import IP
@@ -69,8 +68,7 @@ class Topology(Hosts):
             ip.route("add", dst=destination, gateway=gateway, family=10 if ":" in gateway else 2)
 
     def sysctl(self, namespace: str, name: str, value: int) -> None:
-        with self.inside(namespace):
-            Path(f"/proc/sys/net/{name}").write_text(str(value))
+        self.hosts[namespace].set_sysctls({name: value})
 
     def set_forwarding(self, on: int) -> None:
         """Turn IPv4 and IPv6 forwarding on or off on the director."""

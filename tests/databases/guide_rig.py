@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import socket
-import threading
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -14,14 +13,15 @@ from typing import Any, NamedTuple
 from pg8000.native import Connection, Error
 
 from tests.databases.servers import LIMIT_S, PASSWORD, USER, Server
-from tests.netns.maintenance_rig import VIP, Rig
+from tests.netns.maintenance_rig import VIP, DirectRoutingPair
+from tests.support.clients import repeating
 from tests.support.waiting import wait_until
 from tests.unit.docs.code_blocks import ROOT, blocks
 
 WRITE_INTERVAL_S, CLIENT_TIMEOUT_S = 0.05, 2.0
 
 
-def start_example(rig: Rig, node: str, plane: str, check: str) -> None:
+def start_example(rig: DirectRoutingPair, node: str, plane: str, check: str) -> None:
     """Start a node with the example that has this check. Only the addresses and the credentials differ from the guide."""
     (example,) = (block for block in blocks(ROOT / "docs/guides/databases.md") if check in block)
     (password := rig.directory / "password").touch(0o600)
@@ -33,12 +33,12 @@ def start_example(rig: Rig, node: str, plane: str, check: str) -> None:
 
 
 @contextlib.contextmanager
-def database_servers(rig: Rig, kind: type[Server]) -> Iterator[list[Any]]:
+def database_servers(rig: DirectRoutingPair, kind: type[Server]) -> Iterator[list[Any]]:
     """Start a server on each host of the rig; the first is the primary."""
     with contextlib.ExitStack() as stack:
         servers: list[Server] = []
         for host in rig.servers:
-            inside = partial(rig.namespaces.inside, host.address)
+            inside = partial(rig.network.inside, host.address)
             servers.append(stack.enter_context(kind(host.address, primary=servers[0] if servers else None, inside=inside)))
         yield servers
 
@@ -65,28 +65,26 @@ class Write(NamedTuple):
     at: float
 
 
-class WritingClient(threading.Thread):
+class WritingClient(contextlib.ExitStack):
     """Opens a connection for each write. ``reached`` has the server of every connection, even if its write has failed."""
 
-    def __init__(self, rig: Rig, port: int, write: Callable[[socket.socket, str], Iterator[str]]) -> None:
+    def __init__(self, rig: DirectRoutingPair, port: int, write: Callable[[socket.socket, str], Iterator[str]]) -> None:
         super().__init__()
         self.reached: list[str] = []
         self.acknowledged: list[Write] = []
-        self._rig, self._port, self._write, self._done = rig, port, write, threading.Event()
-        self.start()
+        self._host = rig.network.hosts["client"]
+        self._port = port
+        self._write = write
+        self._values = (f"{port}-{number}" for number in itertools.count())
+        self.enter_context(repeating(self._write_once, WRITE_INTERVAL_S))
 
-    def run(self) -> None:
-        values = (f"{self._port}-{number}" for number in itertools.count())
-        with self._rig.namespaces.inside("client"):
-            while not self._done.wait(WRITE_INTERVAL_S):
-                with contextlib.suppress(OSError, Error), socket.create_connection((VIP, self._port), CLIENT_TIMEOUT_S) as sock:
-                    for server in self._write(sock, value := next(values)):
-                        self.reached.append(server)
-                    self.acknowledged.append(Write(value, self.reached[-1], time.monotonic()))
-
-    def close(self) -> None:
-        self._done.set()
-        self.join()
+    def _write_once(self) -> None:
+        with contextlib.suppress(OSError, Error), self._host.socket() as sock:
+            sock.settimeout(CLIENT_TIMEOUT_S)
+            sock.connect((VIP, self._port))
+            for server in self._write(sock, value := next(self._values)):
+                self.reached.append(server)
+            self.acknowledged.append(Write(value, self.reached[-1], time.monotonic()))
 
     def await_writes(self, count: int, server: str = "") -> None:
         """Wait for this many further writes; with ``server``, for consecutive ones on that server."""

@@ -14,7 +14,7 @@ from relevo.model.problem_kinds import Kind
 from tests.conftest import program
 from tests.databases.guide_rig import WritingClient, database_servers, start_example, write_postgres
 from tests.databases.servers import LIMIT_S, PASSWORD, USER, Galera, Postgres
-from tests.netns.maintenance_rig import VIP, Rig
+from tests.netns.maintenance_rig import VIP, DirectRoutingPair
 from tests.netns.server_roles import await_state
 from tests.support.waiting import wait_until
 
@@ -62,9 +62,9 @@ class Patroni(Postgres):
 
 def test_clients_follow_a_patroni_switchover(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
-        rig = stack.enter_context(contextlib.closing(Rig(tmp_path, 2)))
+        rig = stack.enter_context(contextlib.closing(DirectRoutingPair(tmp_path, 2)))
         urls = [f"--{option}-client-urls=http://{ETCD}" for option in ("listen", "advertise")]
-        with rig.namespaces.inside("client"):
+        with rig.network.inside("client"):
             stack.callback(stack.enter_context(subprocess.Popen([program("etcd"), *urls], cwd=tmp_path)).kill)
         first, second = stack.enter_context(database_servers(rig, Patroni))
         first.run("CREATE TABLE writes (value text)")
@@ -79,11 +79,11 @@ def test_clients_follow_a_patroni_switchover(tmp_path: Path) -> None:
 
 def test_one_backup_server_replaces_a_desynced_galera_node(tmp_path: Path) -> None:
     def node_of_client() -> str:
-        with rig.namespaces.inside("client"), pymysql.connect(host=VIP, user=USER, password=PASSWORD.encode()) as connection:
+        with rig.network.inside("client"), pymysql.connect(host=VIP, user=USER, password=PASSWORD.encode()) as connection:
             (cursor := connection.cursor()).execute("SELECT @@wsrep_node_name")
             return cursor.fetchone()[0]
 
-    with contextlib.closing(Rig(tmp_path, 3)) as rig, database_servers(rig, Galera) as (first, *backups):
+    with contextlib.closing(DirectRoutingPair(tmp_path, 3)) as rig, database_servers(rig, Galera) as (first, *backups):
         start_example(rig, "lb1", "ebpf", "MYSQL_CHECK")
         for desync, serving, kinds in ((0, [first], []), (1, backups, [Kind.SERVICE_ON_BACKUP_SERVERS]), (0, [first], [])):
             first.run(f"SET GLOBAL wsrep_desync = {desync}")

@@ -19,7 +19,7 @@ from relevo.observe.health import health_of
 from tests.conftest import program
 from tests.databases.guide_rig import WritingClient, database_servers, start_example, write_postgres, write_redis
 from tests.databases.servers import LIMIT_S, PASSWORD, Postgres, Redis, Server
-from tests.netns.maintenance_rig import DIRECTORS, Rig
+from tests.netns.maintenance_rig import DIRECTORS, DirectRoutingPair
 from tests.netns.server_roles import await_state, role_endpoint
 from tests.support.waiting import wait_until
 
@@ -40,12 +40,12 @@ HAPROXY_CHECKS = {  # with the interval, the retries and the rise of the guide's
 
 
 @contextlib.contextmanager
-def haproxy(rig: Rig, node: str, servers: list[Server]) -> Iterator[None]:
+def haproxy(rig: DirectRoutingPair, node: str, servers: list[Server]) -> Iterator[None]:
     lines = ["listen db", f"bind :{servers[0].port + 1}", "timeout connect 2s", "timeout client 1m", "timeout server 1m"]
     lines += [HAPROXY_CHECKS[type(servers[0])], "default-server check inter 1s fall 2 on-marked-down shutdown-sessions"]
     lines += [f"server {server.address} {server.address}:{server.port}" for server in servers]
     (file := rig.directory / f"{node}.haproxy").write_text("\n".join(lines) + "\n")
-    with rig.namespaces.inside(node):
+    with rig.network.inside(node):
         process = subprocess.Popen([program("haproxy"), "-q", "-f", file])
     with process:
         try:
@@ -71,7 +71,7 @@ def switch_over(primary: Server, replica: Postgres | Redis, *, crashes: bool) ->
     replica.promote()
 
 
-def await_healthy(rig: Rig, primary: Server, clients: list[WritingClient]) -> None:
+def await_healthy(rig: DirectRoutingPair, primary: Server, clients: list[WritingClient]) -> None:
     for client in clients:
         client.await_writes(5, primary.address)
     for node in DIRECTORS:
@@ -92,7 +92,7 @@ def summary(client: WritingClient, stored: set[str], periods: list[tuple[float, 
 @pytest.mark.parametrize(("kind", "plane"), [(Postgres, "ebpf"), (Redis, "proxy")])
 def test_two_servers_never_get_new_connections_during_switchovers(tmp_path: Path, kind: type[Server], plane: str) -> None:
     with contextlib.ExitStack() as stack:
-        rig = stack.enter_context(contextlib.closing(Rig(tmp_path, 2)))
+        rig = stack.enter_context(contextlib.closing(DirectRoutingPair(tmp_path, 2)))
         primary, other = servers = stack.enter_context(database_servers(rig, kind))
         if kind is Postgres:
             primary.run("CREATE TABLE writes (value text)")
@@ -124,7 +124,7 @@ def test_two_servers_never_get_new_connections_during_switchovers(tmp_path: Path
             if number == SWITCHOVERS // 2:  # both servers still pass
                 rig.kill("lb1")
                 clients[0].await_writes(20)
-                with rig.namespaces.inside("lb1"):
+                with rig.network.inside("lb1"):
                     subprocess.run([program("ip"), "link", "set", "eth0", "up"], check=True)
                 start_example(rig, "lb1", plane, kind.keyword)
                 clients[0].await_writes(20)

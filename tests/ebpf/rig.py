@@ -11,10 +11,9 @@ import socket
 import struct
 import threading
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
-from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
+from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Protocol
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.map_sizes import Sizes
@@ -22,6 +21,7 @@ from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.wire.rtnetlink import NODAD
 from tests.blocking_plane import BlockingPlane
+from tests.support.network import Network as BaseNetwork
 from tests.support.waiting import wait_until
 
 VIRTUAL = "10.1.0.240"
@@ -45,51 +45,30 @@ def add_address(ip: Any, interface: int, address: str, length: int) -> None:
         wait_until(lambda: list(ip.route("dump", family=socket.AF_INET6, type=RTN_LOCAL, dst=address)), 60, f"{address} is local")
 
 
-class Hosts:
+class Hosts(BaseNetwork):
     """Network namespaces with these names, each with its loopback interface up."""
 
     def __init__(self, *names: str) -> None:
-        self._namespaces = NetworkNamespaces()
+        super().__init__()
         for name in names:
-            self._namespaces.create(name)
-            with self.inside(name), netlink() as ip:
-                bring_up(ip, "lo")
-                # A router sends no neighbour solicitation for a forwarded packet while its link-local address is tentative.
-                Path("/proc/sys/net/ipv6/conf/default/accept_dad").write_text("0")
+            self.add_host(name)
 
     def add_veth(self, first: str, name: str, second: str, other: str) -> None:
-        with self.inside(first), netlink() as ip:
-            ip.link("add", ifname=name, kind="veth", peer={"ifname": other})
-            ip.link("set", index=index_of(ip, other), net_ns_fd=self._namespaces.descriptor(second))
-            bring_up(ip, name)
-        with self.inside(second), netlink() as ip:
-            bring_up(ip, other)
-            await_carrier(ip, other)
+        self.hosts[first].add_veth(name, self.hosts[second], other)
 
     def address(self, namespace: str, interface: str, address: str, length: int) -> None:
         with self.inside(namespace), netlink() as ip:
             add_address(ip, index_of(ip, interface), address, length)
-
-    def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
-        return self._namespaces.inside(name)
-
-    def close(self) -> None:
-        self._namespaces.close()
 
 
 class Network(Hosts):
     """Namespaces ``client``, ``director``, ``servers``, and ``neighbour`` on the servers' LAN; addresses of both families."""
 
     def __init__(self) -> None:
-        super().__init__("client", "director", "servers", "neighbour", "lan")
+        super().__init__("client", "director", "servers", "neighbour")
         self.add_veth("client", "eth0", "director", "outside")
-        with self._namespaces.inside("lan"), netlink() as ip:
-            ip.link("add", ifname="br0", kind="bridge")
-            bring_up(ip, "br0")
         for name, interface in (("servers", "eth0"), ("director", "inside"), ("neighbour", "eth0")):
-            self.add_veth(name, interface, "lan", f"p-{name}")
-            with self._namespaces.inside("lan"), netlink() as ip:
-                ip.link("set", index=index_of(ip, f"p-{name}"), master=index_of(ip, "br0"))
+            self.connect(self.hosts[name], "lan", interface=interface)
         self.add_veth("servers", "side", "client", "flank")
         self._add_addresses("servers", "side", "10.3.0.2/24")
         self._add_addresses("client", "flank", "10.3.0.1/24")
@@ -100,18 +79,13 @@ class Network(Hosts):
         self._add_addresses(
             "servers", "eth0", *(f"10.2.0.{11 + i}/24" for i in range(4)), *(f"fd00:2::{11 + i}/64" for i in range(4))
         )
-        with self._namespaces.inside("director"), netlink() as ip:
-            ip.route("add", dst="10.7.0.0/16", gateway="10.1.0.2")
-            Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
-            Path("/proc/sys/net/ipv6/conf/all/forwarding").write_text("1")
-        for name, gateway in (("client", "10.1.0.1"), ("servers", "10.2.0.1")):
-            with self._namespaces.inside(name), netlink() as ip:
-                ip.route("add", dst="default", gateway=gateway)
-                ip.route(
-                    "add", dst="default", gateway=gateway.replace("10.1.0.", "fd00:1::").replace("10.2.0.", "fd00:2::"), family=10
-                )
-        with self._namespaces.inside("client"), netlink() as ip:
-            ip.route("add", dst="10.7.0.0/16", oif=index_of(ip, "lo"), type="local", table=255, scope=254)
+        self.hosts["director"].ip("route add 10.7.0.0/16 via 10.1.0.2 proto static")
+        self.hosts["director"].set_sysctls({"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
+        for name, number in (("client", 1), ("servers", 2)):
+            self.hosts[name].ip(
+                f"route add default via 10.{number}.0.1 proto static", f"route add ::/0 via fd00:{number}::1 proto static"
+            )
+        self.hosts["client"].ip("route add local 10.7.0.0/16 dev lo proto static")
 
     def _add_addresses(self, namespace: str, interface: str, *addresses: str) -> None:
         for address in addresses:

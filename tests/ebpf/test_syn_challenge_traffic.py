@@ -81,7 +81,7 @@ def test_a_new_client_is_served_within_its_first_retransmission_and_then_at_once
 @pytest.fixture
 def home(network: Network) -> Iterator[str]:
     """A host behind the client, which is its gateway and firewall."""
-    network._namespaces.create("home")
+    network.add_host("home")
     network.add_veth("home", "eth0", "client", "home")
     network._add_addresses("home", "eth0", "192.168.7.2/24")
     network._add_addresses("client", "home", "192.168.7.1/24")

@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import select
 import socket
 import subprocess
-import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 import relevo
-from relevo.api import schema
-from relevo.api.client import send_request
-from relevo.errors import ControlError
-from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, mount_private_bpffs, netlink
 from relevo.observe.snapshot import Snapshot
 from relevo.planes import ipvs
+from tests.support.clients import counting_results
+from tests.support.daemon import RELEVO, Daemon, write_key
+from tests.support.network import FORWARDING, NO_ARP_FOR_LOOPBACK, Host, Network
 from tests.support.waiting import wait_until
 
 SOURCE = Path(relevo.__file__).parents[1]
@@ -35,13 +32,14 @@ REQUEST, DOWNLOAD = b"r", b"d"
 class RealServer:
     """Replies to ``REQUEST`` with its address. After ``DOWNLOAD``, it sends data until ``end_download`` is set."""
 
-    def __init__(self, namespaces: NetworkNamespaces, address: str) -> None:
-        self._namespaces, self.address = namespaces, address
+    def __init__(self, host: Host, address: str) -> None:
+        self._host = host
+        self.address = address
         self.end_download = threading.Event()
         self.start()
 
     def start(self) -> None:
-        with self._namespaces.inside(self.address):
+        with self._host.inside():
             self._listener = socket.create_server(("", PORT))
         threading.Thread(target=self._accept, args=(self._listener,), daemon=True).start()
 
@@ -62,63 +60,44 @@ class RealServer:
                 sock.sendall(bytes(1000))
 
 
-class Rig:
+class DirectRoutingPair:
     """The LAN with ``count`` servers. The directors are started one by one."""
 
     def __init__(self, directory: Path, count: int) -> None:
-        mount_private_bpffs()
-        self.directory, self.namespaces = directory, NetworkNamespaces()
-        self._daemons: dict[str, subprocess.Popen[bytes]] = {}
-        self._key = directory / "key"
-        self._key.touch(0o600)
-        self._key.write_text(os.urandom(32).hex())
-        addresses = [f"10.73.0.{11 + number}" for number in range(count)]
-        self._build_network(DIRECTORS | {"client": "10.73.0.50"} | {address: address for address in addresses})
-        self.servers = [RealServer(self.namespaces, address) for address in addresses]
+        self.directory = directory
+        self.network = Network()
+        self._key = write_key(directory / "key")
+        self.daemons = {
+            name: Daemon(self._add_host(name, address, FORWARDING), directory / name) for name, address in DIRECTORS.items()
+        }
+        self._client = self._add_host("client", "10.73.0.50", {})
+        self.servers: list[RealServer] = []
+        for number in range(count):
+            address = f"10.73.0.{11 + number}"
+            host = self._add_host(address, address, NO_ARP_FOR_LOOPBACK)
+            host.ip(f"address add {VIP}/32 dev lo")
+            self.servers.append(RealServer(host, address))
 
-    def _build_network(self, hosts: dict[str, str]) -> None:
-        self.namespaces.create("switch")
-        for name in hosts:
-            self.namespaces.create(name)
-        with self.namespaces.inside("switch"), netlink() as ip:
-            ip.link("add", ifname="br0", kind="bridge")
-            bring_up(ip, "br0")
-            for number, name in enumerate(hosts):
-                peer = {"ifname": "eth0", "net_ns_fd": self.namespaces.descriptor(name)}
-                ip.link("add", ifname=f"port{number}", kind="veth", peer=peer)
-                ip.link("set", index=index_of(ip, f"port{number}"), master=index_of(ip, "br0"), state="up")
-        for name, address in hosts.items():
-            with self.namespaces.inside(name), netlink() as ip:
-                ip.addr("add", index=index_of(ip, "eth0"), address=address, prefixlen=24)
-                bring_up(ip, "lo")
-                bring_up(ip, "eth0")
-                await_carrier(ip, "eth0")
-                if name in DIRECTORS:
-                    Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
-                elif name == address:
-                    Path("/proc/sys/net/ipv4/conf/all/arp_ignore").write_text("1")
-                    Path("/proc/sys/net/ipv4/conf/all/arp_announce").write_text("2")
-                    ip.addr("add", index=index_of(ip, "lo"), address=VIP, prefixlen=32)
+    def _add_host(self, name: str, address: str, sysctls: dict[str, int]) -> Host:
+        host = self.network.add_host(name, sysctls)
+        self.network.connect(host, "lan", f"{address}/24")
+        return host
 
     def close(self) -> None:
-        for name in reversed(list(self._daemons)):
+        for name in reversed(self.daemons):
             self.stop(name)
         for server in self.servers:
             server.end_download.set()
             with contextlib.suppress(OSError):
                 server.stop()
-        self.namespaces.close()
+        self.network.close()
 
     def start(self, name: str, plane: str, source: Path = SOURCE, edit: Callable[[str], str] = str) -> None:
         """Start a director from the source of a release, and wait until it has its VRRP state. lb1 becomes master."""
-        file = self.directory / f"{name}.conf"
-        file.write_text(edit(self._configuration(name, plane)))
-        options = ["-l", "-f", file, "--run-dir", self.directory / name, "--state-dir", self.directory / f"{name}.state"]
-        with self.namespaces.inside(name), (self.directory / f"{name}.log").open("a") as log:
-            command = [sys.executable, "-m", "relevo", "run", *options]
-            self._daemons[name] = subprocess.Popen(command, cwd=source, stdout=log, stderr=log)
-        state = "MASTER" if name == "lb1" else "BACKUP"
-        wait_until(lambda: self._state(name) == state, TIMEOUT_S, f"{name} is {state}")
+        daemon = self.daemons[name]
+        daemon.file.write_text(edit(self._configuration(name, plane)))
+        daemon.start(cwd=source)
+        daemon.wait_for_state("MASTER" if name == "lb1" else "BACKUP", TIMEOUT_S)
 
     def _configuration(self, name: str, plane: str) -> str:
         check = "TCP_CHECK {\nconnect_timeout 1\nretry 0\n}"
@@ -152,36 +131,27 @@ class Rig:
         """
 
     def stop(self, name: str) -> None:
-        daemon = self._daemons.pop(name)
-        daemon.terminate()
-        daemon.wait(TIMEOUT_S)
+        self.daemons[name].stop(TIMEOUT_S)
 
     def kill(self, name: str) -> None:
         """Disconnect a director, and then stop it, so that its peer receives no notice."""
-        with self.namespaces.inside(name), netlink() as ip:
-            ip.link("set", index=index_of(ip, "eth0"), state="down")
+        self.network.hosts[name].ip("link set eth0 down")
         self.stop(name)
 
     def log(self, name: str) -> str:
-        return (self.directory / f"{name}.log").read_text()
+        return self.daemons[name].log()
 
     def snapshot(self, name: str) -> Snapshot:
-        return send_request(self.directory / name, schema.Status())
-
-    def _state(self, name: str) -> str:
-        with contextlib.suppress(ControlError, IndexError):
-            return self.snapshot(name).vrrp.instances[0].state
-        return ""
+        return self.daemons[name].snapshot()
 
     def server_command(self, name: str, *words: str) -> subprocess.Popen[str]:
         """Start ``relevo server`` on a director, with both output streams in ``stdout``."""
-        command = [sys.executable, "-m", "relevo", "server", "--run-dir", str(self.directory / name), *words]
+        command = [*RELEVO, "server", "--run-dir", str(self.daemons[name].run_dir), *words]
         return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
     def connect(self, request: bytes) -> tuple[socket.socket, str]:
         """Send a request to the VIP, and return the connection and the address of the server that replied."""
-        with self.namespaces.inside("client"):
-            sock = socket.socket()
+        sock = self._client.socket()
         try:
             sock.settimeout(5)
             sock.connect((VIP, PORT))
@@ -201,25 +171,12 @@ class Rig:
             select.select([sock], [], [], 5)  # the server closes first, as an HTTP server does
             return server or "no reply"
 
-    @contextlib.contextmanager
-    def traffic(self) -> Iterator[Counter[str]]:
+    def traffic(self) -> contextlib.AbstractContextManager[Counter[str]]:
         """Send about 50 requests per second, and count the results of ``request``."""
-        results, done = Counter[str](), threading.Event()
-
-        def send() -> None:
-            while not done.wait(0.02):
-                results[self.request()] += 1
-
-        sender = threading.Thread(target=send)
-        sender.start()
-        try:
-            yield results
-        finally:
-            done.set()
-            sender.join()
+        return counting_results(self.request, 0.02)
 
 
-def await_hellos(rig: Rig) -> None:
+def await_hellos(rig: DirectRoutingPair) -> None:
     """Wait until each director has received a hello from the running daemon of the other."""
     since = time.time()
     for name in DIRECTORS:
@@ -230,7 +187,7 @@ def await_hellos(rig: Rig) -> None:
         )
 
 
-def orders(rig: Rig, name: str) -> list[str]:
+def orders(rig: DirectRoutingPair, name: str) -> list[str]:
     return [server.override for server in rig.snapshot(name).balancer.servers if server.override]
 
 

@@ -10,12 +10,12 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from relevo.errors import ControlError
 from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
-from tests.netns.maintenance_rig import TIMEOUT_S, VIP, Rig
+from tests.netns.maintenance_rig import TIMEOUT_S, VIP, DirectRoutingPair
 from tests.support.waiting import wait_until
 
 
 @contextlib.contextmanager
-def role_endpoint(rig: Rig, address: str, is_primary: Callable[[], bool]) -> Iterator[None]:
+def role_endpoint(rig: DirectRoutingPair, address: str, is_primary: Callable[[], bool]) -> Iterator[None]:
     """Report the role of a server on port 8008, as Patroni does."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -23,7 +23,7 @@ def role_endpoint(rig: Rig, address: str, is_primary: Callable[[], bool]) -> Ite
             self.send_response_only(200 if is_primary() else 503)
             self.end_headers()
 
-    with rig.namespaces.inside(address):
+    with rig.network.inside(address):
         endpoint = HTTPServer(("", 8008), Handler)
     with endpoint:
         threading.Thread(target=endpoint.serve_forever).start()
@@ -33,7 +33,7 @@ def role_endpoint(rig: Rig, address: str, is_primary: Callable[[], bool]) -> Ite
             endpoint.shutdown()
 
 
-def await_state(rig: Rig, node: str, servers: list[str], *kinds: Kind) -> None:
+def await_state(rig: DirectRoutingPair, node: str, servers: list[str], *kinds: Kind) -> None:
     """Wait until exactly these servers receive connections, and the service has exactly these problems."""
 
     def matches() -> bool:

@@ -1,4 +1,4 @@
-"""Two daemons with ``directors`` and the default timers, on the network of ``bench.split_brain``."""
+"""Two daemons with ``directors`` and the default timers, on a network with two switches."""
 
 from __future__ import annotations
 
@@ -9,13 +9,11 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from bench.split_brain import VRRP, YIELD, Rig
 
-from relevo.api import schema
-from relevo.api.client import send_request
 from tests.processes import write_script
 from tests.recordings import relevo, replayed
 from tests.support.processes import process_tree
+from tests.support.two_switch_pair import VRRP, YIELD, TwoSwitchPair
 from tests.support.waiting import wait_until
 
 pytestmark = [
@@ -27,16 +25,16 @@ pytestmark = [
 
 
 def takeover_by(rig, name):
-    return send_request(rig.directory / f"{name}.run", schema.Status()).vrrp.instances[0].takeover_by
+    return rig.daemons[name].snapshot().vrrp.instances[0].takeover_by
 
 
 def test_heartbeats_detect_a_killed_daemon_and_the_recording_replays_it(tmp_path):
-    with Rig("relevo") as rig:
+    with TwoSwitchPair("relevo") as rig:
         rig.settle(0.5)
         wait_until(lambda: takeover_by(rig, "b") == "heartbeats", 30, "b receives the heartbeats of the master")
         rig.kill("a")
         wait_until(rig.takeovers, 10, "b takes over")
-        subprocess.run(relevo("record", str(tmp_path / "b"), "--run-dir", f"{rig.directory}/b.run"), check=True, timeout=60)
+        subprocess.run(relevo("record", str(tmp_path / "b"), "--run-dir", str(rig.daemons["b"].run_dir)), check=True, timeout=60)
     _, state, reason = [event for event in replayed(tmp_path / "b") if event[0] == "V"][-1]
     assert state == "MASTER"
     assert float(reason.split("timed out after ")[1].split()[0]) < 2  # adverts alone take 3.6 s
@@ -45,7 +43,7 @@ def test_heartbeats_detect_a_killed_daemon_and_the_recording_replays_it(tmp_path
 @pytest.mark.full
 @pytest.mark.parametrize(("match", "expected"), [(VRRP, "is losing VRRP adverts"), ("udp dport 8850", "heartbeats are failing")])
 def test_blocked_adverts_or_heartbeats_are_reported_without_failover(match, expected):
-    with Rig("relevo") as rig:
+    with TwoSwitchPair("relevo") as rig:
         rig.settle(0.5)
         with rig.dropping("b", match):
             wait_until(lambda: all(expected in rig.problems(name) for name in "ab"), 20, f"both nodes report: {expected}")
@@ -55,9 +53,9 @@ def test_blocked_adverts_or_heartbeats_are_reported_without_failover(match, expe
 
 @pytest.mark.full
 def test_vrrp_process_restart_causes_no_failover():
-    with Rig("relevo") as rig:
+    with TwoSwitchPair("relevo") as rig:
         rig.settle(0.5)
-        pids = process_tree(rig.daemons["a"].pid)
+        pids = process_tree(rig.daemons["a"].process.pid)
         (director,) = (pid for pid in pids if "director" in Path(f"/proc/{pid}/comm").read_text())
         os.kill(pids[0], signal.SIGSTOP)  # delay the replacement, as a thousand instances would
         os.kill(director, signal.SIGKILL)
@@ -68,7 +66,7 @@ def test_vrrp_process_restart_causes_no_failover():
 
 
 def test_stalled_master_loses_its_vip_with_the_yield_policy():
-    with Rig("relevo", extra_config=YIELD) as rig:
+    with TwoSwitchPair("relevo", extra_config=YIELD) as rig:
         rig.settle(0.5)
         with rig.stalled("a"):
             wait_until(lambda: rig.holders() == "b", 10, "only b has the VIP")
@@ -78,22 +76,22 @@ def test_stalled_master_loses_its_vip_with_the_yield_policy():
 @pytest.mark.full
 def test_vip_lifetime_is_renewed_and_removed_when_a_reload_ends_the_yield_policy():
     def is_permanent():
-        with rig.namespaces.inside("a"):
+        with rig.inside("a"):
             return "dynamic" not in subprocess.check_output(["ip", "address", "show", "eth0"], text=True)
 
-    with Rig("relevo", extra_config=YIELD) as rig:
+    with TwoSwitchPair("relevo", extra_config=YIELD) as rig:
         rig.settle(5)
         assert not is_permanent()
-        (rig.directory / "a.conf").write_text((rig.directory / "a.conf").read_text().replace("yield", "serve"))
-        rig.daemons["a"].send_signal(signal.SIGHUP)
+        rig.daemons["a"].file.write_text(rig.daemons["a"].file.read_text().replace("yield", "serve"))
+        rig.daemons["a"].process.send_signal(signal.SIGHUP)
         wait_until(is_permanent, 10, "the VIP has no lifetime")
         assert rig.holders() == "a"
-        assert "adding it again" not in (rig.directory / "a.log").read_text()
+        assert "adding it again" not in rig.daemons["a"].log()
 
 
 def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_success(tmp_path):
     script = write_script(tmp_path / "fence", f'echo "$1" >> {tmp_path}/runs\ntest -e {tmp_path}/works')
-    with Rig("relevo", extra_config=f"fence_script {script} root") as rig:
+    with TwoSwitchPair("relevo", extra_config=f"fence_script {script} root") as rig:
         rig.settle(0.5)
         wait_until(lambda: takeover_by(rig, "b") == "fencing", 30, "b receives the heartbeats of the master")
         with rig.unplugged("a"):
@@ -109,7 +107,7 @@ def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_succes
 @pytest.mark.full
 def test_hanging_fence_script_is_reported_and_terminated_when_the_master_returns(tmp_path):
     script = write_script(tmp_path / "fence", f"echo $$ > {tmp_path}/pid\nexec sleep 100")
-    with Rig("relevo", extra_config=f"fence_script {script} root") as rig:
+    with TwoSwitchPair("relevo", extra_config=f"fence_script {script} root") as rig:
         rig.settle(0.5)
         with rig.unplugged("a"):
             wait_until(lambda: "fence_script is still running" in rig.problems("b"), 20, "b reports the script")

@@ -21,7 +21,7 @@ from relevo.model import ServerMode
 from relevo.observe.event_history import EventKind
 from relevo.wire import hello
 from relevo.wire.cluster_command import is_command_message
-from tests.netns.maintenance_rig import DIRECTORS, DOWNLOAD, REQUEST, TIMEOUT_S, Rig, await_hellos, orders, plane
+from tests.netns.maintenance_rig import DIRECTORS, DOWNLOAD, REQUEST, TIMEOUT_S, DirectRoutingPair, await_hellos, orders, plane
 from tests.releases.builds import built_release
 from tests.support.waiting import wait_until
 
@@ -33,8 +33,8 @@ UDP_PAYLOAD_OFFSET = 20 + 8
 
 
 @pytest.fixture
-def rig(tmp_path: Path) -> Iterator[Rig]:
-    with contextlib.closing(Rig(tmp_path, 7)) as built:
+def rig(tmp_path: Path) -> Iterator[DirectRoutingPair]:
+    with contextlib.closing(DirectRoutingPair(tmp_path, 7)) as built:
         yield built
 
 
@@ -44,7 +44,7 @@ def finish(command: subprocess.Popen[str]) -> tuple[int, list[str]]:
 
 
 @pytest.mark.full
-def test_drain_waits_for_a_half_closed_download_but_not_for_finished_connections(rig: Rig, plane: str) -> None:
+def test_drain_waits_for_a_half_closed_download_but_not_for_finished_connections(rig: DirectRoutingPair, plane: str) -> None:
     rig.start("lb1", plane)
     assert {rig.request() for _ in range(21)} == {server.address for server in rig.servers}
     download, address = rig.connect(DOWNLOAD)
@@ -62,7 +62,7 @@ def test_drain_waits_for_a_half_closed_download_but_not_for_finished_connections
 
 
 @pytest.mark.full
-def test_drain_does_not_wait_for_a_connection_that_the_server_has_closed(rig: Rig, plane: str) -> None:
+def test_drain_does_not_wait_for_a_connection_that_the_server_has_closed(rig: DirectRoutingPair, plane: str) -> None:
     rig.start("lb1", plane)
     sock, address = rig.connect(REQUEST)
     with sock:
@@ -72,7 +72,7 @@ def test_drain_does_not_wait_for_a_connection_that_the_server_has_closed(rig: Ri
     assert (status, lines[-1]) == (0, "0 connections left")
 
 
-def start_pair(rig: Rig, plane: str) -> None:
+def start_pair(rig: DirectRoutingPair, plane: str) -> None:
     for name in DIRECTORS:
         rig.start(name, plane)
     await_hellos(rig)
@@ -81,7 +81,7 @@ def start_pair(rig: Rig, plane: str) -> None:
 @pytest.mark.full
 @pytest.mark.parametrize("plane", ["ebpf", "ipvs"], indirect=True)
 def test_rolling_maintenance_of_seven_hosts_takes_two_commands_each_and_fails_no_request(
-    rig: Rig, plane: str, record_property
+    rig: DirectRoutingPair, plane: str, record_property
 ) -> None:
     def maintain(number: int, node: str) -> None:
         server = rig.servers[number]
@@ -94,7 +94,7 @@ def test_rolling_maintenance_of_seven_hosts_takes_two_commands_each_and_fails_no
 
         server.stop()
         if number == 3:  # the peer must not use the stopped server either
-            send_request(rig.directory / "lb1", schema.Failover("V"))
+            send_request(rig.daemons["lb1"].run_dir, schema.Failover("V"))
         wait_until(lambda: not any(rig.snapshot(name).balancer.servers[number].up for name in DIRECTORS), TIMEOUT_S, "it is down")
         ready = rig.server_command(node, "all", server.address, "ready", "--all-nodes", "--wait")
         assert any("not in service" in line for line in ready.stdout)
@@ -111,7 +111,7 @@ def test_rolling_maintenance_of_seven_hosts_takes_two_commands_each_and_fails_no
 
 
 def test_command_for_all_nodes_reaches_the_peer_with_its_user_and_node(tmp_path: Path) -> None:
-    with contextlib.closing(Rig(tmp_path, 2)) as rig:
+    with contextlib.closing(DirectRoutingPair(tmp_path, 2)) as rig:
         for name in DIRECTORS:
             rig.start(name, "proxy", edit=lambda text: text.replace("priority 150", "priority 255"))
         await_hellos(rig)
@@ -135,7 +135,7 @@ def test_command_for_all_nodes_reaches_the_peer_with_its_user_and_node(tmp_path:
         assert orders(rig, "lb1") == ["drain"]
 
 
-def test_drain_on_the_backup_waits_for_a_connection_through_the_master(rig: Rig) -> None:
+def test_drain_on_the_backup_waits_for_a_connection_through_the_master(rig: DirectRoutingPair) -> None:
     start_pair(rig, "proxy")
     download, address = rig.connect(DOWNLOAD)
     with download:
@@ -144,7 +144,7 @@ def test_drain_on_the_backup_waits_for_a_connection_through_the_master(rig: Rig)
 
 
 @pytest.mark.full
-def test_wait_fails_when_a_peer_stops(rig: Rig) -> None:
+def test_wait_fails_when_a_peer_stops(rig: DirectRoutingPair) -> None:
     start_pair(rig, "proxy")
     download, address = rig.connect(DOWNLOAD)
     with download:
@@ -165,7 +165,7 @@ def test_wait_fails_when_a_peer_stops(rig: Rig) -> None:
         ("9807ef2e", "the node runs an older release"),
     ],
 )
-def test_peer_that_cannot_apply_a_command_is_reported(rig: Rig, peer: str, error: str) -> None:
+def test_peer_that_cannot_apply_a_command_is_reported(rig: DirectRoutingPair, peer: str, error: str) -> None:
     rig.start("lb1", "proxy")
     if peer == "9807ef2e":
         rig.start("lb2", "proxy", source=built_release("9807ef2"))
@@ -185,16 +185,16 @@ def test_peer_that_cannot_apply_a_command_is_reported(rig: Rig, peer: str, error
 
 
 @pytest.mark.full
-def test_captured_command_is_rejected_and_counted_also_after_restarts(rig: Rig) -> None:
+def test_captured_command_is_rejected_and_counted_also_after_restarts(rig: DirectRoutingPair) -> None:
     def send(payload: bytes, sender: str, receiver: str, reason: str) -> None:
         before = rig.snapshot(receiver).vrrp.refused_commands.get(reason, 0)
-        with rig.namespaces.inside(sender), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        with rig.network.inside(sender), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             sock.sendto(payload, (DIRECTORS[receiver], hello.PORT))
         wait_until(lambda: rig.snapshot(receiver).vrrp.refused_commands.get(reason, 0) > before, TIMEOUT_S, reason)
         assert orders(rig, receiver) == []
 
     start_pair(rig, "proxy")
-    with rig.namespaces.inside("lb2"), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP) as capture:
+    with rig.network.inside("lb2"), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP) as capture:
         assert finish(rig.server_command("lb1", "all", "10.73.0.11", "drain", "--all-nodes"))[0] == 0
         capture.settimeout(TIMEOUT_S)
         while not is_command_message(command := capture.recv(2000)[UDP_PAYLOAD_OFFSET:]):

@@ -12,7 +12,7 @@ import pytest
 from relevo.planes import ebpf
 from relevo.planes.ipvs import kernel
 from tests.conftest import program
-from tests.netns.master_change.rig import UNSYNCED_S, Rig, Setup, is_cut_off
+from tests.netns.master_change.rig import UNSYNCED_S, PartitionablePair, Setup, is_cut_off
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -36,18 +36,18 @@ SETUPS = {
 @pytest.fixture(
     scope="module", params=[pytest.param(name, marks=() if name == "ebpf-nat-key" else pytest.mark.full) for name in SETUPS]
 )
-def rig(request: pytest.FixtureRequest, namespace_refusal: str) -> Iterator[Rig]:
+def rig(request: pytest.FixtureRequest, namespace_refusal: str) -> Iterator[PartitionablePair]:
     setup = SETUPS[request.param]
     if reason := namespace_refusal or (kernel if setup.plane == "ipvs" else ebpf).unavailable_reason():
         pytest.skip(f"{setup.plane}: {reason}")
     if setup.fwmark:
         program("nft")
-    with contextlib.closing(Rig(setup)) as created:
+    with contextlib.closing(PartitionablePair(setup)) as created:
         created.start()
         yield created
 
 
-def test_failover_preemption_and_stop_lose_no_connection(rig: Rig) -> None:
+def test_failover_preemption_and_stop_lose_no_connection(rig: PartitionablePair) -> None:
     changes = (
         rig.fail_over,
         rig.fail_over,
@@ -65,7 +65,7 @@ def test_failover_preemption_and_stop_lose_no_connection(rig: Rig) -> None:
 
 
 @pytest.mark.alone
-def test_end_of_a_partition_loses_no_connection_of_either_side(rig: Rig) -> None:
+def test_end_of_a_partition_loses_no_connection_of_either_side(rig: PartitionablePair) -> None:
     """After so short a partition, the other master's table must arrive before TCP's first retransmission, within 0.2 s."""
     if not rig.setup.key:
         pytest.skip("only authenticated sync detects a partition")
@@ -77,7 +77,7 @@ def test_end_of_a_partition_loses_no_connection_of_either_side(rig: Rig) -> None
 
 
 @pytest.mark.full
-def test_connection_that_no_node_has_is_reset_after_a_takeover(rig: Rig) -> None:
+def test_connection_that_no_node_has_is_reset_after_a_takeover(rig: PartitionablePair) -> None:
     """The grace period is limited, so a client whose connection was lost in a crash still gets a reset."""
     with rig.inside("client-a"):
         sock = socket.socket(socket.AF_INET6 if rig.setup.ipv6 else socket.AF_INET)

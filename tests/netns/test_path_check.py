@@ -6,8 +6,6 @@ import os
 import select
 import socket
 import struct
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -28,6 +26,7 @@ from relevo.wire import tcp
 from tests.conftest import shell
 from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network
 from tests.forked import in_child
+from tests.support.clients import repeating
 from tests.support.waiting import wait_for_value, wait_until
 from tests.unit.in_process_daemon import RunningDaemon
 
@@ -122,29 +121,12 @@ def tunnel_endpoint(network):
         header_bytes[gue] = 4
         opened = stack.pop_all()
 
-    def decapsulate(stopped):
+    def decapsulate():
         for sock in select.select(list(header_bytes), [], [], 0.1)[0]:
             os.write(device, sock.recv(200)[header_bytes[sock] :])
 
-    with opened, repeating(decapsulate):
+    with opened, repeating(decapsulate, 0):
         yield
-
-
-@contextlib.contextmanager
-def repeating(step):
-    stopped = threading.Event()
-
-    def loop():
-        while not stopped.is_set():
-            step(stopped)
-
-    with ThreadPoolExecutor(1) as pool:
-        future = pool.submit(loop)
-        try:
-            yield
-        finally:
-            stopped.set()
-            future.result()
 
 
 @pytest.mark.skipif(not os.access("/dev/net/tun", os.W_OK), reason="no TUN devices")
@@ -198,17 +180,16 @@ def clients(network, vip, source=""):
     """Start five connections per second, and keep the last twenty."""
     opened = []
 
-    def connect(stopped):
+    def connect():
         opened.append(network.socket("client", family=socket.AF_INET6 if ":" in vip else socket.AF_INET))
         opened[-1].setblocking(False)
         opened[-1].bind((source, 0))
         opened[-1].connect_ex((vip, PORT))
         if len(opened) > 20:
             opened.pop(0).close()
-        stopped.wait(0.2)
 
     try:
-        with repeating(connect):
+        with repeating(connect, 0.2):
             yield
     finally:
         for sock in opened:
@@ -286,7 +267,7 @@ def test_served_clients_and_repeated_forged_syns_are_not_failing_clients(network
     syn = tcp.encode(tcp.Segment(Endpoint("10.9.0.1", 1234), Endpoint(VIRTUAL, PORT), tcp.SYN, 1), 64)
     with network.inside("client"):
         raw = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
-    with raw, repeating(lambda stopped: (raw.sendto(syn, (VIRTUAL, 0)), stopped.wait(0.1))):
+    with raw, repeating(lambda: raw.sendto(syn, (VIRTUAL, 0)), 0.1):
         (forged,) = wait_for_value(lambda: sample(network, VIRTUAL), 30)
     assert (forged.addresses, forged.are_failing) == (0, False)
 

@@ -8,7 +8,6 @@ import os
 import socket
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,6 +20,7 @@ from relevo.planes.registry import pin_directory
 from tests.ebpf.rig import Network, Servers
 from tests.netns.conftest import daemon_command
 from tests.releases.builds import built_release
+from tests.support.clients import repeating
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -134,27 +134,16 @@ def exchange(clients: list[socket.socket]) -> None:
 def connections_survive(node: Node, *, opens_new: bool) -> Iterator[None]:
     """Exchange data on 100 connections during the block, and assert that all survive. With ``opens_new``, none is refused."""
     held = [node.connect(PORTS[number % len(PORTS)])[0] for number in range(100)]
-    failures: list[str] = []
-    stopped = threading.Event()
 
     def send_traffic() -> None:
-        try:
-            while not stopped.wait(0.01):
-                exchange(held)
-                assert not opens_new or node.server_of(PORTS[-1]) in SERVERS
-        except (OSError, AssertionError) as error:
-            failures.append(repr(error))
+        exchange(held)
+        assert not opens_new or node.server_of(PORTS[-1]) in SERVERS
 
-    thread = threading.Thread(target=send_traffic)
-    thread.start()
     try:
-        yield
-        stopped.set()
-        thread.join()
-        assert not failures
+        with repeating(send_traffic):
+            yield
         exchange(held)
     finally:
-        stopped.set()
         for client in held:
             client.close()
 

@@ -18,7 +18,7 @@ from relevo.cli.commands import relevo
 from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
 from relevo.web.rows import ServiceRow
-from tests.netns.maintenance_rig import DOWNLOAD, PORT, TIMEOUT_S, VIP, Rig, plane
+from tests.netns.maintenance_rig import DOWNLOAD, PORT, TIMEOUT_S, VIP, DirectRoutingPair, plane
 from tests.netns.server_roles import await_state, role_endpoint
 from tests.releases.builds import built_release
 from tests.support.waiting import wait_until
@@ -30,14 +30,14 @@ A, B = "10.73.0.11", "10.73.0.12"
 
 
 @pytest.fixture
-def rig(tmp_path: Path) -> Iterator[Rig]:
-    with contextlib.closing(Rig(tmp_path, 2)) as built:
+def rig(tmp_path: Path) -> Iterator[DirectRoutingPair]:
+    with contextlib.closing(DirectRoutingPair(tmp_path, 2)) as built:
         (tmp_path / A).touch()
         with role_endpoint(built, A, (tmp_path / A).exists), role_endpoint(built, B, (tmp_path / B).exists):
             yield built
 
 
-def with_settings(rig: Rig, settings: str) -> Callable[[str], str]:
+def with_settings(rig: DirectRoutingPair, settings: str) -> Callable[[str], str]:
     def edit(text: str) -> str:
         text = text.replace(
             "TCP_CHECK {\nconnect_timeout 1", "HTTP_GET {\nconnect_port 8008\nconnect_timeout 30\nurl {\npath /\n}"
@@ -47,8 +47,8 @@ def with_settings(rig: Rig, settings: str) -> Callable[[str], str]:
     return edit
 
 
-def output(rig: Rig, *words: str) -> str:
-    return CliRunner().invoke(relevo, [*words, "--run-dir", str(rig.directory / "lb1")], catch_exceptions=False).output
+def output(rig: DirectRoutingPair, *words: str) -> str:
+    return CliRunner().invoke(relevo, [*words, "--run-dir", str(rig.daemons["lb1"].run_dir)], catch_exceptions=False).output
 
 
 def assert_reset(sock: socket.socket) -> None:
@@ -59,7 +59,7 @@ def assert_reset(sock: socket.socket) -> None:
             sock.recv(100_000)
 
 
-def test_persistent_client_reaches_only_the_writer_across_restarts_and_failovers(rig: Rig, plane: str) -> None:
+def test_persistent_client_reaches_only_the_writer_across_restarts_and_failovers(rig: DirectRoutingPair, plane: str) -> None:
     edit = with_settings(rig, "single_writer\npersistence_timeout 600")
     for node in ("lb1", "lb2"):
         rig.start(node, plane, edit=edit)
@@ -93,13 +93,13 @@ def test_persistent_client_reaches_only_the_writer_across_restarts_and_failovers
     await_state(rig, "lb1", [A])
     assert rig.request() == A
     if plane == "ipvs":
-        with rig.namespaces.inside("lb1"):
+        with rig.network.inside("lb1"):
             subprocess.run(["ipvsadm", "-a", "-t", f"{VIP}:80", "-r", B], check=True)
         await_state(rig, "lb1", [A])
 
 
 @pytest.mark.parametrize("commit", ["9807ef2", "95aab33"])
-def test_peer_of_a_release_without_single_writer_is_reported_as_different(rig: Rig, commit: str) -> None:
+def test_peer_of_a_release_without_single_writer_is_reported_as_different(rig: DirectRoutingPair, commit: str) -> None:
     edit = with_settings(rig, "single_writer")
     rig.start("lb1", "proxy", edit=edit)
     rig.start("lb2", "proxy", built_release(commit), edit)
@@ -109,7 +109,7 @@ def test_peer_of_a_release_without_single_writer_is_reported_as_different(rig: R
     assert rig.request() == A
 
 
-def test_backup_server_takes_over_and_a_tracking_instance_stays_master(rig: Rig, plane: str) -> None:
+def test_backup_server_takes_over_and_a_tracking_instance_stays_master(rig: DirectRoutingPair, plane: str) -> None:
     flag = rig.directory / "failover"
     edit = with_settings(rig, f'failover_up "/usr/bin/touch {flag}"\nfailover_down "/bin/rm {flag}"')
     tracking = f"track_virtual_server {{\n{VIP} {PORT}\n}}\npriority"

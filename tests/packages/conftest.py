@@ -11,7 +11,7 @@ import pytest
 
 from tests.conftest import program
 from tests.packages.commands import clone, run
-from tests.packages.network import Network
+from tests.packages.network import NatNetwork
 
 SIGNER = "release@example.com"
 
@@ -47,6 +47,6 @@ def tmpfs(release: Path) -> Iterator[Path]:
 
 
 @pytest.fixture
-def network(ebpf: None) -> Iterator[Network]:
-    with Network() as made:
+def network(ebpf: None) -> Iterator[NatNetwork]:
+    with NatNetwork() as made:
         yield made

@@ -7,16 +7,14 @@
 
 from __future__ import annotations
 
-import os
 import socket
 import subprocess
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack
 from typing import Final
 
-from relevo.lab.namespaces import NetworkNamespaces
 from tests.packages.commands import ROOT, run
+from tests.support.network import Network
 from tests.support.waiting import wait_until
 
 VIP: Final = "10.5.0.100"
@@ -71,24 +69,16 @@ def await_state(relevo: Relevo, state: str) -> None:
         raise
 
 
-class Network(ExitStack):
-    """The client's and the server's network namespace. Each has a bridge, to which ``attach`` connects the nodes."""
+class NatNetwork(Network):
+    """The client and the server. Each has a LAN, to which ``attach`` connects the nodes."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._namespaces = NetworkNamespaces()
-        self.callback(self._namespaces.close)
-        self._paths = {side: self._create(side) for side, _, _ in SIDES}
         for side, _, prefix in SIDES:
-            bridge = ("link add lan up type bridge mcast_snooping 0", "link set lan address 02:00:00:00:00:02")
-            _ip(self._paths[side], *bridge, f"address add {prefix}.2/24 dev lan", f"route add default via {prefix}.100")
-        self.start(
-            "nsenter", f"--net={self._paths['server']}", sys.executable, f"{ROOT}/tests/system/connections.py", "serve", "8000"
-        )
-
-    def _create(self, name: str) -> str:
-        self._namespaces.create(name)
-        return f"/proc/{os.getpid()}/fd/{self._namespaces.descriptor(name)}"
+            host = self.add_host(side)
+            self.connect(host, side, f"{prefix}.2/24")
+            host.ip(f"route add default via {prefix}.100")
+        self.hosts["server"].start([sys.executable, ROOT / "tests/system/connections.py", "serve", "8000"], cwd="/")
 
     def start(self, *command: str) -> subprocess.Popen[bytes]:
         """Start a process that ends with the network."""
@@ -98,15 +88,15 @@ class Network(ExitStack):
 
     def attach(self, node: int, namespace: str = "") -> tuple[str, ...]:
         """Connect the network namespace with this path, or else a new one. Return the command that enters it."""
-        namespace = namespace or self._create(f"node{node}")
+        namespace = namespace or self.add_host(f"node{node}").path
         for side, interface, prefix in SIDES:
-            _ip(self._paths[side], f"link add node{node} up master lan type veth peer name {interface} netns {namespace}")
+            self.add_port(namespace, side, interface)
             _ip(namespace, f"address add {prefix}.1{node}/24 dev {interface}", f"link set {interface} up", "link set lo up")
         return ("nsenter", f"--net={namespace}")
 
-    def connect(self) -> socket.socket:
+    def open_connection(self) -> socket.socket:
         """Open a connection to the VIP, and assert that the real server responds."""
-        with self._namespaces.inside("client"):
+        with self.inside("client"):
             connection = self.enter_context(socket.create_connection((VIP, 80), timeout=LIMIT_S))
         assert echoes(connection)
         return connection
@@ -115,13 +105,13 @@ class Network(ExitStack):
         """Assert that the VIP is served before and after the master stops. With ``synced``, an open connection must survive."""
         await_state(master, "MASTER")
         await_state(backup, "BACKUP")
-        connection = self.connect()
+        connection = self.open_connection()
         client = "{}:{}".format(*connection.getsockname())
         if synced:
             wait_until(lambda: echoes(connection) and client in backup("connections"), LIMIT_S, "the backup has the connection")
         stop_master()
         await_state(backup, "MASTER")
-        self.connect()
+        self.open_connection()
         assert not synced or echoes(connection)
 
 

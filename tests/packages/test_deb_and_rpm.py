@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.packages.commands import ROOT, only, run
-from tests.packages.network import NODES, VIP, Network, Relevo, await_state, configuration, echoes
+from tests.packages.network import NODES, VIP, NatNetwork, Relevo, await_state, configuration, echoes
 from tests.system.booted import DIRECTOR, BootedSystem, make_root
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
@@ -92,7 +92,7 @@ def clean_root(release: Path, tmpfs: Path) -> Path:
 
 
 @pytest.fixture
-def boot(clean_root: Path, network: Network) -> Boot:
+def boot(clean_root: Path, network: NatNetwork) -> Boot:
     """Return a function that boots a copy of the root as a node, with its configuration but without Relevo."""
 
     def boot_node(node: int) -> BootedSystem:
@@ -118,7 +118,7 @@ def main_pid(system: BootedSystem, unit: str) -> int:
 
 
 @both_managers
-def test_pair_fails_over_and_removal_keeps_configuration_and_state(manager: Manager, boot: Boot, network: Network) -> None:
+def test_pair_fails_over_and_removal_keeps_configuration_and_state(manager: Manager, boot: Boot, network: NatNetwork) -> None:
     master, backup = map(boot, NODES)
     for system, unit in (master, "relevo"), (backup, "relevo-keepalived"):
         system.run(manager.install.format("relevo"))
@@ -143,11 +143,11 @@ def test_pair_fails_over_and_removal_keeps_configuration_and_state(manager: Mana
 
 
 @both_managers
-def test_upgrade_restarts_the_service_and_keeps_connections(manager: Manager, boot: Boot, network: Network) -> None:
+def test_upgrade_restarts_the_service_and_keeps_connections(manager: Manager, boot: Boot, network: NatNetwork) -> None:
     system = boot(1)
     system.run(f"{manager.install.format('older')} && systemctl enable --now relevo")
     await_state(relevo(system), "MASTER")
-    connection, before = network.connect(), main_pid(system, "relevo")
+    connection, before = network.open_connection(), main_pid(system, "relevo")
     system.run(manager.install.format("relevo"))
     await_state(relevo(system), "MASTER")
     assert main_pid(system, "relevo") != before
@@ -166,17 +166,17 @@ def test_upgrade_restarts_the_service_and_keeps_connections(manager: Manager, bo
     ids=["unreadable", "invalid"],
 )
 def test_upgrade_with_a_bad_configuration_leaves_the_daemon_running(
-    manager: Manager, unit: str, mistake: str, reason: str, boot: Boot, network: Network
+    manager: Manager, unit: str, mistake: str, reason: str, boot: Boot, network: NatNetwork
 ) -> None:
     system = boot(1)
     system.run("""mkdir /etc/sysconfig && echo 'KEEPALIVED_OPTIONS="-f /root/conf"' >/etc/sysconfig/keepalived""")
     system.run(f"{manager.install.format('older')} && systemctl start {unit}")
     await_state(relevo(system), "MASTER")
-    connection, before = network.connect(), main_pid(system, unit)
+    connection, before = network.open_connection(), main_pid(system, unit)
     output = system.run(f"{mistake} && {manager.install.format('relevo')}")
     assert main_pid(system, unit) == before
     assert reason in output and f"{unit}.service was not restarted" in output
-    assert echoes(connection) and echoes(network.connect())
+    assert echoes(connection) and echoes(network.open_connection())
 
 
 def test_rpm_coexists_with_keepalived_and_follows_the_installed_pythons(boot: Boot) -> None:

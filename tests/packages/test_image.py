@@ -11,7 +11,7 @@ import pytest
 
 from tests.conftest import program
 from tests.packages.commands import ROOT, only, run
-from tests.packages.network import NODES, VIP, Network, configuration
+from tests.packages.network import NODES, VIP, NatNetwork, configuration
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -36,7 +36,7 @@ def podman(release: Path, tmpfs: Path) -> Podman:
     return command
 
 
-def start(podman: Podman, network: Network, node: int, plane: str, host: Path) -> tuple[str, ...]:
+def start(podman: Podman, network: NatNetwork, node: int, plane: str, host: Path) -> tuple[str, ...]:
     """Start the container of a node, with its volumes below ``host``. Return the command that enters its network."""
     enter = network.attach(node)
     run(*enter, "sysctl", "net.ipv4.ip_forward=1", "net.ipv4.tcp_tw_reuse=1")
@@ -57,7 +57,7 @@ def start(podman: Podman, network: Network, node: int, plane: str, host: Path) -
 
 
 @pytest.mark.parametrize("plane", ["ebpf", "proxy"])
-def test_two_containers_fail_over_and_stop_cleanly(plane: str, podman: Podman, network: Network, tmp_path: Path) -> None:
+def test_two_containers_fail_over_and_stop_cleanly(plane: str, podman: Podman, network: NatNetwork, tmp_path: Path) -> None:
     first_host, _ = (start(podman, network, node, plane, tmp_path / str(node)) for node in NODES)
 
     def relevo(name: str, arguments: str) -> str:

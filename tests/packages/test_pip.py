@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.packages.commands import clone, only, run
-from tests.packages.network import LIMIT_S, NODES, Network, configuration
+from tests.packages.network import LIMIT_S, NODES, NatNetwork, configuration
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -17,7 +17,7 @@ PRIVATE_BPFFS = ("unshare", "--mount", "sh", "-c", 'mount -t bpf bpf /sys/fs/bpf
 
 
 @pytest.mark.parametrize("source", ["wheel", "git"])
-def test_pair_serves_the_vip_and_fails_over(source: str, release: Path, network: Network, tmp_path: Path) -> None:
+def test_pair_serves_the_vip_and_fails_over(source: str, release: Path, network: NatNetwork, tmp_path: Path) -> None:
     wheel, command = only(release, "*.whl"), str(tmp_path / "venv/bin/relevo")
     run(sys.executable, "-m", "venv", tmp_path / "venv")
     run(tmp_path / "venv/bin/pip", "install", wheel if source == "wheel" else f"git+{clone(tmp_path / 'git').as_uri()}")

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.conftest import program
-from tests.platforms.network import Network
+from tests.platforms.network import GuideNetwork
 
 MACHINES: Final = {
     # QEMU 7.2 can corrupt EFLAGS in cmpxchg16b (the cx16 feature), which the kernel's slab allocator uses if it is available.
@@ -36,7 +36,7 @@ def build_image(directory: Path, suite: str, architecture: str, package: Path) -
 class Guest:
     """The running system; ``run`` executes a command in it. Its console is the standard output of the test."""
 
-    def __init__(self, image: Path, architecture: str, network: Network) -> None:
+    def __init__(self, image: Path, architecture: str, network: GuideNetwork) -> None:
         emulator, machine, console = MACHINES[architecture]
         self._shell, remote = socket.socketpair()
         self._shell.settimeout(TIMEOUT_S)
@@ -47,11 +47,11 @@ class Guest:
             -chardev socket,id=shell,fd={remote.fileno()} -device virtio-serial-pci -device virtserialport,chardev=shell
         """
         for port in PORTS:
-            network.ip("switch", f"tuntap add {port} mode tap", f"link set {port} up master {port.partition('-')[2]}")
+            network.switch.ip(f"tuntap add {port} mode tap", f"link set {port} up master {port.partition('-')[2]}")
             options += (
                 f" -netdev tap,id={port},ifname={port},script=no,downscript=no -device virtio-net-pci,netdev={port},romfile="
             )
-        with remote, network.namespaces.inside("switch"):
+        with remote, network.inside("switch"):
             command = [program(emulator), *shlex.split(options)]
             self._process = subprocess.Popen(command, cwd=image, stdin=subprocess.DEVNULL, pass_fds=[remote.fileno()])
 

@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
-import subprocess
 import threading
 from collections.abc import Coroutine
 from email.message import Message
@@ -17,8 +15,7 @@ from typing import Final
 
 from aiosmtpd import handlers, smtp
 
-from relevo.lab.namespaces import NetworkNamespaces
-from tests.conftest import program, shell
+from tests.support.network import NO_ARP_FOR_LOOPBACK, Network
 
 VIP: Final = "192.0.2.80"
 VIP6: Final = "2001:db8:1::80"
@@ -47,18 +44,15 @@ class Inbox(handlers.Message):
         self.emails.append(message)
 
 
-class Network(contextlib.ExitStack):
+class GuideNetwork(Network):
     """The servers run in one thread of the test process."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.namespaces = self.enter_context(contextlib.closing(NetworkNamespaces()))
         self._loop = self.enter_context(asyncio.Runner()).get_loop()
         self._sockets = self.enter_context(contextlib.ExitStack())
-        self.namespaces.create("switch")
-        self.ip("switch", *(f"link add {bridge} up type bridge mcast_snooping 0" for bridge in ("outside", "inside")))
-        self._add_host("client", "outside", "address add 192.0.2.9/24 dev eth0", "address add 2001:db8:1::9/64 dev eth0 nodad")
-        self._add_host("mail", "outside", f"address add {MAIL_SERVER}/24 dev eth0")
+        self.connect(self.add_host("client"), "outside", "192.0.2.9/24", "2001:db8:1::9/64")
+        self.connect(self.add_host("mail"), "outside", f"{MAIL_SERVER}/24")
         thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         thread.start()
         self.callback(thread.join)
@@ -69,18 +63,10 @@ class Network(contextlib.ExitStack):
             routes = (f"route add default via {GATEWAY}", f"route add ::/0 via {GATEWAY6}")
             self._add_server(server, "inside", f"address add {address6}/64 dev eth0 nodad", *routes)
 
-    def ip(self, host: str, *commands: str) -> None:
-        with self.namespaces.inside(host):
-            subprocess.run([program("ip"), "-batch", "-"], input="\n".join(commands), text=True, check=True)
-
-    def attach(self, port: str, bridge: str, namespace: str) -> None:
-        """Give a network namespace, identified by a path or a process ID, an interface ``eth0`` on a bridge."""
-        self.ip("switch", f"link add {port} up master {bridge} type veth peer name eth0 netns {namespace}")
-
     def start_mail_server(self) -> list[Message]:
         """Return the list to which the server appends each email."""
         inbox = Inbox()
-        with self.namespaces.inside("mail"):
+        with self.inside("mail"):
             listener = socket.create_server((MAIL_SERVER, 25))
         self._serve(self._loop.create_server(lambda: smtp.SMTP(inbox, hostname="mail", loop=self._loop), sock=listener))
         return inbox.emails
@@ -88,15 +74,11 @@ class Network(contextlib.ExitStack):
     def _serve(self, start: Coroutine[None, None, asyncio.Server]) -> None:
         self._sockets.callback(asyncio.run_coroutine_threadsafe(start, self._loop).result().close)
 
-    def _add_host(self, name: str, bridge: str, *commands: str) -> None:
-        self.namespaces.create(name)
-        self.attach(name, bridge, f"/proc/{os.getpid()}/fd/{self.namespaces.descriptor(name)}")
-        self.ip(name, "link set lo up", "link set eth0 up", *commands)
-
     def _add_server(self, address: str, bridge: str, *commands: str) -> None:
-        self._add_host(address, bridge, f"address add {address}/24 dev eth0", *commands)
-        with self.namespaces.inside(address):
-            shell("sysctl net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2")
+        host = self.add_host(address, NO_ARP_FOR_LOOPBACK)
+        self.connect(host, bridge, f"{address}/24")
+        host.ip(*commands)
+        with host.inside():
             tcp = socket.create_server(("::", 80), family=socket.AF_INET6, dualstack_ipv6=True)
             udp = self._sockets.enter_context(socket.socket(type=socket.SOCK_DGRAM))
         udp.bind((address, 80))

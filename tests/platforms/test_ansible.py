@@ -21,9 +21,10 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.platforms.client import Connection, repeating
-from tests.platforms.network import DR_SERVERS, VIP, Network
+from tests.platforms.client import Connection
+from tests.platforms.network import DR_SERVERS, VIP, GuideNetwork
 from tests.releases.builds import ROOT, released_package
+from tests.support.clients import counting_results
 from tests.support.waiting import wait_until
 from tests.system.booted import DIRECTOR, BootedSystem, make_root
 from tests.system.queued_emails import assert_delivered_once, queued_emails
@@ -46,14 +47,14 @@ ssh_args = -F none -i {key} -o UserKnownHostsFile={directory}/known_hosts -o Str
 class Site:
     """A copy of the example, and the nodes of its inventory. Ansible runs on the client."""
 
-    def __init__(self, directory: Path, network: Network, nodes: list[BootedSystem]) -> None:
+    def __init__(self, directory: Path, network: GuideNetwork, nodes: list[BootedSystem]) -> None:
         self.directory, self.network, self.nodes = directory, network, nodes
 
     def play(self, package: Path, *options: str, status: int = 0) -> str:
         shutil.copy(package, self.directory / "relevo.deb")
         command = [program("ansible-playbook"), "-i", "inventory.yml", "site.yml", *options]
         environment = {"PATH": os.environ["PATH"], "LC_ALL": "C.UTF-8", "HOME": str(self.directory)}
-        with self.network.namespaces.inside("client"):
+        with self.network.inside("client"):
             done = subprocess.run(
                 command,
                 cwd=self.directory,
@@ -84,7 +85,7 @@ class Site:
         held = [Connection(self.network, VIP, 80) for _ in range(HELD)]
         assert {connection.server for connection in held} == set(DR_SERVERS)
         active = itertools.cycle(held[: HELD // 2])
-        with repeating(lambda: next(active).echo()) as results:
+        with counting_results(lambda: next(active).echo()) as results:
             yield
         assert results.keys() == {"ok"}, results
         for connection in held:
@@ -115,11 +116,11 @@ def site(debian: Path) -> Iterator[Site]:
         shutil.copytree(ROOT / "examples/ansible", directory, dirs_exist_ok=True)
         (directory / "sync.key").write_text(secrets.token_hex(32))
         (directory / "ansible.cfg").write_text(SETTINGS.format(directory=directory, key=debian.with_name("key")))
-        network, nodes = stack.enter_context(Network()), []
+        network, nodes = stack.enter_context(GuideNetwork()), []
         for number in (1, 2):
             subprocess.run(["cp", "-a", debian, root := directory / f"lb{number}"], check=True)
             nodes.append(node := stack.enter_context(contextlib.closing(BootedSystem(root))))
-            network.attach(root.name, "outside", node.init_pid())
+            network.add_port(node.init_pid(), "outside")
             node.run(f"ip address add 192.0.2.{number}/24 dev eth0 && ip link set eth0 up")
         yield Site(directory, network, nodes)
         for node in nodes:
@@ -155,7 +156,7 @@ def test_upgrade_from_a_released_package_loses_no_connection_alert_or_override(s
     before = list(map(queued_emails, site.nodes))
     site.nodes[1].run(f"sed -i s/wrr/fastest/ {CONFIGURATION}")  # so the package restarts only lb1, and the playbook lb2
 
-    with site.surviving_connections(), repeating(site.request) as requests:
+    with site.surviving_connections(), counting_results(site.request) as requests:
         output = site.play(package)
         site.wait_until_lb1_is_master()
     assert changed_nodes(output, "Install the package") == ["lb2", "lb1"]

@@ -23,7 +23,7 @@ from tests.conftest import program
 from tests.platforms import PLATFORMS
 from tests.platforms.client import Connection, query_udp
 from tests.platforms.guest import PORTS, Guest, build_image
-from tests.platforms.network import DR_SERVERS, GATEWAY, GATEWAY6, MAIL_SERVER, NAT_SERVERS, NAT_SERVERS6, VIP, VIP6, Network
+from tests.platforms.network import DR_SERVERS, GATEWAY, GATEWAY6, MAIL_SERVER, NAT_SERVERS, NAT_SERVERS6, VIP, VIP6, GuideNetwork
 from tests.releases.builds import ROOT
 from tests.support.waiting import wait_until
 
@@ -100,7 +100,7 @@ vrrp_instance VI_1 {{
 
 
 class Pair:
-    def __init__(self, guest: Guest, network: Network) -> None:
+    def __init__(self, guest: Guest, network: GuideNetwork) -> None:
         self.run, self.network = guest.run, network
         self.emails = network.start_mail_server()
 
@@ -154,7 +154,7 @@ def pair(request: pytest.FixtureRequest, packages: Path) -> Iterator[Pair]:
     (package,) = packages.glob(f"*_{architecture}.deb")
     with tempfile.TemporaryDirectory(prefix="guest-", dir="/var/tmp") as image:
         build_image(Path(image), SUITES[kernel], architecture, package)
-        with Network() as network, contextlib.closing(Guest(Path(image), architecture, network)) as guest:
+        with GuideNetwork() as network, contextlib.closing(Guest(Path(image), architecture, network)) as guest:
             release, machine = guest.run("uname -rm").split()
             assert release.startswith(f"{kernel}.") and machine == MACHINES[architecture]
             guest.run(SETUP)
@@ -168,7 +168,7 @@ def plane(request: pytest.FixtureRequest, pair: Pair) -> Iterator[str]:
     pair.run(f"echo {shlex.quote(configuration(request.param, 150) + dashboard)} >/etc/keepalived/keepalived.conf")
     pair.run(f"echo {shlex.quote(configuration(request.param, 100))} >/root/lb2.conf")
     yield request.param
-    pair.network.ip("switch", *(f"link set {port} up" for port in PORTS))
+    pair.network.switch.ip(*(f"link set {port} up" for port in PORTS))
     for directory in RUN_DIRS.values():
         pair.run(f"relevo stop --run-dir {directory}", check=False)
     LOG.warning(journal := pair.run("systemctl stop relevo; journalctl --cursor-file=/run/cursor -o short-monotonic"))
@@ -191,7 +191,7 @@ def test_traffic_and_failovers(pair: Pair, plane: str) -> None:
 
     if keeps_connections:
         wait_until(lambda: pair.has_connections("lb1", connections), TIMEOUT_S, "the backup has the connections")
-    pair.network.ip("switch", "link set lb2-outside down", "link set lb2-inside down")
+    pair.network.switch.ip("link set lb2-outside down", "link set lb2-inside down")
     pair.wait_for_state("lb1", "MASTER")
     if keeps_connections:
         transfer(connections)

@@ -13,7 +13,7 @@ import pytest
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from tests.netns.maintenance_rig import DIRECTORS, PORT, REQUEST, TIMEOUT_S, VIP, Rig, await_hellos, orders
+from tests.netns.maintenance_rig import DIRECTORS, PORT, REQUEST, TIMEOUT_S, VIP, DirectRoutingPair, await_hellos, orders
 from tests.releases.builds import WORKING_TREE, built_release
 from tests.support.waiting import wait_until
 
@@ -26,7 +26,7 @@ CONNECTIONS = 20
 class Pair:
     """Two directors that each run the commands of their own release. lb1 has the higher priority."""
 
-    def __init__(self, rig: Rig) -> None:
+    def __init__(self, rig: DirectRoutingPair) -> None:
         self.rig = rig
         self._sources: dict[str, Path] = {}
 
@@ -39,7 +39,7 @@ class Pair:
         self.rig.start(name, "ebpf", source, with_keyed_sync)
 
     def run(self, name: str, *words: str) -> None:
-        command = [sys.executable, "-m", "relevo", *words, f"--run-dir={self.rig.directory / name}"]
+        command = [sys.executable, "-m", "relevo", *words, f"--run-dir={self.rig.daemons[name].run_dir}"]
         subprocess.run(command, cwd=self._sources[name], timeout=TIMEOUT_S, check=True)
 
     def wait_for_master(self, master: str) -> None:
@@ -59,7 +59,7 @@ class Pair:
     def surviving_connections(self, *, wait_for_sync: bool = False) -> Iterator[None]:
         """Open connections before the block, and send their requests after it. Until then, they have only their handshake."""
         with contextlib.ExitStack() as stack:
-            with self.rig.namespaces.inside("client"):
+            with self.rig.network.inside("client"):
                 held = [stack.enter_context(socket.create_connection((VIP, PORT), TIMEOUT_S)) for _ in range(CONNECTIONS)]
             if wait_for_sync:
                 self._wait_for_sync(held)
@@ -72,7 +72,7 @@ class Pair:
         """A master sends a connection at the client's third packet, which is a keepalive probe here."""
 
         def has_connections(name: str) -> bool:
-            table = send_request(self.rig.directory / name, schema.Connections(limit=10_000)).connections
+            table = send_request(self.rig.daemons[name].run_dir, schema.Connections(limit=10_000)).connections
             return {sock.getsockname()[1] for sock in held} <= {connection.client.port for connection in table}
 
         for sock in held:
@@ -83,7 +83,7 @@ class Pair:
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[Pair]:
-    with contextlib.closing(Rig(tmp_path, 7)) as rig:
+    with contextlib.closing(DirectRoutingPair(tmp_path, 7)) as rig:
         yield Pair(rig)
         assert [name for name in DIRECTORS if "Traceback" in rig.log(name)] == []
 

@@ -24,7 +24,7 @@ from relevo.planes import ebpf
 from tests.soak import invariants
 from tests.soak.faults import Injection
 from tests.soak.plan import Round, rounds
-from tests.soak.rig import SERVICES, Process, Rig
+from tests.soak.rig import SERVICES, Process, SoakCluster
 
 INJECTED_BUGS = Path(__file__).parent / "injected_bugs"
 PROBE_S = 0.05
@@ -53,7 +53,7 @@ class Soak:
     def __init__(self, seed: int, plane: str, settle_s: float) -> None:
         self.seed, self.plane, self._settle_s = seed, plane, settle_s
         self.report = Report()
-        self._rig: Rig | None = None
+        self._rig: SoakCluster | None = None
         self._stack = contextlib.ExitStack()
         self._samples: list[list[dict[str, Process]]] = [[], []]
 
@@ -92,16 +92,16 @@ class Soak:
         self._rig = None
         self._samples = [[], []]
 
-    def _cluster(self) -> tuple[Rig, list[str]]:
+    def _cluster(self) -> tuple[SoakCluster, list[str]]:
         if self._rig is None:
             directory = Path(self._stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-soak-")))
-            self._rig = Rig(directory, self.seed, self.plane)
+            self._rig = SoakCluster(directory, self.seed, self.plane)
             self._stack.callback(self._rig.close)
             self._rig.start()
             return self._rig, self._settle(self._rig)
         return self._rig, []
 
-    def _settle(self, rig: Rig) -> list[str]:
+    def _settle(self, rig: SoakCluster) -> list[str]:
         """Wait until the cluster has recovered and stays healthy for a full health check cycle."""
         begun = time.monotonic()
         healthy_since = None
@@ -152,7 +152,7 @@ class Soak:
         found += [f"{word} in the log" for word in ("Traceback", "exception was never retrieved") if word in logs]
         return found + self._measure(rig, current)
 
-    def _inject_faults(self, rig: Rig, current: Round) -> None:
+    def _inject_faults(self, rig: SoakCluster, current: Round) -> None:
         """Inject and revert the faults of a round at their scheduled times."""
         injections = [Injection(rig, fault) for fault in current.faults]
         steps = [(each.fault.at_s, each.inject) for each in injections]
@@ -163,7 +163,7 @@ class Soak:
             step()
         rig.await_command()
 
-    def _measure(self, rig: Rig, done: Round) -> list[str]:
+    def _measure(self, rig: SoakCluster, done: Round) -> list[str]:
         found = []
         for number, samples in enumerate(self._samples):
             if not done.gentle:

@@ -12,7 +12,7 @@ from typing import Final
 from relevo.lab.topology import Service
 from tests.soak.lossy_link import GOOD, Quality
 from tests.soak.plan import Fault
-from tests.soak.rig import ROUTERS, SERVERS, Rig
+from tests.soak.rig import ROUTERS, SERVERS, SoakCluster
 
 WEB: Final = Service("http", 80)
 
@@ -21,7 +21,7 @@ WEB: Final = Service("http", 80)
 class Injection:
     """Injects a fault and later reverts it, and holds the state needed in between."""
 
-    rig: Rig
+    rig: SoakCluster
     fault: Fault
     stopped: list[int] = field(default_factory=list)
 

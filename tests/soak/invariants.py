@@ -12,7 +12,7 @@ from relevo.observe.event_history import Event
 from relevo.observe.health import health_of
 from relevo.observe.snapshot import Snapshot
 from tests.soak.plan import Round
-from tests.soak.rig import HELD, PRIORITIES, ROUTERS, SERVERS, SYNCED, Process, Rig
+from tests.soak.rig import HELD, PRIORITIES, ROUTERS, SERVERS, SYNCED, Process, SoakCluster
 
 SETTLE_S: Final = 25.0
 """Time allowed for recovery. Health checks, a full connection sync and a worker restart each take seconds."""
@@ -77,7 +77,7 @@ def is_spurious(event: Event, now: Round, previous: Round | None) -> bool:
     return CAUSES.get(kind, set()).isdisjoint(fault.kind.name for fault in faults)
 
 
-def deviations(rig: Rig) -> list[str]:
+def deviations(rig: SoakCluster) -> list[str]:
     """Return the deviations from the healthy state."""
     found = []
     for number in (0, 1):
@@ -93,7 +93,7 @@ def deviations(rig: Rig) -> list[str]:
     return found
 
 
-def _of_director(rig: Rig, number: int, snapshot: Snapshot) -> Iterator[str]:
+def _of_director(rig: SoakCluster, number: int, snapshot: Snapshot) -> Iterator[str]:
     expected = {"director", "balancer", "proxy"} if rig.plane == "proxy" else {"director", "balancer"}
     answering = {worker.role for worker in snapshot.workers if worker.answered}
     if answering != expected:
@@ -118,7 +118,7 @@ def _of_director(rig: Rig, number: int, snapshot: Snapshot) -> Iterator[str]:
     yield from (f"problem: {each}" for each in health_of(snapshot).problems)
 
 
-def _of_balancer(rig: Rig, snapshot: Snapshot) -> Iterator[str]:
+def _of_balancer(rig: SoakCluster, snapshot: Snapshot) -> Iterator[str]:
     balancer = snapshot.balancer
     if balancer.plane != rig.plane or balancer.plane_error:
         yield f"data plane {balancer.plane}: {balancer.plane_error}"
@@ -138,7 +138,7 @@ def _of_balancer(rig: Rig, snapshot: Snapshot) -> Iterator[str]:
             yield "connection sync: not in sync"
 
 
-def transitions(rig: Rig) -> dict[tuple[int, str], float]:
+def transitions(rig: SoakCluster) -> dict[tuple[int, str], float]:
     """Return the time of the last transition of each instance on each director."""
     return {(number, each.name): each.since_at for number in (0, 1) for each in rig.snapshot(number).vrrp.instances}
 

@@ -98,7 +98,7 @@ class Process:
     """Proxied connections. Each uses two descriptors."""
 
 
-class Rig:
+class SoakCluster:
     """The running cluster, and the operations that faults use. Directors are numbered 0 and 1."""
 
     def __init__(self, directory: Path, seed: int, plane: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -43,14 +44,18 @@ class Daemon:
     def start(self, *arguments: str, **options: Any) -> None:
         """Start the daemon with ``file``, without waiting for it. The options are those of ``Popen``."""
         files = ("-f", self.file, "--run-dir", self.run_dir, "--state-dir", self.state_dir)
-        with self.log_file.open("a") as log:
-            self.process = self.host.start([*self.program, "run", "-l", *files, *arguments], stdout=log, stderr=log, **options)
+        self.start_program([*self.program, "run", "-l", *files, *arguments], **options)
 
-    def stop(self) -> None:
+    def start_program(self, argv: Sequence[str | Path], **options: Any) -> None:
+        """Start any command as this daemon, such as keepalived for a comparison."""
+        with self.log_file.open("a") as log:
+            self.process = self.host.start(argv, stdout=log, stderr=log, **options)
+
+    def stop(self, limit_s: float = LIMIT_S) -> None:
         """Send SIGTERM, as systemd does, and wait for the exit."""
         if self.process is not None:
             self.process.terminate()
-            self.process.wait(LIMIT_S)
+            self.process.wait(limit_s)
 
     def kill(self) -> None:
         """Kill the supervisor and its workers."""
@@ -88,3 +93,10 @@ def count_servers_in_plane(run_dir: Path) -> int:
     with contextlib.suppress(ControlError):
         return sum(server.in_plane for server in send_request(run_dir, schema.Status()).balancer.servers)
     return 0
+
+
+def write_key(file: Path) -> Path:
+    """Write a random key for heartbeats or connection sync, which only the owner can read."""
+    file.touch(0o600)
+    file.write_text(os.urandom(32).hex())
+    return file

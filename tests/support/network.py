@@ -14,9 +14,10 @@ import socket
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final
 
-from relevo.lab.namespaces import NetworkNamespaces
+from relevo.lab.namespaces import CARRIER_TIMEOUT_S, NetworkNamespaces
+from tests.support.waiting import wait_until
 
 PATH: Final = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
 COMMAND_LIMIT_S: Final = 120.0
@@ -67,6 +68,16 @@ class Host:
     def ip(self, *commands: str) -> str:
         return self.run("ip", "-batch", "-", stdin="\n".join(commands))
 
+    def add_veth(self, interface: str, peer: Host, peer_interface: str) -> None:
+        """Connect this host directly to another one."""
+        self.ip(f"link add name {interface} up type veth peer name {peer_interface} netns {peer.path}")
+        peer.ip(f"link set dev {peer_interface} up")
+        peer.wait_for_carrier(peer_interface)
+
+    def wait_for_carrier(self, interface: str) -> None:
+        """The kernel may take a second to process a new carrier, and drops outgoing packets until then."""
+        wait_until(lambda: "state UP" in self.ip(f"link show dev {interface}"), CARRIER_TIMEOUT_S, f"{interface} has a carrier")
+
     def start(self, argv: Sequence[str | Path], **options: Any) -> subprocess.Popen[Any]:
         """Start a program in its own process group. It is killed when the network is closed or the calling thread ends."""
         options.setdefault("env", os.environ | {"PATH": PATH})
@@ -88,48 +99,56 @@ def kill_group(process: subprocess.Popen[Any]) -> None:
         process.wait()
 
 
-class Network:
-    """Hosts, and one bridge for each LAN. The bridges are in the host ``switch``."""
+class Network(contextlib.ExitStack):
+    """Hosts, and one bridge for each LAN. The bridges are in the host ``switch``. Callbacks run before the hosts are removed."""
 
     def __init__(self) -> None:
-        self._namespaces = NetworkNamespaces()
+        super().__init__()
+        self._namespaces = self.enter_context(contextlib.closing(NetworkNamespaces()))
         self._lans: set[str] = set()
         self._ports: dict[tuple[str, str], str] = {}
         self.hosts: dict[str, Host] = {}
+        self.callback(self._kill_programs)
         self.switch = self.add_host("switch")
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def close(self) -> None:
+    def _kill_programs(self) -> None:
         for host in self.hosts.values():
             host.kill_programs()
-        self._namespaces.close()
+
+    def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
+        return self.hosts[name].inside()
 
     def add_host(self, name: str, sysctls: Mapping[str, object] | None = None) -> Host:
         host = Host(self._namespaces, name)
         self.hosts[name] = host
         # A new namespace inherits the IPv4 settings of the real host.
         host.set_sysctls({"ipv4/conf/all/rp_filter": 0, "ipv4/conf/default/rp_filter": 0, "ipv4/ip_forward": 0})
+        # A router sends no neighbour solicitation for a forwarded packet while its link-local address is tentative.
         with contextlib.suppress(FileNotFoundError):  # the kernel may have no IPv6
             host.set_sysctls({"ipv6/conf/default/accept_dad": 0})
         host.set_sysctls(sysctls or {})
         host.ip("link set lo up")
         return host
 
-    def connect(self, host: Host, lan: str, *addresses: str, interface: str = "eth0") -> None:
-        """Give a host an interface in a LAN, which is created at its first use."""
+    def add_lan(self, lan: str) -> None:
+        """Create the bridge of a LAN, unless it exists."""
         if lan not in self._lans:
             self._lans.add(lan)
             self.switch.ip(f"link add name {lan} up type bridge forward_delay 0 mcast_snooping 0")
+
+    def add_port(self, namespace: str, lan: str, interface: str = "eth0") -> None:
+        """Give any network namespace, identified by a path or a process ID, an unconfigured interface in a LAN."""
+        self.add_lan(lan)
         port = f"port{len(self._ports)}"
-        self._ports[host.name, interface] = port
-        self.switch.ip(f"link add {port} up master {lan} type veth peer name {interface} netns {host.path}")
-        host.ip(*(f"address add {address} dev {interface}" for address in addresses), f"link set {interface} up")
+        self._ports[namespace, interface] = port
+        self.switch.ip(f"link add {port} up master {lan} type veth peer name {interface} netns {namespace}")
+
+    def connect(self, host: Host, lan: str, *addresses: str, interface: str = "eth0") -> None:
+        """Give a host an interface in a LAN, which is created at its first use."""
+        self.add_port(host.path, lan, interface)
+        host.ip(*(f"address add {address} dev {interface}" for address in addresses), f"link set dev {interface} up")
+        host.wait_for_carrier(interface)
 
     def port_of(self, host: Host, interface: str = "eth0") -> str:
         """Return the interface of the switch to which an interface of a host is connected."""
-        return self._ports[host.name, interface]
+        return self._ports[host.path, interface]

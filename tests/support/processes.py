@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 from pathlib import Path
 
+from tests.support.network import PATH
 from tests.support.waiting import wait_for_value
 
 
@@ -15,9 +15,9 @@ def process_tree(parent: int) -> list[int]:
     return [parent, *(pid for child in children for pid in process_tree(child))]
 
 
-def program(name: str) -> str | None:
+def find_program(name: str) -> str | None:
     """Return the path of a program, also searching the directories that only root has in PATH."""
-    return shutil.which(name, path=os.environ["PATH"] + ":/usr/sbin:/sbin")
+    return shutil.which(name, path=PATH)
 
 
 def wait_for_child(parent: int, name: str, limit_s: float) -> int:

@@ -18,3 +18,8 @@ def test_no_file_imports_a_test_module() -> None:
     imports = imports_of("tests/**/*.py", "bench/**/*.py", "scripts/*")
     assert imports
     assert [(file, statement) for file, statement in imports if re.search(r"\btest_", statement)] == []
+
+
+def test_only_the_tests_of_the_benchmarks_import_them() -> None:
+    importers = {file for file, statement in imports_of("tests/**/*.py") if re.match(r" *(from|import) bench\b", statement)}
+    assert importers == {"tests/test_bench.py"}

@@ -21,7 +21,7 @@ from functools import partial
 from multiprocessing.connection import Connection
 from typing import Final, NamedTuple
 
-from relevo.lab.namespaces import NetworkNamespaces
+from tests.support.network import Network
 
 TIMEOUT_S: Final = 15.0
 """The limit for a handshake or a reply. It allows for four retransmissions of a SYN."""
@@ -83,13 +83,13 @@ class _Client:
 class Load:
     """Runs the servers on ``listeners`` (namespace and port) until ``close``, and the clients from ``start`` to ``stop``."""
 
-    def __init__(self, namespaces: NetworkNamespaces, listeners: Sequence[tuple[str, int]], targets: Sequence[Target]) -> None:
+    def __init__(self, network: Network, listeners: Sequence[tuple[str, int]], targets: Sequence[Target]) -> None:
         self._pipe, theirs = multiprocessing.Pipe()
 
         def run() -> None:
             self._pipe.close()  # otherwise this process would survive a parent that is killed
             with contextlib.suppress(EOFError):
-                _Loop(namespaces, listeners, targets, theirs).run()
+                _Loop(network, listeners, targets, theirs).run()
 
         self._process = multiprocessing.get_context("fork").Process(target=run, daemon=True)
         self._process.start()
@@ -120,13 +120,13 @@ class _Loop:
     """An event loop on epoll, because asyncio would take most of a core at a thousand connections per second."""
 
     def __init__(
-        self, namespaces: NetworkNamespaces, listeners: Sequence[tuple[str, int]], targets: Sequence[Target], pipe: Connection
+        self, network: Network, listeners: Sequence[tuple[str, int]], targets: Sequence[Target], pipe: Connection
     ) -> None:
         _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
         with contextlib.suppress(PermissionError):  # real clients and servers do not wait for the nodes' CPUs
             os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(1))
-        self._namespaces, self._pipe = namespaces, pipe
+        self._network, self._pipe = network, pipe
         self._plan = zip(itertools.cycle(targets), (profile for profile in itertools.cycle(PROFILES) for _ in targets))
         self._epoll = select.epoll()
         self._handlers: dict[int, Callable[[], None]] = {}
@@ -137,7 +137,7 @@ class _Loop:
         self._rate, self._next_at, self._stopping = 0, 0.0, False
         self._watch(pipe.fileno(), select.EPOLLIN, self._command)
         for name, port in listeners:
-            with namespaces.inside(name):
+            with network.inside(name):
                 listener = socket.create_server(("::", port), family=socket.AF_INET6, backlog=4096, dualstack_ipv6=True)
             listener.setblocking(False)
             self._watch(listener.fileno(), select.EPOLLIN, partial(self._accept, listener))
@@ -219,7 +219,7 @@ class _Loop:
     # -- clients ---------------------------------------------------------------------------------------------------------
 
     def _open(self, target: Target, steps: Sequence[Step], *, held: bool) -> None:
-        with self._namespaces.inside(target.client):
+        with self._network.inside(target.client):
             sock = socket.socket(socket.AF_INET6 if ":" in target.address else socket.AF_INET, socket.SOCK_STREAM)
         sock.setblocking(False)
         now = time.monotonic()

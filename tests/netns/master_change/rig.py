@@ -16,7 +16,6 @@ import contextlib
 import shutil
 import socket
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -27,16 +26,15 @@ from typing import Final
 from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import ControlError
-from relevo.lab.namespaces import NetworkNamespaces, mount_private_bpffs
 from relevo.model.service_table import SyncState
 from tests.netns.master_change.load import Load, Loss, Result, Target
+from tests.support.daemon import LIMIT_S, RELEVO, Daemon, write_key
+from tests.support.network import FORWARDING, NO_ARP_FOR_LOOPBACK, Network
 from tests.support.waiting import wait_until
 
 SIDES: Final = {"a": 1, "b": 2}
 PRIORITIES: Final = {"a": 150, "b": 100}
 FRONT, BACK = 72, 71
-LIMIT_S: Final = 90.0
-"""The limit for each step. A daemon takes many seconds to start in a user-mode kernel."""
 UNSYNCED_S: Final = {"ebpf": 1.7, "ipvs": 4.7}
 """The age up to which a connection may not be synced: its first request is due after 1.5 s, and IPVS buffers for up to 3 s."""
 MARK_RULES: Final = """table inet marks {
@@ -45,8 +43,6 @@ MARK_RULES: Final = """table inet marks {
         fib daddr type local meta mark set tcp dport map { 81 : 81, 82 : 82 }
     }
 }"""
-END_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "TERM")
-RELEVO: Final = (sys.executable, "-m", "relevo")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,31 +60,31 @@ class Setup:
     """The commands of the two nodes, for a comparison with another release."""
 
 
-class Rig:
+class PartitionablePair:
     """The network, the load generator and the daemons. Node ``a`` has the higher priority, and is master after ``start``."""
 
     def __init__(self, setup: Setup) -> None:
-        mount_private_bpffs()
         self.setup = setup
         self.directory = Path(tempfile.mkdtemp(prefix="relevo-master-change-"))
         self.directory.chmod(0o755)
         self.vip = self._address(FRONT, 9)
         self._lans = {"front": FRONT, "back": BACK} if setup.forwarding == "NAT" else {"front": FRONT}
-        self._daemons: dict[str, subprocess.Popen[bytes]] = {}
-        self._namespaces = NetworkNamespaces()
+        self._key = write_key(self.directory / "key")
+        self._network = Network()
         self._build_network()
+        self._daemons = {
+            side: Daemon(self._network.hosts[side], self.directory / side, program)
+            for side, program in zip(SIDES, setup.programs, strict=True)
+        }
         listeners = [(f"server-{side}{number}", _port(side)) for side in SIDES for number in (1, 2)]
-        self.load = Load(self._namespaces, listeners, [Target(f"client-{side}", self.vip, _port(side)) for side in SIDES])
+        self.load = Load(self._network, listeners, [Target(f"client-{side}", self.vip, _port(side)) for side in SIDES])
 
     def close(self) -> None:
         self.load.close()
-        for daemon in self._daemons.values():
-            daemon.terminate()
-        for daemon in self._daemons.values():
+        for daemon in reversed(self._daemons.values()):
             with contextlib.suppress(subprocess.TimeoutExpired):
-                daemon.wait(LIMIT_S)
-            daemon.kill()
-        self._namespaces.close()
+                daemon.stop()
+        self._network.close()
         shutil.rmtree(self.directory, ignore_errors=True)
 
     # -- the network -----------------------------------------------------------------------------------------------------
@@ -102,42 +98,24 @@ class Rig:
     def _server(self, side: str, number: int) -> tuple[int, int]:
         return BACK if "back" in self._lans else FRONT, 10 * SIDES[side] + number
 
-    def _ip(self, namespace: str, *commands: str) -> None:
-        switch = self._namespaces.descriptor("switch")
-        script = "\n".join(commands).replace("SWITCH", f"/proc/self/fd/{switch}")
-        with self._namespaces.inside(namespace):
-            subprocess.run(["ip", "-batch", "-"], input=script, text=True, check=True, pass_fds=(switch,), timeout=LIMIT_S)
-
     def _add_host(self, name: str, side: str, addresses: dict[str, str], sysctls: dict[str, int], *commands: str) -> None:
-        self._namespaces.create(name)
-        with self._namespaces.inside(name):
-            for sysctl, value in {"ipv6/conf/default/accept_dad": 0, **sysctls}.items():
-                with contextlib.suppress(FileNotFoundError):  # a user-mode kernel has IPv6 as a module
-                    Path("/proc/sys/net", sysctl).write_text(str(value))
-        links = [
-            line
-            for lan, address in addresses.items()
-            for line in (
-                f"link add {lan} type veth peer name {name}{lan[0]} netns SWITCH",
-                f"address add {address} dev {lan}",
-                f"link set {lan} up",
-            )
-        ]
-        self._ip(name, "link set lo up", *links, *commands)
-        self._ip("switch", *(f"link set {name}{lan[0]} master {lan}-{side} up" for lan in addresses))
+        host = self._network.add_host(name, sysctls)
+        for lan, address in addresses.items():
+            self._network.connect(host, f"{lan}-{side}", address, interface=lan)
+        host.ip(*commands)
 
     def _build_network(self) -> None:
-        self._namespaces.create("switch")
+        forwarding = FORWARDING | ({"ipv6/conf/all/forwarding": 1} if self.setup.ipv6 else {})
         for lan in self._lans:
-            bridges = [f"link add {lan}-{side} up type bridge forward_delay 0 mcast_snooping 0" for side in SIDES]
-            self._ip("switch", *bridges, f"link add {lan}-trunk-a type veth peer name {lan}-trunk-b")
-            self._ip("switch", *(f"link set {lan}-trunk-{side} master {lan}-{side} up" for side in SIDES))
+            for side in SIDES:
+                self._network.add_lan(f"{lan}-{side}")
+            self._network.switch.ip(f"link add {lan}-trunk-a type veth peer name {lan}-trunk-b")
+            self._network.switch.ip(*(f"link set {lan}-trunk-{side} master {lan}-{side} up" for side in SIDES))
         for side, number in SIDES.items():
             addresses = {lan: self._prefixed(network, number) for lan, network in self._lans.items()}
-            self._add_host(side, side, addresses, {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
+            self._add_host(side, side, addresses, forwarding)
             if self.setup.fwmark:
-                with self._namespaces.inside(side):
-                    subprocess.run(["nft", MARK_RULES], check=True, timeout=LIMIT_S)
+                self._network.hosts[side].run("nft", MARK_RULES)
             # The ports are reused within seconds, so that the nodes have outdated entries for new connections.
             client = {"front": self._prefixed(FRONT, 50 + number)}
             self._add_host(f"client-{side}", side, client, {"ipv4/tcp_tw_reuse": 1}, f"route add default via {self.vip}")
@@ -146,25 +124,24 @@ class Rig:
                 if "back" in self._lans:
                     self._add_host(name, side, {"back": address}, {}, f"route add default via {self._address(BACK, 9)}")
                 else:
-                    no_arp = {"ipv4/conf/all/arp_ignore": 1, "ipv4/conf/all/arp_announce": 2}
-                    self._add_host(name, side, {"front": address}, no_arp, f"address add {self.vip} dev lo")
+                    self._add_host(name, side, {"front": address}, NO_ARP_FOR_LOOPBACK, f"address add {self.vip} dev lo")
 
     def _connect_sides(self, connected: bool) -> None:
-        self._ip("switch", *(f"link set {lan}-trunk-a {f'master {lan}-a' if connected else 'nomaster'}" for lan in self._lans))
+        self._network.switch.ip(
+            *(f"link set {lan}-trunk-a {f'master {lan}-a' if connected else 'nomaster'}" for lan in self._lans)
+        )
 
     def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
-        return self._namespaces.inside(name)
+        return self._network.inside(name)
 
     # -- the daemons -----------------------------------------------------------------------------------------------------
 
     def _configuration(self, side: str) -> str:
-        setup, key = self.setup, self.directory / "key"
-        key.touch(0o600)
-        key.write_text("a key for this test and nothing else")
+        setup = self.setup
         settings = [f"data_plane {setup.plane}", setup.sync]
-        settings += [f"lvs_sync_key file:{key}"] * setup.key
+        settings += [f"lvs_sync_key file:{self._key}"] * setup.key
         nodes = " ".join(self._address(FRONT, number) for number in SIDES.values())
-        settings += [f"directors {nodes}", f"directors_key file:{key}"] * setup.directors
+        settings += [f"directors {nodes}", f"directors_key file:{self._key}"] * setup.directors
         addresses = [self._prefixed(FRONT, 9), *[f"{self._prefixed(BACK, 9)} dev back"] * ("back" in self._lans)]
         instance = ["interface front", "virtual_router_id 51", f"priority {PRIORITIES[side]}", "version 3"]
         instance += [f"advert_int {setup.advert_s}", *["use_vmac"] * setup.vmac]
@@ -179,18 +156,12 @@ class Rig:
         return "\n".join([*lines, ""])
 
     def start_daemon(self, side: str) -> None:
-        path = self.directory / side
-        Path(f"{path}.conf").write_text(self._configuration(side))
-        Path(f"{path}.priority").write_text("0\n")
-        options = ["-f", f"{path}.conf", "--run-dir", f"{path}.run", "--state-dir", f"{path}.state", "-l"]
-        with self._namespaces.inside(side), open(f"{path}.log", "ab") as log:
-            self._daemons[side] = subprocess.Popen(
-                [*END_WITH_PARENT, *self.setup.programs[SIDES[side] - 1], "run", *options], stdout=log, stderr=log
-            )
+        (self.directory / f"{side}.priority").write_text("0\n")
+        self._daemons[side].file.write_text(self._configuration(side))
+        self._daemons[side].start()
 
     def stop_daemon(self, side: str) -> None:
-        self._daemons[side].terminate()
-        self._daemons[side].wait(LIMIT_S)
+        self._daemons[side].stop()
 
     def start(self) -> None:
         for side in SIDES:
@@ -200,18 +171,17 @@ class Rig:
         self._await_sync("b")
 
     def logs(self) -> str:
-        return "\n".join(f"== {side}\n{(self.directory / f'{side}.log').read_text()[-4000:]}" for side in SIDES)
+        return "\n".join(f"== {side}\n{self._daemons[side].log()[-4000:]}" for side in SIDES)
 
     def sync_state(self, side: str) -> SyncState | None:
-        assert self._daemons[side].poll() is None, self.logs()
+        assert self._daemons[side].is_running, self.logs()
         try:
-            return send_request(self.directory / f"{side}.run", schema.Status(), LIMIT_S).balancer.sync
+            return send_request(self._daemons[side].run_dir, schema.Status(), LIMIT_S).balancer.sync
         except ControlError:  # it is starting
             return None
 
     def has_vip(self, side: str) -> bool:
-        with self._namespaces.inside(side):
-            sock = socket.socket(socket.AF_INET6 if self.setup.ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
+        sock = self._network.hosts[side].socket(socket.AF_INET6 if self.setup.ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
         with sock, contextlib.suppress(OSError):
             sock.bind((self.vip, 0))
             return True
@@ -237,10 +207,10 @@ class Rig:
     def fail_over(self) -> None:
         """Run a planned failover on the current master."""
         master = "a" if self.has_vip("a") else "b"
-        send_request(self.directory / f"{master}.run", schema.Failover("V"), LIMIT_S)
+        send_request(self._daemons[master].run_dir, schema.Failover("V"), LIMIT_S)
         self._await_master(_other(master))
         if master == "b":  # node b may preempt again
-            send_request(self.directory / "b.run", schema.Failover("V", back=True), LIMIT_S)
+            send_request(self._daemons["b"].run_dir, schema.Failover("V", back=True), LIMIT_S)
 
     def stop_master(self) -> None:
         self.stop_daemon("a")
