@@ -6,6 +6,7 @@ The fork inherits the tests' imports, so tests of imports or memory use must sta
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import re
 import signal
@@ -50,6 +51,8 @@ def start_relevo(arguments: Sequence[object], out: int, err: int, stdin: int = 0
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         for standard, descriptor in enumerate((stdin, out, err)):
             os.dup2(descriptor, standard)
+        # The fork has closed pytest's log file, whose descriptor number a socket of the daemon may get.
+        logging.root.handlers = [each for each in logging.root.handlers if not isinstance(each, logging.FileHandler)]
         sys.stdin = os.fdopen(0)
         sys.argv = ["relevo", *map(str, arguments)]
         with open(1, "w", closefd=False) as sys.stdout, open(2, "w", buffering=1, closefd=False) as sys.stderr:
