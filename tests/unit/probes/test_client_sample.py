@@ -1,0 +1,146 @@
+"""The evaluation of captured SYNs, on a virtual clock with a simulated routing table and firewall."""
+
+import errno
+import socket
+from functools import partial
+from ipaddress import ip_network
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from relevo.host.network.inspect_firewall_and_routing import FirewallSurvey
+from relevo.host.sockets.tcp_capture import Captured
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.path_check import ClientSample
+from relevo.model.reason import ReasonKind as Cause
+from relevo.probes import client_sample
+from relevo.wire import tcp
+
+VIP = Endpoint("192.0.2.100", 80)
+KEY = ServiceKey(Protocol.TCP, VIP)
+
+
+def client(number):
+    return Endpoint(f"10.0.0.{number}", 1000 + number)
+
+
+def syn(number=2, at=0, interface="eth1", packet_type=socket.PACKET_HOST, **changes):
+    segment = tcp.Segment(client(number), VIP, tcp.SYN, 7, option_bytes=12)._replace(**changes)
+    return at, Captured(segment, interface, packet_type, b"")
+
+
+def answer(number=2, flags=tcp.SYN | tcp.ACK):
+    return syn(packet_type=socket.PACKET_OUTGOING, source=VIP, destination=client(number), flags=flags)
+
+
+class Host:
+    def __init__(self):
+        self.firewall = FirewallSurvey(False, False, False)
+        self.addresses = {VIP.address}
+        self.route_errors = {}
+        self.is_unresolved = False
+
+    def sample(self, *packets):
+        self.now = 0
+        self.packets = list(packets)
+        self.filters = []
+        return next(iter(client_sample.sample_clients([KEY])), None)
+
+    def set_filter(self, program):
+        self.filters.append(program)
+        return self
+
+    def read(self, duration_s):
+        deadline = self.now + duration_s
+        while self.packets and self.packets[0][0] < deadline:
+            self.now, captured = self.packets.pop(0)
+            yield captured
+        self.now = deadline
+
+    def route_to(self, destination, source, ingress=0):
+        assert ingress or source == next(iter(self.addresses), "")
+        if error := self.route_errors.get(ingress or destination):
+            raise OSError(error, "")
+
+    def close(self):
+        pass
+
+
+@pytest.fixture
+def host(monkeypatch):
+    host = Host()
+    patch = partial(monkeypatch.setattr, client_sample)
+    patch("socket", SimpleNamespace(PACKET_HOST=socket.PACKET_HOST, if_nametoindex=str))
+    patch("time", SimpleNamespace(monotonic=lambda: host.now))
+    patch("TcpCapture", host.set_filter)
+    patch("accept_handshakes", lambda *arguments: arguments)
+    patch("route_to", host.route_to)
+    patch("is_unresolved", lambda _: host.is_unresolved)
+    patch("survey_firewall_for", lambda _: host.firewall)
+    patch("local_addresses", lambda: host.addresses)
+    patch("local_networks", lambda: [ip_network("192.0.2.0/24"), ip_network("10.0.0.0/29")])
+    return host
+
+
+def test_only_incoming_syns_with_the_options_of_a_tcp_stack_are_clients(host):
+    others = (
+        syn(interface="lo"),
+        syn(packet_type=socket.PACKET_OTHERHOST),
+        syn(flags=tcp.SYN | tcp.ACK),
+        syn(destination=client(9)),
+    )
+    assert (host.sample(*others), host.now) == (None, 1.2)
+    assert host.sample(syn(option_bytes=8)) == ClientSample(service=KEY, addresses=0, are_failing=False, are_answered=False)
+    with_ecn = syn(3, flags=tcp.SYN | 0xC0)
+    assert host.sample(syn(), with_ecn, syn(4, at=1.3)) == ClientSample(service=KEY, addresses=2, subnet="10.0.0.0/29")
+    assert (host.filters, host.now) == ([({VIP.address}, {80}), ({VIP.address}, {1002, 1003})], 2.5)
+    assert host.sample(*map(syn, range(40))) == ClientSample(service=KEY, addresses=32)
+
+
+def test_clients_are_failing_if_an_eighth_retransmit_their_syn(host):
+    assert host.sample(syn(), syn(at=0.8), syn(at=1, sequence=8)).are_failing
+    assert not host.sample(syn(at=1), syn(at=1.75)).are_failing
+    assert not host.sample(syn(), syn(at=1, sequence=8)).are_failing
+    assert [host.sample(*map(syn, range(count)), syn(at=2)).are_failing for count in (8, 9)] == [True, False]
+
+
+def test_answers_and_faults_are_those_of_most_clients(host):
+    host.firewall = FirewallSurvey(True, False, False)
+    sample = host.sample(syn(1), syn(2), syn(3), answer(2), answer(3))
+    assert (sample.are_answered, sample.fault, sample.may_be_ban) == (True, None, False)
+    assert not host.sample(syn(1), syn(2), answer(2), answer(1, tcp.SYN)).are_answered
+
+
+def test_rejected_clients_are_failing_without_a_retransmission(host):
+    host.firewall = FirewallSurvey(True, False, True)
+    assert host.sample(syn(1), syn(2)).are_failing
+    assert not host.sample(syn(1)).are_failing
+    assert not host.sample(syn(1), syn(2), answer(1), answer(2)).are_failing
+    host.firewall = FirewallSurvey(True, True, False)
+    assert not host.sample(syn(1), syn(2)).are_failing
+
+
+@pytest.mark.parametrize(
+    ("settings", "fault", "may_be_ban"),
+    [
+        ({"route_errors": {"10.0.0.2": errno.ENETUNREACH}}, Cause.NO_ROUTE_TO_CLIENTS, False),
+        ({"route_errors": {"10.0.0.2": errno.EINVAL}}, Cause.NO_ROUTE_TO_CLIENTS, True),
+        ({"route_errors": {"10.0.0.2": errno.EINVAL, "10.0.0.3": errno.EINVAL}}, Cause.NO_ROUTE_TO_CLIENTS, False),
+        ({"addresses": set()}, Cause.NO_VIP_ON_NODE, False),
+        ({"route_errors": {"bond0": errno.EXDEV}}, Cause.REVERSE_PATH_FILTER, False),
+        ({"route_errors": {"eth1": errno.EXDEV}}, None, False),
+        ({"firewall": FirewallSurvey(True, True, False)}, Cause.FIREWALL_DROPS, True),
+        ({"firewall": FirewallSurvey(True, False, True)}, Cause.FIREWALL_DROPS, False),
+        ({"firewall": FirewallSurvey(True, True, True), "is_unresolved": True}, None, False),
+    ],
+)
+def test_fault_is_the_first_setting_that_stops_a_client(host, settings, fault, may_be_ban):
+    vars(host).update(settings)
+    sample = host.sample(syn(), syn(interface="bond0"))
+    assert (sample.fault, sample.may_be_ban) == (fault, may_be_ban)
+
+
+def test_no_capture_is_opened_without_a_service_and_a_missing_capability_is_no_error(monkeypatch):
+    monkeypatch.setattr(client_sample, "TcpCapture", capture := Mock(side_effect=PermissionError))
+    assert (client_sample.sample_clients([]), client_sample.sample_clients([KEY]), capture.call_count) == ([], [], 1)

@@ -1,0 +1,261 @@
+"""The requests and verdicts of the database checks, with scripted replies. ``tests/databases`` uses real servers."""
+
+import socket
+import ssl
+from contextlib import nullcontext
+
+import pytest
+from pg8000.native import DatabaseError, InterfaceError
+from pymysql import MySQLError
+from scramp import ScramException
+
+from relevo.fsm.check import Failure, Result
+from relevo.model import Endpoint
+from relevo.model.checks import MysqlCheck, PgsqlCheck, RedisCheck
+from relevo.model.secret import Secret
+from relevo.probes import mysql, pgsql, redis
+from relevo.probes.limited_socket import LimitedSocket, LimitedTlsSocket, ReadLimitExceeded
+from relevo.probes.probe_protocol import SocketOptions, create_exchange
+from tests.unit.node.balancer.scenario import TIMING
+
+COMMON = {"timing": TIMING, "connect": Endpoint("10.0.0.1", 5000), "connect_timeout_s": 2.5}
+IS_FALSE = Result(Failure.QUERY, "the first value is false, 0, empty or NULL")
+NO_ROW = Result(Failure.QUERY, "no row was returned")
+NO_TLS = Result(Failure.TLS, "the server does not offer TLS")
+GALERA = {"wsrep_cluster_status": "Primary", "wsrep_local_state_comment": "Synced"}
+
+
+class Database:
+    """Replaces the connection class of both libraries. ``replies`` has the rows or the exception for a part of a request."""
+
+    def __init__(self):
+        self.replies = {}
+        self.requests = []
+        self.version = "8.0.36"
+
+    def __call__(self, user, sock=None, **options):
+        self.options = {"user": user, **options}
+        if sock:
+            self.connect(sock)
+        return self
+
+    def connect(self, sock):
+        assert isinstance(sock, LimitedSocket)
+        assert sock.getblocking()
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+        self.run("login")
+
+    def run(self, request):
+        self.requests.append(request)
+        self._rows = next((reply for part, reply in self.replies.items() if part in request), None)
+        if isinstance(self._rows, Exception):
+            raise self._rows
+        return self._rows
+
+    execute = run
+
+    def fetchall(self):
+        return self._rows or ()
+
+    def cursor(self):
+        return nullcontext(self)
+
+    def get_server_info(self):
+        return self.version
+
+    def close(self):
+        self.run("logout")
+
+
+@pytest.fixture
+def database(monkeypatch):
+    database = Database()
+    monkeypatch.setattr(mysql, "Connection", database)
+    monkeypatch.setattr(pgsql, "Connection", database)
+    return database
+
+
+def probe(kind, context=None, **settings):
+    exchange = create_exchange(kind(**COMMON, **settings))
+    assert (exchange.socket_options, exchange.restarts_timeout) == (SocketOptions(server_first=True), False)
+    return exchange.opened().run(socket.socket(), context)
+
+
+@pytest.mark.parametrize(
+    ("kind", "version", "requests"),
+    [
+        (MysqlCheck, "10.11.6-MariaDB", ["SET max_statement_time = 2.5", "SELECT 1"]),
+        (MysqlCheck, "8.0.36", ["SET max_execution_time = 2500", "SELECT 1"]),
+        (PgsqlCheck, "15", ["SET LOCAL statement_timeout = 2500; SELECT 1"]),
+    ],
+)
+def test_query_has_the_timeout_of_the_check_in_the_unit_of_the_server(database, kind, version, requests):
+    database.version = version
+    database.replies = {"SELECT": [[1]]}
+    assert probe(kind, query="SELECT 1") == Result()
+    assert database.requests == ["login", *requests, "logout"]
+
+
+def test_unknown_timeout_variable_and_failed_logout_do_not_fail_the_check(database):
+    database.replies = {"SET": MySQLError(1193, "unknown variable"), "SELECT": [[1]], "logout": BrokenPipeError()}
+    assert probe(MysqlCheck, query="SELECT 1") == Result()
+
+
+@pytest.mark.parametrize("kind", [MysqlCheck, PgsqlCheck])
+def test_first_value_of_the_first_row_decides(database, kind):
+    cases = [(None, NO_ROW), ([[]], NO_ROW), ([["1", 0], [0]], Result())]
+    for rows, expected in cases + [([[value, 1], [1]], IS_FALSE) for value in (0, False, None, "", "0", b"\0")]:
+        database.replies = {"SELECT": rows}
+        assert probe(kind, query="SELECT x") == expected, rows
+
+
+def test_login_uses_the_credentials_and_tls_only_if_configured(database):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    login = {"user": "monitor", "password": Secret(b"secret"), "database": "shop", "sni_name": "db.example"}
+
+    def options(*names):
+        return [database.options[name] for name in ("user", "password", "database", "host", *names)]
+
+    assert probe(MysqlCheck) == Result()
+    assert database.requests == ["login", "logout"]
+    assert options("ssl", "ssl_disabled", "defer_connect") == [" ", b"", None, "10.0.0.1", None, True, True]
+    probe(MysqlCheck, context, **login)
+    assert options("ssl", "ssl_disabled") == ["monitor", b"secret", "shop", "db.example", context, False]
+    probe(PgsqlCheck, user="monitor")
+    assert options("ssl_context") == [b"monitor", b"", b"postgres", "10.0.0.1", False]
+    probe(PgsqlCheck, context, **login)
+    assert options("ssl_context") == [b"monitor", b"secret", b"shop", "db.example", context]
+    assert context.sslsocket_class is LimitedTlsSocket
+
+
+@pytest.mark.parametrize(
+    ("variables", "status", "required", "found"),
+    [
+        ({}, {}, "primary", "primary"),
+        ({"read_only": "ON"}, {}, "primary", "replica"),
+        ({"read_only": "NO_LOCK"}, {}, "replica", "replica"),
+        ({"wsrep_reject_queries": "ALL"}, {"wsrep_cluster_status": "Disconnected"}, "primary", "primary"),
+        ({}, {}, "synced", "not a Galera node"),
+        ({"wsrep_reject_queries": "NONE"}, GALERA, "synced", "synced"),
+        ({}, GALERA, "primary", "primary"),
+        ({"read_only": "ON"}, GALERA, "primary", "replica"),
+        ({}, GALERA | {"wsrep_local_state_comment": "Donor/Desynced"}, "primary", "donor/desynced"),
+        ({}, GALERA | {"wsrep_cluster_status": "non-Primary"}, "synced", "Galera node without quorum"),
+        ({"wsrep_reject_queries": "ALL"}, GALERA, "synced", "Galera node that rejects queries"),
+        ({"wsrep_reject_queries": "ALL_KILL"}, GALERA, "primary", "Galera node that rejects queries"),
+    ],
+)
+def test_mysql_role_follows_read_only_and_the_galera_state(database, variables, status, required, found):
+    database.replies = {"GLOBAL VARIABLES": ({"read_only": "OFF"} | variables).items(), "GLOBAL STATUS": status.items()}
+    expected = Result(detail=found) if found == required else Result(Failure.ROLE, f"{found}, expected {required}")
+    assert probe(MysqlCheck, role=required) == expected
+
+
+def test_postgresql_runs_the_query_only_with_the_required_role(database):
+    database.replies = {"pg_is_in_recovery": [[True]], "SELECT x": [[0]]}
+    assert probe(PgsqlCheck, role="primary", query="SELECT x") == Result(Failure.ROLE, "replica, expected primary")
+    assert probe(PgsqlCheck, role="replica", query="SELECT x") == IS_FALSE
+    database.replies = {"pg_is_in_recovery": [[False]], "SELECT x": [[1]]}
+    assert probe(PgsqlCheck, role="primary", query="SELECT x") == Result(detail="primary")
+
+
+def wrapped(error):
+    outer = InterfaceError("network error")
+    outer.__context__ = error
+    return outer
+
+
+@pytest.mark.parametrize(
+    ("kind", "step", "error", "expected"),
+    [
+        (MysqlCheck, "login", MySQLError(1045, "denied"), Result(Failure.LOGIN, "denied")),
+        *((MysqlCheck, "login", MySQLError(code, "busy"), Result(Failure.UNAVAILABLE, "busy")) for code in (1040, 1047, 1053)),
+        (MysqlCheck, "login", MySQLError(2026, ""), NO_TLS),
+        (MysqlCheck, "login", ValueError(), Result(Failure.REPLY, "not a MySQL server")),
+        (MysqlCheck, "login", ImportError(name="nacl"), Result.not_run("the client library cannot load nacl")),
+        (MysqlCheck, "SELECT", MySQLError(2013, ""), Result(Failure.RESET)),
+        (MysqlCheck, "SELECT", MySQLError(1064, "syntax"), Result(Failure.QUERY, "syntax")),
+        (PgsqlCheck, "login", DatabaseError({"C": "28P01", "M": "denied"}), Result(Failure.LOGIN, "denied")),
+        (PgsqlCheck, "login", DatabaseError({"C": "53300", "M": "full"}), Result(Failure.UNAVAILABLE, "full")),
+        (PgsqlCheck, "login", DatabaseError({"C": "57P03", "M": "starting"}), Result(Failure.UNAVAILABLE, "starting")),
+        (PgsqlCheck, "login", InterfaceError("Server refuses SSL"), NO_TLS),
+        (PgsqlCheck, "login", InterfaceError("no password"), Result(Failure.LOGIN, "no password")),
+        (PgsqlCheck, "login", ScramException("bad nonce"), Result(Failure.LOGIN, "bad nonce")),
+        (PgsqlCheck, "login", ReadLimitExceeded(), Result(Failure.REPLY, "not a PostgreSQL server")),
+        (PgsqlCheck, "login", wrapped(wrapped(ConnectionResetError())), Result(Failure.RESET)),
+        (PgsqlCheck, "SELECT", DatabaseError({"C": "57014", "M": "cancelled"}), Result(Failure.QUERY, "cancelled")),
+        (PgsqlCheck, "SELECT", ReadLimitExceeded(), Result(Failure.TOO_LARGE, "more than 262144 bytes")),
+        (PgsqlCheck, "SELECT", ValueError("date"), Result(Failure.QUERY, "cannot decode the result: date")),
+    ],
+)
+def test_sql_error_has_its_cause_and_an_open_session_logs_out(database, kind, step, error, expected):
+    database.replies = {step: error}
+    assert probe(kind, query="SELECT 1") == expected
+    assert ("logout" in database.requests) is (step != "login")
+
+
+def test_error_message_does_not_reveal_the_password(database):
+    database.replies = {"login": MySQLError(1045, "hunter22 is wrong")}
+    assert "hunter22" not in probe(MysqlCheck, password=Secret(b"hunter22")).detail
+
+
+def test_limited_socket_counts_all_reads_and_sends_each_write_once():
+    ours, server = socket.socketpair()
+    with server, LimitedSocket(fileno=ours.detach()) as sock:
+        file = sock.makefile("rwb")
+        for data in (b"a", b"b"):
+            file.write(data)
+            file.write(b";")
+            file.flush()
+        assert server.recv(10, socket.MSG_DONTWAIT) == b"a;b;"
+        server.sendall(b"12345")
+        server.close()
+        assert [file.read(size) for size in (0, 2, 3)] == [b"", b"12", b"345"]
+        for size in (-1, 2**18 - 4):
+            with pytest.raises(ReadLimitExceeded):
+                file.read(size)
+        with pytest.raises(ConnectionResetError):
+            file.read(2**18 - 5)
+
+
+def redis_steps(*replies, **settings):
+    exchange = redis.RedisExchange(RedisCheck(**COMMON, **settings))
+    return [exchange.opened(), *map(exchange.received, replies)]
+
+
+def test_redis_logs_in_only_with_credentials():
+    ping = b"*1\r\n$4\r\nPING\r\n"
+    assert redis_steps(b"+PO", b"NG\r\n") == [ping, b"", Result()]
+    assert redis_steps(b"+OK\r\n", password=Secret(b"pw")) == [b"*2\r\n$4\r\nAUTH\r\n$2\r\npw\r\n", ping]
+    assert redis_steps(user="u", password=Secret(b"pw")) == [b"*3\r\n$4\r\nAUTH\r\n$1\r\nu\r\n$2\r\npw\r\n"]
+
+
+@pytest.mark.parametrize(
+    ("info", "role"),
+    [(b"role:master", "primary"), (b"role:slave", "replica"), (b"role:other", "other"), (b"xrole:master", "none")],
+)
+def test_redis_role_is_read_from_the_complete_reply(info, role):
+    body = b"# Replication\r\n" + info
+    steps = redis_steps(b"+PONG\r\n", b"$", b"%d\r\n%b\r" % (len(body), body), b"\n", role="primary")
+    expected = Result(detail=role) if role == "primary" else Result(Failure.ROLE, f"{role}, expected primary")
+    assert steps[1:] == [b"*2\r\n$4\r\nINFO\r\n$11\r\nreplication\r\n", b"", b"", expected]
+
+
+@pytest.mark.parametrize(
+    ("user", "error", "failure"),
+    [
+        *(("", error, Failure.LOGIN) for error in ("NOAUTH", "WRONGPASS", "NOPERM", "DENIED")),
+        ("", "LOADING", Failure.UNAVAILABLE),
+        ("u", "ERR invalid password", Failure.LOGIN),
+        ("u", "ERR max number of clients reached", Failure.UNAVAILABLE),
+    ],
+)
+def test_redis_error_distinguishes_the_login_from_an_unavailable_server(user, error, failure):
+    assert redis_steps(b"-", f"{error}\r\n".encode(), user=user)[1:] == [b"", Result(failure, error)]
+
+
+def test_redis_rejects_foreign_and_endless_replies():
+    assert redis_steps(b"SSH")[1] == Result(Failure.REPLY, "not a Redis server: the reply begins with 'SSH'")
+    assert redis_steps(b"+OK\r\n")[1].failure is Failure.REPLY
+    assert redis_steps(b"+PONG\r\n", b"$-1\r\n", role="primary")[2].failure is Failure.REPLY
+    assert redis_steps(b"+" * 65536, b"+")[1:] == [b"", Result(Failure.TOO_LARGE, "more than 65536 bytes")]
