@@ -1,6 +1,7 @@
 """A master whose data plane has failed leaves its VIPs to a peer that can forward, and keeps them otherwise."""
 
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -189,3 +190,23 @@ def test_random_failures_leave_one_master_that_can_forward_if_any_node_can(seed)
         if "preempt_" not in lines:  # otherwise a delayed preemption may follow
             nodes.changes.clear()
             assert (nodes.run(12), nodes.changes) == ([master], [])
+
+
+def test_offer_repeats_every_5_s_while_the_data_plane_has_failed_and_is_logged_once():
+    nodes = Nodes(file(150))
+    (host,) = nodes.hosts
+    start, offers = nodes.simulation.now, []
+    router = host.engine.routers["V51"]
+    send = type(router).send
+
+    def record_offer(self, priority, *arguments, **options):
+        if priority == 0:
+            offers.append(round(nodes.simulation.now - start, 3))
+        return send(self, priority, *arguments, **options)
+
+    with patch.object(type(router), "send", record_offer):
+        for has_failed in (False, True, True, False):
+            host.observe_source(PlaneFailing(frozenset(["V51"]), has_failed))
+            nodes.run(8)
+    assert offers == [8, 13, 16, 21]
+    assert sum("The data plane has failed" in line.text for line in host.log) == 1

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock, call
+
 import msgspec
 import pytest
 
-from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged
+from relevo.alerts.dispatch import Dispatcher
+from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.model import (
     Mail,
     Script,
 )
 from relevo.model.reason import text_reason
+from relevo.node.balancer.effects import ServerFound
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed
 from tests.unit.alerts.dispatch_harness import Harness, configuration, scripts
 from tests.unit.reasons import because
@@ -261,3 +265,46 @@ def test_maintenance_alert_names_the_override_and_later_check_failure_sends_none
         "=> An administrator (relevo server) has taken it out of service <=\n\nReason: maint by anna: disk swap"
     ]
     assert [event[2] for event in harness.events] == ["DOWN", "check down"]
+
+
+@pytest.fixture
+def outputs() -> Mock:
+    outputs = Mock()
+    outputs.dispatcher = Dispatcher(outputs.outbox, outputs.notifier, outputs.fifos, outputs.record)
+    outputs.dispatcher.configure(configuration())
+    return outputs
+
+
+@pytest.mark.parametrize(
+    ("event", "urgent", "states", "lines"),
+    [
+        (InstanceChanged("VI_1", "MASTER", 100, because("")), [True, True], ["MASTER"], []),
+        (GroupChanged("VG_1", "BACKUP"), [True, True], ["BACKUP"], []),
+        (InstanceNoticed("VI_1", "MASTER_RX_LOWER_PRI", 100), [True], [], []),
+        (ServerFound(SERVICE, A), [False], [], [f"RS {A} {SERVICE} UP"]),
+        (ServerChanged(SERVICE, A, False, True, "TCP_CHECK", because("")), [False], ["DOWN"], [f"RS {A} {SERVICE} DOWN"]),
+        (QuorumChanged(SERVICE, True, 1), [False], ["UP"], [f"VS {SERVICE} UP"]),
+        (QuorumChanged(SERVICE, False, 0), [False], ["DOWN"], [f"VS {SERVICE} DOWN"]),
+        (FailoverChanged(SERVICE, True, False), [False], ["FAILOVER"], [f"VS {SERVICE} FAILOVER"]),
+        (FailoverChanged("unknown", True, False), [], [], []),
+    ],
+)
+def test_event_is_recorded_and_only_vrrp_scripts_are_urgent(outputs: Mock, event, urgent, states, lines) -> None:
+    outputs.dispatcher.receive(event)
+    assert [each.kwargs.get("urgent", False) for each in outputs.notifier.run.mock_calls] == urgent
+    assert [each.args[2] for each in outputs.record.mock_calls] == states
+    assert outputs.fifos.write_service.mock_calls == list(map(call, lines))
+
+
+def test_new_writer_is_recorded_without_an_alert(outputs: Mock) -> None:
+    outputs.dispatcher.receive(WriterChanged(SERVICE, None))
+    assert (outputs.record.call_args.args[1], outputs.outbox.send.called) == (SERVICE, False)
+
+
+@pytest.mark.parametrize(("announced", "state"), [(True, "ANNOUNCED"), (False, "WITHDRAWN")])
+@pytest.mark.parametrize("script", [None, Script(("route",))])
+def test_route_change_runs_an_urgent_script(outputs: Mock, announced, state, script) -> None:
+    outputs.dispatcher.configure(msgspec.structs.replace(configuration(), bgp=script and Mock(notify=script)))
+    outputs.dispatcher.route_changed("10.0.0.0/8", "cause", announced=announced)
+    outputs.notifier.run.assert_called_once_with("10.0.0.0/8", script, "ROUTE", "10.0.0.0/8", state, "cause", urgent=True)
+    outputs.fifos.write_service.assert_called_once_with(f"ROUTE 10.0.0.0/8 {state}")

@@ -34,6 +34,7 @@ from relevo.host.visibility import is_access_denied
 from relevo.model import GlobalDefs, TrackFile
 from relevo.model.process import NotifyFifo
 from relevo.planes.ebpf.pins import chown_pins
+from tests.forked import in_child
 from tests.processes import ROOT_ONLY
 from tests.support.waiting import wait_until
 from tests.unit.file_system import NOBODY, link
@@ -199,3 +200,62 @@ def test_links_among_ebpf_pins_are_not_followed(tree: Path) -> None:
     chown_pins(tree / "user/own", NOBODY, NOBODY)
     chown_pins(Path(link(tree / "user/instance", tree / "root", NOBODY)), NOBODY, NOBODY)
     assert [(tree / name).stat().st_uid for name in ("root", "root/file", "user/own/file")] == [0, 0, NOBODY]
+
+
+@pytest.fixture
+def own_root(tree: Path) -> Callable:
+    """Return a function that runs another with ``tree`` as the root directory, because its parents are private."""
+    tree.chmod(0o755)
+    return lambda function: in_child(lambda: os.chroot(tree) or function())
+
+
+def is_followed(path: str) -> bool:
+    try:
+        with path_security.guarded(path, follow=True):
+            return True
+    except ForeignLink:
+        return False
+
+
+@pytest.mark.parametrize(
+    ("target", "owner", "group", "mode", "allowed"),
+    [
+        ("file", 0, 0, 0o602, True),
+        ("file", 0, 0, 0o664, False),
+        ("file", 0, NOBODY, 0o620, True),
+        ("file", 0, NOBODY, 0o646, False),
+        ("file", NOBODY, 0, 0o400, True),
+        ("new", 0, 0, 0o703, True),
+        ("new", 0, 0, 0o706, False),
+        ("new", 0, NOBODY, 0o730, True),
+        ("new", NOBODY, 0, 0o700, True),
+    ],
+)
+def test_link_is_followed_for_a_write_only_where_its_owner_can_write(tree, own_root, target, owner, group, mode, allowed) -> None:
+    decisive = tree / ("root/file" if target == "file" else "root")
+    os.chown(decisive, owner, group)
+    decisive.chmod(mode)
+    for number, directory in enumerate(("/root", "../root", "own/../../../root")):
+        (tree / f"user/{number}").symlink_to(f"{directory}/{target}")
+        os.lchown(tree / f"user/{number}", NOBODY, NOBODY)
+    assert own_root(lambda: [is_followed(f"/user/{number}") for number in range(3)]) == [allowed] * 3
+
+
+@pytest.mark.parametrize(
+    ("owner", "mode", "allowed"), [(NOBODY, 0o755, True), (NOBODY, 0o775, False), (NOBODY, 0o757, False), (0, 0o777, True)]
+)
+def test_link_is_trusted_if_only_root_can_have_created_it(tree: Path, owner: int, mode: int, allowed: bool) -> None:
+    path = tree / "user/own/link"
+    path.symlink_to(tree / "root/file")
+    os.lchown(path, owner, owner)
+    path.parent.chmod(mode)
+    assert is_followed(str(path)) is allowed
+
+
+def test_as_many_links_are_followed_as_by_the_kernel(tree: Path) -> None:
+    for number in range(1, 42):
+        (tree / f"root/{number}").symlink_to(str(number - 1))
+    assert path_security.insecure_reason(f"{tree}/root/40") == ""
+    assert is_followed(f"{tree}/user/../root/40")
+    with pytest.raises(OSError, match="Too many levels"):
+        path_security.insecure_reason(f"{tree}/root/41")

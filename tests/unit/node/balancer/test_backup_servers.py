@@ -2,13 +2,18 @@
 
 import pytest
 
-from relevo.fsm.events import FailoverChanged, QuorumChanged
+from relevo.fsm.events import FailoverChanged, Log, QuorumChanged, WriterChanged
+from relevo.fsm.pool import CheckUpdate, PoolMachine
 from relevo.model import ServerMode, ServerOverride
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.reload_diff import check_names
+from relevo.model.writer import WriterChoice
 from relevo.node.balancer.inputs import UseOverrides
 from tests.recordings import decisions, segments
 from tests.unit.node.balancer.fallback_servers import Host, configuration
-from tests.unit.node.balancer.scenario import NAME, at
+from tests.unit.node.balancer.scenario import NAME, at, server
 
+((CHECK, _),) = check_names(server(1))
 SORRY = "sorry_server 10.0.0.9 80"
 
 
@@ -65,3 +70,74 @@ def test_reload_starts_and_ends_a_failover_as_planned():
         changed = configuration("failover_threshold 1", backups)
         assert host.plan(changed) == host.configure(changed)
         assert host.serving("1") == expected
+
+
+def pool_of(settings="", unchecked=()):
+    down = [(at(number), CHECK, Reason(ReasonKind.NOT_CHECKED)) for number in unchecked]
+    return PoolMachine(configuration(settings).virtual_servers[0], 0.0, down)
+
+
+def set_status(pool, up, *numbers, now=1.0):
+    return [effect for number in numbers for effect in pool.receive(CheckUpdate(at(number), CHECK, up), now)]
+
+
+def test_failover_and_failback_are_logged_and_restart_the_age_of_the_state():
+    pool = pool_of(f"failover_threshold 1\n{SORRY}")
+    for up, now, text in ((False, 7, "fails over to"), (True, 9, "no longer uses")):
+        *_, line, event = set_status(pool, up, 1, now=now)
+        assert (line.text, event, pool.since) == (
+            f"VS {NAME} {text} its backup servers",
+            FailoverChanged(NAME, not up, True),
+            now,
+        )
+    for up, word in ((False, "down"), (True, "up")):
+        assert set_status(pool, up, 4)[0] == Log(f"Service [10.0.0.4]:tcp:80 of VS {NAME} is {word}")
+
+
+def test_failover_begins_exactly_at_the_threshold():
+    host = Host()
+    host.configure(configuration("failover_threshold 50\nreal_server 10.0.0.6 80 {\n}"))
+    assert [host.serving("1"), host.serving("12")] == ["236", "45"]
+
+
+def test_restored_failover_is_reported_at_the_start_and_ends_with_the_service():
+    pool = pool_of(unchecked=(1, 2, 3))
+    assert not pool.uses_backups
+    pool.restore(map(at, (1, 2, 3)), (), 1.0, had_quorum=False)
+    _, quorum, line, failover = pool.report_initial_state()
+    assert (quorum, failover) == (QuorumChanged(NAME, False, 0, True), FailoverChanged(NAME, True, False))
+    assert "fails over" in line.text
+    assert FailoverChanged(NAME, False, False) in pool.report_removal()
+
+
+def test_unchecked_primary_server_does_not_end_a_failover():
+    pool = pool_of()
+    set_status(pool, False, 1, 2, 3)
+    failing = {at(number): {CHECK: Reason(ReasonKind.NOT_CHECKED)} for number in (1, 2, 3, 6)}
+    pool.reconfigure(configuration("real_server 10.0.0.6 80 {\n}").virtual_servers[0], failing, 2.0)
+    assert pool.uses_backups
+
+
+def test_max_unavailable_never_keeps_a_failed_backup_server():
+    failed, reloaded = pool_of("max_unavailable 34%"), pool_of("max_unavailable 34%")
+    restored = pool_of("max_unavailable 34%", (1, 2, 4))
+    set_status(failed, False, 1, 2, 4)
+    reloaded.reconfigure(failed.service, {endpoint: health.failing for endpoint, health in failed.servers.items()}, 1.0)
+    restored.restore((), map(at, (4, 2, 1)), 1.0, had_quorum=True)
+    for pool in (failed, reloaded, restored):
+        assert [number for number in range(1, 6) if not pool.servers[at(number)].up] == [1, 4]
+        set_status(pool, True, 1)
+        assert not pool.servers[at(2)].up
+
+
+def test_single_writer_pool_reports_its_writer_and_counts_only_its_weight():
+    pool = pool_of("single_writer\nweight 7", unchecked=(3,))
+    assert set_status(pool, False, 3) == pool.set_choice(WriterChoice(undecided=(at(1), at(2))), 1.0) == []
+    assert [(entry.endpoint, entry.weight) for entry in pool.desired()[0].servers] == [(at(1), 0), (at(2), 0)]
+    line, changed, _, quorum = pool.set_choice(WriterChoice(at(2)), 2.0)
+    assert line == Log(f"Changing the writer of VS {NAME} from none to [10.0.0.2]:tcp:80")
+    assert (changed, quorum) == (WriterChanged(NAME, at(2)), QuorumChanged(NAME, True, 7))
+    assert [(entry.endpoint, entry.weight) for entry in pool.desired()[0].servers] == [(at(2), 7)]
+    assert set_status(pool, False, 1)[0].text.endswith("is down")
+    assert WriterChanged(NAME, None) in pool.report_removal()
+    assert WriterChanged(NAME, None) in pool.reconfigure(configuration().virtual_servers[0], {}, 3.0)

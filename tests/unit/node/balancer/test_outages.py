@@ -4,13 +4,14 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
-from relevo.model import Forwarding, Protocol, ServiceKey, VirtualAddress, VrrpInstance
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, VirtualAddress, VrrpInstance
 from relevo.model.path_check import ClientSample, PathResult, PathStatus
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import Handshakes, Traffic
-from relevo.node.balancer.effects import StartDiagnosis
+from relevo.node.balancer.effects import ReconcileTable, StartDiagnosis
 from relevo.node.balancer.inputs import CountersRead, Diagnosed
+from relevo.node.balancer.outages import OutageMonitor
 from relevo.node.vrrp.effects import LocalAddresses
 from tests.unit.node.balancer.scenario import VIP, Scenario, at, server, service
 
@@ -209,3 +210,66 @@ def test_problem_ends_when_the_vip_moves_or_the_health_checks_explain_it():
     node = Node(FAILS, FAILING).run(1, failing=20)
     node.dead = {at(1), at(2)}
     assert node.run(2).problem is None
+
+
+class Monitor(OutageMonitor):
+    """The monitor alone, with a table that the test edits."""
+
+    def __init__(self, *services):
+        host = Scenario(*services).wait(1).host
+        super().__init__(host.balancer.services)
+        self.table = host.table
+        self.receive(CountersRead(tuple(self.table.values())), 0)
+
+    def read(self, now, discarded=None, *, responds=True):
+        """Return the diagnosis that starts. By default, the host has discarded more packets."""
+        effects = self.receive(CountersRead(tuple(self.table.values()), discarded=discarded or now), now)
+        if effects and responds:
+            assert self.receive(Diagnosed(), now) == [ReconcileTable()]
+        return next(iter(effects), None)
+
+    def fail_clients(self, **counts):
+        """Count failed connections of the service ``KEY``, and set counters of each of its servers."""
+        servers = tuple(
+            replace(each, handshakes=Handshakes(failed=1), **{name: values[index] for name, values in counts.items()})
+            for index, each in enumerate(self.table[KEY].servers)
+        )
+        self.table[KEY] = replace(self.table[KEY], servers=servers, traffic=Traffic(connections=9))
+
+
+def test_pause_between_samples_of_idle_services_doubles_up_to_60_s_while_packets_are_discarded():
+    monitor = Monitor(service(server(1)), service(server(1), endpoint=Endpoint(VIP.address, 81)))
+    assert [now for now in range(6, 200, 6) if monitor.read(now)] == [6, 18, 36, 72, 132, 192]
+    assert not monitor.read(204, discarded=198)
+    assert [now for now in range(210, 250, 6) if monitor.read(now)] == [210, 222, 240]
+
+
+def test_diagnosis_without_a_response_blocks_the_next_for_15_s():
+    for after_s, starts in ((15, False), (15.5, True)):
+        monitor = Monitor(service(server(1)))
+        assert monitor.read(10, responds=False)
+        assert bool(monitor.read(10 + after_s)) is starts
+
+
+def test_diagnosis_has_32_tcp_services_with_suspected_and_longest_waiting_ones_first():
+    idle = [service(server(1), endpoint=Endpoint(VIP.address, port)) for port in range(1, 34)]
+    monitor = Monitor(service(server(1), protocol=Protocol.UDP), *idle, service(server(1)))
+    monitor.fail_clients()
+    first = monitor.read(10)
+    assert [key.endpoint.port for key in first.sampled] == [80, *range(1, 32)]
+    assert [(target.service, target.is_active) for target in first.targets] == [(KEY, True)]
+    assert [key.endpoint.port for key in monitor.read(20).sampled[:2]] == [32, 33]
+
+
+@pytest.mark.parametrize("counter", ["half_open", "inactive"])
+def test_path_check_tests_the_three_servers_in_use_with_the_most_unfinished_connections(counter):
+    monitor = Monitor(service(*map(server, (1, 2, 3, 4)), server(5, weight=0)))
+    monitor.fail_clients(**{counter: (1, 4, 2, 3, 5)})
+    assert [target.server.endpoint for target in monitor.read(10).targets] == [at(2), at(4), at(3)]
+
+
+def test_service_that_cannot_listen_is_not_diagnosed():
+    monitor = Monitor(service(server(1)))
+    monitor.fail_clients()
+    monitor.table[KEY] = replace(monitor.table[KEY], listen_error="address in use")
+    assert monitor.read(10) is None

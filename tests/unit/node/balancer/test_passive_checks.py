@@ -141,3 +141,23 @@ def test_unknown_servers_and_checks_without_probes_are_ignored():
     node = Node(service(server(1, FileCheck(track_file="load")), sorry_server=at(9)))
     node.report((KEY, at(1)), (KEY, at(9)), (ServiceKey.of_mark(7), at(1)))
     assert node.host.balancer.passive_checks.triggered == 0
+
+
+def test_server_that_has_begun_to_rise_returns_to_its_schedule():
+    node = Node(service(slow(1, retry=0, rise=3), slow(2)))
+    node.dead = {at(1)}
+    node.report((KEY, at(1)))
+    node.dead = set()
+    node.host.run(60.0)
+    assert [round(time - 2.0) for time in node.probes] == [0, 1]
+
+
+@pytest.mark.parametrize(("is_backup", "after_s", "is_discarded"), [(True, 14.5, True), (True, 15, False), (False, 1, False)])
+def test_common_cause_needs_failures_within_15_s_and_ignores_unused_backup_servers(is_backup, after_s, is_discarded):
+    balancer = Node(service(slow(1, retry=0), slow(2), replace(slow(3), backup=is_backup))).host.balancer
+    for number, now in ((2, 2.0), (1, 2.0 + after_s)):
+        balancer.receive(HandshakesFailing(((KEY, at(number)),)), now)
+        balancer.expire(now)
+    (runner,) = balancer.services.checks_of((KEY, at(1)))
+    balancer.receive(ProbeFinished(runner.key, TIMEOUT), now)
+    assert runner.machine.up is is_discarded
