@@ -1,4 +1,4 @@
-"""The interface list, the OpenAPI document and a recording, as release 95aab33 wrote them. These files never change."""
+"""The interface list, the OpenAPI document and a recording, as each release wrote them. These files never change."""
 
 from __future__ import annotations
 
@@ -14,12 +14,14 @@ from relevo.node.recorder.replay import replay
 from relevo.web.openapi import document
 from tests import interface
 
+pytestmark = pytest.mark.parametrize("commit", ["95aab33", "dc12a37"])
+
 HERE = Path(__file__).parent
 
 
-def test_interface_list_has_every_line_of_the_release() -> None:
+def test_interface_list_has_every_line_of_the_release(commit: str) -> None:
     """``test_the_interface_only_grows`` compares the list with the code, but passes if a line is removed from both."""
-    files = HERE / "interface-95aab33.txt", Path(interface.__file__).with_suffix(".txt")
+    files = HERE / f"interface-{commit}.txt", Path(interface.__file__).with_suffix(".txt")
     released, listed = (set(file.read_text(encoding="utf-8").splitlines()) for file in files)
     assert sorted(released - listed) == []
 
@@ -35,12 +37,12 @@ def generated_names(openapi: dict[str, Any]) -> Iterator[tuple[object, ...]]:
             yield name, *sorted(schema["enum"])
 
 
-def test_client_generated_from_the_openapi_document_of_the_release_still_works() -> None:
-    released = json.loads((HERE / "interface-keys-95aab33.json").read_bytes())["openapi"]
+def test_client_generated_from_the_openapi_document_of_the_release_still_works(commit: str) -> None:
+    released = json.loads((HERE / f"interface-keys-{commit}.json").read_bytes())["openapi"]
     assert set(generated_names(released)) - set(generated_names(document())) == set()
 
 
 @pytest.mark.slow
-def test_recording_of_the_release_is_replayed_with_the_same_decisions() -> None:
-    outcome = replay(read((HERE / "recording-95aab33.txt").read_bytes()))
+def test_recording_of_the_release_is_replayed_with_the_same_decisions(commit: str) -> None:
+    outcome = replay(read((HERE / f"recording-{commit}.txt").read_bytes()))
     assert (outcome.difference, bool(outcome.events)) == (None, True)

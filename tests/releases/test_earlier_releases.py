@@ -19,7 +19,7 @@ from tests.releases import examples
 from tests.releases.examples import Release, Result, result_of
 from tests.unit.in_process_daemon import RunningDaemon, relevo
 
-COMMITS = ("7799f04", "9807ef2", "95aab33")
+COMMITS = ("7799f04", "9807ef2", "95aab33", "dc12a37")
 """The recorded releases, oldest first. Only ``make proof`` runs the commands of the later ones."""
 CORRECTIONS: tuple[str, ...] = ()
 """Patterns of the differences that correct a wrong result. The upgrading guide describes each."""
@@ -72,4 +72,6 @@ def test_documented_commands_and_requests_to_a_daemon_keep_their_statuses_and_js
     with examples.real_servers(), RunningDaemon(tmp_path, examples.CONFIGURATION) as daemon:
         monkeypatch.setenv("RELEVO_RUN_DIR", str(daemon.run_dir))
         examples.wait_until_settled()
+        # Rates need two readings of the counters. A recording has them, because its commands are slower.
+        daemon.wait_for(lambda snapshot: all(service.rates for service in snapshot.balancer.services))
         assert differences(release.daemon_commands) == []

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
 
-WITH_HEARTBEATS = ("9807ef2", "95aab33")
+WITH_HEARTBEATS = ("9807ef2", "95aab33", "dc12a37")
 CONNECTIONS = 20
 
 
@@ -125,9 +125,10 @@ def test_backup_takes_over_by_heartbeats_with_the_connections_of_a_crashed_maste
         wait_until(lambda: pair.rig.snapshot("lb2").vrrp.instances[0].state == "MASTER", TIMEOUT_S, "lb2 is master")
 
 
-def test_cluster_commands_work_in_both_directions(pair: Pair) -> None:
+@pytest.mark.parametrize("commit", WITH_HEARTBEATS[1:])
+def test_cluster_commands_work_in_both_directions(pair: Pair, commit: str) -> None:
     """9807ef2 has no cluster commands; ``test_peer_that_cannot_apply_a_command_is_reported`` covers it."""
-    pair.start("lb1", built_release("95aab33"))
+    pair.start("lb1", built_release(commit))
     pair.start("lb2", WORKING_TREE)
     await_hellos(pair.rig)
     for name in DIRECTORS:

@@ -47,6 +47,7 @@ RELEASES = {
     "7799f04": Stored(15, 32, 32),
     "9807ef2": Stored(5, 31, 32, 2763, rollback=True),
     "95aab33": Stored(5, 31, 32, 2764, rollback=True),
+    "dc12a37": Stored(5, 31, 32, 2769, rollback=True),
 }
 
 
@@ -75,7 +76,8 @@ def mailed(inbox: Inbox, recipient: str) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "commit", [commit if commit == "95aab33" else pytest.param(commit, marks=pytest.mark.full) for commit in RELEASES]
+    "commit",
+    [commit if commit in ("95aab33", "dc12a37") else pytest.param(commit, marks=pytest.mark.full) for commit in RELEASES],
 )
 def test_state_directory_of_a_release_opens_completely(commit: str, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     subprocess.run(["tar", "-xzf", ARCHIVES / f"{commit}.tar.gz", "-C", tmp_path], check=True)
