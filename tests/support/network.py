@@ -8,15 +8,17 @@ with Network() as network:
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import signal
 import socket
+import struct
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from relevo.lab.namespaces import CARRIER_TIMEOUT_S, NetworkNamespaces
+from relevo.lab.namespaces import CARRIER_TIMEOUT_S, NetworkNamespaces, await_carrier, bring_up, netlink
 from tests.support.waiting import wait_until
 
 PATH: Final = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
@@ -24,6 +26,8 @@ COMMAND_LIMIT_S: Final = 120.0
 FORWARDING: Final = {"ipv4/ip_forward": 1}
 NO_ARP_FOR_LOOPBACK: Final = {"ipv4/conf/all/arp_ignore": 1, "ipv4/conf/all/arp_announce": 2}
 """The sysctls of a real server with direct routing."""
+SIOCSIFFLAGS: Final = 0x8914
+IFF_UP: Final = 1
 END_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "KILL")
 
 
@@ -69,10 +73,14 @@ class Host:
         return self.run("ip", "-batch", "-", stdin="\n".join(commands))
 
     def add_veth(self, interface: str, peer: Host, peer_interface: str) -> None:
-        """Connect this host directly to another one."""
-        self.ip(f"link add name {interface} up type veth peer name {peer_interface} netns {peer.path}")
-        peer.ip(f"link set dev {peer_interface} up")
-        peer.wait_for_carrier(peer_interface)
+        """Connect this host directly to another one. This starts no program, which is slow in a user-mode kernel."""
+        with self.inside(), netlink() as ip:
+            other_end = {"ifname": peer_interface, "net_ns_fd": self._namespaces.descriptor(peer.name)}
+            ip.link("add", ifname=interface, kind="veth", peer=other_end)
+            bring_up(ip, interface)
+        with peer.inside(), netlink() as ip:
+            bring_up(ip, peer_interface)
+            await_carrier(ip, peer_interface)
 
     def wait_for_carrier(self, interface: str) -> None:
         """The kernel may take a second to process a new carrier, and drops outgoing packets until then."""
@@ -127,7 +135,8 @@ class Network(contextlib.ExitStack):
         with contextlib.suppress(FileNotFoundError):  # the kernel may have no IPv6
             host.set_sysctls({"ipv6/conf/default/accept_dad": 0})
         host.set_sysctls(sysctls or {})
-        host.ip("link set lo up")
+        with host.socket() as sock:  # faster than ip(8) in a user-mode kernel
+            fcntl.ioctl(sock, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
         return host
 
     def add_lan(self, lan: str) -> None:
