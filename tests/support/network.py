@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from relevo.lab.namespaces import CARRIER_TIMEOUT_S, NetworkNamespaces, await_carrier, bring_up, netlink
+from relevo.lab.namespaces import CARRIER_TIMEOUT_S, NetworkNamespaces, await_carrier, bring_up, index_of, netlink
 from tests.support.waiting import wait_until
 
 PATH: Final = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
@@ -75,8 +75,9 @@ class Host:
     def add_veth(self, interface: str, peer: Host, peer_interface: str) -> None:
         """Connect this host directly to another one. This starts no program, which is slow in a user-mode kernel."""
         with self.inside(), netlink() as ip:
-            other_end = {"ifname": peer_interface, "net_ns_fd": self._namespaces.descriptor(peer.name)}
-            ip.link("add", ifname=interface, kind="veth", peer=other_end)
+            # Both ends are created here, so that their indexes differ. With equal ones, Linux 6.1 delays the carrier by a second.
+            ip.link("add", ifname=interface, kind="veth", peer={"ifname": "moving"})
+            ip.link("set", index=index_of(ip, "moving"), ifname=peer_interface, net_ns_fd=self._namespaces.descriptor(peer.name))
             bring_up(ip, interface)
         with peer.inside(), netlink() as ip:
             bring_up(ip, peer_interface)
