@@ -121,7 +121,7 @@ class Campaign:
         while True:
             tests, omitted = self._selector.tests_for(mutant)
             with applied(mutant) as compiles:
-                failed = run(tests, mutant) if compiles else INVALID
+                failed = run(tests, mutant, limit_s=self._selector.limit_s(mutant)) if compiles else INVALID
             if failed == INVALID:
                 report(f"invalid   {name} cannot be compiled, imported or loaded, and is not counted")
                 return
@@ -133,7 +133,9 @@ class Campaign:
         package = Path(mutant.path).parts[2]
         self.total[package] += 1
         self.caught[package] += bool(failed)
-        result = f"by {failed[:150]}" if failed else f"{len(tests)} tests" + f", {omitted} slower ones not run" * bool(omitted)
+        result = (
+            f"by {failed[:150]}" if failed else f"up to {len(tests)} tests" + f", {omitted} slower ones not run" * bool(omitted)
+        )
         report(f"{'caught  ' if failed else 'SURVIVED'}  {name} {result} ({time.monotonic() - begun:.1f} s)")
         if not failed:
             diff = difflib.unified_diff(Path(mutant.path).read_text().splitlines(), mutant.source().splitlines(), n=0)

@@ -3,11 +3,13 @@
 import contextlib
 import gc
 import importlib
+import math
 import multiprocessing
 import os
 import resource
 import signal
 import sys
+import time
 from collections import defaultdict
 from itertools import groupby, zip_longest
 from pathlib import Path
@@ -63,14 +65,17 @@ class Runner:
         self._main(self)
         return True
 
-    def first_failure(self, tests, mutant=None, *, import_again=False):
-        """Run tests, given as names with durations. Return the one that fails or hangs, ``INVALID``, or an empty string."""
+    def first_failure(self, tests, mutant=None, *, import_again=False, limit_s=math.inf):
+        """Run tests, given as names with durations. Return the one that fails or hangs, ``INVALID``, or an empty string.
+
+        Only one more test starts after ``limit_s``, because fixtures and imports can take much longer than the recorded durations.
+        """
         reader, writer = multiprocessing.Pipe(duplex=False)
         if not (pid := os.fork()):
             try:
                 os.setpgid(0, 0)
                 resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_LIMIT, MEMORY_LIMIT))
-                self._run_in_child(tests, writer.send, mutant, import_again)
+                self._run_in_child(tests, writer.send, mutant, import_again, time.monotonic() + limit_s)
             finally:
                 os._exit(0)
         writer.close()
@@ -85,11 +90,11 @@ class Runner:
             os.waitpid(pid, 0)
         return current
 
-    def _run_in_child(self, tests, send, mutant, import_again):
+    def _run_in_child(self, tests, send, mutant, import_again, deadline):
         is_python = mutant is not None and mutant.path.endswith(".py")
         collected = {item.nodeid for item in self._session.items}
         if not import_again and collected >= tests.keys() and (not is_python or self._replace_function(mutant)):
-            sequence = Sequence(tests, send, is_c=mutant is not None and not is_python)
+            sequence = Sequence(tests, send, deadline, is_c=mutant is not None and not is_python)
             self._session.config.pluginmanager.register(sequence)
             sequence.pytest_runtestloop(self._session)
         else:
@@ -99,8 +104,10 @@ class Runner:
             for test_file, names in groupby(tests, key=file_of):  # one file at a time, since the first often suffices
                 part = {name: tests[name] for name in names}
                 send(next(iter(part)))
-                if run_pytest([test_file], Sequence(part, send, is_c=mutant is not None and not is_python)):
+                if run_pytest([test_file], Sequence(part, send, deadline, is_c=mutant is not None and not is_python)):
                     return
+                if time.monotonic() > deadline:
+                    break
         send("")
 
     def _replace_function(self, mutant):
@@ -121,7 +128,8 @@ class Runner:
 class Sequence:
     """A pytest plug-in that sends the name of each test before it starts, and ends the process after a failure."""
 
-    def __init__(self, tests, send, is_c):
+    def __init__(self, tests, send, deadline, is_c):
+        self._deadline = deadline
         self._tests, self._send, self._is_c = tests, send, is_c
 
     def pytest_runtest_logreport(self, report):
@@ -134,10 +142,13 @@ class Sequence:
         session.testsfailed, session.config.option.maxfail = 0, 1  # pytest then tears down all fixtures after a failure
         signal.signal(signal.SIGVTALRM, lambda *_: pytest.fail("the test hangs"))
         for item, following in zip_longest(items, items[1:]):
+            is_last = time.monotonic() > self._deadline
             self._send(item.nodeid)
             signal.setitimer(signal.ITIMER_VIRTUAL, CPU_LIMIT_S + SLOWDOWN * self._tests[item.nodeid], CPU_LIMIT_S)
-            item.ihook.pytest_runtest_protocol(item=item, nextitem=following)
+            item.ihook.pytest_runtest_protocol(item=item, nextitem=None if is_last else following)
             signal.setitimer(signal.ITIMER_VIRTUAL, 0)
             if session.testsfailed:
                 os._exit(0)
+            if is_last:
+                break
         return True

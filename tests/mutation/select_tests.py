@@ -38,10 +38,11 @@ def keys_of_users(mutant):
     if not definition:
         return set()
     name = definition[1]
+    is_member = first_line.startswith(" ")  # its users need not import the module
     return {
         line_keys(path)[text.count("\n", 0, use.start()) + 1]
         for path, text in source_texts().items()
-        if name in text
+        if name in text and (is_member or path == mutant.path or Path(mutant.path).stem in text)
         for use in re.finditer(rf"\b{name}\b", text)
     }
 
@@ -66,7 +67,7 @@ def within_limit(tests, source, limit_s):
         if seconds <= limit_s or not by_file:
             by_file[file_of(test)][test] = tests[test]
             limit_s -= seconds
-    files = sorted(by_file, key=lambda file: distance(file, source))
+    files = sorted(by_file, key=lambda file: distance(file, source) * (1 + sum(by_file[file].values())))
     return {test: seconds for file in files for test, seconds in by_file[file].items()}
 
 
@@ -86,11 +87,13 @@ class Selector:
             return False
         return not mutant.function or not self._imported.isdisjoint(line_keys(mutant.path)[n] for n in mutant.statement)
 
+    def limit_s(self, mutant):
+        return self._limit_s * (1 if mutant.path.endswith(".py") else C_LIMIT_FACTOR)
+
     def tests_for(self, mutant):
         """Return the selected tests with their durations, and the number of related tests that exceed the limit."""
         tests = next(filter(None, self._candidates(mutant)), {})
-        limit_s = self._limit_s * (1 if mutant.path.endswith(".py") else C_LIMIT_FACTOR)
-        selected = within_limit(tests, mutant.path, limit_s)
+        selected = within_limit(tests, mutant.path, self.limit_s(mutant))
         return selected, len(tests) - len(selected)
 
     def _candidates(self, mutant):
