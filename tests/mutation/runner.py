@@ -68,7 +68,7 @@ class Runner:
     def first_failure(self, tests, mutant=None, *, import_again=False, limit_s=math.inf):
         """Run tests, given as names with durations. Return the one that fails or hangs, ``INVALID``, or an empty string.
 
-        Only one more test starts after ``limit_s``, because fixtures and imports can take much longer than the recorded durations.
+        Only one more test starts after ``limit_s``, because fixtures and imports can take longer than the recorded durations.
         """
         reader, writer = multiprocessing.Pipe(duplex=False)
         if not (pid := os.fork()):

@@ -18,6 +18,8 @@ C_TESTS = {
 }
 """The tests of the C sources, which have no coverage records."""
 C_LIMIT_FACTOR = 4
+MAX_WEIGHED_LINES = 60
+"""Thousands of lines use a common field such as ``name``, and each costs a search of all records."""
 TEST_OVERHEAD_S, FILE_OVERHEAD_S = 0.003, 0.05
 """Estimates of the time for fixtures, which the recorded durations omit."""
 
@@ -54,20 +56,20 @@ def distance(test_file, source):
     return 0.3 ** (common_names(test_file, source) + len(words))
 
 
-def within_limit(tests, source, limit_s):
-    """Return the tests that fit into the limit. Near and fast tests are preferred, and so are the first cases of each test."""
+def within_limit(tests, weights, limit_s):
+    """Return the tests that fit into the limit. Fast tests with a low weight are preferred, and so are their first cases."""
     costs, function_s = {}, Counter()
     for test, seconds in tests.items():
         function = test.partition("[")[0]
         function_s[function] += seconds + TEST_OVERHEAD_S
-        costs[test] = function_s[function] * distance(file_of(test), source)
+        costs[test] = function_s[function] * weights[test]
     by_file = defaultdict(dict)  # the tests of one file run together, because they share fixtures
     for test in sorted(tests, key=costs.get):
         seconds = tests[test] + (TEST_OVERHEAD_S if file_of(test) in by_file else FILE_OVERHEAD_S)
         if seconds <= limit_s or not by_file:
             by_file[file_of(test)][test] = tests[test]
             limit_s -= seconds
-    files = sorted(by_file, key=lambda file: distance(file, source) * (1 + sum(by_file[file].values())))
+    files = sorted(by_file, key=lambda file: min(map(weights.get, by_file[file])) * (1 + sum(by_file[file].values())))
     return {test: seconds for file in files for test, seconds in by_file[file].items()}
 
 
@@ -93,8 +95,19 @@ class Selector:
     def tests_for(self, mutant):
         """Return the selected tests with their durations, and the number of related tests that exceed the limit."""
         tests = next(filter(None, self._candidates(mutant)), {})
-        selected = within_limit(tests, mutant.path, self.limit_s(mutant))
+        selected = within_limit(tests, self._weights(tests, mutant), self.limit_s(mutant))
         return selected, len(tests) - len(selected)
+
+    def _weights(self, tests, mutant):
+        """Return a low weight for a test that is near the source, or is one of few that reach some line of the function."""
+        shares = dict.fromkeys(tests, 1.0)
+        if mutant.path.endswith(".py"):
+            keys = {line_keys(mutant.path)[line] for line in mutant.function} or keys_of_users(mutant)
+            for key in sorted(keys)[:MAX_WEIGHED_LINES]:
+                reaching = self._tests([key]).keys() & tests.keys()
+                for test in reaching:
+                    shares[test] = min(shares[test], len(reaching) / len(tests))
+        return {test: share * distance(file_of(test), mutant.path) for test, share in shares.items()}
 
     def _candidates(self, mutant):
         """Yield the tests of ever wider scopes, because a line may be newer than the records."""
