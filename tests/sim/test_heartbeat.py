@@ -9,6 +9,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from relevo.fsm.vrrp import State
+from relevo.model.reason import ReasonKind
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, NeighboursListed
 from tests.recordings import decisions, segments
@@ -750,3 +751,15 @@ def test_paused_backup_does_not_follow_heartbeats_from_before_its_pause():
     cluster.hosts["b"].observe()
     assert cluster.machine("b").deadline() <= cluster.simulation.now + 1.25
     assert cluster.run(1.3) == "b"
+
+
+def test_early_takeover_states_the_silence_and_announces_again_with_the_last_advert_before_the_vrrp_timeout():
+    cluster = Cluster(instance="garp_master_delay 0\ngarp_master_repeat 2\ngarp_lower_prio_repeat 7")
+    announcements = []
+    cluster.simulation.announce = lambda *_: announcements.append(round(cluster.simulation.now - cluster.machine("b").since, 3))
+    cluster.crash("a")
+    cluster.run(6.0)
+    assert announcements == [0, 0, 3, 3]
+    master, silence, cause = cluster.hosts["b"].events[-1].reason.values
+    assert (master, cause.kind) == ("10.0.0.1", ReasonKind.TIMEOUT_CAUSE_UNKNOWN)
+    assert 0.32 <= float(silence.removesuffix(" s")) <= 0.45

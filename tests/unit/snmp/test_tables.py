@@ -193,3 +193,14 @@ def test_rate_of_a_group_is_the_sum_of_the_measured_rates_of_its_members() -> No
 def test_each_keyword_enables_its_own_subtrees(keywords: str, descriptions: list[str]) -> None:
     configuration = compiled(f"global_defs {{\n{keywords}\n}}\n" + FILE.partition("}")[2])
     assert [subtree.description for subtree in enabled_subtrees(configuration)] == descriptions
+
+
+@pytest.mark.parametrize(("table", "prefix", "last"), [(SERVICES, "virtualServer", 78), (SERVERS, "realServer", 63)])
+def test_large_counters_wrap_in_32_bit_columns_and_rates_are_split_into_halves(table, prefix, last) -> None:
+    large = 5 * 2**32 + 7
+    row = SimpleNamespace(total=lambda _: large, rate=lambda _: large)
+    columns = {column.name.removeprefix(prefix): column for column in table.columns}
+    expected = {"StatsConns": 7, "StatsConns64": large, "RateCps": 7, "RateCpsLow": 7, "RateCpsHigh": 5, "RateCps64": large}
+    assert {name: columns[name].read(row) for name in expected} == expected
+    assert len({column.number for column in table.columns}) == len(table.columns)
+    assert max(column.number for column in table.columns) == last

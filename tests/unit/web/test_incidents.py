@@ -1,8 +1,12 @@
 """Failovers and incidents, derived from the events of one node."""
 
+from itertools import pairwise
+
+import pytest
+
 from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.cluster_nodes import Node, Role
-from relevo.observe.event_history import Event, EventKind
+from relevo.observe.event_history import Event, EventKind, EventState
 from relevo.web.incidents import Failover, failovers, incidents
 from tests.unit.observe.snapshots import node, router
 
@@ -62,3 +66,48 @@ def test_each_failover_has_its_own_incident():
     events = [server_event(18, "DOWN"), transition(20, "MASTER", TIMED_OUT), transition(25, "BACKUP", PREEMPTED)]
     found = incidents(events, failovers(events, node(), NODES))
     assert [(incident.failover.target, len(incident.events)) for incident in found] == [("lb2", 1), ("lb1", 2)]
+
+
+def test_headline_prefers_outages_to_warnings_to_operations_to_recoveries():
+    order = (
+        "DAEMON CRASHED, INSTANCE DUPLICATE_VIP, SERVICE DOWN, PROBLEM CRITICAL, INSTANCE FAULT, DIRECTOR UNREACHABLE, "
+        "WORKER ENDED, SERVICE FAILOVER, SERVER DOWN, PROBLEM WARNING, DAEMON STARTED, DAEMON STOPPING, RELOAD REFUSED, "
+        "RELOAD DONE, REQUEST DONE, SERVICE UP, DIRECTOR REACHABLE, SERVER UP, PROBLEM RESOLVED"
+    )
+    events = [
+        Event(number=1, at=1, kind=EventKind[kind], name="", state=EventState[state])
+        for kind, state in map(str.split, order.split(","))
+    ]
+    assert [incidents([lesser, greater], [])[0].headline for greater, lesser in pairwise(events)] == events[:-1]
+
+
+def test_incident_ends_after_15_s_without_an_event_but_includes_a_late_cause():
+    events = [*(server_event(at, "DOWN") for at in (10, 25, 40, 55.5)), transition(900, EventState.CAUSE_FOUND, None)]
+    assert [incident.events for incident in incidents(events, [])] == [events[3:], events[:3]]
+
+
+@pytest.mark.parametrize(
+    ("previous", "state", "reason", "targets"),
+    [
+        *(("MASTER", state, None, [""]) for state in ("BACKUP", "FAULT", "STOP")),
+        ("MASTER", "BACKUP", Reason(ReasonKind.HANDED_OVER, ("192.0.2.2",)), ["lb2"]),
+        ("MASTER", "BACKUP", Reason(ReasonKind.HANDED_OVER_TO_BY, ("192.0.2.2", "root")), ["lb2"]),
+        ("MASTER", "BACKUP", Reason(ReasonKind.WITH_GROUP), []),
+        ("MASTER", "MASTER", None, []),
+        ("BACKUP", "BACKUP", PREEMPTED, []),
+        ("BACKUP", EventState.CAUSE_FOUND, TIMED_OUT, []),
+    ],
+)
+def test_only_the_instance_that_causes_a_step_down_is_a_failover(previous, state, reason, targets):
+    unrelated = [
+        Event(number=1, at=2, kind=EventKind.DAEMON, name="VI_1", state=EventState.STOPPING),
+        transition(3, EventState.DUPLICATE_VIP, None),
+    ]
+    events = [transition(1, previous, None), *unrelated, transition(9, state, reason)]
+    assert [failover.target for failover in failovers(events, node(), NODES)] == targets
+
+
+@pytest.mark.parametrize(("at", "reason", "count"), [(22, TIMED_OUT, 1), (22.5, TIMED_OUT, 2), (30, ELECTED, 1), (30, None, 1)])
+def test_takeover_in_the_snapshot_is_another_failover_after_2_s(at, reason, count):
+    snapshot = node(**router(took_over_at=at, took_over=reason))
+    assert len(failovers([transition(20, "MASTER", TIMED_OUT)], snapshot, NODES)) == count

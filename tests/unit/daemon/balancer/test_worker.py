@@ -8,22 +8,27 @@ import os
 import socket
 from collections.abc import AsyncIterator
 from typing import Any, cast
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from relevo.api.schema import Table
 from relevo.daemon.balancer import ROLES
-from relevo.daemon.balancer.ipc_messages import Start
+from relevo.daemon.balancer.ipc_messages import ReconcileResult, Start
 from relevo.daemon.balancer.plane_calls import change_table
 from relevo.daemon.balancer.worker import BalancerWorker, PendingReload, serve
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.ipc_messages import Reload, ReloadSteps, Stop
 from relevo.errors import PlaneError
+from relevo.fsm.check import Result
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Incident
 from relevo.host import libc
 from relevo.host.files.check_files import CheckFiles
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServiceKey, VirtualServer
 from relevo.model.bgp import Bgp, BgpRoute
+from relevo.model.problem_kinds import IncidentKind
 from relevo.model.process import PlaneAtStop
 from relevo.model.reload_plan import StepAction
 from relevo.model.service_table import (
@@ -37,15 +42,17 @@ from relevo.model.service_table import (
     ServerEntry,
     ServiceEntry,
 )
-from relevo.node.balancer.inputs import UseConfiguration
+from relevo.node.balancer.inputs import CountersRead, ProbeFinished, UseConfiguration
 from relevo.node.balancer.select_bgp_routes import BgpRoutes
 from relevo.node.plan.balancer import BalancerBefore
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.planes.errors import Kind, Refusal
-from relevo.planes.interface import Capabilities, Refused
+from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.memory import MemoryPlane
 from relevo.speakers.base import SpeakerState
+from tests.sim import writer_cluster
 from tests.support.waiting import async_wait_until
+from tests.unit.virtual_time import on_virtual_clock
 
 SERVICE = VirtualServer(
     endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(RealServer(endpoint=Endpoint("10.0.0.1", 80)),)
@@ -363,3 +370,80 @@ async def test_unapplied_change_is_not_mistaken_for_an_external_one(monkeypatch:
         await table.configure(2)
     assert table.plane.weights() == {"10.0.0.1": 1}
     assert await table.change() == {"10.0.0.1": 2}
+
+
+class ReconcilingWorker(BalancerWorker):
+    """A worker of a cluster with a ``single_writer`` service. It starts no probes."""
+
+    def __init__(self, discarded: Any = None) -> None:
+        super().__init__(Start(Configuration()), FakeChannel(), MemoryPlane(), bytearray(SIZE), discarded)
+        self._engine = Mock()
+        self._feed(UseConfiguration(writer_cluster.configuration()))
+        self.task = asyncio.create_task(self._reconcile_loop())
+
+    async def messages(self, kind: Any = object) -> list[Any]:
+        """Return the messages of one reconciliation."""
+        self.channel.sent.clear()
+        self._wake.set()
+        await asyncio.sleep(0.1)
+        return [message for message in self.channel.sent if isinstance(message, kind)]
+
+
+@pytest.fixture
+def reconciling(monkeypatch: pytest.MonkeyPatch) -> type[ReconcilingWorker]:
+    monkeypatch.setattr(libc, "freeze_and_trim_memory", Mock())
+    return ReconcilingWorker
+
+
+@on_virtual_clock
+async def test_detached_program_fails_the_reconciliation_only_on_the_interface_of_a_vip(reconciling) -> None:
+    worker = reconciling()
+    assert await worker.messages(ReconcileResult) == [ReconcileResult("")]
+    worker.plane.events = lambda: [PlaneEvent("lost", subject="eth7", detached=True), PlaneEvent("slow", subject="eth0")]
+    assert await worker.messages(ReconcileResult) == []
+    worker.plane.events = lambda: [PlaneEvent("again", restored=True), PlaneEvent("lost", subject="eth0", detached=True)] * 2
+    assert await worker.messages(Incident | ReconcileResult) == [
+        Incident("again", kind=IncidentKind.RESTORED),
+        ReconcileResult("lost"),
+    ]
+    worker.plane.events = lambda: [PlaneEvent("attached")]
+    assert await worker.messages(ReconcileResult) == [ReconcileResult("")]
+    assert await worker.messages(Log) == [Log("attached")]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@on_virtual_clock
+async def test_writer_claim_is_published_once_after_the_table_is_updated_or_has_failed(reconciling, fails: bool) -> None:
+    worker = reconciling()
+    may_finish = asyncio.Event()
+    apply = worker.plane.apply
+
+    async def apply_later(*arguments):
+        await may_finish.wait()
+        if fails:
+            raise PlaneError("no pins")
+        return await apply(*arguments)
+
+    async def claims():
+        return [message.writers for message in await worker.messages() if hasattr(message, "writers")]
+
+    await claims()
+    worker.plane.apply = apply_later
+    for key in worker.balancer.services.checks.runners:
+        worker._feed(ProbeFinished(key, Result(None if key.server == writer_cluster.A else writer_cluster.REPLICA)))
+    assert await claims() == []
+    may_finish.set()
+    assert [await claims(), await claims()] == [[worker.balancer.services.claims()], []]
+
+
+@pytest.mark.parametrize(("filters", "denied", "expected"), [(False, 0, (3, False)), (True, 1, (5, True))])
+@on_virtual_clock
+async def test_outage_monitor_gets_the_drops_of_the_firewall_and_the_use_of_the_deny_list(reconciling, filters, denied, expected):
+    worker = reconciling(Mock(count=lambda ipv6: 4 if ipv6 else 3))
+    worker.plane.capabilities = Mock(return_value=msgspec.structs.replace(worker.plane.capabilities(), flood_protection=filters))
+    worker.plane.access_counts = lambda: (denied, 9)
+    worker._drop_counters = lambda: {"drop_filtered": 5}
+    worker._feed = Mock(wraps=worker._feed)
+    await worker.messages()
+    readings = [call.args[0] for call in worker._feed.mock_calls if isinstance(call.args[0], CountersRead)]
+    assert {(read.discarded, read.denies_clients) for read in readings} == {expected}

@@ -5,13 +5,17 @@ import pytest
 from relevo.fsm.events import FailoverChanged, Log, QuorumChanged, WriterChanged
 from relevo.fsm.pool import CheckUpdate, PoolMachine
 from relevo.model import ServerMode, ServerOverride
+from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload_diff import check_names
 from relevo.model.writer import WriterChoice
 from relevo.node.balancer.inputs import UseOverrides
+from relevo.observe.balancer_snapshot import ServiceView
+from relevo.observe.health import derived_problems
 from tests.recordings import decisions, segments
 from tests.unit.node.balancer.fallback_servers import Host, configuration
 from tests.unit.node.balancer.scenario import NAME, at, server
+from tests.unit.observe.snapshots import node
 
 ((CHECK, _),) = check_names(server(1))
 SORRY = "sorry_server 10.0.0.9 80"
@@ -141,3 +145,19 @@ def test_single_writer_pool_reports_its_writer_and_counts_only_its_weight():
     assert set_status(pool, False, 1)[0].text.endswith("is down")
     assert WriterChanged(NAME, None) in pool.report_removal()
     assert WriterChanged(NAME, None) in pool.reconfigure(configuration().virtual_servers[0], {}, 3.0)
+
+
+@pytest.mark.parametrize(
+    ("failed", "standby", "unused", "kind"),
+    [
+        ("5", "4", {"4": ReasonKind.BACKUP_STANDS_BY}, Kind.SERVERS_DOWN),
+        ("12", "", {"3": ReasonKind.BACKUPS_INSTEAD}, Kind.SERVICE_ON_BACKUP_SERVERS),
+    ],
+)
+def test_status_shows_which_servers_stand_by_and_which_are_replaced(failed, standby, unused, kind):
+    host = Host("failover_threshold 50")
+    host.serving(failed)
+    (snapshot,) = ServiceView(host.balancer, host.table, 0.0).services()
+    assert "".join(each.address[-1] for each in snapshot.servers if each.standby and each.backup) == standby
+    assert {each.address[-1]: each.unused.kind for each in snapshot.servers if each.unused} == unused
+    assert [(problem.level, problem.kind) for problem in derived_problems(node(snapshot))] == [(Level.WARNING, kind)]

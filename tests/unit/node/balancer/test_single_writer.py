@@ -13,8 +13,11 @@ from relevo.model.writer import Rank, WriterChoice, WriterClaim
 from relevo.node.balancer.effects import CancelProbe, StartProbe
 from relevo.node.balancer.inputs import PeerWriters, ProbeFinished, UseOverrides
 from relevo.node.balancer.single_writer import describe_conflict, rank_of
+from relevo.observe.balancer_snapshot import ServiceView
+from relevo.observe.health import derived_problems
 from tests.sim.writer_cluster import NAME, PRIMARY, REPLICA, SERVERS, SILENT, VIP, A, B, C, Cluster, configuration
 from tests.unit.node.balancer.scenario import service
+from tests.unit.observe import snapshots
 
 BACKUP, ACTIVE, MASTER = Rank
 
@@ -188,3 +191,46 @@ def test_conflict_begins_when_the_writer_passes_again_and_lasts_until_a_check_fa
 )
 def test_rank_in_the_hello_follows_the_vips_of_the_service(mark, floating, local, rank):
     assert rank_of(service(mark=mark), floating, local) == rank
+
+
+def snapshot_of(node):
+    return ServiceView(node.balancer, {}, 0.0).services()[0]
+
+
+def test_server_is_standby_only_if_its_failure_can_mean_another_role():
+    node = Selection().settle(A)
+    standby = set()
+    for failure in Failure:
+        node.results({B: failure})
+        if snapshot_of(node).servers[1].standby:
+            standby.add(failure.name)
+    assert standby == {"ROLE", "QUERY", "STATUS", "REGEX", "REPLY", "SCRIPT", "FILE"}
+    snapshot = snapshot_of(node)
+    assert [(each.writer, each.display_state) for each in snapshot.servers] == [(True, "UP"), (False, "DOWN"), (False, "STANDBY")]
+    assert (snapshot.failing_servers, snapshot.servers_standby, bool(snapshot.no_writer)) == ([], 1, False)
+    for mode in ("drain", "maint"):
+        node.balancer.receive(UseOverrides((ServerOverride(NAME, str(C), ServerMode(mode)),)), node.node.now)
+        assert snapshot_of(node).servers[2].display_state == mode.upper()
+
+
+def test_rising_server_is_standby_but_an_unchecked_one_is_not():
+    node = Selection(check="retry 0\nrise 2")
+    node.results({A: SILENT})
+    node.results({A: PRIMARY})
+    assert [server.standby for server in snapshot_of(node).servers] == [True, False, False]
+
+
+def test_status_states_why_a_passing_server_is_not_the_writer():
+    unconfirmed = Selection().settle(A)
+    unconfirmed.results({A: REPLICA, B: PRIMARY})
+    for node, cause in (
+        (unconfirmed, ReasonKind.WRITER_UNCONFIRMED),
+        (Selection().settle(A, B), ReasonKind.NONE_CHOSEN),
+        (Selection(BACKUP).peers((A, MASTER, 1)).settle(B), ReasonKind.PEER_WRITER_FAILS),
+    ):
+        (problem,) = derived_problems(snapshots.node(snapshot_of(node)))
+        assert (problem.level, problem.kind, problem.structured_reason.kind) == (Level.CRITICAL, Kind.SERVICE_DOWN, cause)
+        assert snapshot_of(node).servers[1].unused == Reason(ReasonKind.NO_WRITER)
+    assert snapshot_of(Selection().settle(A).settle(A, B)).servers[1].unused == Reason(ReasonKind.OTHER_WRITER, (str(A),))
+    without_primary = snapshot_of(Selection().settle())
+    assert (bool(without_primary.no_writer), len(without_primary.failing_servers)) == (False, 3)

@@ -1,0 +1,82 @@
+"""The exact timers of a virtual router after a change of priority, a lost carrier or an offer of its VIPs."""
+
+import pytest
+
+from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.vrrp import EarlyTakeover, OfferTakeover, SendAdvert, SetFaults, SetPriority, StallDetected, State
+from tests.unit.fsm.routers import HIGH, LOW, advert_from, backup, failing, logs, master
+from tests.unit.reasons import because
+
+
+def priorities(effects):
+    return [effect.priority for effect in effects if isinstance(effect, SendAdvert)]
+
+
+@pytest.mark.parametrize(("priority", "now", "deadline"), [(64, 1, 3.75), (192, 1, 3.25), (192, 3.4, 3.4)])
+def test_new_priority_changes_the_skew_time_of_the_current_wait(priority, now, deadline):
+    machine = backup(priority=128)
+    machine.receive(SetPriority(priority), now)
+    assert machine.deadline() == deadline
+
+
+@pytest.mark.parametrize("event", [EarlyTakeover(because("heartbeats")), StallDetected(3.0)])
+def test_new_priority_does_not_change_a_wait_without_a_skew_time(event):
+    machine = backup(priority=128)
+    machine.receive(event, 3.4)
+    deadline = machine.deadline()
+    machine.receive(SetPriority(64), 3.4)
+    assert machine.deadline() == deadline
+
+
+@pytest.mark.parametrize(("adverts", "deadline"), [((50, 50), 3.25), ((50, 50, 50, 50), 5), ((50, 200), 5.25)])
+def test_wait_for_the_first_result_of_a_tracker_does_not_restart_the_preemption(adverts, deadline):
+    machine = backup(priority=128)
+    machine.preemption.pending_tracker = "check"
+    for now, priority in enumerate(adverts, 1):
+        machine.receive(advert_from(priority), now)
+    machine.preemption.pending_tracker = ""
+    machine.receive(SetPriority(192), now)
+    machine.receive(advert_from(50), now + 1)
+    assert machine.deadline() == deadline
+
+
+@pytest.mark.parametrize(
+    ("build", "peers", "link", "after_s", "resent"),
+    [
+        (master, (HIGH,), "eth0", 3.9, [0]),
+        (master, (HIGH,), "eth0", 4, []),
+        (master, (HIGH,), "eth1", 0, []),
+        (master, (), "eth0", 0, []),
+        (backup, (HIGH,), "eth0", 0, []),
+    ],
+)
+def test_unicast_master_repeats_priority_0_once_if_its_carrier_returns_within_two_intervals(build, peers, link, after_s, resent):
+    machine = build(unicast_peers=peers, advert_interval_s=2.0)
+    for start, expected in ((0.5, resent), (0.5 + after_s, [])):
+        machine.receive(SetFaults((Fault(FaultKind.INTERFACE_DOWN, link),)), start)
+        assert priorities(machine.receive(failing(), 0.5 + after_s)) == expected
+
+
+def test_offer_delays_the_next_advert_and_is_not_repeated_until_then():
+    machine = master(priority=1)
+    assert priorities(machine.receive(OfferTakeover(1.25), 0.5)) == [1, 0]
+    assert (machine.receive(OfferTakeover(1.25), 0.75), machine.deadline()) == ([], 1.75)
+    assert priorities(machine.expire(1.75) + machine.receive(OfferTakeover(1.25), 2)) == [1, 1, 0]
+    assert any(line.endswith("same priority 1 after our priority 0") for line in logs(machine.receive(advert_from(1, LOW), 2.5)))
+    assert (machine.state, machine.is_offering) == (State.BACKUP, False)
+
+
+@pytest.mark.parametrize(("master_priority", "is_failing", "wait_s"), [(1, True, 2.4), (1, False, 0.5), (2, True, 0.5)])
+def test_backup_that_cannot_forward_lets_an_offer_pass(master_priority, is_failing, wait_s):
+    machine = backup(priority=128, preempt=False)
+    machine.preemption.plane_failing = is_failing
+    for priority in (master_priority, 0):
+        machine.receive(advert_from(priority), 1)
+    assert machine.deadline() == pytest.approx(1 + wait_s)
+
+
+@pytest.mark.parametrize(("now", "late"), [(2, 0), (2.1, 1)])
+def test_advert_is_late_after_more_than_an_interval(now, late):
+    machine = master()
+    machine.expire(now)
+    assert machine.counters.adverts_late == late
