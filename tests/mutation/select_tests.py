@@ -5,6 +5,7 @@ import sys
 from collections import Counter, defaultdict
 from functools import cache
 from pathlib import Path
+from statistics import fmean
 
 from tests.mutation.line_coverage import Record, line_keys
 from tests.mutation.runner import file_of
@@ -69,7 +70,9 @@ def within_limit(tests, weights, limit_s):
         if seconds <= limit_s or not by_file:
             by_file[file_of(test)][test] = tests[test]
             limit_s -= seconds
-    files = sorted(by_file, key=lambda file: min(map(weights.get, by_file[file])) * (1 + sum(by_file[file].values())))
+    files = sorted(
+        by_file, key=lambda file: min(map(weights.get, by_file[file])) * (FILE_OVERHEAD_S + fmean(by_file[file].values()))
+    )
     return {test: seconds for file in files for test, seconds in by_file[file].items()}
 
 
@@ -107,6 +110,9 @@ class Selector:
                 reaching = self._tests([key]).keys() & tests.keys()
                 for test in reaching:
                     shares[test] = min(shares[test], len(reaching) / len(tests))
+        else:  # without coverage, the name of a test is the only indication
+            words = Path(mutant.path).stem.split("_")
+            shares |= {test: 0.1 for test in tests if any(word in test for word in words)}
         return {test: share * distance(file_of(test), mutant.path) for test, share in shares.items()}
 
     def _candidates(self, mutant):
