@@ -6,9 +6,11 @@ import asyncio
 import os
 import signal
 import socket
+import time
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -22,10 +24,13 @@ from relevo.host.processes import fork as forks
 from relevo.host.processes.fork import fork
 from relevo.host.processes.run_command import Outcome, run_command, use_pidfd_watcher
 from relevo.model import Configuration, VrrpInstance
+from relevo.model.problem_kinds import Kind
 from relevo.node.vrrp.effects import GroupChanged
-from relevo.node.vrrp.inputs import Synced
+from relevo.node.vrrp.inputs import PlaneFailing, Synced
+from relevo.observe.event_history import EventKind, EventState
 from tests.support.waiting import async_wait_until
 from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
+from tests.unit.virtual_time import on_virtual_clock
 
 ONE_INSTANCE = Configuration(vrrp_instances=(VrrpInstance(name="VI", interface="lo", virtual_router_id=1),))
 
@@ -220,3 +225,62 @@ def test_worker_exit_is_handled_after_its_last_messages(tmp_path: Path, monkeypa
             return int(await lost)
 
     assert asyncio.run(work()) == count
+
+
+@pytest.fixture
+def supervised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> VrrpComponent:
+    """A component whose simulated workers exit with status 3 when they are killed."""
+    exits: asyncio.Queue[int] = asyncio.Queue()
+    monkeypatch.setattr(worker_component, "wait_for_exit", lambda _: exits.get())
+    monkeypatch.setattr(worker_component, "describe_exit", "exited with {}".format)
+    daemon = FakeDaemon(tmp_path)
+    daemon.configuration = ONE_INSTANCE
+    daemon.history_store = Mock()
+    component = VrrpComponent(daemon)
+    component.watchdog = Mock(watch=AsyncMock(), kill_reason="")
+    component._fork = lambda: Mock(
+        started=time.monotonic() - 60,
+        ended=asyncio.Event(),
+        channel=Mock(closed=False),
+        listen=AsyncMock(),
+        kill=partial(exits.put_nowait, 3),
+    )
+    return component
+
+
+@pytest.mark.parametrize("reason", ["exited with 3", "did not respond", "was rebuilt"])
+@on_virtual_clock
+async def test_each_exit_is_logged_with_its_cause_and_only_unplanned_ones_are_flapping(supervised, reason: str) -> None:
+    daemon = supervised.daemon
+    supervised.restart("has no effect without a worker")
+    supervised._spawn()
+    supervised.watchdog.kill_reason = reason if reason == "did not respond" else ""
+    for _ in range(worker_component.MAX_DEATHS):
+        supervised._ready = True
+        if reason == "was rebuilt":
+            supervised.restart(reason)
+        else:
+            supervised.process.kill()
+        await asyncio.sleep(0.1)
+    assert daemon.lines[0] == f"VRRP process {reason}: restarting it"
+    assert [problem.kind for problem in daemon.problems.active()] == ([] if reason == "was rebuilt" else [Kind.FLAPPING])
+    events = [(EventKind.WORKER, "director", state) for state in (EventState.ENDED, EventState.RESTARTED)]
+    assert [call.args for call in daemon.history_store.add.mock_calls] == events * worker_component.MAX_DEATHS
+
+
+def test_instance_with_backup_after_stall_does_not_resume_as_master_after_a_hang(supervised) -> None:
+    instances = (VrrpInstance(name=name, interface="lo", virtual_router_id=1, backup_after_stall=name == "A") for name in "AB")
+    supervised.daemon.configuration = Configuration(vrrp_instances=tuple(instances))
+    supervised.masters = {"A", "B"}
+    for kill_reason, masters in (("", {"A", "B"}), ("did not respond", {"B"})):
+        supervised.watchdog.kill_reason = kill_reason
+        supervised.on_death()
+        assert supervised.masters == masters
+
+
+def test_vrrp_process_gets_each_change_of_a_data_plane_failure_once(supervised) -> None:
+    supervised.process = FakeProcess()
+    failing = PlaneFailing(frozenset(["VI"]))
+    for event in (PlaneFailing(), failing, failing, PlaneFailing()):
+        supervised.receive(event)
+    assert supervised.process.sent == [failing, PlaneFailing()]

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from relevo.config import compile_text
 from relevo.config.text.macro_definitions import HostEnvironment
+from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.snapshot import BalancerSnapshot, TrafficRates
 from relevo.snmp import node_state
 from relevo.snmp.mibs import SUBTREES, enabled_subtrees
@@ -22,6 +23,7 @@ from relevo.snmp.mibs.keepalived_vrrp import INSTANCES
 from relevo.snmp.tables import SnapshotOutdated, VariableTree
 from relevo.wire.agentx import Oid, SearchRange, Syntax, VarBind, encode_variables
 from tests.unit.config.compile_shortcuts import corpus_files, corpus_text
+from tests.unit.observe import snapshots
 from tests.unit.snmp.sample_node import FILE, SampleNode, balancer_snapshot, compiled, vrrp_snapshot
 
 OCTETS = (Syntax.STRING, Syntax.IP_ADDRESS)
@@ -204,3 +206,25 @@ def test_large_counters_wrap_in_32_bit_columns_and_rates_are_split_into_halves(t
     assert {name: columns[name].read(row) for name in expected} == expected
     assert len({column.number for column in table.columns}) == len(table.columns)
     assert max(column.number for column in table.columns) == last
+
+
+def test_each_script_path_is_the_file_that_the_supervisor_has_resolved() -> None:
+    text = FILE.replace("uthreshold 9", "notify_up /a x\nnotify_down /b").replace(
+        "protocol TCP", "protocol TCP\nquorum_up /c\nquorum_down /d"
+    )
+    node = SampleNode(text)
+    node.program_files = {name: name.upper() for name in ("/a", "/b", "/c", "/d")}
+    columns = node.columns(snapshots.node(*balancer_snapshot().services))
+    names = ("realServerNotifyUpPath", "realServerNotifyDownPath", "virtualServerQuorumUpPath", "virtualServerQuorumDownPath")
+    assert [columns[name] for name in names] == [[None, "/A"], [None, "/B"], ["/C"], ["/D"]]
+
+
+@pytest.mark.parametrize(
+    ("kind", "number"),
+    [(ReasonKind.MASTER_STEPPED_DOWN, 1), (ReasonKind.MASTER_LOWER, 2), (ReasonKind.OWNER, 2), (ReasonKind.WITH_GROUP, 3)],
+)
+def test_new_master_reason_is_that_of_the_last_takeover(kind, number) -> None:
+    node = SampleNode(FILE.replace("interface eth0", "interface eth0\nversion 3"))
+    for state, field in (("MASTER", "structured_reason"), ("BACKUP", "took_over")):
+        vrrp = vrrp_snapshot(state, became_master=1, **{field: Reason(kind)})
+        assert node.columns(snapshots.node(vrrp=vrrp))["vrrpv3StatisticsNewMasterReason"] == [number]

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import stat
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,6 +17,7 @@ from relevo.daemon.config.validate_candidate import load_async
 from relevo.daemon.options import Options
 from relevo.daemon.state_store import StateStore
 from relevo.errors import ControlError
+from relevo.host.files.state_file import StateName
 
 
 def open_store(directory: Path) -> RollbackStore:
@@ -141,3 +144,17 @@ def test_rollback_target_is_correct_after_a_failed_write(node: Node, monkeypatch
 
 def test_missing_stored_include_rejects_the_configuration(node: Node) -> None:
     assert "does not match any file stored for rollback" in node.compiled(SourceFiles(node.use("good").texts.files[:1])).error
+
+
+@pytest.mark.parametrize(
+    ("content", "is_stale", "cause"),
+    [("{}", True, "disk was full"), ("{", False, "was damaged"), ('{"format":99}', False, "later release")],
+)
+def test_error_states_why_the_previous_configuration_is_lost(tmp_path, content, is_stale, cause) -> None:
+    index = tmp_path / StateName.ROLLBACK_INDEX
+    index.parent.mkdir()
+    index.write_text(content)
+    if is_stale:
+        os.link(index, f"{index}.stale")  # the marker has the modification time of the file
+    with pytest.raises(ControlError, match=cause):
+        RollbackStore(StateStore(tmp_path, tmp_path, Mock())).previous()
