@@ -529,6 +529,8 @@ def test_backup_whose_own_link_fails_does_not_take_over_early():
         cluster.lan.cut = set()
         cluster.run(2.03)
     assert cluster.takeovers() == 0
+    cluster.crash("a")
+    assert cluster.run(0.45) == "b", "the earlier outages must not delay a later takeover"
 
 
 # -- partitions ---------------------------------------------------------------------------------------------------------

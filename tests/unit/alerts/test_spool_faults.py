@@ -46,6 +46,8 @@ def test_sent_alert_that_cannot_be_removed_is_not_repeated(tmp_path, alerts, sen
         spool.remove(*numbers[:sent])
         Spool(tmp_path, ".webhook", unsaved=spool.unsaved).recover()
         assert restarted(spool) == alerts[sent:]
+        spool.add(b"new")
+    alerts = [*alerts, b"new"]
     assert (restarted(spool), spool.unsaved.entries, restarted(spool)) == (alerts[sent:], {}, alerts[sent:])
 
 

@@ -71,6 +71,11 @@ def test_route_of_an_incoming_packet_depends_on_its_source_and_interface():
         route_to("192.0.2.1", "192.0.2.2", socket.if_nametoindex("eth1"))
 
 
+def test_firewall_survey_includes_chains_that_are_reached_by_a_jump():
+    shell("nft table ip t { chain bans { ip saddr 10.0.0.1 drop; }; chain c { type filter hook input priority 0; jump bans; }; }")
+    assert survey_firewall_for(Endpoint("192.0.2.100", 80)).tests_source
+
+
 def test_discarded_packets_include_unroutable_but_not_delivered_ones():
     shell("ip link del eth0")  # its router solicitations would be counted
     with closing(DiscardedPackets()) as discarded:
