@@ -6,17 +6,18 @@ FUZZ   ?= 100000
 
 # Prerequisites of the targets: Python packages and system packages. Each is installed once.
 DEV    := $(VENV)/.python-dev
-ALL    := $(VENV)/.system-dev $(DEV)
+TOOLS  := $(VENV)/.system-dev $(DEV)
+ALL    := $(TOOLS) $(VENV)/.system-e2e
 LAB     = $(VENV)/.system-lab $(or $(wildcard $(DEV)),$(VENV)/.python-lab)
 
 unexport PYTHONDONTWRITEBYTECODE # compiling a program takes longer than running it
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # a virtual environment may need a package of the system first
-.PHONY: help setup quick check format test proof demo bench coverage mutate fuzz soak bpf release docs site clean
+.PHONY: help setup quick check format test e2e proof demo bench coverage mutate fuzz soak bpf release docs site clean
 
 help: ## show this help
-	@awk -F ':.*## ' '/^[a-z]+:.*## / {printf "  make %-9s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9]+:.*## / {printf "  make %-9s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 $(VENV)/.%: pyproject.toml scripts/setup
 	@PYTHON="$(PYTHON)" scripts/setup "$(VENV)" $(subst -, ,$*)
@@ -37,11 +38,26 @@ format: $(DEV) ## format the code
 	@$(BIN)/ruff format src tests bench packaging
 	@$(BIN)/ruff check --fix --quiet src tests bench packaging
 
-test: $(ALL) bpf ## run the tests, in about 20 minutes on two CPUs
-	@scripts/test "$(BIN)"
+test: $(TOOLS) bpf ## run lint, type checks and the tests that need no server program, in about 7 minutes on two CPUs
+	@scripts/test "$(BIN)" test
+
+# These targets need server programs, so they run again in a disposable Debian root.
+ifndef RELEVO_DEBIAN_ROOT
+e2e proof bench soak:
+	@scripts/in-clean-debian make $@ STAGE="$(STAGE)" BENCH="$(BENCH)" SOAK="$(SOAK)"
+else
+e2e: $(ALL) bpf ## as root: test clusters and whole deployments with real programs, in a disposable Debian root
+	@scripts/test "$(BIN)" e2e
 
 proof: $(ALL) $(VENV)/.system-proof bpf check ## run every test at full size, in stages of up to 30 minutes; one stage: make proof STAGE=name
 	@$(BIN)/python -m tests.proof $(STAGE)
+
+bench: $(ALL) bpf ## run the benchmarks against keepalived and HAProxy
+	@$(BIN)/python bench/run.py $(BENCH)
+
+soak: $(ALL) bpf ## inject random faults for a long time: make soak SOAK="--seeds 1-4 --minutes 30"
+	@$(BIN)/python -m tests.soak $(SOAK)
+endif
 
 CLUSTER := examples/two-node-nat/master.conf examples/two-node-nat/backup.conf
 
@@ -50,12 +66,6 @@ demo: $(LAB) ## build the two-node NAT example on this host and test its failove
 	@$(BIN)/python -m relevo.planes.proxy.build || echo "setup: the compiled relay was not built, so the proxy data plane uses Python" >&2
 	@$(BIN)/relevo lab drill --details --speed-up 10 $(DRILL) $(CLUSTER)
 	@echo "To keep the cluster running and open its dashboards, run: $(BIN)/relevo lab up --web $(CLUSTER)" >&2
-
-bench: $(ALL) bpf ## run the benchmarks against keepalived and HAProxy
-	@$(BIN)/python bench/run.py $(BENCH)
-
-soak: $(ALL) bpf ## inject random faults for a long time: make soak SOAK="--seeds 1-4 --minutes 30"
-	@$(BIN)/python -m tests.soak $(SOAK)
 
 fuzz: $(DEV) ## fuzz every parser: make fuzz FUZZ=1000000
 	@RELEVO_FUZZ=$(FUZZ) $(BIN)/python -m pytest -q -s tests/unit/config/test_fuzz.py tests/unit/wire/test_fuzz.py tests/unit/probes/test_fuzz.py
@@ -82,3 +92,4 @@ release: ## build the packages, the image and their checksums in dist; to sign: 
 
 clean: ## remove everything that was set up or built
 	@rm -rf $(VENV) build dist src/*.egg-info src/relevo/planes/*/objects .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage bench/results
+	@scripts/in-clean-debian --remove

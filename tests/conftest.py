@@ -1,5 +1,6 @@
 """Fixtures for the host features that tests need. A skipped test reports the missing feature."""
 
+import contextlib
 import gc
 import json
 import os
@@ -10,7 +11,7 @@ import socket
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from itertools import groupby
 from pathlib import Path
 
@@ -21,16 +22,19 @@ from relevo.host import libc
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink, unavailable_reason
 from tests.difference_usage import DifferenceUsage
 from tests.scale import FRESH, FULL, sized
+from tests.suites import MARKED_SUITE, SUITES, may_have_tests, suite_of
 
 # A loaded host must not fail a test. Hypothesis would ignore the seed of the run if it detected CI.
 settings.register_profile("any-pace", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False)
 settings.load_profile("any-pace")
 
 PATH = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
+NOT_IN_DEBIAN = ("keepalived-exporter", "keepalived_exporter")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", default="1/1", metavar="K/N", help="run every Nth test, beginning with the Kth")
+    parser.addoption("--suite", choices=SUITES, help="run one of the suites of `make test` and `make e2e`")
 
 
 @pytest.hookimpl(tryfirst=True)  # before the plug-in of Hypothesis reads its seed
@@ -41,10 +45,32 @@ def pytest_configure(config: pytest.Config) -> None:
     for variable in ("http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"):  # a proxy cannot reach the test servers
         os.environ.pop(variable, None)
     if "PYTEST_XDIST_WORKER" in os.environ:
+        enter_network_namespace()
+
+
+def enter_network_namespace() -> None:
+    try:
         libc.unshare(libc.CLONE_NEWNET)
-        with netlink() as net:
-            bring_up(net, "lo")
+    except OSError:
+        return  # scripts/test then runs only the suite "core" in parallel
+    with netlink() as net:
+        bring_up(net, "lo")
+    with contextlib.suppress(OSError):  # a user namespace does not have these groups
         Path("/proc/sys/net/ipv4/ping_group_range").write_text("0 2147483647", encoding="ascii")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    suite = config.getoption("suite")
+    if suite and collection_path.match("test_*.py") and not may_have_tests(collection_path, suite):
+        return True
+    return None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the tests that scripts/test runs in a user namespace for an ordinary user."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    if "namespaces" in item.fixturenames or parameters.get("stage_name") == "namespaces":
+        item.add_marker("namespaces")
 
 
 def pytest_collection_finish() -> None:
@@ -57,15 +83,22 @@ def pytest_report_header() -> str:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Select the ``--part``. Deselect tests marked ``full``, except under ``make proof`` or if tests are selected by name."""
+    """Select the suite and the part. Deselect tests marked ``full``, except under ``make proof`` or if selected by name."""
     with_full = FULL or any("::" in argument for argument in config.args)
     part, parts = map(int, config.getoption("part").split("/"))
-    selected = [item for item in items if with_full or not item.get_closest_marker("full")][part - 1 :: parts]
+    selected = [item for item in items if with_full or not item.get_closest_marker("full")]
+    if suite := config.getoption("suite"):
+        selected = [item for item in selected if suite_of_test(item) == suite]
+    selected = selected[part - 1 :: parts]
     if deselected := set(items) - set(selected):
         config.hook.pytest_deselected(items=list(deselected))
     items[:] = selected
     if "PYTEST_XDIST_WORKER_COUNT" in os.environ:
         items[:] = distribute_tests(items, int(os.environ["PYTEST_XDIST_WORKER_COUNT"]))
+
+
+def suite_of_test(item: pytest.Item) -> str:
+    return MARKED_SUITE if item.get_closest_marker("e2e") else suite_of(item.path)
 
 
 def distribute_tests(items: list[pytest.Item], processes: int) -> list[pytest.Item]:
@@ -88,11 +121,40 @@ def is_real_time(item: pytest.Item) -> bool:
     return item.get_closest_marker("slow") is not None or item.path.parent.name == "interop"
 
 
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Print the number of passed tests for each directory, and the cause and the replay command of each failure."""
-    ran = Counter(report.nodeid.partition("::")[0].split("/")[1] for report in terminalreporter.stats.get("passed", []))
-    if ran:
-        terminalreporter.write_line("ran: " + ", ".join(f"{name} {count}" for name, count in sorted(ran.items())))
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if report.skipped and not hasattr(report, "wasxfail") and is_required(skip_reason(report)):
+        report.outcome = "failed"
+        report.longrepr = f"CI must run this test, but {skip_reason(report)}"
+    return report
+
+
+def skip_reason(report: pytest.TestReport) -> str:
+    return report.longrepr[2].removeprefix("Skipped: ")
+
+
+def is_required(reason: str) -> bool:
+    """Return whether a skip is a failure. CI must have every program, and in its Debian root also the kernel's features."""
+    if not os.environ.get("CI"):
+        return False
+    if reason.endswith("is not installed"):
+        return not reason.startswith(NOT_IN_DEBIAN)
+    return "RELEVO_DEBIAN_ROOT" in os.environ and reason.startswith(("no network namespaces", "no eBPF data plane"))
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    """Print the counts that scripts/test adds up, and the cause and the replay command of each failure."""
+    stats = terminalreporter.stats
+    if config.getoption("suite"):
+        groups = {
+            "passed": [re.split("[/:]", report.nodeid)[1] for report in stats.get("passed", [])],
+            "expected failures": [cause for report in stats.get("xfailed", []) for cause in report.wasxfail.split("; ")],
+            "not run": [skip_reason(report) for report in stats.get("skipped", [])],
+        }
+        for label, texts in groups.items():
+            for text, count in Counter(texts).items():
+                terminalreporter.write_line(f"{label}: {count} {text}")
     pytest_command = f"{'RELEVO_FULL=1 ' if FULL else ''}RELEVO_FRESH={FRESH} {os.path.relpath(sys.executable)} -m pytest"
     failures = [*terminalreporter.stats.get("failed", []), *terminalreporter.stats.get("error", [])]
     for test, report in {report.nodeid: report for report in failures}.items():
@@ -152,7 +214,7 @@ def namespaces(namespace_refusal: str) -> None:
     if namespace_refusal:
         pytest.skip(f"no network namespaces: {namespace_refusal}")
     if os.geteuid() != 0:
-        pytest.skip("not root: runs again inside a user namespace, see test_as_user")
+        pytest.skip("not root: network namespaces need root or a user namespace")
 
 
 @pytest.fixture
@@ -191,12 +253,3 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
     built = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
     assert built.returncode == 0, built.stderr[-3000:]
     return Path(built.stdout.strip())
-
-
-def in_user_namespace(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run pytest again as root of a user namespace."""
-    code = (
-        "import sys; from relevo.lab.namespaces import enter_user_namespace as become; become();"
-        "import pytest; sys.exit(pytest.main(sys.argv[1:]))"
-    )
-    return subprocess.run([sys.executable, "-c", code, *arguments], capture_output=True, text=True, timeout=900, check=False)

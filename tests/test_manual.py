@@ -20,6 +20,7 @@ MANUALS = man_pages.manuals()
 
 
 @pytest.mark.parametrize("name", MANUALS)
+@pytest.mark.e2e
 def test_man_page_renders_without_warnings(name: str) -> None:
     command = [program("man"), "--warnings", "-l", "-"]
     done = subprocess.run(command, check=False, capture_output=True, text=True, input=MANUALS[name], env={"LC_ALL": "C.UTF-8"})

@@ -169,32 +169,47 @@ def test_unknown_stage_gets_the_list_of_stages(project, capsys):
 @pytest.mark.usefixtures("project")
 def test_make_test_uses_one_seed_and_fails_if_a_test_fails_only_once(monkeypatch):
     fails_once = "import os\ndef test_once():\n    if not os.path.exists('ran'):\n        os.mkdir('ran')\n        assert 0\n"
-    files = {
-        "uml/test_uml": PASSES,
-        "test_package": "",
-        "interop/test_track_process_vs_keepalived": "",
-        "test_a": fails_once + ALONE,
-    }
-    for directory in ("bin", "scripts", "tests/uml", "tests/interop"):
+    skips = "import pytest\ndef test_skips(): pytest.skip('no IPv6')\n"
+    for directory in ("bin", "scripts", "tests/sim"):
         Path(directory).mkdir()
-    for name, text in files.items():
-        Path(f"tests/{name}.py").write_text(text)
-    for name in ("scripts/test", "tests/__init__.py", "tests/conftest.py", "tests/scale.py", "tests/difference_usage.py"):
-        shutil.copy(ROOT / name, name)
-    # As a user other than root, the script runs the tests without xdist, which is faster here.
-    programs = {"python": f'exec {sys.executable} "$@"', "id": "echo 1000", "ruff": "", "mypy": "", "lint-imports": ""}
+    Path("tests/test_a.py").write_text(fails_once + skips)
+    Path("tests/sim/test_b.py").write_text(skips + "import os\ndef test_seed(): os.mkdir(os.environ['RELEVO_FRESH'])")
+    copy_test_setup()
+    shutil.copy(ROOT / "scripts/test", "scripts")
+    # With one CPU and without namespaces, the script starts no xdist workers, which is faster here.
+    programs = {"python": f'exec {sys.executable} "$@"', "unshare": "exit 1", "nproc": "echo 1"}
+    programs |= dict.fromkeys(("ruff", "mypy", "lint-imports"), "")
+    monkeypatch.setenv("PYTEST_PLUGINS", "xdist.plugin")
     for name, line in programs.items():
         Path("bin", name).write_text(f"#!/bin/sh\n{line}\n")
         Path("bin", name).chmod(0o755)
     monkeypatch.delenv("RELEVO_FRESH")
     monkeypatch.delenv("RELEVO_FULL", raising=False)
     monkeypatch.setenv("PATH", f"{Path('bin').absolute()}:{os.environ['PATH']}")
-    done = subprocess.run(["scripts/test", "bin"], capture_output=True, text=True, check=False)
-    seed, *others = re.findall(r"^seed: (.*)", done.stdout, re.MULTILINE)
-    assert (done.returncode, others) == (1, [seed] * 3), done.stdout + done.stderr
+    done = subprocess.run(["scripts/test", "bin", "test"], capture_output=True, text=True, check=False)
+    (seed,) = re.findall(r"^seed: (.*)", done.stdout, re.MULTILINE)
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert Path(seed.partition("=")[2]).exists()
+    assert "\nnot run:\n     2  no IPv6\n" in done.stdout
     assert done.stdout.splitlines()[-4:] == [
-        "failed: parallel",
+        "failed: host",
         "failure: tests/test_a.py:5: 'assert 0'",
         f"replay: {seed} {os.path.relpath(sys.executable)} -m pytest tests/test_a.py::test_once",
         f"replay all tests: {seed} make test",
     ]
+
+
+def copy_test_setup():
+    for name in ("__init__.py", "conftest.py", "scale.py", "difference_usage.py", "suites.py"):
+        shutil.copy(ROOT / "tests" / name, "tests")
+    shutil.copytree(ROOT / "tests/support", "tests/support")
+
+
+@pytest.mark.usefixtures("project")
+@pytest.mark.parametrize(("ci", "result"), [("true", "1 failed"), ("", "1 skipped")])
+def test_missing_program_fails_only_in_ci(monkeypatch, ci, result):
+    copy_test_setup()
+    Path("tests/test_a.py").write_text("from tests.conftest import program\ndef test_a(): program('no-such-program')")
+    monkeypatch.setenv("CI", ci)
+    done = subprocess.run([sys.executable, "-m", "pytest", "-q"], capture_output=True, text=True, check=False)
+    assert done.stdout.splitlines()[-1].startswith(result), done.stdout

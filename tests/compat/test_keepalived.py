@@ -39,18 +39,21 @@ def keepalived() -> tuple[str, ...]:
 
 
 @pytest.mark.parametrize("name", ["STOP", "RELOAD", "DATA", "STATS", "NOPE", "stop"])
+@pytest.mark.e2e
 def test_signum_matches_keepalived(keepalived: tuple[str, ...], name: str) -> None:
     theirs, ours = run(keepalived, f"--signum={name}"), run(OURS, f"--signum={name}")
     assert (ours.returncode, ours.stdout, ours.stderr) == (theirs.returncode, theirs.stdout, theirs.stderr)
 
 
 @pytest.mark.parametrize("options", [("-Z",), ("-nZ",), ("--nope",), ("-f",), ("--use-file=",), ("-i",), ("--log-detail", "-k")])
+@pytest.mark.e2e
 def test_invalid_option_error_matches_keepalived(keepalived: tuple[str, ...], options: tuple[str, ...]) -> None:
     theirs, ours = run(keepalived, *options), run(OURS, *options)
     assert (ours.returncode, ours.stderr.splitlines()[:1]) == (theirs.returncode, theirs.stderr.splitlines()[:1])
 
 
 @pytest.mark.parametrize("option", ["-v", "--version", "-h", "--help"])
+@pytest.mark.e2e
 def test_version_and_help_go_to_standard_error_with_status_0(keepalived: tuple[str, ...], option: str) -> None:
     theirs, ours = run(keepalived, option), run(OURS, option)
     assert (theirs.returncode, theirs.stdout) == (ours.returncode, ours.stdout) == (0, "")
@@ -72,6 +75,7 @@ def test_version_and_help_go_to_standard_error_with_status_0(keepalived: tuple[s
     ids=["valid", "invalid", "empty", "missing include", "include matches nothing", "keywords that Relevo lacks"],
 )
 @pytest.mark.parametrize("option", ["-t", "--config-test"])
+@pytest.mark.e2e
 def test_config_test_exit_status_matches_keepalived(
     keepalived: tuple[str, ...], tmp_path: Path, text: str, status: int, option: str
 ) -> None:

@@ -72,7 +72,7 @@ def _translator(request: pytest.FixtureRequest) -> Translator:
     )
 
 
-@pytest.fixture(params=[*_RELEVO, "tayga"])
+@pytest.fixture(params=[*_RELEVO, pytest.param("tayga", marks=pytest.mark.e2e)])
 def translator(request: pytest.FixtureRequest) -> Translator:
     return _translator(request)
 

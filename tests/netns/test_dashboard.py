@@ -68,7 +68,7 @@ return cells.map((cell) => cell.getBoundingClientRect().right);
 @pytest.fixture(scope="module")
 def web_cluster(tmp_path_factory: pytest.TempPathFactory, namespace_refusal: str) -> Iterator[Cluster]:
     if namespace_refusal or os.geteuid() != 0:
-        pytest.skip(namespace_refusal or "not root: runs again inside a user namespace, see test_as_user")
+        pytest.skip(namespace_refusal or "not root")
     with build(NamespaceBackend(), with_web(tmp_path_factory.mktemp("web"))) as cluster:
         yield run_all(cluster)
 

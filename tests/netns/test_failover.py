@@ -1,4 +1,4 @@
-"""``relevo failover`` and ``relevo sync status`` on a running cluster."""
+"""A crash of the master, ``relevo failover`` and ``relevo sync status`` on a running cluster."""
 
 from __future__ import annotations
 
@@ -7,11 +7,28 @@ import time
 
 import pytest
 
+from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
-from tests.netns.conftest import on_backends, run_relevo, state_of, wait_for_state
+from relevo.model import Endpoint
+from tests.netns.conftest import START_LIMIT_S, on_backends, run_relevo, state_of, wait_for_state
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
+
+
+@on_backends("namespaces", "loopback")
+def test_backup_serves_clients_after_the_master_crashes(cluster: Cluster) -> None:
+    master, backup = cluster.topology.directors
+    changes = cluster.backend.changes(cluster.topology, master)
+    service = Endpoint(changes.address("192.168.6.240"), changes.port(80))
+    client = Client(cluster.backend, cluster.topology.client)
+    wait_until(lambda: client.identify_server(service), 15.0, "the master serves clients")
+    cluster.crash_director(master)
+    wait_for_state(cluster, backup, "MASTER")
+    wait_until(lambda: client.identify_server(service), 15.0, "the backup serves clients")
+    cluster.revive_director(master)
+    wait_for_state(cluster, master, "MASTER", START_LIMIT_S)
+    wait_until(lambda: client.identify_server(service), 15.0, "the first master serves clients again")
 
 
 @on_backends("namespaces")

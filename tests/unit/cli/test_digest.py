@@ -19,6 +19,7 @@ def run(*arguments: str) -> Result:
     return CliRunner().invoke(digest, arguments)
 
 
+@pytest.mark.e2e
 def test_digest_matches_genhash() -> None:
     with server(responding(PAGE)) as target:
         done = run(f"http://{target}/a?b")

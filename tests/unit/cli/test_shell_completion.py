@@ -77,6 +77,7 @@ def test_bash_completes_across_colons(bash: int, typed: str, words: str) -> None
     assert words_after(bash, f"relevo {typed}") == words
 
 
+@pytest.mark.e2e
 def test_fish_keeps_the_commas_between_servers(environment: dict[str, str]) -> None:
     script = "_RELEVO_COMPLETE=fish_source relevo | source; complete -C 'relevo server 192.0.2.80:80 10.0.0.1:80,10.0.0.2'"
     done = subprocess.run([program("fish"), "--no-config", "-c", script], env=environment, capture_output=True, check=True)

@@ -35,7 +35,10 @@ def serving(kind: str, port: int, directory: Path, *, proxy_protocol: bool = Fal
         processes.kill_all()
 
 
-@pytest.mark.parametrize(("kind", "port", "with_nginx"), [("http", 8080, True), ("http", 8080, False), ("smtp", 8025, False)])
+@pytest.mark.parametrize(
+    ("kind", "port", "with_nginx"),
+    [pytest.param("http", 8080, True, marks=pytest.mark.e2e), ("http", 8080, False), ("smtp", 8025, False)],
+)
 def test_server_responds_keeps_connections_and_its_stop_is_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, port: int, with_nginx: bool
 ) -> None:

@@ -1,4 +1,4 @@
-"""The fallback of ``scripts/in-clean-debian`` if no clean system can be created, and the progress messages of all scripts."""
+"""The error of ``scripts/in-clean-debian`` if no clean system can be created, and the progress messages of all scripts."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ def run(checkout: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(arguments, cwd=checkout, env=environment, capture_output=True, text=True, check=False, timeout=60)
 
 
-def test_without_a_clean_system_the_reason_is_printed_and_the_command_runs_on_the_host(checkout: Path) -> None:
+def test_without_a_clean_system_the_reason_is_printed_and_the_command_does_not_run(checkout: Path) -> None:
     done = run(checkout, "scripts/in-clean-debian", "bash", "-c", "echo in $PWD; exit 7")
-    assert (done.returncode, done.stdout) == (7, f"in {checkout}\n")
+    assert (done.returncode, done.stdout) == (1, "")
     (line,) = done.stderr.splitlines()
-    reason = "unshare and setpriv (util-linux) are not installed" if os.geteuid() == 0 else "that needs root privileges"
-    assert line.startswith(f"in-clean-debian: cannot use a clean root, because {reason}; running on this host instead: ")
+    reason = "apt-get is not installed" if os.geteuid() == 0 else "that needs root privileges"
+    assert line.startswith(f"in-clean-debian: cannot use a Debian root: {reason}")
 
 
 def test_missing_command_prints_usage(checkout: Path) -> None:

@@ -69,6 +69,7 @@ def test_every_problem_kind_has_a_test_case() -> None:
 
 
 @pytest.mark.parametrize("what", PROBLEMS)
+@pytest.mark.e2e
 def test_a_problem_raises_one_alert_of_its_level(what: str, tmp_path: Path) -> None:
     snapshot, text = PROBLEMS[what]
     assert len(health_of(snapshot).problems) == 1
@@ -76,6 +77,7 @@ def test_a_problem_raises_one_alert_of_its_level(what: str, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("what", HEALTHY_NODES)
+@pytest.mark.e2e
 def test_healthy_node_raises_no_alert(what: str, tmp_path: Path) -> None:
     assert_firing(HEALTHY_NODES[what], tmp_path, {})
 

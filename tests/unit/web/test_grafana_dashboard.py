@@ -30,6 +30,7 @@ def test_every_query_filters_by_the_selected_nodes() -> None:
         assert len(re.findall(r"\b(?:relevo_\w+|up)\b", query)) == query.count(f"{{{SELECTOR}"), query
 
 
+@pytest.mark.e2e
 def test_promtool_accepts_every_query(tmp_path: Path) -> None:
     rules = [
         {"record": f"query_{number}", "expr": query.replace("$__rate_interval", "1m").replace("$__range", "1h")}
@@ -40,6 +41,7 @@ def test_promtool_accepts_every_query(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout.decode() + done.stderr.decode()
 
 
+@pytest.mark.e2e
 def test_clusters_with_the_same_addresses_and_names_stay_apart_in_every_panel(tmp_path: Path) -> None:
     labels = 'job="relevo",instance="lb1",vrrp_instance="VI_1",local_address="192.0.2.80",remote_address="10.0.0.1"'
     names = {name for query in QUERIES for name in re.findall(r"\brelevo_\w+", query)}
@@ -54,6 +56,7 @@ def test_clusters_with_the_same_addresses_and_names_stay_apart_in_every_panel(tm
     assert_results(tmp_path, series, {f"count by (cluster) ({query})": both for query in QUERIES})
 
 
+@pytest.mark.e2e
 def test_copies_on_the_backup_and_unmeasured_replies_are_not_shown(tmp_path: Path) -> None:
     series = [
         {"series": f'relevo_{name}{{instance="{node}",local_address="192.0.2.80"}}', "values": f"{value}+0x10"}
@@ -73,6 +76,7 @@ def test_copies_on_the_backup_and_unmeasured_replies_are_not_shown(tmp_path: Pat
     assert_results(tmp_path, series, active | replies)
 
 
+@pytest.mark.e2e
 def test_only_targets_of_relevo_are_shown_as_unreachable(tmp_path: Path) -> None:
     """A target belongs to Relevo if its job has the name that the alert rules require, or if it has exported Relevo's metrics."""
     series = [{"series": f'up{{job="{job}",instance="a"}}', "values": "0x10"} for job in ("relevo-paris", "balancer", "database")]
@@ -83,6 +87,7 @@ def test_only_targets_of_relevo_are_shown_as_unreachable(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(("bidirectional", "total"), [(1, 10), (0, 20)])
+@pytest.mark.e2e
 def test_connections_of_active_nodes_are_added_unless_synchronised(bidirectional: int, total: int, tmp_path: Path) -> None:
     series = [
         {"series": f'relevo_{name}{{instance="{node}"}}', "values": f"{value}+0x10"}
