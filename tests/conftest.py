@@ -24,6 +24,8 @@ from tests.difference_usage import DifferenceUsage
 from tests.scale import FRESH, FULL, sized
 from tests.suites import MARKED_SUITE, SUITES, may_have_tests, suite_of
 
+pytest.register_assert_rewrite("tests.sim.balancer_reload_scenario", "tests.sim.vrrp_reload_scenario")
+
 # A loaded host must not fail a test. Hypothesis would ignore the seed of the run if it detected CI.
 settings.register_profile("any-pace", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False)
 settings.load_profile("any-pace")

@@ -148,7 +148,8 @@ class Node:
 
 
 def remounts(path: Path, mode: str) -> bool:
-    return subprocess.run([program("mount"), "-o", f"remount,{mode}", path], check=False).returncode == 0
+    # mount would repeat the current uid option, which is invalid in a user namespace.
+    return subprocess.run([program("mount"), "--options-mode=ignore", "-o", f"remount,{mode}", path], check=False).returncode == 0
 
 
 def set_server(daemon: RunningDaemon, server: str, mode: ServerMode) -> str:
