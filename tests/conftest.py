@@ -136,6 +136,11 @@ def skip_reason(report: pytest.TestReport) -> str:
     return report.longrepr[2].removeprefix("Skipped: ")
 
 
+def summarise_skip(report: pytest.TestReport) -> str:
+    reason = skip_reason(report)
+    return "these tests need root" if re.search(r"\b(not|only|requires|for|as) root\b", reason) else reason
+
+
 def is_required(reason: str) -> bool:
     """Return whether a skip is a failure. CI must have every program, and in its Debian root also the kernel's features."""
     if not os.environ.get("CI"):
@@ -152,7 +157,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         groups = {
             "passed": [re.split("[/:]", report.nodeid)[1] for report in stats.get("passed", [])],
             "expected failures": [cause for report in stats.get("xfailed", []) for cause in report.wasxfail.split("; ")],
-            "not run": [skip_reason(report) for report in stats.get("skipped", [])],
+            "not run": [summarise_skip(report) for report in stats.get("skipped", [])],
         }
         for label, texts in groups.items():
             for text, count in Counter(texts).items():

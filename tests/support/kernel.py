@@ -97,7 +97,7 @@ class Kernels:
     def wait(self, name: str) -> CommandResult:
         """Wait until a command has finished; return its result."""
         output = self._output(name)
-        wait_until(lambda: output.exists() or self._process.poll() is not None, self._limit_s, f"{name} ends")
+        wait_until(lambda: output.exists() or self._process.poll() is not None, self._limit_s, f"{name} ends", interval_s=0.2)
         assert output.exists(), "the process that runs the kernels died"
         text = output.read_text(errors="replace")
         found = re.search(r"^BEGIN\r?\n(.*)^END (\d+)\r?$", text, re.DOTALL | re.MULTILINE)

@@ -74,6 +74,7 @@ def test_loopback_hosts_keep_last_octet_if_free() -> None:
         LoopbackBackend("").build(example("bgp-ecmp"))
 
 
+@pytest.mark.e2e
 def test_bgp_cluster_has_router_and_valid_bird_configurations(tmp_path: Path) -> None:
     topology = example("bgp-ecmp")
     assert topology.router is not None and topology.announced()
