@@ -39,6 +39,8 @@ GROUPS: Final = (
     Group("heartbeats", ("tests/interop/test_heartbeats_vs_vrrp.py",)),
     Group("releases", ("tests/releases",), processes=3),
     Group("outages", ("tests/outages", "tests/uml/test_outages.py")),
+    Group("deployments", ("tests/deployments",), processes=2, parts=2, reads=("examples",)),
+    Group("deployment-faults", ("tests/deployments/test_faults.py",), processes=2, parts=2, reads=("examples",)),
     Group("wheel", ("tests/test_package.py",), reads=MANUAL),
     Group("packages", ("tests/packages",), reads=MANUAL),
     Group("databases", ("tests/databases",)),

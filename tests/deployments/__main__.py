@@ -1,0 +1,39 @@
+"""Run one scenario, and print its timeline and its violations: python -m tests.deployments web ipvs drain restart +sync"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from tests.deployments.deployments import DEPLOYMENTS
+from tests.deployments.options import OPTIONS
+from tests.deployments.runner import run
+from tests.deployments.scenario import FAULT_SCENARIOS, PLANES, Scenario
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("deployment", choices=DEPLOYMENTS)
+    parser.add_argument("plane", choices=PLANES)
+    parser.add_argument("words", nargs="*", metavar="EVENT|+OPTION")
+    parser.add_argument("--logs", action="store_true", help="also print the logs of the nodes")
+    arguments = parser.parse_args()
+    deployment = DEPLOYMENTS[arguments.deployment]
+    if arguments.plane not in deployment.planes:
+        parser.error(f"the data planes of this deployment are: {', '.join(deployment.planes)}")
+    faults = {each.events[-1] for each in FAULT_SCENARIOS if each.deployment == arguments.deployment}
+    valid = [*deployment.events, *sorted(faults), *(f"+{option}" for option in OPTIONS)]
+    if not set(arguments.words) <= set(valid):
+        parser.error(f"the events and options of this deployment are: {', '.join(valid)}")
+    events = tuple(word for word in arguments.words if not word.startswith("+"))
+    options = tuple(word[1:] for word in arguments.words if word.startswith("+"))
+    report = run(Scenario(arguments.deployment, arguments.plane, events, options))
+    if arguments.logs:
+        for node, log in report.logs.items():
+            print(f"== {node}\n{log}")  # noqa: T201
+    print(report)  # noqa: T201
+    return 1 if report.violations or report.error else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

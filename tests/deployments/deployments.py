@@ -1,0 +1,219 @@
+"""The sites. Each takes its configuration from the README, an example or a guide."""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from relevo.config.tools.generate_peer_config import generate_peer
+from tests.databases.servers import PASSWORD, USER
+from tests.deployments.clients import Activity, Client, SessionKind
+from tests.deployments.protocols import DnsOverTcp, DnsOverUdp, Http, Resp, Smtp, Sql
+from tests.deployments.servers import Database, Haproxy, Knot, MailServer, Nginx, Postgres, Redis
+from tests.deployments.site import Site
+from tests.processes import write_script
+
+ROOT: Final = Path(__file__).parents[2]
+BUSY: Final = SessionKind("busy session", Activity.REQUESTS)
+IDLE: Final = SessionKind("idle session", Activity.IDLE)
+DOWNLOAD: Final = SessionKind("download", Activity.DOWNLOADS, Http.download)
+
+
+def example(name: str) -> str:
+    return (ROOT / "examples" / name).read_text()
+
+
+def documented(page: str, text: str) -> str:
+    """Return the only code block of a page that contains a text."""
+    blocks = re.findall(r"^```\n(.*?)^```$", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
+    (block,) = (block for block in blocks if text in block)
+    return block
+
+
+def web_farm(site: Site) -> None:
+    text = documented("README.md", "virtual_server")
+    site.add_node(text, front="192.0.2.1")
+    site.add_node(generate_peer(text, "README.md").text, front="192.0.2.2")
+    for number in (11, 12):
+        machine = site.add_machine(f"web{number}", front=site.address(number))
+        machine.configure(documented("docs/guides/getting-started.md", "arp_ignore"))
+        site.servers.append(Nginx(machine))
+    site.add_remote_clients("browsers", Http, 80)
+    site.sessions = (BUSY, IDLE, DOWNLOAD)
+
+
+def web_farm_with_mark(site: Site) -> None:
+    web_farm(site)
+    site.replace("virtual_server 192.0.2.80 80", "virtual_server fwmark 1")
+    site.configure_nodes("iptables -t mangle -A PREROUTING -d 192.0.2.80 -p tcp --dport 80 -j MARK --set-mark 1")
+
+
+def two_node_nat(site: Site) -> None:
+    for number, name in ((251, "master"), (252, "backup")):
+        node = site.add_node(example(f"two-node-nat/{name}.conf"), front=site.address(number))
+        MailServer(node, "127.0.0.1")
+    monitor = site.add_machine("monitor", front=site.address(50))
+    for number in (4, 5):
+        machine = site.add_machine(f"web{number}", site.vip, front=site.address(number))
+        machine.configure(f"ip route add {monitor.address} via {site.vip}")  # a direct reply would not be translated
+        site.servers.append(Nginx(machine))
+    for number in (6, 7):
+        machine = site.add_machine(f"mail{number}", site.vip, front=site.address(number))
+        MailServer(machine, machine.address)
+    site.add_remote_clients("browsers", Http, 80)
+    site.add_remote_clients("mail clients", Smtp, 25)
+    site.clients.append(Client("monitor", monitor, Http, (site.vip, 80)))
+    site.sessions = (BUSY, IDLE, DOWNLOAD)
+
+
+def dns_hosts(site: Site) -> None:
+    for number in (1, 2):
+        node = site.add_node(example(f"two-dns-hosts/dns-{number}.conf"), front=site.address(number))
+        site.servers.append(Knot(node))
+    use_source_nat(site)
+    site.add_remote_clients("TCP resolvers", DnsOverTcp, 53)
+    site.add_remote_clients("UDP resolvers", DnsOverUdp, 53)
+    site.sessions = (BUSY, IDLE)
+
+
+def api_servers(site: Site) -> None:
+    site.add_remote_clients("remote clients", Http, 80)
+    for number in (1, 2, 3):
+        node = site.add_node(example(f"three-nodes/node-{number}.conf"), front=site.address(number))
+        site.servers.append(Nginx(node, 8080))
+        site.clients.append(Client(f"clients on {node.name}", node, Http, (site.vip, 80)))
+    use_source_nat(site)
+    add_kube_proxy(site)
+    site.sessions = (BUSY, SessionKind("reader", Activity.READS, Http.watch))
+
+
+def postgres(site: Site) -> None:
+    database_pair(site, Postgres)
+    # Each connection starts a process, and a user-mode kernel manages only about five per second.
+    site.round_s = 2.8
+    site.delay_loop_s = 6
+    site.replace("user relevo", f"user {USER}")
+    site.add_remote_clients("applications", Sql, 5432)
+    site.sessions = (
+        BUSY,
+        SessionKind("transaction", Activity.IDLE, Sql.begin),
+        SessionKind("reader", Activity.READS, Sql.listen),
+    )
+
+
+def redis(site: Site) -> None:
+    database_pair(site, Redis)
+    site.add_remote_clients("applications", Resp, 6379)
+    site.sessions = (
+        BUSY,
+        SessionKind("transaction", Activity.IDLE, Resp.begin),
+        SessionKind("reader", Activity.READS, Resp.subscribe),
+    )
+
+
+def haproxy_pair(site: Site) -> None:
+    site.servers.append(Nginx(site.add_machine("web", front=site.address(11))))
+    for number in (1, 2):
+        node = site.add_node(example(f"haproxy-pair/proxy-{number}.conf"), front=site.address(number))
+        Haproxy(node, site.servers)
+    site.replace("/usr/local/bin/move-address", add_cloud_routing(site))
+    site.add_remote_clients("browsers", Http, 80)
+    site.sessions = (BUSY, IDLE, DOWNLOAD)
+
+
+def database_pair(site: Site, kind: type[Database]) -> None:
+    """The servers have their own LAN, whose gateway is a second VIP."""
+    instance = documented("docs/guides/forwarding-methods.md", "dev eth1").replace("10.0.0.1/24", "10.0.0.254/24")
+    instance = instance.replace("interface eth0", "interface eth0\n    priority 150")
+    text = instance + documented("docs/guides/databases.md", kind.kind.keyword)
+    site.add_node(text, front="192.0.2.1", back="10.0.0.251")
+    site.add_node(generate_peer(text, "databases.md").text, front="192.0.2.2", back="10.0.0.252")
+    site.replace("/etc/relevo/check.password", str(site.write_secret("password", PASSWORD)))
+    if site.plane == "ipvs":
+        site.replace("lb_kind FULLNAT", "lb_kind NAT")
+    else:
+        site.has_source_nat = True
+    site.writer = kind(site.add_machine("db1", "10.0.0.254", back="10.0.0.1"))
+    site.servers = [site.writer, kind(site.add_machine("db2", "10.0.0.254", back="10.0.0.2"), site.writer)]
+
+
+def use_source_nat(site: Site) -> None:
+    """IPVS has no FULLNAT, so it gets the settings for hairpin NAT, for all clients."""
+    site.has_source_nat = True
+    if site.plane == "ipvs":
+        site.replace("lb_kind FULLNAT", "lb_kind NAT")
+        site.configure_nodes("sysctl -w net.ipv4.vs.conntrack=1")
+        site.configure_nodes(f"iptables -t nat -A POSTROUTING -o eth0 -d {site.address(0)}/28 -j MASQUERADE")
+
+
+def add_kube_proxy(site: Site) -> None:
+    """kube-proxy's rules, and one of its services with a client. It uses IPVS where Relevo does."""
+    pod = Nginx(site.add_machine("pod", front=site.address(30)))
+    site.configure_nodes("""
+        iptables -t nat -N KUBE-SERVICES
+        iptables -t nat -A PREROUTING -j KUBE-SERVICES
+        iptables -t nat -A OUTPUT -j KUBE-SERVICES
+        iptables -t nat -A KUBE-SERVICES -d 10.96.0.10 -j MARK --or-mark 0x4000
+        iptables -t nat -A POSTROUTING -m mark --mark 0x4000/0x4000 -j MASQUERADE
+        iptables -A FORWARD -m conntrack --ctstate INVALID -j DROP
+        iptables -A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+    """)
+    if site.plane == "ipvs":
+        site.configure_nodes(f"""
+            ip link add kube-ipvs0 type bridge
+            ip address add 10.96.0.10/32 dev kube-ipvs0
+            ipvsadm -A -t 10.96.0.10:80 -s rr
+            ipvsadm -a -t 10.96.0.10:80 -r {pod.address}:80 -m
+        """)
+    else:
+        site.configure_nodes(f"iptables -t nat -A KUBE-SERVICES -d 10.96.0.10 -j DNAT --to-destination {pod.address}")
+    site.clients.append(Client("clients of kube-proxy", site.nodes[0].machine, Http, ("10.96.0.10", 80)))
+
+
+def add_cloud_routing(site: Site) -> str:
+    """Let the router ignore ARP for the VIP, and return the script that assigns the VIP to a node."""
+    api = site.directory / "api"
+    os.mkfifo(api)
+    api.chmod(0o666)
+    requests = os.fdopen(os.open(api, os.O_RDWR))
+
+    def serve() -> None:
+        for address in requests:
+            site.router.host.ip(f"route replace {site.vip} via {address}")
+
+    site.router.host.ip(f"route add blackhole {site.vip}")
+    threading.Thread(target=serve, daemon=True).start()
+    return write_script(site.directory / "move-address", f"echo $1 >{api}")
+
+
+NODE_EVENTS: Final = ("reload", "restart", "planned_failover", "node_crash")
+POOL_EVENTS: Final = (*NODE_EVENTS, "drain", "maintenance", "server_failure")
+DATABASE_EVENTS: Final = (*NODE_EVENTS, "writer_drain", "full_server", "switchover", "writer_crash")
+
+
+@dataclass(frozen=True)
+class Deployment:
+    build: Callable[[Site], None]
+    vip: str
+    programs: tuple[str, ...]
+    events: tuple[str, ...]
+    planes: tuple[str, ...] = ("ipvs", "ebpf", "proxy")
+    options: tuple[str, ...] = ()
+    """The options that the site always has."""
+
+
+DEPLOYMENTS: Final = {
+    "web": Deployment(web_farm, "192.0.2.80", ("nginx",), POOL_EVENTS, ("ipvs", "ebpf")),
+    "fwmark": Deployment(web_farm_with_mark, "192.0.2.80", ("nginx",), POOL_EVENTS, ("ipvs", "ebpf"), options=("sync",)),
+    "nat": Deployment(two_node_nat, "192.168.6.240", ("nginx",), POOL_EVENTS, options=("persistence",)),
+    "dns": Deployment(dns_hosts, "192.0.2.53", ("knotd",), POOL_EVENTS),
+    "api": Deployment(api_servers, "192.168.6.240", ("nginx",), POOL_EVENTS, options=("heartbeats", "docker")),
+    "postgres": Deployment(postgres, "192.0.2.80", ("pg_ctlcluster",), DATABASE_EVENTS, options=("heartbeats",)),
+    "redis": Deployment(redis, "192.0.2.80", ("redis-server",), DATABASE_EVENTS, options=("heartbeats",)),
+    "haproxy": Deployment(haproxy_pair, "192.0.2.80", ("nginx", "haproxy", "curl"), (*NODE_EVENTS, "tracker_failure"), ("none",)),
+}

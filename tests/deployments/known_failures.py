@@ -1,0 +1,190 @@
+"""The faults of Relevo that the deployments detect. Each entry is a strict expected failure: remove it with its fault."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from tests.deployments.options import PORT_REUSE
+from tests.deployments.rules import Symptom, Violation
+from tests.deployments.scenario import Scenario
+
+
+@dataclass(frozen=True)
+class KnownFailure:
+    """An empty collection of data planes, deployments or clients means all of them."""
+
+    cause: str
+    symptoms: Collection[Symptom]
+    steps: Collection[str]
+    """A scenario that has one of these steps must show the failure."""
+    possible_steps: Collection[str] = ()
+    """In these steps, the failure depends on the earlier events, or on a race."""
+    planes: Collection[str] = ()
+    deployments: Collection[str] = ()
+    any_option: Collection[str] = ()
+    clients: Collection[str] = ()
+
+    def applies_to(self, scenario: Scenario) -> bool:
+        if self.planes and scenario.plane not in self.planes:
+            return False
+        if self.deployments and scenario.deployment not in self.deployments:
+            return False
+        return not self.any_option or any(map(scenario.has, self.any_option))
+
+    def is_certain(self, scenario: Scenario, steps: Sequence[str], violations: Sequence[Violation]) -> bool:
+        if PORT_REUSE in self.clients:
+            # These clients have one address, which persistence may assign to another server. They also stop at any violation.
+            has_stopped = any(violation.client == PORT_REUSE for violation in violations)
+            if has_stopped or scenario.has("persistence"):
+                return False
+        return any(step in steps for step in self.steps)
+
+    def explains(self, violation: Violation) -> bool:
+        if self.clients and violation.client not in self.clients:
+            return False
+        return violation.symptom in self.symptoms and violation.step in (*self.steps, *self.possible_steps)
+
+
+KERNEL_PLANES: Final = ("ipvs", "ebpf")
+UNREPORTED_OUTAGE: Final = (Symptom.NOT_SERVED, Symptom.NOT_REPORTED)
+HANG: Final = (Symptom.ENDED, Symptom.CLIENT_WAITS, Symptom.SERVER_WAITS)
+FAILED_CHECK: Final = ("the writer is full", "the password changes")
+MAINTENANCE: Final = "a server enters maintenance"
+SWITCHOVER: Final = "the databases change roles"
+REMOVALS: Final = ("the drained server stops", "a server exits", MAINTENANCE, "the master crashes")
+HANDOVERS: Final = ("the master stops", "the node starts again", "planned failover", "failback")
+
+KNOWN_FAILURES: Final = (
+    # -- connections -------------------------------------------------------------------------------------------------------
+    KnownFailure("any failed check of the writer ends its sessions", [Symptom.ENDED], FAILED_CHECK),
+    KnownFailure(
+        "a removed server gets no reset",
+        [Symptom.SERVER_WAITS],
+        [*FAILED_CHECK, MAINTENANCE],
+        planes=KERNEL_PLANES,
+        deployments=["web", "fwmark", "nat", "api", "postgres", "redis"],
+    ),
+    KnownFailure(
+        "a demoted writer gets no reset", [Symptom.SERVER_WAITS], [SWITCHOVER], planes=KERNEL_PLANES, deployments=["redis"]
+    ),
+    KnownFailure(
+        "a client that only reads gets no reset",
+        [Symptom.CLIENT_WAITS],
+        [*FAILED_CHECK, "the writer crashes"],
+        possible_steps=[SWITCHOVER, MAINTENANCE],
+        planes=KERNEL_PLANES,
+        clients=["reader", "download"],
+    ),
+    KnownFailure("IPVS drops the packets for a removed server", [Symptom.CLIENT_WAITS], [MAINTENANCE], planes=["ipvs"]),
+    KnownFailure("an isolated backup replaces the master's writer", [Symptom.NOT_SERVED], ["the backup's rack returns"]),
+    KnownFailure("an outdated primary replaces a full writer", [Symptom.NOT_SERVED], ["the writer is briefly full"]),
+    KnownFailure(
+        "an unusable password file stops the checks", UNREPORTED_OUTAGE, ["the databases change roles after the reload"]
+    ),
+    KnownFailure("UDP_CHECK ignores ICMP host unreachable", UNREPORTED_OUTAGE, ["a host with UDP_CHECK is off"]),
+    # -- data planes -------------------------------------------------------------------------------------------------------
+    KnownFailure(
+        "ebpf does not deliver UDP to a server on the node's address",
+        UNREPORTED_OUTAGE,
+        ["the site starts"],
+        planes=["ebpf"],
+        deployments=["dns"],
+        clients=["UDP resolvers"],
+    ),
+    KnownFailure(
+        "with a NAT rule on the host, ebpf does not deliver TCP to a local server",
+        UNREPORTED_OUTAGE,
+        ["the site starts"],
+        planes=["ebpf"],
+        deployments=["dns", "api"],
+        any_option=["docker"],
+    ),
+    KnownFailure(
+        "IPVS on a backup does not deliver local clients to the local server",
+        [Symptom.NOT_SERVED],
+        ["the site starts"],
+        possible_steps=[*HANDOVERS, *REMOVALS, "the node boots", "a server is drained"],
+        planes=["ipvs"],
+        deployments=["api"],
+        clients=["clients on lb1", "clients on lb2", "clients on lb3"],
+    ),
+    KnownFailure(
+        "the handover of a fwmark service omits the forwarding method",
+        [*HANG, Symptom.NOT_SERVED],
+        ["the node boots"],
+        possible_steps=["the node starts again"],
+        planes=["ipvs"],
+        deployments=["fwmark"],
+    ),
+    KnownFailure(
+        "with DR, IPVS sends a reused port to its previous server",
+        [Symptom.NOT_SERVED],
+        ["a server exits", MAINTENANCE],
+        possible_steps=["the drained server stops"],
+        any_option=["port_reuse"],
+        planes=["ipvs"],
+        deployments=["web", "fwmark"],
+        clients=[PORT_REUSE],
+    ),
+    KnownFailure(
+        "with persistence, IPVS sends a reused port to its previous server",
+        [Symptom.NOT_SERVED],
+        [],
+        possible_steps=REMOVALS,
+        planes=["ipvs"],
+        deployments=["nat", "dns", "api"],
+        any_option=["persistence"],
+        clients=[PORT_REUSE],
+    ),
+    KnownFailure(
+        "a node preempts before it has the connections, and forwards a NAT server's segment untranslated",
+        [Symptom.ENDED, Symptom.CLIENT_WAITS],
+        [],
+        possible_steps=["the node boots", "the node starts again"],
+        planes=["ipvs"],
+        deployments=["nat"],
+        clients=["download"],
+    ),
+    KnownFailure(
+        "a listing of the IPVS connections delays the removal of a server",
+        [Symptom.NOT_SERVED],
+        ["a server exits during the listing"],
+        planes=["ipvs"],
+    ),
+    KnownFailure("the previous data plane keeps forwarding", [Symptom.NOT_SERVED], ["a server exits after the change"]),
+    KnownFailure("a DNAT rule that takes the clients is not detected", [Symptom.NOT_REPORTED], ["the container exits"]),
+    # -- status and repairs ------------------------------------------------------------------------------------------------
+    KnownFailure(
+        "one blocked host counts as an outage", [Symptom.FALSE_ALARM], ["a blocked host tries to connect"], planes=["ebpf"]
+    ),
+    KnownFailure("one successful monitor hides an outage", [Symptom.NOT_REPORTED], ["the nodes lose their default route"]),
+    KnownFailure("a duplicate VIP is not detected", [Symptom.NOT_REPORTED], ["another host has the VIP"]),
+    KnownFailure("UDP has no outage detection", [Symptom.NOT_REPORTED], ["the nodes drop UDP replies to the clients"]),
+    KnownFailure("failures after the handshake are not detected", [Symptom.NOT_REPORTED], ["the servers expect a PROXY header"]),
+    KnownFailure("the status ignores servers that ipvsadm has deleted", [Symptom.NOT_REPORTED], ["ipvsadm deletes all servers"]),
+    KnownFailure(
+        "a node does not test its firewall before it serves", UNREPORTED_OUTAGE, ["planned failover to the closed backup"]
+    ),
+    KnownFailure("the replacement of a hung VRRP process takes the VIP back", HANG, ["the VRRP process hangs"]),
+)
+
+
+class Comparison(NamedTuple):
+    causes: list[str]
+    """The known failures that have occurred."""
+    errors: list[str]
+
+
+def compare(scenario: Scenario, steps: Sequence[str], violations: Sequence[Violation]) -> Comparison:
+    """Every violation must have a known cause, and every known failure of the steps must have occurred."""
+    failures = [failure for failure in KNOWN_FAILURES if failure.applies_to(scenario)]
+    errors = [str(violation) for violation in violations if not any(failure.explains(violation) for failure in failures)]
+    causes = []
+    for failure in failures:
+        if any(map(failure.explains, violations)):
+            causes.append(failure.cause)
+        elif failure.is_certain(scenario, steps, violations):
+            errors.append(f"a known failure did not occur; if it is fixed, remove its entry: {failure.cause}")
+    return Comparison(causes, errors)

@@ -1,0 +1,80 @@
+"""Optional features and host settings. None of them may change what the rules expect, except as the guides state."""
+
+from __future__ import annotations
+
+import itertools
+import secrets
+from typing import Final
+
+from tests.deployments.clients import Client
+from tests.deployments.site import CLIENTS, Site
+
+PORT_REUSE: Final = "clients that reuse ports"
+PORT_REUSE_S: Final = 5.6
+"""The interval at which these clients use each port. It is longer than their timeout."""
+
+
+def sync(site: Site) -> None:
+    if site.plane in ("ipvs", "ebpf"):
+        site.set("global_defs", "lvs_sync_daemon", f"eth0 {site.instance}")
+
+
+def heartbeats(site: Site) -> None:
+    site.set("global_defs", "directors", " ".join(node.machine.address for node in site.nodes))
+    site.set("global_defs", "directors_key", f"file:{site.write_secret('key', secrets.token_hex(32))}")
+    site.set("global_defs", "heartbeat_timeout", 2)  # a user-mode kernel on a busy host can pause for longer than the default
+
+
+def vmac(site: Site) -> None:
+    if not site.has("unicast_peer"):  # cloud networks do not allow another MAC address
+        site.set("vrrp_instance", "use_vmac")
+
+
+def persistence(site: Site) -> None:
+    site.set("virtual_server", "persistence_timeout", 50)
+    main = site.clients[0]
+    addresses = itertools.cycle(f"{CLIENTS}.{number}" for number in (3, 4, 5))
+    site.clients.append(Client("returning clients", site.remote, main.protocol, main.service, addresses))
+
+
+def firewall(site: Site) -> None:
+    """A stateful firewall that opens the services, and the ports of the guide "Network setup"."""
+    ports = {client.service[1] for client in site.clients} | {server.port for server in site.servers}
+    rules = ["-i lo", "-m conntrack --ctstate ESTABLISHED,RELATED", "-p icmp", "-p 112", "-p udp --dport 8848:8850"]
+    rules += [f"-p {protocol} --dport {port}" for protocol in ("tcp", "udp") for port in sorted(ports)]
+    site.configure_nodes("".join(f"iptables -A INPUT {rule} -j ACCEPT\n" for rule in rules) + "iptables -P INPUT DROP")
+
+
+def docker(site: Site) -> None:
+    """Docker's rules for a published port, with the rule for the servers that "Host compatibility" requires."""
+    site.configure_nodes(f"""
+        ip link add docker0 up type bridge
+        ip address add 172.17.0.1/16 dev docker0
+        iptables -t nat -N DOCKER
+        iptables -t nat -A PREROUTING -m addrtype --dst-type LOCAL -j DOCKER
+        iptables -t nat -A DOCKER ! -i docker0 -p tcp --dport 3000 -j DNAT --to-destination 172.17.0.2:3000
+        iptables -t nat -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE
+        iptables -P FORWARD DROP
+        iptables -N DOCKER-USER
+        iptables -A FORWARD -j DOCKER-USER
+        iptables -A FORWARD -o docker0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+        iptables -A FORWARD -i docker0 -j ACCEPT
+        iptables -A DOCKER-USER -s {site.servers[0].address}/24 -j ACCEPT
+    """)
+
+
+def no_timestamps(site: Site) -> None:
+    """The default of Windows clients."""
+    site.remote.configure("sysctl -w net.ipv4.tcp_timestamps=0")
+
+
+def port_reuse(site: Site) -> None:
+    """A proxy or a NAT gateway, which uses each source port again after a few seconds."""
+    main = site.clients[0]
+    ports = itertools.cycle(range(9000, 9000 + round(PORT_REUSE_S / site.round_s) * len(site.serving)))
+    site.clients.append(Client(PORT_REUSE, site.remote, main.protocol, main.service, itertools.repeat(f"{CLIENTS}.2"), ports))
+
+
+OPTIONS: Final = {
+    each.__name__: each for each in (sync, heartbeats, vmac, persistence, firewall, docker, no_timestamps, port_reuse)
+}

@@ -1,0 +1,95 @@
+"""Runs a scenario in its own namespaces, and in a user-mode kernel if it needs IPVS."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+import sys
+import tempfile
+import traceback
+from pathlib import Path
+
+import msgspec
+
+from relevo.host import libc
+from relevo.lab.namespaces import mount_private_bpffs
+from tests.deployments import events, faults
+from tests.deployments.deployments import DEPLOYMENTS
+from tests.deployments.observer import Observer
+from tests.deployments.options import OPTIONS, PORT_REUSE_S
+from tests.deployments.rules import Violation
+from tests.deployments.scenario import Scenario
+from tests.deployments.site import Site
+from tests.support.kernel import CONTAINED, LIMIT_S, ROOT, run_with_ipvs
+from tests.support.network import Network
+
+
+class Report(msgspec.Struct):
+    steps: list[str] = []
+    violations: list[Violation] = []
+    timeline: list[str] = []
+    logs: dict[str, str] = {}
+    error: str = ""
+    """Why the scenario could not be completed."""
+
+    def __str__(self) -> str:
+        return "\n".join((*self.timeline, *map(str, self.violations), self.error))
+
+
+def run(scenario: Scenario) -> Report:
+    with tempfile.NamedTemporaryFile(prefix="relevo-deployment-") as file:
+        command = [sys.executable, "-m", "tests.deployments.runner", msgspec.json.encode(scenario).decode(), file.name]
+        if scenario.plane == "ipvs":
+            result = run_with_ipvs(command)
+            assert result.status == 0, result.output
+        else:
+            subprocess.run([*CONTAINED, "--net", *command], cwd=ROOT, timeout=LIMIT_S, check=True)
+        return msgspec.json.decode(file.read(), type=Report)
+
+
+def _play(scenario: Scenario, site: Site, report: Report) -> None:
+    DEPLOYMENTS[scenario.deployment].build(site)
+    for name, option in OPTIONS.items():
+        if scenario.has(name):
+            option(site)
+    site.start()
+    with contextlib.closing(Observer(site)) as observer:
+        report.steps = observer.steps
+        report.violations = observer.violations
+        report.timeline = observer.timeline
+        with observer.step(
+            "the site starts", detection_s=site.rise_s, observe_s=PORT_REUSE_S if scenario.has("port_reuse") else 0.0
+        ):
+            pass
+        for name in scenario.events:
+            if observer.failing_clients():  # an event needs a working site
+                assert observer.violations, "clients fail between two events"
+                return
+            observer.open_sessions()
+            event = getattr(events, name, None) or getattr(faults, name)
+            event(site, observer)
+
+
+def _main(encoded: str, result_file: str) -> None:
+    """This process has its own PID and mount namespaces, so all programs and files of the site end with it."""
+    scenario = msgspec.json.decode(encoded, type=Scenario)
+    report = Report()
+    with open(result_file, "wb") as result:
+        mount_private_bpffs()
+        if scenario.plane != "ipvs":  # the user-mode kernel has its own /run, with its modules
+            libc.mount("tmpfs", "/run", "tmpfs")
+        os.chmod("/run", 0o755)  # script security rejects a directory that everyone can write
+        os.mkdir("/run/site")
+        tempfile.tempdir = "/run/site"
+        try:
+            _play(scenario, Site(Network(), scenario.plane, DEPLOYMENTS[scenario.deployment].vip), report)
+        except Exception:
+            report.error = traceback.format_exc()
+        report.logs = {log.parent.name: log.read_text(errors="replace") for log in sorted(Path("/run/site").glob("lb*/log"))}
+        result.write(msgspec.json.encode(report))
+    os._exit(0)  # without waiting for blocked clients
+
+
+if __name__ == "__main__":
+    _main(*sys.argv[1:])

@@ -1,0 +1,79 @@
+"""Selects the options and events for each deployment and data plane."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from random import Random
+from typing import Final
+
+from tests.deployments.deployments import DEPLOYMENTS
+from tests.deployments.options import OPTIONS
+
+PLANES: Final = ("ipvs", "ebpf", "proxy", "none")
+"""The deployment without virtual servers has the data plane "none"."""
+
+
+@dataclass(frozen=True)
+class Scenario:
+    deployment: str
+    plane: str
+    events: tuple[str, ...]
+    """The names of functions in ``events`` or ``faults``."""
+    options: tuple[str, ...] = ()
+
+    def has(self, option: str) -> bool:
+        return option in self.options or option in DEPLOYMENTS[self.deployment].options
+
+    def arguments(self) -> list[str]:
+        """Return the arguments with which ``python -m tests.deployments`` runs this scenario."""
+        return [self.deployment, self.plane, *self.events, *(f"+{option}" for option in self.options)]
+
+
+def generate(seed: int, *, full: bool) -> list[Scenario]:
+    """Return a scenario for each deployment on each of its data planes.
+
+    The options are divided into three groups, and the scenarios omit one group in turn. Two options are in at most two groups, so
+    any three consecutive scenarios have every pair. A full scenario has all events and repeats one; the others have the two
+    events that are least used on their data plane so far.
+    """
+    scenarios = []
+    for plane in PLANES:
+        rng = Random(f"{plane} {seed}")
+        shuffled = rng.sample(list(OPTIONS), len(OPTIONS))
+        names = [name for name, deployment in DEPLOYMENTS.items() if plane in deployment.planes]
+        used: list[str] = []
+        for number, name in enumerate(names):
+            omitted = shuffled[number % 3 :: 3]
+            events = rng.sample(DEPLOYMENTS[name].events, len(DEPLOYMENTS[name].events))
+            if full:
+                events.append(events[0])
+            else:
+                events = sorted(events, key=used.count)[:2]
+            used += events
+            scenarios.append(Scenario(name, plane, tuple(events), tuple(option for option in OPTIONS if option not in omitted)))
+    return scenarios
+
+
+def _with_fault(deployment: str, fault: str, *options: str, planes: tuple[str, ...] = ()) -> list[Scenario]:
+    return [Scenario(deployment, plane, (fault,), options) for plane in planes or DEPLOYMENTS[deployment].planes]
+
+
+FAULT_SCENARIOS: Final = (
+    *_with_fault("web", "large_table"),
+    *_with_fault("web", "missing_vip", "no_timestamps"),
+    *_with_fault("web", "duplicate_vip"),
+    *_with_fault("web", "closed_backup", "heartbeats"),
+    *_with_fault("web", "deleted_servers", planes=("ipvs",)),
+    *_with_fault("nat", "data_plane_change", planes=("ipvs",)),
+    *_with_fault("nat", "lost_route"),
+    *_with_fault("nat", "proxy_header_expected"),
+    *_with_fault("nat", "published_port"),
+    *_with_fault("dns", "lost_udp_replies", planes=("ipvs", "proxy")),
+    *_with_fault("dns", "host_off_with_udp_check", planes=("ipvs", "proxy")),
+    *_with_fault("nat", "blocked_stranger"),
+    *_with_fault("redis", "password_change"),
+    *_with_fault("redis", "readable_password_file"),
+    *_with_fault("redis", "full_writer_beside_outdated_primary"),
+    *_with_fault("redis", "isolated_backup"),
+    *_with_fault("haproxy", "hung_vrrp_process"),
+)

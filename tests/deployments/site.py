@@ -1,0 +1,199 @@
+"""The machines, configuration files and clients of one running deployment.
+
+clients 198.51.100.0/24 ── router .254 ── front ── nodes, and usually the servers
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+import tempfile
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import Final
+
+from tests.deployments.clients import Client, SessionKind
+from tests.deployments.machine import Machine
+from tests.deployments.protocols import Connection
+from tests.deployments.servers import Database, Server
+from tests.support.daemon import LIMIT_S, Daemon
+from tests.support.network import Network
+from tests.support.waiting import wait_until
+
+CLIENTS: Final = "198.51.100"
+CHECK_TIMERS: Final = {"connect_timeout": 3, "retry": 1, "delay_before_retry": 1}
+"""The timers of all deployments. A busy user-mode kernel can meet this timeout."""
+MASTER_DOWN_S: Final = 3.7
+"""Three adverts and the skew time. All deployments use the default ``advert_int``."""
+
+
+class Node:
+    """Relevo on a machine."""
+
+    def __init__(self, machine: Machine, text: str) -> None:
+        self.machine = machine
+        self.text = text
+        self._directory = Path(tempfile.mkdtemp(prefix=f"{machine.name}-"))
+        self._directory.chmod(0o755)
+
+    def start(self) -> None:
+        self.daemon = Daemon(self.machine.host, self._directory)
+        self.daemon.run_dir = self._directory / f"run-{self.machine.boots}"  # it also identifies the eBPF pins
+        self.daemon.file.write_text(self.text)
+        self.daemon.start()
+
+    def kill(self) -> None:
+        self.daemon.kill()
+
+    def command(self, *words: str) -> None:
+        done = self.daemon.command(*words)
+        assert done.returncode == 0, f"relevo {' '.join(words)} on {self.machine.name}: {done.stdout}{done.stderr}"
+
+
+class Site:
+    """A deployment fills the lists. ``clients[0]``, ``sessions`` and ``servers`` belong to the service that the events change."""
+
+    def __init__(self, network: Network, plane: str, vip: str) -> None:
+        self.network = network
+        self.plane = plane
+        self.vip = vip
+        self.directory = Path(tempfile.mkdtemp())
+        self.directory.chmod(0o755)
+        self.nodes: list[Node] = []
+        self.servers: list[Server] = []
+        self.clients: list[Client] = []
+        self.sessions: Sequence[SessionKind] = ()
+        self.writer: Database | None = None
+        """The database that has the current data. A client that reaches another one is not served."""
+        self.delay_loop_s = 2
+        self.round_s = 0.8
+        """The interval at which each client opens new connections."""
+        self.has_source_nat = plane == "proxy"
+        self.router = Machine(network, "router", {"front": self.address(254), "uplink": "203.0.113.1"})
+        self.router.configure(f"sysctl -w net.ipv4.ip_forward=1; ip route add {CLIENTS}.0/24 via 203.0.113.2")
+        self.remote = Machine(network, "clients", {"uplink": "203.0.113.2"})
+        self.remote.configure(f"ip route add default via 203.0.113.1; ip route add local {CLIENTS}.0/24 dev lo")
+
+    def address(self, number: int) -> str:
+        """Return an address in the LAN of the VIP."""
+        return f"{self.vip.rpartition('.')[0]}.{number}"
+
+    def add_machine(self, name: str, gateway: str = "", **addresses: str) -> Machine:
+        machine = Machine(self.network, name, addresses)
+        machine.configure(f"ip route add default via {gateway or self.router.address}")
+        return machine
+
+    def add_node(self, text: str, **addresses: str) -> Machine:
+        machine = self.add_machine(f"lb{len(self.nodes) + 1}", **addresses)
+        machine.configure("sysctl -w net.ipv4.ip_forward=1")
+        machine.configure("for name in all default eth0; do sysctl -w net.ipv4.conf.$name.send_redirects=0; done")
+        if "global_defs" not in text:
+            text = f"global_defs {{\n}}\n{text}"
+        self.nodes.append(Node(machine, text))
+        return machine
+
+    def add_remote_clients(self, name: str, protocol: type[Connection], port: int) -> None:
+        addresses = itertools.cycle(f"{CLIENTS}.{number}" for number in range(10, 250))
+        self.clients.append(Client(name, self.remote, protocol, (self.vip, port), addresses, is_majority=True))
+
+    def write_secret(self, name: str, text: str) -> Path:
+        path = self.directory / name
+        path.touch(0o600)
+        path.write_text(text)
+        return path
+
+    def configure_nodes(self, script: str) -> None:
+        for node in self.nodes:
+            node.machine.configure(script)
+
+    # -- the configuration files ---------------------------------------------------------------------------------------
+
+    def has(self, keyword: str) -> bool:
+        return re.search(rf"^ *{keyword}\b", self.nodes[0].text, re.MULTILINE) is not None
+
+    def replace(self, old: str, new: str) -> None:
+        for node in self.nodes:
+            assert old in node.text, f"the documented configuration does not contain {old!r}"
+            node.text = node.text.replace(old, new)
+
+    def unset(self, keyword: str) -> None:
+        for node in self.nodes:
+            node.text = re.sub(rf"(?m)^ *{keyword}\b.*\n", "", node.text)
+
+    def set(self, block: str, keyword: str, value: object = "") -> None:
+        """Set a keyword in all blocks of a kind, and remove it from all other places."""
+        self.unset(keyword)
+        for node in self.nodes:
+            node.text = re.sub(rf"(?m)^{block}\b.*{{$", rf"\g<0>\n    {keyword} {value}", node.text)
+
+    @property
+    def instance(self) -> str:
+        return re.search(r"vrrp_instance (\w+)", self.nodes[0].text)[1]
+
+    @property
+    def refusal_s(self) -> float:
+        """The time to detect a server that refuses connections."""
+        return self.delay_loop_s + CHECK_TIMERS["delay_before_retry"]
+
+    @property
+    def silence_s(self) -> float:
+        """The time to detect a server that does not respond."""
+        return self.refusal_s + 2 * CHECK_TIMERS["connect_timeout"]
+
+    @property
+    def rise_s(self) -> float:
+        """The time to detect a server that works again."""
+        rise = re.search(r"^ *rise (\d+)", self.nodes[0].text, re.MULTILINE)
+        return self.delay_loop_s * (int(rise[1]) if rise else 1)
+
+    # -- the running cluster -------------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        self.unset("advert_int")
+        if self.has("virtual_server"):
+            self.set("global_defs", "data_plane", self.plane)
+        self.set("virtual_server", "delay_loop", self.delay_loop_s)
+        for keyword, value in CHECK_TIMERS.items():
+            self.set("virtual_server", keyword, value)
+        for node in self.nodes:
+            node.machine.programs.append(node)
+            node.start()
+            if self.has("nopreempt"):  # the order of the starts decides the election
+                self.nodes[0].daemon.wait_for_state("MASTER")
+        self.wait_for_election()
+
+    def master(self) -> Node:
+        (master,) = (node for node in self.nodes if node.daemon.state() == "MASTER")
+        return master
+
+    def wait_for_election(self) -> None:
+        """Wait until all nodes run, and no preemption is pending."""
+
+        def is_decided() -> bool:
+            assert all(node.daemon.is_running for node in self.nodes), "a daemon has exited"
+            states = [node.daemon.state() for node in self.nodes]
+            if self.has("nopreempt"):
+                states.sort(reverse=True)
+            return states[0] == "MASTER" and set(states[1:]) == {"BACKUP"}
+
+        wait_until(is_decided, LIMIT_S, "the nodes have elected a master", interval_s=0.5)
+
+    def on_all_nodes(self, *words: str) -> None:
+        for node in reversed(self.nodes):
+            node.command(*words)
+
+    @property
+    def serving(self) -> Sequence[Server]:
+        """The servers that receive clients when nothing has failed."""
+        return [self.writer] if self.writer else self.servers
+
+    @property
+    def all_servers(self) -> Collection[str]:
+        return [server.address for server in self.servers]
+
+    @property
+    def lost_at_failover(self) -> Collection[str]:
+        """The servers whose connections end with a change of the master, according to the guide "Connection sync"."""
+        if self.has_source_nat or not self.has("lvs_sync_daemon"):
+            return self.all_servers
+        return ()
