@@ -80,5 +80,5 @@ FAULTS: Final = (
     firewall("server refuses connections", "server", "input", "tcp dport 80 reject with tcp reset", "refus"),
     firewall("server accepts only clients and checks", "server", "input",
              "{ip} saddr {inside} {ip} daddr {server} accept; {ip} saddr != {clients} tcp dport 80 drop"),
-    Fault("switch port of a server is down", "switch", "ip link set {host} down", "ip link set {host} up", UNREACHABLE),
+    Fault("switch port of a server is down", "switch", "ip link set {port} down", "ip link set {port} up", UNREACHABLE),
 )  # fmt: skip

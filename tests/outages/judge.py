@@ -1,30 +1,16 @@
-"""Compares the clients' results with the problems that the node reported at the same time."""
+"""Applies rule 4 of the deployments to each service, and finds whether a problem names the injected cause."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
+from tests.deployments.rules import STATUS_LIMIT_S, Attempt, is_false_alarm, total_outages, unreported_outages
 from tests.outages.scenario import INSIDE, Scenario
 
-LIMIT_S: Final = 15.0
-"""The longest total outage without a critical problem, and the longest time for which that problem may remain afterwards."""
-PARTIAL_LIMIT_S: Final = 30.0
-"""The longest time without any problem for a service that keeps failing for some clients."""
-PARTIAL_PERIOD_S: Final = 2.0
-"""Clients keep failing if at least one fails in every such period."""
 SETTLE_S: Final = 3.0
-
-
-class Attempt(NamedTuple):
-    """A client's connection, at the time of its first SYN."""
-
-    at: float
-    vip: str
-    succeeded: bool
 
 
 class Problem(NamedTuple):
@@ -58,6 +44,7 @@ class Record:
     """The observations of one run."""
 
     attempts: list[Attempt] = field(default_factory=list)
+    """The clients are named after the VIP that they use."""
     verdicts: list[Verdict] = field(default_factory=list)
     fault_at: float = 0.0
     reverted_at: float = 0.0
@@ -67,14 +54,16 @@ class Record:
     def is_healthy(self, now: float) -> bool:
         """Whether the clients of the last seconds were all served, and the node has reported no problem."""
         recent = [attempt for attempt in self.attempts if attempt.at > now - SETTLE_S - 4]
-        served = {attempt.vip for attempt in recent if attempt.at > now - 1}
+        served = {attempt.client for attempt in recent if attempt.at > now - 1}
         is_quiet = not any(verdict.problems for verdict in self.verdicts if verdict.at > now - SETTLE_S)
         return len(served) == 2 and all(attempt.succeeded for attempt in recent) and is_quiet
 
     def timeline(self) -> str:
         lines = [(self.fault_at, f"the fault begins {self.worker}"), (self.reverted_at, "the fault ends")]
-        for vip in {attempt.vip for attempt in self.attempts}:
-            seconds = groupby(sorted(attempt for attempt in self.attempts if attempt.vip == vip), lambda each: int(each.at / 2))
+        for vip in {attempt.client for attempt in self.attempts}:
+            seconds = groupby(
+                sorted(attempt for attempt in self.attempts if attempt.client == vip), lambda each: int(each.at / 2)
+            )
             periods = [(2 * period, frozenset(attempt.succeeded for attempt in attempts)) for period, attempts in seconds]
             for results, same in groupby(periods, lambda period: period[1]):
                 served = "some" if len(results) == 2 else "all" if True in results else "no"
@@ -99,8 +88,7 @@ def judge(scenario: Scenario, record: Record) -> Judgement:
     addresses = {vip: [vip, *(scenario.address(INSIDE, number) for number in pool)] for vip, pool in scenario.services.items()}
     for vip, own in addresses.items():
         others = [address for other in addresses.values() if other is not own for address in other]
-        attempts = sorted(attempt for attempt in record.attempts if attempt.vip == vip)
-        failures = [attempt.at for attempt in attempts if not attempt.succeeded]
+        attempts = sorted(attempt for attempt in record.attempts if attempt.client == vip)
         # A problem of the whole node, which mentions neither service, also accounts for an outage.
         problems = [
             (verdict.at, problem)
@@ -109,41 +97,17 @@ def judge(scenario: Scenario, record: Record) -> Judgement:
             if problem.mentions(own) or not problem.mentions(others)
         ]
         critical = [(at, problem) for at, problem in problems if problem.level == "critical"]
-        for start, end in _total_outages(attempts):
+        for error in unreported_outages(attempts, [at for at, _ in problems], [at for at, _ in critical]):
+            judgement.errors.append(f"{vip}: {error}")
+        for start, end in total_outages(attempts):
             during = [(at, problem) for at, problem in critical if start <= at <= end]
-            if gap := _first_gap(start, [at for at, _ in during], end, LIMIT_S):
-                judgement.errors.append(f"{vip} serves no client {gap}, without a critical problem")
-            elif end - start > LIMIT_S and judgement.delay_s is None:
+            if during and end - start > STATUS_LIMIT_S and judgement.delay_s is None:
                 judgement.delay_s = during[0][0] - start
                 texts = (f"{problem.kind} {problem.text}" for _, problem in during)
                 judgement.names_cause = any(re.search(scenario.fault.cause or "$^", text, re.IGNORECASE) for text in texts)
-        for start, end in _partial_outages(failures):
-            if gap := _first_gap(start, [at for at, _ in problems if start <= at <= end], end, PARTIAL_LIMIT_S):
-                judgement.errors.append(f"clients of {vip} keep failing {gap}, without a problem")
         for at, problem in critical:
             is_observed = attempts[0].at + SETTLE_S <= at <= attempts[-1].at
-            if problem.mentions(own) and is_observed and not any(at - LIMIT_S <= failed_at <= at for failed_at in failures):
+            if problem.mentions(own) and is_observed and is_false_alarm(at, attempts):
                 judgement.errors.append(f"{vip} serves all clients at {at:.1f} s, but has the critical problem {problem.kind}")
                 break
     return judgement
-
-
-def _total_outages(attempts: list[Attempt]) -> Iterator[tuple[float, float]]:
-    for succeeded, same in groupby(attempts, lambda attempt: attempt.succeeded):
-        if not succeeded:
-            times = [attempt.at for attempt in same]
-            yield times[0], times[-1]
-
-
-def _partial_outages(failures: list[float]) -> Iterator[tuple[float, float]]:
-    start = 0
-    for index, at in enumerate(failures, 1):
-        if index == len(failures) or failures[index] - at > PARTIAL_PERIOD_S:
-            yield failures[start], at
-            start = index
-
-
-def _first_gap(start: float, reports: list[float], end: float, limit_s: float) -> str:
-    """Describe the first period between ``start`` and ``end`` that is longer than the limit and has no report."""
-    gaps = zip([start, *reports], [*reports, end], strict=True)
-    return next((f"from {first:.1f} s to {last:.1f} s" for first, last in gaps if last - first > limit_s), "")

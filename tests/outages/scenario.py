@@ -74,7 +74,6 @@ class Scenario:
             "unused": self.address(INSIDE, UNUSED),
             "gateway": self.address(*gateway),
             "server": self.address(INSIDE, server),
-            "host": f"server{server}",
             "number": server,
         }
 

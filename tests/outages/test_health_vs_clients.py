@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.conftest import program
-from tests.outages.judge import Attempt, Problem, Record, Verdict, judge
+from tests.deployments.rules import Attempt
+from tests.outages.judge import Problem, Record, Verdict, judge
 from tests.outages.run_seeds import Trial, run_trials, summary
 from tests.outages.scenario import COMBINATIONS, generate
 from tests.scale import FRESH
