@@ -1,5 +1,6 @@
 """Shell scripts for tests, and the state of the processes that they start."""
 
+import ctypes
 import os
 import signal
 import subprocess
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+PR_SET_DUMPABLE = 4
 ROOT_ONLY = pytest.mark.skipif(os.geteuid() != 0, reason="not root: commands keep this user")
 
 
@@ -17,6 +19,12 @@ def write_script(path: Path, body: str) -> str:
     path.write_text(f"#!/bin/sh\n{body}\n")
     path.chmod(0o755)
     return str(path)
+
+
+def restore_user(uid: int) -> None:
+    """Undo ``os.seteuid``. It also hides the descriptors of this process and its forks from a root without CAP_SYS_PTRACE."""
+    os.seteuid(uid)
+    ctypes.CDLL(None).prctl(PR_SET_DUMPABLE, 1, 0, 0, 0)
 
 
 def alive(pid: int) -> bool:

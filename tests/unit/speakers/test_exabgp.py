@@ -12,6 +12,7 @@ from relevo.errors import SpeakerError
 from relevo.model.bgp import BgpRoute
 from relevo.speakers.exabgp import ExaBgp
 from relevo.wire import exabgp
+from tests.processes import restore_user
 
 ONE, OTHER, THIRD = BgpRoute("192.0.2.1/32"), BgpRoute("192.0.2.2/32"), BgpRoute("192.0.2.3/32")
 ADMIN_PREFIX = "198.51.100.0/24"
@@ -229,7 +230,7 @@ def connected_as(user):
     try:
         sock.connect("s")
     finally:
-        os.seteuid(0)
+        restore_user(0)
     return sock
 
 

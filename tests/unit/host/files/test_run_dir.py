@@ -15,6 +15,7 @@ from relevo.errors import HostError
 from relevo.host.files import run_dir, state_dir, state_format
 from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon, runtime_directory
 from relevo.host.files.state_dir import state_directory
+from tests.processes import restore_user
 
 LOCK_HOLDER = """
 import sys
@@ -159,6 +160,6 @@ def test_unreadable_state_file_is_reported(tmp_path: Path, monkeypatch: pytest.M
     try:
         assert state_dir.unreadable_reason(Path()) == "./mail/1.mail: Permission denied"
     finally:
-        os.seteuid(user)
+        restore_user(user)
     (tmp_path / "mail" / "1.mail").chmod(0o600)
     assert state_dir.unreadable_reason(Path()) == ""
