@@ -1,4 +1,4 @@
-"""Test sizes: full under ``make proof``, which sets RELEVO_FULL, and a representative subset under ``make test``."""
+"""Test sizes: full under ``make proof``, which sets RELEVO_FULL, and otherwise a representative subset."""
 
 from __future__ import annotations
 
@@ -28,5 +28,5 @@ def seeds(small: int, full: int) -> list[int]:
 
 
 def cell(row: int, column: int) -> tuple[pytest.MarkDecorator, ...]:
-    """Return the marks for one cell of a test matrix. ``make test`` runs every other cell."""
+    """Return the marks for one cell of a test matrix. A small run has every other cell."""
     return () if (row + column) % 2 == 0 else (pytest.mark.full,)
