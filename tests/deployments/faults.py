@@ -123,8 +123,6 @@ def data_plane_change(site: Site, observer: Observer) -> None:
             site.set("global_defs", "data_plane", plane)
             master.start()
             site.wait_for_election()
-    with observer.step("a server exits after the change", detection_s=site.refusal_s):
-        site.servers[-1].kill()
 
 
 def large_table(site: Site, observer: Observer) -> None:

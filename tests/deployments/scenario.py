@@ -64,7 +64,7 @@ FAULT_SCENARIOS: Final = (
     *_with_fault("web", "duplicate_vip"),
     *_with_fault("web", "closed_backup", "heartbeats"),
     *_with_fault("web", "deleted_servers", planes=("ipvs",)),
-    *_with_fault("nat", "data_plane_change", planes=("ipvs",)),
+    *_with_fault("web", "data_plane_change", planes=("ipvs",)),
     *_with_fault("nat", "lost_route"),
     *_with_fault("nat", "proxy_header_expected"),
     *_with_fault("nat", "published_port"),
