@@ -107,6 +107,15 @@ def shared_clusters() -> Iterator[Clusters]:
         each.cluster.close()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def release_loopback_addresses(shared_clusters: Clusters) -> Iterator[None]:
+    """Close the loopback clusters after each module, because the labs of other modules listen on the same addresses."""
+    yield
+    for backend, plane in list(shared_clusters):
+        if backend == "loopback":
+            shared_clusters.pop((backend, plane)).cluster.close()
+
+
 @contextlib.contextmanager
 def use_shared_cluster(shared_clusters: Clusters, stage: str, files: tuple[str, ...], speed_up: float) -> Iterator[Cluster]:
     """Provide a shared cluster to a test. The cluster is discarded if it cannot be reset afterwards."""

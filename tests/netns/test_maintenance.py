@@ -116,22 +116,24 @@ def test_command_for_all_nodes_reaches_the_peer_with_its_user_and_node(tmp_path:
             rig.start(name, "proxy", edit=lambda text: text.replace("priority 150", "priority 255"))
         await_hellos(rig)
         request = schema.ClusterServer("all", "10.73.0.11", ServerMode.WEIGHT, 0, reason="disk swap", by="anna")
-        assert send_request(tmp_path / "lb1", request).nodes == [
+        assert send_request(rig.daemons["lb1"].run_dir, request).nodes == [
             schema.NodeResult("lb1", servers=1),
             schema.NodeResult("lb2", DIRECTORS["lb2"], servers=1),
         ]
         assert orders(rig, "lb2") == ["weight 0"]
-        events = send_request(tmp_path / "lb2", schema.Events()).events
+        events = send_request(rig.daemons["lb2"].run_dir, schema.Events()).events
         assert [event.reason for event in events if event.kind is EventKind.REQUEST] == ["anna on lb1: disk swap"]
 
         done = CliRunner().invoke(
-            cli.server, ["all", "10.73.0.11", "ready", "--all-nodes", "--wait", f"--run-dir={tmp_path}/lb2"]
+            cli.server, ["all", "10.73.0.11", "ready", "--all-nodes", "--wait", "--run-dir", str(rig.daemons["lb2"].run_dir)]
         )
         assert (done.exit_code, done.stdout.splitlines()[-2:]) == (0, ["lb2: in service", "lb1 (10.73.0.1): in service"])
-        send_request(tmp_path / "lb1", schema.Server("all", "10.73.0.11", ServerMode.DRAIN))
+        send_request(rig.daemons["lb1"].run_dir, schema.Server("all", "10.73.0.11", ServerMode.DRAIN))
         assert [orders(rig, name) for name in DIRECTORS] == [["drain"], []]
         with pytest.raises(ControlError, match="too long"):
-            send_request(tmp_path / "lb1", schema.ClusterServer("all", ",".join(200 * ["10.73.0.12"]), ServerMode.DRAIN))
+            send_request(
+                rig.daemons["lb1"].run_dir, schema.ClusterServer("all", ",".join(200 * ["10.73.0.12"]), ServerMode.DRAIN)
+            )
         assert orders(rig, "lb1") == ["drain"]
 
 
