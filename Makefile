@@ -41,10 +41,10 @@ format: $(DEV) ## format the code
 test: $(TOOLS) bpf ## run lint, type checks and the tests that need no server program, in about 7 minutes on two CPUs
 	@scripts/test "$(BIN)" test
 
-# These targets need server programs, so they run again in a disposable Debian root.
+# These targets need server programs or run faulty code, so they run again in a disposable Debian root.
 ifndef RELEVO_DEBIAN_ROOT
-e2e proof bench soak:
-	@scripts/in-clean-debian make $@ STAGE="$(STAGE)" BENCH="$(BENCH)" SOAK="$(SOAK)"
+e2e proof bench soak mutate:
+	@scripts/in-clean-debian make $@ STAGE="$(STAGE)" BENCH="$(BENCH)" SOAK="$(SOAK)" MUTATE="$(MUTATE)"
 else
 e2e: $(ALL) bpf ## as root: test clusters and whole deployments with real programs, in a disposable Debian root
 	@scripts/test "$(BIN)" e2e
@@ -57,6 +57,9 @@ bench: $(ALL) bpf ## run the benchmarks against keepalived and HAProxy
 
 soak: $(ALL) bpf ## inject random faults for a long time: make soak SOAK="--seeds 1-4 --minutes 30"
 	@$(BIN)/python -m tests.soak $(SOAK)
+
+mutate: $(ALL) $(VENV)/.python-mutate bpf ## list injected faults that no test detects: make mutate MUTATE="--since main -n 150"
+	@$(BIN)/python -m tests.mutation $(MUTATE)
 endif
 
 CLUSTER := examples/two-node-nat/master.conf examples/two-node-nat/backup.conf
@@ -72,9 +75,6 @@ fuzz: $(DEV) ## fuzz every parser: make fuzz FUZZ=1000000
 
 coverage: $(DEV) ## measure the unit test coverage of the core packages
 	@$(BIN)/coverage run -m pytest -q tests/unit && $(BIN)/coverage report --include 'src/relevo/model/*,src/relevo/config/*,src/relevo/wire/*,src/relevo/fsm/*,src/relevo/schedulers/*'
-
-mutate: $(VENV)/.python-mutate bpf ## list injected faults that no test detects: make mutate MUTATE="--since main -n 150"
-	@$(BIN)/python -m tests.mutation $(MUTATE)
 
 # A compiler error is fatal: the tests would otherwise use outdated objects, or be skipped.
 bpf: $(DEV) ## build the eBPF programs and the compiled relay if a source has changed

@@ -52,7 +52,7 @@ def test_missing_venv_module_error_names_the_debian_package(tmp_path: Path) -> N
     assert not (tmp_path / "venv").exists()
 
 
-@pytest.mark.parametrize("target", ["e2e", "proof", "bench", "soak"])
+@pytest.mark.parametrize("target", ["e2e", "proof", "bench", "soak", "mutate"])
 def test_target_with_server_programs_sets_up_nothing_on_the_host(target: str, tmp_path: Path) -> None:
     command = [program("make"), "-ns", f"VENV={tmp_path}", "RELEVO_DEBIAN_ROOT=", target]
     (line,) = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout.splitlines()
