@@ -50,6 +50,7 @@ def web_farm(site: Site) -> None:
 def web_farm_with_mark(site: Site) -> None:
     web_farm(site)
     site.replace("virtual_server 192.0.2.80 80", "virtual_server fwmark 1")
+    site.unset("protocol")
     site.configure_nodes("iptables -t mangle -A PREROUTING -d 192.0.2.80 -p tcp --dport 80 -j MARK --set-mark 1")
 
 

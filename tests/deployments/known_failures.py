@@ -111,14 +111,6 @@ KNOWN_FAILURES: Final = (
         clients=["clients on lb1", "clients on lb2", "clients on lb3"],
     ),
     KnownFailure(
-        "the handover of a fwmark service omits the forwarding method",
-        [*HANG, Symptom.NOT_SERVED],
-        ["the node boots"],
-        possible_steps=["the node starts again"],
-        planes=["ipvs"],
-        deployments=["fwmark"],
-    ),
-    KnownFailure(
         "with DR, IPVS sends a reused port to its previous server",
         [Symptom.NOT_SERVED],
         ["a server exits", MAINTENANCE],

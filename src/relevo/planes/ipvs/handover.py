@@ -10,12 +10,12 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, NamedTuple
 
 from relevo.errors import PlaneError
 from relevo.host.sockets.sync_socket import SyncReceiver, interface_index
-from relevo.model.service_table import SyncTask
+from relevo.model.service_table import ServiceState, SyncTask
 from relevo.planes.interface import PlaneEvent
 from relevo.planes.ipvs import reset_filter, sync
 from relevo.planes.ipvs.reset_filter import Endpoints
@@ -51,6 +51,7 @@ class Handover:
         self._transitions = Transitions()
         self._background: set[asyncio.Task[None]] = set()
         # Sending.
+        self.table: Sequence[ServiceState] = ()  # as last observed; it has the marks of the connections
         self._sending = asyncio.Lock()
         self._sent: set[int] = set()  # the connections sent in this handover
         self._handover_ends_at = -math.inf
@@ -107,7 +108,7 @@ class Handover:
     async def _send(self, task: SyncTask) -> int:
         async with self._sending:
             try:
-                return await in_thread(sync.send_connections, task, self._sent)
+                return await in_thread(sync.send_connections, task, self._sent, self.table)
             except OSError as error:
                 self._sent.clear()
                 raise PlaneError(f"cannot send all connections on {task.interface}: {error.strerror or error}") from error

@@ -126,6 +126,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         """Return the kernel's services, including those of other programs, except for unsupported protocols."""
         table = self._handshakes.update(await self._with_kernel(self._observe))
         if self._task is not None:
+            self._handover.table = table
             await self._handover.protect(reset_filter.endpoints_of(table, self._floating))
         return table
 

@@ -14,9 +14,9 @@ from itertools import islice
 from typing import Final
 
 from relevo.host.sockets.sync_socket import SyncSender
-from relevo.model.service_table import SyncRole, SyncState, SyncTask
-from relevo.planes.ipvs import convert
+from relevo.model.service_table import ServiceState, SyncRole, SyncState, SyncTask
 from relevo.planes.ipvs.kernel import PROC, KernelIpvs
+from relevo.planes.ipvs.marked_connections import MarkedConnections
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
@@ -117,17 +117,18 @@ def _matches(running: Daemon, desired: Daemon) -> bool:
     return all(getattr(running, field) == getattr(desired, field) for field in ("interface", "sync_id", "group", "port", "ttl"))
 
 
-def send_connections(task: SyncTask, sent: set[int]) -> int:
+def send_connections(task: SyncTask, sent: set[int], table: Iterable[ServiceState]) -> int:
     """Send the kernel's connections that a peer can take over; return their number.
 
     Those in ``sent`` are skipped, because a peer may have a newer state by now. The others are added to it.
     """
     count = 0
+    marked = MarkedConnections(table)
     with (
         open(PROC / "ip_vs_conn", encoding="ascii", errors="replace") as file,
         SyncSender(task.interface, task.group, task.port, task.ttl) as sender,
     ):
-        entries = filter(None, map(_sync_entry, read_connections(_new_lines(file, sent))))
+        entries = filter(None, (_sync_entry(line, marked) for line in read_connections(_new_lines(file, sent))))
         while burst := list(islice(entries, BURST_ENTRIES)):
             if count:
                 time.sleep(BURST_PAUSE_S)
@@ -147,11 +148,8 @@ def _new_lines(lines: Iterable[str], seen: set[int]) -> Iterator[str]:
             yield line
 
 
-def _sync_entry(line: ConnectionLine) -> ipvs_sync.Entry | None:
-    """Return the sync entry for a line of /proc/net/ip_vs_conn; ``None`` if no peer would accept it.
-
-    The line has no forwarding method. The peer uses that of its own real server, as it does for the kernel's messages.
-    """
+def _sync_entry(line: ConnectionLine, marked: MarkedConnections) -> ipvs_sync.Entry | None:
+    """Return the sync entry for a line of /proc/net/ip_vs_conn; ``None`` if no peer would accept it."""
     template = line.client_port == 0  # a persistence template stands for all ports of a client
     states = _TEMPLATE_STATES if template else _STATES.get(line.protocol, {})
     if line.state not in states or line.server_port == _INVALID_PORT:
@@ -159,6 +157,7 @@ def _sync_entry(line: ConnectionLine) -> ipvs_sync.Entry | None:
     if line.state == "TIME_WAIT" and line.expires_s < CLOSED_RECENTLY_S:  # it could overwrite a peer's newer connection
         return None
     inactive = template or line.state not in ("ESTABLISHED", "SYN_RECV", "SYNACK")
+    mark, method = marked.find(line)
     return ipvs_sync.Entry(
         protocol=_NUMBERS.get(line.protocol, 0),
         client=ip_address(line.client).packed,
@@ -168,7 +167,7 @@ def _sync_entry(line: ConnectionLine) -> ipvs_sync.Entry | None:
         server=ip_address(line.server).packed,
         server_port=line.server_port,
         state=states[line.state],
-        flags=(ipvs_sync.TEMPLATE if template else 0) | (ipvs_sync.INACTIVE if inactive else 0),
+        flags=method | (ipvs_sync.TEMPLATE if template else 0) | (ipvs_sync.INACTIVE if inactive else 0),
         seconds=max(1, line.expires_s) if template else 0,  # 0: the peer uses the timeout of the state (ip_vs_proc_conn)
-        mark=convert.mark_of(line),
+        mark=mark,
     )

@@ -1,0 +1,53 @@
+"""Finds the firewall mark and the forwarding method of a connection, which the kernel's list of connections omits.
+
+A peer looks up the service of a synchronised connection by its mark or its virtual address, and takes the forwarding method from
+that service's server. If it finds no service, it uses the method in the message, where 0 means NAT.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from relevo.model import Endpoint
+from relevo.model.service_table import ServiceState
+from relevo.planes.ipvs import convert
+from relevo.wire.ipvs_proc import ConnectionLine
+
+
+class MarkAndMethod(NamedTuple):
+    mark: int = 0
+    method: int = 0
+
+
+class MarkedConnections:
+    def __init__(self, table: Iterable[ServiceState]) -> None:
+        self._address_services: set[tuple[str, Endpoint]] = set()
+        self._by_server: dict[Endpoint, set[MarkAndMethod]] = {}
+        for state in table:
+            key = state.service.key
+            if not key.mark:
+                self._address_services.add((key.protocol.name, key.endpoint))
+                continue
+            for each in state.servers:
+                found = MarkAndMethod(key.mark, convert.METHODS[each.server.forwarding])
+                self._by_server.setdefault(each.server.endpoint, set()).add(found)
+
+    def find(self, line: ConnectionLine) -> MarkAndMethod:
+        """Return the values that the table determines, and 0 for the others. A wrong mark would select another service."""
+        if mark := convert.mark_of(line):
+            return MarkAndMethod(mark)
+        if not self._by_server or self._has_address_service(line):
+            return MarkAndMethod()
+        candidates: set[MarkAndMethod] = set()
+        for port in (line.server_port, 0):
+            candidates.update(self._by_server.get(Endpoint(line.server, port), ()))
+        if len(candidates) == 1:
+            return candidates.pop()
+        methods = {candidate.method for candidate in candidates}
+        if len(methods) == 1:
+            return MarkAndMethod(method=methods.pop())
+        return MarkAndMethod()
+
+    def _has_address_service(self, line: ConnectionLine) -> bool:
+        return any((line.protocol, Endpoint(line.virtual, port)) in self._address_services for port in (line.virtual_port, 0))
