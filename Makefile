@@ -38,7 +38,7 @@ format: $(DEV) ## format the code
 	@$(BIN)/ruff format src tests bench packaging
 	@$(BIN)/ruff check --fix --quiet src tests bench packaging
 
-test: $(TOOLS) bpf ## run lint, type checks and the tests that need no server program, in about 7 minutes on two CPUs
+test: $(TOOLS) bpf ## run lint, type checks and the short tests, in about 7 minutes on two CPUs
 	@scripts/test "$(BIN)" test
 
 # These targets need server programs or run faulty code, so they run again in a disposable Debian root.

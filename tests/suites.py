@@ -7,13 +7,19 @@ from pathlib import Path
 from typing import Final
 
 TESTS: Final = Path(__file__).parent
+LONG: Final = """
+    sim/test_balancer_reload_equals_restart.py sim/test_ecmp_flows.py sim/test_heartbeat_vs_vrrp.py sim/test_random_scenarios.py
+    sim/test_reload_equals_restart.py sim/test_reload_equals_restart_mutations.py
+    unit/daemon/test_upgrade.py unit/lab/test_drill.py unit/scripts/test_run_changed.py test_proof.py
+"""
+"""Random simulations, drills and tests of the test tools. They need no server program, but exceed the time of ``make test``."""
 SUITES: Final = {
     # make test. These tests open no sockets with fixed addresses, so they run in parallel without network namespaces.
     "core": "sim unit/config unit/docs unit/fsm unit/model unit/node unit/observe unit/schedulers unit/scripts unit/wire",
     # make test.
     "host": ". netns/test_failover.py deployments/test_rules.py",
     # make e2e. Tests with the marker "e2e" belong here too.
-    "clusters": "databases interop netns outages packages platforms soak system",
+    "clusters": f"databases interop netns outages packages platforms releases soak system {LONG}",
     # make e2e. These tests start their own kernels, or need the initial network namespace.
     "outside": "uml test_package.py interop/test_track_process_vs_keepalived.py",
     # make e2e.
