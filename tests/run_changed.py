@@ -346,7 +346,7 @@ def main() -> int:
         report(f"no test executed the changes in {file}")
     if not tests or len(coverage.uncovered) == len(change):
         return report("no test covers the change: run make test", NOT_COVERED)
-    return report(f"passed; make test runs the remaining {runner.not_run} tests and {len(tests[MAX_FILES:])} files")
+    return report(f"passed; make test and e2e run the other {runner.not_run} tests and {len(tests[MAX_FILES:])} files")
 
 
 if __name__ == "__main__":
