@@ -91,6 +91,8 @@ class _Sanitiser:
             self.removed.add(statement.keyword)
         elif (block, statement.keyword) == ("real_server", "MISC_CHECK"):
             self._replace_misc_check(statement, tcp=tcp)
+        elif statement.keyword == "DNS_CHECK":
+            self._replace_dns_check(statement, tcp=tcp)
         elif statement.keyword in _DATABASE_CHECKS:
             self._replace_database_check(statement)
         else:
@@ -113,6 +115,14 @@ class _Sanitiser:
         self.edits.replace_word(check, 0, "TCP_CHECK" if tcp else "UDP_CHECK")
         for inner in check.block or ():
             if inner.keyword in ("misc_path", "misc_timeout", "misc_dynamic", "user"):
+                self.edits.remove(inner)
+
+    def _replace_dns_check(self, check: Statement, *, tcp: bool) -> None:
+        """Replace a DNS check by a check of the port, because the lab has no DNS servers."""
+        self.removed.add(check.keyword)
+        self.edits.replace_word(check, 0, "TCP_CHECK" if tcp else "UDP_CHECK")
+        for inner in check.block or ():
+            if inner.keyword in ("name", "type"):
                 self.edits.remove(inner)
 
     def _replace_database_check(self, check: Statement) -> None:

@@ -124,3 +124,10 @@ def test_inbox_uses_another_port_if_director_is_a_mail_server() -> None:
 def test_database_check_and_tcp_steps_become_a_plain_tcp_check(check: str) -> None:
     text = sanitise(SERVICE % f"\n{check}\ntls\nrise 2\n}}\n", has_namespace=True).text
     assert text.split() == (SERVICE % "TCP_CHECK { rise 2 }").split()
+
+
+@pytest.mark.parametrize("protocol", ["TCP", "UDP"])
+def test_dns_check_becomes_a_check_of_the_port(protocol: str) -> None:
+    service = f"virtual_server 192.0.2.53 53 {{\nprotocol {protocol}\nreal_server 192.0.2.1 53 {{\n%s\n}}\n}}\n"
+    text = sanitise(service % "DNS_CHECK {\nname example.com\ntype A\nretry 2\n}", has_namespace=True).text
+    assert text.split() == (service % f"{protocol}_CHECK {{ retry 2 }}").split()
