@@ -11,6 +11,9 @@ from pathlib import Path
 import pytest
 
 PR_SET_DUMPABLE = 4
+INITIAL_USER_NAMESPACE_ONLY = pytest.mark.skipif(
+    "4294967295" not in Path("/proc/self/uid_map").read_text(), reason="requires root in the initial user namespace"
+)
 ROOT_ONLY = pytest.mark.skipif(os.geteuid() != 0, reason="not root: commands keep this user")
 
 

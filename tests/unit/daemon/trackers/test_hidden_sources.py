@@ -4,7 +4,6 @@ import asyncio
 import os
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 
@@ -16,7 +15,7 @@ from relevo.host.processes import privileges
 from relevo.model import Configuration, Tracked, TrackerKind, TrackFile, TrackProcess, VrrpInstance
 from relevo.model.trackers import Trackers
 from tests.forked import in_child
-from tests.processes import ROOT_ONLY
+from tests.processes import INITIAL_USER_NAMESPACE_ONLY, ROOT_ONLY
 from tests.support.waiting import async_wait_until
 from tests.unit.daemon.fake_daemon import FakeDaemon
 
@@ -25,9 +24,6 @@ pytestmark = [ROOT_ONLY, pytest.mark.usefixtures("namespaces")]
 CLONE_NEWNS = 0x20000
 NOBODY = 65534
 PROC_GROUP = 4242
-mounts_proc = pytest.mark.skipif(
-    "4294967295" not in Path("/proc/self/uid_map").read_text(), reason="requires root in the initial user namespace"
-)
 
 
 def mount_privately(*arguments):
@@ -72,7 +68,7 @@ def hide_processes():
     mount_privately("-t", "proc", "-o", f"hidepid=2,gid={PROC_GROUP}", "proc", "/proc")
 
 
-@mounts_proc
+@INITIAL_USER_NAMESPACE_ONLY
 def test_root_counts_processes_under_hidepid(tmp_path, service):
     def confine():
         hide_processes()
@@ -81,7 +77,7 @@ def test_root_counts_processes_under_hidepid(tmp_path, service):
     assert observe(tmp_path, service, confine) == ([1], "")
 
 
-@mounts_proc
+@INITIAL_USER_NAMESPACE_ONLY
 def test_supervisor_keeps_cap_sys_ptrace_only_under_hidepid():
     def capabilities():
         mount_privately("-t", "proc", "-o", "hidepid=0", "proc", "/proc")
@@ -91,7 +87,7 @@ def test_supervisor_keeps_cap_sys_ptrace_only_under_hidepid():
     assert in_child(capabilities) == 0
 
 
-@mounts_proc
+@INITIAL_USER_NAMESPACE_ONLY
 def test_hidden_process_is_a_problem_until_it_is_visible(tmp_path, service):
     def confine():
         hide_processes()

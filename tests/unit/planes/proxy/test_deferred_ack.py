@@ -13,6 +13,7 @@ import pytest
 from relevo.model import Endpoint
 from relevo.model.service_table import ServerEntry
 from tests.conftest import program, shell
+from tests.processes import INITIAL_USER_NAMESPACE_ONLY
 from tests.unit.planes.proxy.harness import SERVERS
 from tests.unit.planes.proxy.in_thread_engine import Bench
 
@@ -77,6 +78,7 @@ def test_ack_is_not_deferred_after_server_has_sent_first(line: SingleServerBench
         assert select.select([line.listener], [], [], 0)[0]
 
 
+@INITIAL_USER_NAMESPACE_ONLY  # elsewhere, recent kernels reject a rule that modifies packets
 def test_ack_is_not_deferred_after_server_kept_window_closed(line: SingleServerBench) -> None:
     baseline = line.exchange()
     rule = "tcp sport 7 tcp flags syn,ack / syn,ack tcp window set 0"
