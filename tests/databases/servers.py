@@ -166,6 +166,29 @@ class Postgres(Server):
         return program(name, ":".join((*glob.glob("/usr/lib/postgresql/*/bin"), PATH)))
 
 
+class PgBouncer(Server):
+    """A pooler in transaction mode for the database postgres of ``primary``. ``run`` uses its admin console."""
+
+    default_port, keyword, ping = 6432, "PGSQL_CHECK", "SHOW VERSION"
+
+    def run(self, command: str) -> Any:
+        from pg8000.native import Connection
+
+        path = f"{self.directory}/.s.PGSQL.{self.port}"
+        with Connection(USER, password=PASSWORD, database="pgbouncer", unix_sock=path, ssl_context=False) as connection:
+            return connection.run(command)
+
+    def _command(self) -> list[str]:
+        assert self.primary is not None
+        (self.directory / "users").write_text(f'"{USER}" "{PASSWORD}"\n')
+        (self.directory / "pgbouncer.ini").write_text(
+            f"[databases]\npostgres = host={self.primary.address} port={self.primary.port}\n"
+            f"[pgbouncer]\nlisten_addr = {self.address}\nlisten_port = {self.port}\nunix_socket_dir = {self.directory}\n"
+            f"auth_type = scram-sha-256\nauth_file = users\nadmin_users = {USER}\npool_mode = transaction\n"
+        )
+        return [program("pgbouncer"), "pgbouncer.ini"]
+
+
 class MariaDb(Server):
     default_port, keyword = 3306, "MYSQL_CHECK"
     _SMALL = ("--innodb-buffer-pool-size=16M", "--innodb-log-file-size=8M", "--innodb-use-native-aio=0")

@@ -7,7 +7,7 @@ import pytest
 from relevo.fsm.check import Failure
 from relevo.model import Endpoint
 from tests.conftest import shell
-from tests.databases.servers import PASSWORD, USER, MariaDb, Postgres, Redis, Server, resolving
+from tests.databases.servers import PASSWORD, USER, MariaDb, PgBouncer, Postgres, Redis, Server, resolving
 from tests.support.waiting import wait_until
 from tests.unit.probes.certificates import self_signed
 from tests.unit.probes.from_text import outcome, results
@@ -38,7 +38,7 @@ def assert_login_and_tls(server: Server, other_ca: str, *tls: str) -> None:
 
 def assert_queries(server: Server) -> None:
     assert check(server, """query "SELECT 'a:b%' != '' AS \\"x\\", now()" """) == "ok"
-    for value in ("1 = 2", "NULL", "0", "'0'"):
+    for value in ("1 = 2", "NULL", "0", "'0'", "'OFF'", "'false'"):
         assert check(server, f'query "SELECT {value}"') == "query failed: the first value is false, 0, empty or NULL"
     assert check(server, 'query "SELECT 1 LIMIT 0"') == "query failed: no row was returned"
     assert check(server, 'query "SELEKT 1"').startswith(Failure.QUERY)
@@ -54,8 +54,34 @@ def test_postgresql_login_role_query_and_tls(tmp_path) -> None:
         assert check(replica, "role primary") == "wrong role: replica, expected primary"
         replica.promote()
         assert check(replica, "role primary") == "primary"
-        assert "timeout" in check(primary, "connect_timeout 0.5", 'query "SELECT pg_sleep(999)"')
+        assert check(replica, 'query "SHOW transaction_read_only"').startswith(Failure.QUERY)
+        replica.run(f"ALTER ROLE {USER} SET default_transaction_read_only = on")
+        assert check(replica, "role primary", 'query "SHOW transaction_read_only"') == "primary"
+        replica.run(f"ALTER ROLE {USER} RESET ALL; ALTER DATABASE postgres SET default_transaction_read_only = on")
+        assert check(replica, "role primary") == "wrong role: read-only primary, expected primary"
+        assert "timeout" in check(primary, "connect_timeout 2", 'query "SELECT pg_sleep(999)"')
         wait_until(lambda: not primary.run(f"SELECT 1 FROM pg_stat_activity WHERE usename = '{USER}'"), 30, "the query ends")
+
+
+def test_pgbouncer_is_unavailable_while_paused_disabled_full_or_without_its_server() -> None:
+    with Postgres() as server, PgBouncer(primary=server) as pooler:
+        assert (check(pooler), check(pooler, "role primary", 'query "SELECT 1"')) == ("ok", "primary")
+        assert check(pooler, "database pgbouncer", 'query "SHOW VERSION"') == "ok"
+        for line in ("password incorrect", "database missing", "user missing"):
+            assert check(pooler, line).startswith(Failure.LOGIN)
+        for command, undo in (
+            ("PAUSE", "RESUME"),
+            ("DISABLE postgres", "ENABLE postgres"),
+            ("SET max_client_conn = 0", "SET max_client_conn = 9"),
+        ):
+            pooler.run(command)
+            assert check(pooler, "role primary", "connect_timeout 3").startswith(Failure.UNAVAILABLE), command
+            pooler.run(undo)
+            assert check(pooler) == "ok"
+        pooler.run("SET query_wait_timeout = 1")
+        server.stop()
+        for _ in range(2):  # the first query waits, and later ones are rejected at once
+            assert check(pooler).startswith(Failure.UNAVAILABLE)
 
 
 def test_mariadb_login_role_query_and_tls(tmp_path) -> None:
@@ -63,7 +89,13 @@ def test_mariadb_login_role_query_and_tls(tmp_path) -> None:
         assert_login_and_tls(server, self_signed(tmp_path)[0], "tls")
         assert_queries(server)
         assert check(server, "role synced") == "wrong role: not a Galera node, expected synced"
+        is_read_only = """query "SHOW VARIABLES LIKE 'read_only'" """
+        assert check(server, is_read_only).startswith(Failure.QUERY)
+        server.run("INSTALL SONAME 'auth_ed25519'")
+        server.run("CREATE USER edwards IDENTIFIED VIA ed25519 USING PASSWORD('other')")
+        assert check(server, "user edwards").startswith(Failure.LOGIN)
         server.run("SET GLOBAL read_only = ON")
+        assert check(server, is_read_only) == "ok"
         assert check(server, "role replica") == "replica"
         assert check(server, "connect_timeout 0.5", 'query "SELECT NOT sleep(999)"') != "ok"
         wait_until(lambda: server.status("Threads_connected") == "1", 30, "the query ends")
@@ -77,11 +109,29 @@ def test_redis_login_role_and_tls(tmp_path) -> None:
         assert outcome("REDIS_CHECK", target, f"password {PASSWORD}", "role replica") == "replica"
         steps = (rf'send "AUTH {PASSWORD}\r\n"', "expect +OK", r'send "INFO\r\n"', r'expect_regex "^role:master\s"')
         assert outcome("TCP_CHECK", Endpoint(primary.address, 6380), "tls", *steps) == "ok"
-        replica.run("CONFIG SET replica-serve-stale-data no")
         primary.kill()
+        wait_until(lambda: "master_link_status:down" in replica.run("INFO"), 30, "the replica loses its primary")
+        assert check(replica, "role replica") == "replica"
+        replica.run("CONFIG SET replica-serve-stale-data no")
         wait_until(
             lambda: check(replica).startswith(f"{Failure.UNAVAILABLE}: MASTERDOWN"), 30, "a replica that rejects reads fails"
         )
+
+
+def test_redis_reports_a_restart_an_empty_replica_and_a_cluster_that_is_down() -> None:
+    with Redis() as server:
+        target = Endpoint(server.address, server.port)
+        first, second = results("REDIS_CHECK", target, *LOGIN, "role primary", times=2)
+        server.kill()
+        server.start()
+        (third,) = results("REDIS_CHECK", target, *LOGIN, "role primary")
+        assert first.run_id == second.run_id != third.run_id
+        server.run("REPLICAOF 127.0.0.1 9")
+        assert check(server, "role replica") == "unavailable: the replica has not synchronised with its primary yet"
+    with Redis(options=["--cluster-enabled", "yes"]) as server:
+        assert check(server, "role primary").startswith("primary; the cluster state is unknown: NOPERM")
+        server.run(f"ACL SETUSER {USER} +cluster|info")
+        assert check(server, "role primary") == "unavailable: the cluster is down"
 
 
 @pytest.mark.full

@@ -121,7 +121,7 @@ def test_galera_node_leaves_the_pool_while_desynced_or_donor_and_checks_abort_no
     addresses = [f"10.9.0.{number}" for number in (1, 2, 3)]
     login = (f"user {USER}", f"password_file {daemon.password_file}", "role synced")
     options, prefix = ["--max-connect-errors=3", f"--wsrep-sst-donor={addresses[0]}"], resolving(tmp_path, *addresses)
-    desynced, nodes = "wrong role: donor/desynced, expected synced", []
+    desynced, nodes = "unavailable: donor/desynced", []
     with contextlib.ExitStack() as stack:
         for address in addresses:
             shell(f"ip address add {address}/32 dev eth0")

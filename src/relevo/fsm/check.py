@@ -70,7 +70,10 @@ class Failure(enum.StrEnum):
     AGENT = "agent says"
     LOGIN = "login failed"
     UNAVAILABLE = "unavailable"
+    """The server responds, but is full, paused or offline. Its established sessions may still work."""
     ROLE = "wrong role"
+    RESTARTED = "restarted"
+    """The server would pass, but has restarted since the previous probe, and may have lost its data."""
     QUERY = "query failed"
     LOCAL = "local error"
     RECOVERING = "recovering"
@@ -103,6 +106,8 @@ class Result(msgspec.Struct, frozen=True):
     """The server's TLS certificate; if there are several, the one that expires first."""
     asked: bool = True
     """False if the probe was not run because of a local error, such as no free port. The server's health is unknown then."""
+    run_id: str = ""
+    """A value that changes when the server restarts, if a restart must fail the check."""
 
     @classmethod
     def not_run(cls, reason: str) -> Result:
@@ -144,6 +149,8 @@ _PROBE: Final = Probe()
 
 UNPROVEN_UP, UNPROVEN_DOWN, UP, RETRYING, DOWN = State
 _IN_SERVICE: Final = (UP, RETRYING, UNPROVEN_UP)
+_DEFINITE: Final = (Failure.ROLE, Failure.RESTARTED)
+"""Failures that are not retried, because they are no transient faults."""
 
 
 class CheckMachine:
@@ -263,8 +270,8 @@ class CheckMachine:
         return min(self.timing.delay_loop_s, LOCAL_RETRY_S) if local else self.timing.delay_loop_s
 
     def _retry(self, now: float) -> list[Effect]:
-        has_wrong_role = self.last is not None and self.last.failure is Failure.ROLE  # a definite reply, not a transient fault
-        if self.failures >= self.timing.retry or has_wrong_role:
+        is_definite = self.last is not None and self.last.failure in _DEFINITE
+        if self.failures >= self.timing.retry or is_definite:
             return self._go_down(now)
         self.failures += 1
         self._schedule(now, self.timing.delay_before_retry_s, RETRYING)

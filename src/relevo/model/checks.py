@@ -337,7 +337,7 @@ _USER: Final = Setting("user", "account with which the check logs in", "a name",
 _PASSWORD: Final = Setting("password", "password with which the check logs in", "a password", secret=True, default_text="none")
 _DATABASE: Final = Setting("database", "database to which the check connects", "a name")
 _QUERY: Final = Setting(
-    "query", "SQL query whose first value must not be false, 0, empty or NULL", "a query", default_text="none"
+    "query", "SQL query whose first value must not be false, off, no, 0, empty or NULL", "a query", default_text="none"
 )
 
 
@@ -383,7 +383,7 @@ class MysqlCheck(SqlCheck, frozen=True, kw_only=True, tag="MYSQL_CHECK"):
     probe = "mysql"
     libraries = ("pymysql", "cryptography")
     summary = "health check that logs in to MySQL or MariaDB, and can require a role or the result of a query"
-    settings = (*SqlCheck.settings, _role("according to `read_only`; `synced` requires a synced Galera node", SYNCED))
+    settings = (*SqlCheck.settings, _role("according to `read_only`; `synced` requires a synced, writable Galera node", SYNCED))
 
 
 class RedisCheck(DatabaseCheck, frozen=True, kw_only=True, tag="REDIS_CHECK"):
@@ -393,7 +393,7 @@ class RedisCheck(DatabaseCheck, frozen=True, kw_only=True, tag="REDIS_CHECK"):
         *TlsCheck.settings,
         Setting("user", "ACL user with which the check logs in", "a name", default_text="the default user"),
         _PASSWORD,
-        _role("according to `INFO replication`"),
+        _role("according to `INFO`"),
     )
 
 

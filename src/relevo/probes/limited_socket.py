@@ -24,11 +24,20 @@ class ReadLimitExceeded(Exception):
     """The server has sent or announced more than ``MAX_READ`` bytes."""
 
 
+class ClosedByServer(ConnectionResetError):
+    """The server has ended the connection. ``last_read`` is the result of the previous read, which may give the reason."""
+
+    def __init__(self, last_read: bytes) -> None:
+        super().__init__()
+        self.last_read = last_read
+
+
 class _LimitedFile:
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
         self._remaining = MAX_READ
         self._received, self._unsent = b"", b""
+        self._last_read = b""
 
     def read(self, size: int) -> bytes:
         if not 0 <= size <= self._remaining:
@@ -36,10 +45,10 @@ class _LimitedFile:
         self._remaining -= size
         while len(self._received) < size:
             if not (data := self._sock.recv(READ_SIZE)):
-                raise ConnectionResetError
+                raise ClosedByServer(self._last_read)
             self._received += data
-        data, self._received = self._received[:size], self._received[size:]
-        return data
+        self._last_read, self._received = self._received[:size], self._received[size:]
+        return self._last_read
 
     def write(self, data: bytes) -> None:
         self._unsent += data

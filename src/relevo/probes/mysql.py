@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import socket
 import ssl
+from collections.abc import Mapping
+from importlib import import_module
 from typing import Any, Final
 
 # Without TLS, MySQL 8 needs the password encrypted with RSA. That login would import these modules, which the sandbox forbids.
@@ -18,10 +20,29 @@ from relevo.model.checks import PRIMARY, REPLICA, SYNCED, MysqlCheck
 from relevo.probes.probe_protocol import exchange_for
 from relevo.probes.sql import Rows, SqlExchange
 
-_UNAVAILABLE: Final = (ER.CON_COUNT_ERROR, ER.SERVER_SHUTDOWN, ER.UNKNOWN_COM_ERROR)
-"""The last error is that of a Galera node that rejects queries."""
-_VARIABLES: Final = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'wsrep_reject_queries')"
-_GALERA_STATUS: Final = "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_cluster_status', 'wsrep_local_state_comment')"
+with contextlib.suppress(ImportError):
+    import_module("nacl.bindings")  # optional, for MariaDB's ed25519 accounts; the sandbox forbids a later import
+
+_OFFLINE_MODE: Final = 3032
+_UNAVAILABLE: Final = (
+    ER.CON_COUNT_ERROR,
+    ER.TOO_MANY_USER_CONNECTIONS,
+    ER.USER_LIMIT_REACHED,
+    ER.CANT_CREATE_THREAD,
+    ER.OUT_OF_RESOURCES,
+    ER.SERVER_SHUTDOWN,
+    ER.UNKNOWN_COM_ERROR,  # from a Galera node that rejects queries
+    _OFFLINE_MODE,
+)
+_VARIABLES: Final = (
+    "SHOW GLOBAL VARIABLES WHERE Variable_name IN "
+    "('read_only', 'offline_mode', 'pxc_maint_mode', 'wsrep_desync', 'wsrep_reject_queries')"
+)
+_GALERA_STATUS: Final = (
+    "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_cluster_size', 'wsrep_cluster_status', 'wsrep_local_state_comment')"
+)
+_DESYNCED: Final = ("donor/desynced", "joined")
+"""The states of a Galera node during a backup lock or as a donor, and while it catches up afterwards."""
 
 
 @exchange_for(MysqlCheck)
@@ -44,18 +65,14 @@ class MysqlExchange(SqlExchange):
         connection.connect(sock)
         return connection
 
-    def read_role(self) -> str:
-        """Return the role. A Galera node that is not synced is neither a primary nor a replica."""
-        variables = {row[0]: row[1] for row in self._rows(_VARIABLES)}
-        status = {row[0]: row[1].lower() for row in self._rows(_GALERA_STATUS)}
-        state: str = status.get("wsrep_local_state_comment", "")  # empty without Galera
-        if state and status.get("wsrep_cluster_status") != "primary":
-            return "Galera node without quorum"
-        if state and variables.get("wsrep_reject_queries", "NONE") != "NONE":
-            return "Galera node that rejects queries"
-        if self.check.role == SYNCED or state not in ("", SYNCED):
-            return state or "not a Galera node"
-        return PRIMARY if variables["read_only"] == "OFF" else REPLICA
+    def check_state(self) -> Result:
+        if not self.check.role:
+            return Result()
+        values = {row[0]: row[1].lower() for query in (_VARIABLES, _GALERA_STATUS) for row in self._rows(query)}
+        result = self.compare_role(_role(values, self.check.role))
+        if result.passed and (reason := _unavailable_reason(values)):
+            return Result(Failure.UNAVAILABLE, reason)
+        return result
 
     def run_query(self, timeout_ms: int) -> Rows:
         is_mariadb = "MariaDB" in self.connection.get_server_info()
@@ -63,7 +80,11 @@ class MysqlExchange(SqlExchange):
             self._rows(
                 f"SET max_statement_time = {timeout_ms / 1000}" if is_mariadb else f"SET max_execution_time = {timeout_ms}"
             )
-        return self._rows(self.check.query)
+        with self.connection.cursor() as cursor:
+            cursor.execute(self.check.query)
+            columns = [column[0] for column in cursor.description or ()]
+            first = 1 if columns == ["Variable_name", "Value"] else 0  # SHOW STATUS and SHOW VARIABLES
+            return [row[first:] for row in cursor.fetchall()]
 
     def _rows(self, query: str) -> Rows:
         with self.connection.cursor() as cursor:
@@ -78,4 +99,43 @@ class MysqlExchange(SqlExchange):
                 return Result(Failure.RESET)
             case MySQLError(args=[int(code), str(message)]):
                 return self.rejection(message, is_unavailable=code in _UNAVAILABLE)
+            case ImportError(name="nacl"):
+                return Result(Failure.LOGIN, "the account uses ed25519: install PyNaCl and restart Relevo, or use another plugin")
         return None
+
+
+def _role(values: Mapping[str, str], expected: str) -> str:
+    """Return the role according to the server's variables. A writable Galera node is both synced and a primary."""
+    role = PRIMARY if values["read_only"] == "off" else REPLICA
+    state = values.get("wsrep_local_state_comment")
+    if not state:
+        return "not a Galera node" if expected == SYNCED else role
+    if values.get("wsrep_cluster_status") != "primary":
+        return "Galera node without quorum"
+    if values.get("wsrep_reject_queries", "none") != "none":
+        return "Galera node that rejects queries"
+    if state not in (SYNCED, *_DESYNCED):
+        return state
+    if expected == SYNCED:
+        return SYNCED if role == PRIMARY else "read-only Galera node"
+    return role
+
+
+def _unavailable_reason(values: Mapping[str, str]) -> str:
+    """Return why a server with the right role should receive no new clients, or an empty string."""
+    if values.get("offline_mode") == "on":  # the login of an administrator still succeeds
+        return "offline_mode is set"
+    if values.get("pxc_maint_mode", "disabled") != "disabled":
+        return "pxc_maint_mode is set"
+    state = values.get("wsrep_local_state_comment", "")
+    if state in _DESYNCED and not _may_be_last_node(values):
+        return state
+    return ""
+
+
+def _may_be_last_node(values: Mapping[str, str]) -> bool:
+    """Whether a desynced Galera node is alone, or may be the donor of the only other node."""
+    size = values.get("wsrep_cluster_size")
+    if size == "2":
+        return values["wsrep_local_state_comment"] == "donor/desynced" and values.get("wsrep_desync") == "off"
+    return size == "1"

@@ -1,7 +1,8 @@
-"""PGSQL_CHECK: PostgreSQL, through pg8000."""
+"""PGSQL_CHECK: PostgreSQL and PgBouncer, through pg8000."""
 
 from __future__ import annotations
 
+import re
 import socket
 import ssl
 import time
@@ -13,6 +14,7 @@ from scramp import ScramException
 from relevo.fsm.check import Failure, Result
 from relevo.model.checks import PRIMARY, REPLICA, PgsqlCheck
 from relevo.non_utf8 import encode_lossless
+from relevo.probes.limited_socket import ClosedByServer
 from relevo.probes.probe_protocol import exchange_for
 from relevo.probes.sql import Rows, SqlExchange
 
@@ -20,6 +22,21 @@ time.strptime("", "")  # its first call, for a date in a result, imports a modul
 
 _UNAVAILABLE: Final = ("53", "57P")
 """Prefixes of SQLSTATE: the server has no free connection or other resource, or is starting or stopping."""
+_POOLER_ERROR: Final = "08P01"
+_POOLER_UNAVAILABLE: Final = re.compile(
+    r"no more connections|connections exceeded|is disabled|does not allow connections|shutting down|starting up"
+    r"|login has been failing|cannot connect|server conn crashed|query_wait_timeout|client_login_timeout"
+    r"|too many (?:clients|connections)|connection slots"
+)
+"""PgBouncer has one SQLSTATE for all errors, including those that it relays, so only the text gives the cause."""
+_FATAL_ERROR: Final = re.compile(rb"S[^\0]+\0(?:V\w+\0)?C(\w{5})\0M([^\0]*)")
+"""The start of an ErrorResponse. pg8000 discards the error if the server then closes the connection."""
+_STATE: Final = (
+    "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('default_transaction_read_only') = 'on' AND EXISTS "
+    "(SELECT 1 FROM pg_catalog.pg_settings WHERE name = 'default_transaction_read_only' "
+    "AND source NOT IN ('user', 'database user', 'client', 'session'))"
+)
+"""Whether the server is a replica, and whether it rejects writes. A setting of only the check's account does not count."""
 
 
 @exchange_for(PgsqlCheck)
@@ -39,19 +56,40 @@ class PgsqlExchange(SqlExchange):
             startup_params={"client_encoding": "UTF8"},
         )
 
-    def read_role(self) -> str:
-        return REPLICA if self.connection.run("SELECT pg_catalog.pg_is_in_recovery()")[0][0] else PRIMARY
+    @property
+    def _is_admin_console(self) -> bool:
+        """Whether this is PgBouncer's own database, which accepts only commands such as SHOW."""
+        return bool(self.connection.parameter_statuses.get("server_version", "").endswith("/bouncer"))
+
+    def check_state(self) -> Result:
+        if not self.check.role:
+            # A connection pooler accepts the login even if its server is down.
+            self.connection.run("SHOW VERSION" if self._is_admin_console else "SELECT true")
+            return Result()
+        is_replica, is_read_only = self.connection.run(_STATE)[0]
+        if is_replica:
+            return self.compare_role(REPLICA)
+        return self.compare_role("read-only primary" if is_read_only else PRIMARY)
 
     def run_query(self, timeout_ms: int) -> Rows:
+        if self._is_admin_console:
+            return self.connection.run(self.check.query) or ()
         # LOCAL, because a connection pooler passes the session to other clients.
         return self.connection.run(f"SET LOCAL statement_timeout = {timeout_ms}; {self.check.query}") or ()
 
     def describe(self, error: BaseException) -> Result | None:
         match error:
             case DatabaseError(args=[{"C": code, "M": message}]):
-                return self.rejection(message, is_unavailable=code.startswith(_UNAVAILABLE))
+                return self._server_error(code, message)
+            case ClosedByServer() if fatal := _FATAL_ERROR.match(error.last_read):
+                return self._server_error(fatal[1].decode(), fatal[2].decode(errors="replace"))
             case InterfaceError() if "SSL" in str(error):
                 return Result(Failure.TLS, "the server does not offer TLS")
             case InterfaceError() | ScramException():
                 return self.rejection(str(error))
         return None
+
+    def _server_error(self, code: str, message: str) -> Result:
+        if code == _POOLER_ERROR:
+            return self.rejection(message, is_unavailable=bool(_POOLER_UNAVAILABLE.search(message)))
+        return self.rejection(message, is_unavailable=code.startswith(_UNAVAILABLE))

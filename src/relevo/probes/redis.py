@@ -2,13 +2,16 @@
 
 ─▶ AUTH [user] password     ◀─ +OK
 ─▶ PING                     ◀─ +PONG          -LOADING … while the server reads its data
-─▶ INFO replication         ◀─ $length, and that many bytes with the line role:master or role:slave
+─▶ INFO                     ◀─ $length, and that many bytes with lines such as role:master
+─▶ CLUSTER INFO             ◀─ the same format; only for a node of a Redis Cluster
 """
 
 from __future__ import annotations
 
 import re
 from typing import Final
+
+from msgspec.structs import replace
 
 from relevo.fsm.check import Failure, Result
 from relevo.model.checks import PRIMARY, REPLICA, RedisCheck
@@ -18,7 +21,8 @@ from relevo.probes.probe_protocol import SocketOptions, Step, exchange_for
 
 MAX_REPLY: Final = 65_536
 """Maximum reply size in bytes. INFO has one line for each replica."""
-_ROLES: Final = {b"master": PRIMARY, b"slave": REPLICA}
+RUN_ID_LENGTH: Final = 40
+_ROLES: Final = {"master": PRIMARY, "slave": REPLICA}
 _LOGIN_ERRORS: Final = (b"-NOAUTH", b"-WRONGPASS", b"-NOPERM", b"-DENIED")
 
 
@@ -26,6 +30,7 @@ _LOGIN_ERRORS: Final = (b"-NOAUTH", b"-WRONGPASS", b"-NOPERM", b"-DENIED")
 class RedisExchange(DatabaseExchange[RedisCheck]):
     _command = b""
     _reply = b""
+    _role_result = Result()
 
     @property
     def socket_options(self) -> SocketOptions:
@@ -44,6 +49,8 @@ class RedisExchange(DatabaseExchange[RedisCheck]):
         line, end, rest = self._reply.partition(b"\r\n")
         if not end and line.startswith((b"+", b"-", b"$")):
             return b""
+        if line.startswith(b"-") and self._command == b"CLUSTER":  # the permission for this command is optional
+            return replace(self._role_result, detail=f"{self.check.role}; the cluster state is unknown: {self.quote(line[1:])}")
         if line.startswith(b"-"):
             is_login = line.startswith(_LOGIN_ERRORS) or (self._command == b"AUTH" and b"max number of clients" not in line)
             return Result(Failure.LOGIN if is_login else Failure.UNAVAILABLE, self.quote(line[1:]))
@@ -51,13 +58,33 @@ class RedisExchange(DatabaseExchange[RedisCheck]):
             case b"AUTH", b"+OK":
                 return self._request(b"PING")
             case b"PING", b"+PONG":
-                return self._request(b"INFO", b"replication") if self.check.role else Result()
-            case b"INFO", _ if re.fullmatch(rb"\$\d{1,9}", line):
+                return self._request(b"INFO") if self.check.role else Result()
+            case b"INFO" | b"CLUSTER", _ if re.fullmatch(rb"\$\d{1,9}", line):
                 if len(rest) < int(line[1:]) + len(end):
                     return b""
-                role = re.search(rb"(?m)^role:(\w+)", rest)
-                return self.compare_role(_ROLES.get(role[1], role[1].decode()) if role else "none")
+                fields = dict(re.findall(r"(?m)^(\w+):([-\w]+)", rest.decode("ascii", "replace")))
+                return self._evaluate_info(fields) if self._command == b"INFO" else self._evaluate_cluster(fields)
         return Result(Failure.REPLY, f"not a Redis server: the reply begins with '{self.quote(line)}'")
+
+    def _evaluate_info(self, fields: dict[str, str]) -> Step:
+        role = fields.get("role", "none")
+        result = self.compare_role(_ROLES.get(role, role))
+        if self.check.role == PRIMARY:
+            result = replace(result, run_id=fields.get("run_id", "")[:RUN_ID_LENGTH])
+        if not result.passed:
+            return result
+        # A replica that has lost its primary still has the data. Its replica-serve-stale-data decides, in the reply to PING.
+        if fields.get("master_link_status") == "down" and fields.get("master_link_down_since_seconds", "-1") == "-1":
+            return Result(Failure.UNAVAILABLE, "the replica has not synchronised with its primary yet")
+        if fields.get("cluster_enabled") == "1":
+            self._role_result = result
+            return self._request(b"CLUSTER", b"INFO")
+        return result
+
+    def _evaluate_cluster(self, fields: dict[str, str]) -> Result:
+        if fields.get("cluster_state") == "ok":
+            return self._role_result
+        return Result(Failure.UNAVAILABLE, "the cluster is down")
 
     def _request(self, *words: bytes) -> bytes:
         self._command, self._reply = words[0], b""

@@ -10,7 +10,7 @@ import socket
 import ssl
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
 from msgspec.structs import replace
 
@@ -24,19 +24,24 @@ from relevo.probes.tls import parse_certificate
 
 Rows = Sequence[Sequence[Any]]
 
+_FALSE_TEXTS: Final = frozenset(("", "\0", "0", "f", "false", "n", "no", "off"))
+"""Both servers return their settings as text, and MySQL returns BIT as bytes."""
+
 
 class SqlExchange(DatabaseExchange[SqlCheck], ABC):
     default_options = SocketOptions(server_first=True)  # without TLS, which both protocols negotiate after their first message
     product: ClassVar[str]
     connection: Any = None
     """The library's connection, after the login."""
+    _is_reading_state = False
 
     @abstractmethod
     def log_in(self, sock: socket.socket, context: ssl.SSLContext | None) -> Any:
         """Return the library's connection."""
 
     @abstractmethod
-    def read_role(self) -> str: ...
+    def check_state(self) -> Result:
+        """Return whether the server can serve clients in the configured role, if there is one."""
 
     @abstractmethod
     def run_query(self, timeout_ms: int) -> Rows:
@@ -53,6 +58,11 @@ class SqlExchange(DatabaseExchange[SqlCheck], ABC):
 
     def opened(self) -> Step:
         return InThread(self._run)
+
+    def expired(self) -> Result:
+        if self._is_reading_state:  # a connection pooler that is paused, or has no free server connection
+            return Result(Failure.UNAVAILABLE, "the server accepts the login, but does not execute queries")
+        return super().expired()
 
     def _run(self, connected: socket.socket, context: ssl.SSLContext | None) -> Result:
         if context is not None:
@@ -72,12 +82,14 @@ class SqlExchange(DatabaseExchange[SqlCheck], ABC):
         return replace(result, certificate=parse_certificate(certificate)) if certificate else result
 
     def _evaluate(self) -> Result:
-        result = self.compare_role(self.read_role()) if self.check.role else Result()
+        self._is_reading_state = True
+        result = self.check_state()
+        self._is_reading_state = False
         if result.passed and self.check.query:
             rows = self.run_query(round(self.check.connect_timeout_s * 1000))
             if not (rows and rows[0]):
                 return Result(Failure.QUERY, "no row was returned")
-            if not rows[0][0] or rows[0][0] in ("0", b"\0"):  # MySQL returns variables as text, and BIT as bytes
+            if _is_false(rows[0][0]):
                 return Result(Failure.QUERY, "the first value is false, 0, empty or NULL")
         return result
 
@@ -96,3 +108,11 @@ class SqlExchange(DatabaseExchange[SqlCheck], ABC):
         if isinstance(error, ReadLimitExceeded):
             return Result(Failure.TOO_LARGE, f"more than {MAX_READ} bytes")
         return Result(Failure.QUERY, f"cannot decode the result: {self.quote(str(error))}")
+
+
+def _is_false(value: object) -> bool:
+    if isinstance(value, bytes):
+        value = value.decode(errors="replace")
+    if isinstance(value, str):
+        return value.strip().lower() in _FALSE_TEXTS
+    return not value

@@ -14,7 +14,7 @@ from relevo.model import Endpoint
 from relevo.model.checks import MysqlCheck, PgsqlCheck, RedisCheck
 from relevo.model.secret import Secret
 from relevo.probes import mysql, pgsql, redis
-from relevo.probes.limited_socket import LimitedSocket, LimitedTlsSocket, ReadLimitExceeded
+from relevo.probes.limited_socket import ClosedByServer, LimitedSocket, LimitedTlsSocket, ReadLimitExceeded
 from relevo.probes.probe_protocol import SocketOptions, create_exchange
 from tests.unit.node.balancer.scenario import TIMING
 
@@ -32,6 +32,8 @@ class Database:
         self.replies = {}
         self.requests = []
         self.version = "8.0.36"
+        self.parameter_statuses = {}
+        self.description = None
 
     def __call__(self, user, sock=None, **options):
         self.options = {"user": user, **options}
@@ -86,7 +88,7 @@ def probe(kind, context=None, **settings):
     [
         (MysqlCheck, "10.11.6-MariaDB", ["SET max_statement_time = 2.5", "SELECT 1"]),
         (MysqlCheck, "8.0.36", ["SET max_execution_time = 2500", "SELECT 1"]),
-        (PgsqlCheck, "15", ["SET LOCAL statement_timeout = 2500; SELECT 1"]),
+        (PgsqlCheck, "15", ["SELECT true", "SET LOCAL statement_timeout = 2500; SELECT 1"]),
     ],
 )
 def test_query_has_the_timeout_of_the_check_in_the_unit_of_the_server(database, kind, version, requests):
@@ -104,7 +106,9 @@ def test_unknown_timeout_variable_and_failed_logout_do_not_fail_the_check(databa
 @pytest.mark.parametrize("kind", [MysqlCheck, PgsqlCheck])
 def test_first_value_of_the_first_row_decides(database, kind):
     cases = [(None, NO_ROW), ([[]], NO_ROW), ([["1", 0], [0]], Result())]
-    for rows, expected in cases + [([[value, 1], [1]], IS_FALSE) for value in (0, False, None, "", "0", b"\0")]:
+    for rows, expected in cases + [
+        ([[value, 1], [1]], IS_FALSE) for value in (0, False, None, "", "0", b"\0", "off", "OFF", b"No", "false", "f ", "N")
+    ]:
         database.replies = {"SELECT": rows}
         assert probe(kind, query="SELECT x") == expected, rows
 
@@ -139,7 +143,8 @@ def test_login_uses_the_credentials_and_tls_only_if_configured(database):
         ({"wsrep_reject_queries": "NONE"}, GALERA, "synced", "synced"),
         ({}, GALERA, "primary", "primary"),
         ({"read_only": "ON"}, GALERA, "primary", "replica"),
-        ({}, GALERA | {"wsrep_local_state_comment": "Donor/Desynced"}, "primary", "donor/desynced"),
+        ({}, GALERA | {"wsrep_local_state_comment": "Joining"}, "primary", "joining"),
+        ({"read_only": "ON"}, GALERA, "synced", "read-only Galera node"),
         ({}, GALERA | {"wsrep_cluster_status": "non-Primary"}, "synced", "Galera node without quorum"),
         ({"wsrep_reject_queries": "ALL"}, GALERA, "synced", "Galera node that rejects queries"),
         ({"wsrep_reject_queries": "ALL_KILL"}, GALERA, "primary", "Galera node that rejects queries"),
@@ -152,11 +157,61 @@ def test_mysql_role_follows_read_only_and_the_galera_state(database, variables, 
 
 
 def test_postgresql_runs_the_query_only_with_the_required_role(database):
-    database.replies = {"pg_is_in_recovery": [[True]], "SELECT x": [[0]]}
+    database.replies = {"pg_is_in_recovery": [[True, True]], "SELECT x": [[0]]}
     assert probe(PgsqlCheck, role="primary", query="SELECT x") == Result(Failure.ROLE, "replica, expected primary")
     assert probe(PgsqlCheck, role="replica", query="SELECT x") == IS_FALSE
-    database.replies = {"pg_is_in_recovery": [[False]], "SELECT x": [[1]]}
+    database.replies = {"pg_is_in_recovery": [[False, False]], "SELECT x": [[1]]}
     assert probe(PgsqlCheck, role="primary", query="SELECT x") == Result(detail="primary")
+    database.replies = {"pg_is_in_recovery": [[False, True]]}
+    assert probe(PgsqlCheck, role="primary") == Result(Failure.ROLE, "read-only primary, expected primary")
+
+
+def test_pgbouncer_console_receives_no_sql(database):
+    database.parameter_statuses = {"server_version": "1.18.0/bouncer"}
+    database.replies = {"POOLS": [["shop"]]}
+    assert probe(PgsqlCheck, query="SHOW POOLS") == Result()
+    assert database.requests == ["login", "SHOW VERSION", "SHOW POOLS", "logout"]
+
+
+def test_only_a_timeout_of_the_first_query_means_unavailable(database):
+    exchange = create_exchange(PgsqlCheck(**COMMON, query="SELECT slow()"))
+    failures = []
+    database.run = lambda _request: failures.append(exchange.expired().failure)
+    exchange.opened().run(socket.socket(), None)
+    assert failures[:3] == [Failure.TIMEOUT, Failure.UNAVAILABLE, Failure.TIMEOUT]
+
+
+@pytest.mark.parametrize(("value", "expected"), [("ON", Result()), ("OFF", IS_FALSE)])
+def test_show_status_is_evaluated_by_its_value(database, value, expected):
+    database.description = [("Variable_name",), ("Value",)]
+    database.replies = {"SHOW": [("wsrep_ready", value)]}
+    assert probe(MysqlCheck, query="SHOW STATUS LIKE 'wsrep_ready'") == expected
+
+
+@pytest.mark.parametrize(
+    ("variables", "state", "size", "reason"),
+    [
+        ({}, "Donor/Desynced", "3", "donor/desynced"),
+        ({}, "Donor/Desynced", "2", ""),
+        ({}, "Joined", "2", "joined"),
+        ({"wsrep_desync": "ON"}, "Donor/Desynced", "2", "donor/desynced"),
+        ({"wsrep_desync": "ON"}, "Donor/Desynced", "1", ""),
+        ({"pxc_maint_mode": "MAINTENANCE"}, "Synced", "3", "pxc_maint_mode is set"),
+        ({"pxc_maint_mode": "DISABLED", "offline_mode": "OFF"}, "Synced", "3", ""),
+        ({"offline_mode": "ON"}, "Synced", "3", "offline_mode is set"),
+    ],
+)
+def test_galera_node_is_unavailable_in_maintenance_or_while_desynced_beside_others(database, variables, state, size, reason):
+    status = GALERA | {"wsrep_local_state_comment": state, "wsrep_cluster_size": size}
+    database.replies = {"VARIABLES": ({"read_only": "OFF", "wsrep_desync": "OFF"} | variables).items(), "STATUS": status.items()}
+    assert probe(MysqlCheck, role="synced") == (Result(Failure.UNAVAILABLE, reason) if reason else Result(detail="synced"))
+    assert probe(MysqlCheck, role="replica").failure is Failure.ROLE
+
+
+def test_ed25519_account_without_pynacl_fails_the_login(database):
+    database.replies = {"login": ImportError(name="nacl")}
+    result = probe(MysqlCheck)
+    assert (result.failure, "install PyNaCl" in result.detail) == (Failure.LOGIN, True)
 
 
 def wrapped(error):
@@ -169,10 +224,22 @@ def wrapped(error):
     ("kind", "step", "error", "expected"),
     [
         (MysqlCheck, "login", MySQLError(1045, "denied"), Result(Failure.LOGIN, "denied")),
-        *((MysqlCheck, "login", MySQLError(code, "busy"), Result(Failure.UNAVAILABLE, "busy")) for code in (1040, 1047, 1053)),
+        *(
+            (MysqlCheck, "login", MySQLError(code, "busy"), Result(Failure.UNAVAILABLE, "busy"))
+            for code in (1040, 1041, 1047, 1053, 1135, 1203, 1226, 3032)
+        ),
         (MysqlCheck, "login", MySQLError(2026, ""), NO_TLS),
         (MysqlCheck, "login", ValueError(), Result(Failure.REPLY, "not a MySQL server")),
-        (MysqlCheck, "login", ImportError(name="nacl"), Result.not_run("the client library cannot load nacl")),
+        (MysqlCheck, "login", ImportError(name="idna"), Result.not_run("the client library cannot load idna")),
+        (PgsqlCheck, "login", DatabaseError({"C": "08P01", "M": "no such user"}), Result(Failure.LOGIN, "no such user")),
+        (
+            PgsqlCheck,
+            "SELECT",
+            ClosedByServer(b"SFATAL\0C08P01\0Mcannot connect\0"),
+            Result(Failure.UNAVAILABLE, "cannot connect"),
+        ),
+        (PgsqlCheck, "SELECT", ClosedByServer(b"SFATAL\0VFATAL\0C57P01\0Mstop\0"), Result(Failure.UNAVAILABLE, "stop")),
+        (PgsqlCheck, "SELECT", ClosedByServer(b"I"), Result(Failure.RESET)),
         (MysqlCheck, "SELECT", MySQLError(2013, ""), Result(Failure.RESET)),
         (MysqlCheck, "SELECT", MySQLError(1064, "syntax"), Result(Failure.QUERY, "syntax")),
         (PgsqlCheck, "login", DatabaseError({"C": "28P01", "M": "denied"}), Result(Failure.LOGIN, "denied")),
@@ -214,8 +281,9 @@ def test_limited_socket_counts_all_reads_and_sends_each_write_once():
         for size in (-1, 2**18 - 4):
             with pytest.raises(ReadLimitExceeded):
                 file.read(size)
-        with pytest.raises(ConnectionResetError):
+        with pytest.raises(ClosedByServer) as closed:
             file.read(2**18 - 5)
+        assert closed.value.last_read == b"345"
 
 
 def redis_steps(*replies, **settings):
@@ -238,7 +306,40 @@ def test_redis_role_is_read_from_the_complete_reply(info, role):
     body = b"# Replication\r\n" + info
     steps = redis_steps(b"+PONG\r\n", b"$", b"%d\r\n%b\r" % (len(body), body), b"\n", role="primary")
     expected = Result(detail=role) if role == "primary" else Result(Failure.ROLE, f"{role}, expected primary")
-    assert steps[1:] == [b"*2\r\n$4\r\nINFO\r\n$11\r\nreplication\r\n", b"", b"", expected]
+    assert steps[1:] == [b"*1\r\n$4\r\nINFO\r\n", b"", b"", expected]
+
+
+def bulk(*lines):
+    body = "\r\n".join(lines).encode()
+    return b"$%d\r\n%b\r\n" % (len(body), body)
+
+
+@pytest.mark.parametrize(
+    ("link", "failure"),
+    [
+        (["master_link_status:up"], None),
+        (["master_link_status:down", "master_link_down_since_seconds:1"], None),
+        (["master_link_status:down", "master_link_down_since_seconds:-1"], Failure.UNAVAILABLE),
+    ],
+)
+def test_redis_replica_is_unavailable_until_its_first_synchronisation(link, failure):
+    replies = (b"+PONG\r\n", bulk("run_id:a1", "role:slave", *link))
+    as_replica, as_primary = (redis_steps(*replies, role=role)[-1] for role in ("replica", "primary"))
+    assert (as_replica.failure, as_replica.run_id) == (failure, "")
+    assert (as_primary.failure, as_primary.run_id) == (Failure.ROLE, "a1")
+
+
+@pytest.mark.parametrize(
+    ("reply", "expected"),
+    [
+        (bulk("cluster_state:ok"), Result(detail="primary", run_id="a1")),
+        (bulk("cluster_state:fail"), Result(Failure.UNAVAILABLE, "the cluster is down")),
+        (b"-NOPERM\r\n", Result(detail="primary; the cluster state is unknown: NOPERM", run_id="a1")),
+    ],
+)
+def test_redis_cluster_node_is_unavailable_while_the_cluster_is_down(reply, expected):
+    steps = redis_steps(b"+PONG\r\n", bulk("run_id:a1", "role:master", "cluster_enabled:1"), reply, role="primary")
+    assert steps[2:] == [b"*2\r\n$7\r\nCLUSTER\r\n$4\r\nINFO\r\n", expected]
 
 
 @pytest.mark.parametrize(

@@ -594,6 +594,7 @@ def test_every_failure_kind_is_covered_by_a_test() -> None:
         "test_smtp_dns_udp_ping.py",
         "../daemon/balancer/test_misc_check_client.py",
         "../node/balancer/test_balancer.py",
+        "../node/balancer/test_restarted_server.py",
     )
     produced = "".join((here / name).read_text() for name in names)
     assert [failure.name for failure in Failure if f"Failure.{failure.name}" not in produced] == []

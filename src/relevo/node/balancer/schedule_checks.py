@@ -88,6 +88,8 @@ class CheckRunner(msgspec.Struct, eq=False):
     """Whether it has a result with its current settings, which an identical check may therefore copy."""
     weight: Weight | None = None
     """The weight that it has reported for the server."""
+    run_id: str = ""
+    """The latest ``Result.run_id`` that was not empty."""
     trigger: Trigger | None = None
     suspended: bool = False
     leader: CheckRunner | None = None
@@ -160,6 +162,8 @@ class Checks:
         runner.running = False
         if isinstance(runner.check, AgentCheck) and result.asked:
             result = _agent_result(runner.machine, result)
+        if result.passed and result.run_id and runner.run_id not in ("", result.run_id):
+            result = replace(result, failure=Failure.RESTARTED, detail="the server has a new run_id")
         changes = [(runner, runner.machine.receive(result, now))]
         runner.has_result = True
         for follower in runner.followers or ():
@@ -168,6 +172,7 @@ class Checks:
                 changes.append((follower, follower.machine.receive(result, now)))
         self._schedule(runner)
         for affected, effects in changes:
+            affected.run_id = result.run_id or affected.run_id
             if result.asked:
                 affected.duration_s = now - runner.started_at
             if effects and affected.machine.state is checking.UP and affected.check.may_select_primary:
@@ -264,6 +269,8 @@ class Checks:
             if isinstance(check, TrackerCheck):
                 self._by_source.setdefault(check.source, []).append(runner)
             return False
+        if runner.check.target != check.target:
+            runner.run_id = ""
         runner.check, runner.has_result = check, False
         runner.machine.reconfigure(check.timing, next(start_times) + min(FIRST_CHECK_S, check.timing.delay_loop_s))
         cancelled, runner.running = runner.running, False
@@ -287,6 +294,7 @@ class Checks:
         if (runner := self.runners.get(key)) is not None:
             runner.machine.restore(result, opposite, now)
             runner.weight, runner.has_result = result.weight, True
+            runner.run_id = result.run_id
 
     def _first_at(self, check: Check, now: float) -> float:
         return now + min(FIRST_CHECK_S, check.timing.delay_loop_s) + self._draw() * check.timing.warmup_s
