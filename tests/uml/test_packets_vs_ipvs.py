@@ -12,6 +12,7 @@ from tests.conftest import program
 from tests.interop.packet_differential.compare import Ipvs, Report, compare, compare_batches, random_batches
 from tests.interop.packet_differential.examples import EXAMPLES, HOST
 from tests.interop.packet_differential.known_differences import Known
+from tests.interop.packet_differential.packets import replace_addresses
 from tests.interop.packet_differential.player import Batch
 from tests.scale import sized
 
@@ -56,3 +57,15 @@ def test_every_known_difference_applies_to_its_example_and_hides_no_other_differ
 def test_every_known_difference_is_documented() -> None:
     rows = {line.split(" | ")[0].removeprefix("| ") for line in DIFFERENCES.read_text().splitlines()}
     assert set(Known) <= rows
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("[fd00::1]:2013 > [fd00::1]:20136", "10.7.0.2:7 > [fd00::1]:20136"),
+        ('"fd00::11", "fd00::110", [fd00::11]:80', '"10.2.0.11", "fd00::110", 10.2.0.11:80'),
+        ("10.2.0.11:80 110.2.0.11", "[fd00::11]:80 110.2.0.11"),
+    ],
+)
+def test_comparison_replaces_only_whole_addresses_and_ports(text: str, expected: str) -> None:
+    assert replace_addresses(text, {"[fd00::1]:2013": "10.7.0.2:7", "fd00::11": "10.2.0.11", "10.2.0.11": "fd00::11"}) == expected

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import zlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from operator import itemgetter
 from typing import Final
@@ -35,6 +36,7 @@ FLAGS: Final = {
     Action.SERVER_RESET: "RA",
 }
 _ICMP: Final = (1, 58)
+_ENDPOINT_OR_ADDRESS: Final = re.compile(r"(\[(?P<ipv6>[\w:]+)\]|(?P<ipv4>\d+(\.\d+){3})):(?P<port>\d+)|[\w.:]+")
 
 
 class ReceivedPacket(msgspec.Struct, frozen=True, order=True):
@@ -53,6 +55,20 @@ class ReceivedPacket(msgspec.Struct, frozen=True, order=True):
 
     def __str__(self) -> str:
         return f"{self.at}: {self.what} {self.source} > {self.destination} {self.content}" + " WRONG CHECKSUM" * (not self.intact)
+
+
+def replace_addresses(text: str, replacements: Mapping[str, str]) -> str:
+    """Replace whole endpoints and addresses, each at most once. An endpoint keeps its port if only its address is listed."""
+
+    def replacement(match: re.Match[str]) -> str:
+        if match[0] in replacements:
+            return replacements[match[0]]
+        address = match["ipv6"] or match["ipv4"]
+        if address in replacements:
+            return str(Endpoint(replacements[address], int(match["port"])))
+        return match[0]
+
+    return _ENDPOINT_OR_ADDRESS.sub(replacement, text)
 
 
 def packets(source: Endpoint, destination: Endpoint, protocol: Protocol, act: Action, form: Form, number: int) -> list[Packet]:

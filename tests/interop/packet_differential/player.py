@@ -346,9 +346,8 @@ class ScenarioRunner:
 
     def _undo_fullnat(self, seen: ReceivedPacket) -> ReceivedPacket:
         """Return the packet with the FULLNAT source address and port replaced by those of the client."""
-        text = msgspec.json.encode(seen).decode()
-        for alias, client in self._aliases.items():
-            text = text.replace(alias, str(client))
+        clients = {alias: str(client) for alias, client in self._aliases.items()}
+        text = packets.replace_addresses(msgspec.json.encode(seen).decode(), clients)
         return msgspec.json.decode(text, type=ReceivedPacket)
 
     def _undo_translation(self, receiver: int, seen: ReceivedPacket) -> ReceivedPacket:
@@ -361,11 +360,8 @@ class ScenarioRunner:
 
     def _unmapped(self, text: str) -> str:
         """Return a text with the servers' addresses in the clients' IP version."""
-        for host in self._servers:
-            own, same_version = (address(version, 2, host) for version in (self._server_version, self._scenario.version))
-            with_port = (str(Endpoint(each, 1)).removesuffix("1") for each in (own, same_version))
-            text = text.replace(*with_port).replace(own, same_version)
-        return text
+        addresses = {address(self._server_version, 2, host): address(self._scenario.version, 2, host) for host in self._servers}
+        return packets.replace_addresses(text, addresses)
 
 
 @contextlib.asynccontextmanager
