@@ -649,8 +649,13 @@ class Actions:
         self.state = State.MASTER
         self._timers.clear()
         self._start_master_timers(now)
-        if self._suspended_garp_at is not None:
-            self._timers.set(Symbol.GARP_TIMER, max(self._suspended_garp_at, now + self.instance.advert_interval_s))
+        # A backup whose adverts do not arrive may have announced the VIPs. The delay lets a late advert arrive first.
+        announces_at = now + self.instance.advert_interval_s
+        if self._suspended_garp_at is None:
+            self._garp_count = self.instance.garp.repeat
+        else:
+            announces_at = max(announces_at, self._suspended_garp_at)
+        self._timers.set(Symbol.GARP_TIMER, announces_at)
         text = f"({self.instance.name}) WARNING - planned failover aborted, no other router took over: staying master"
         aborted = Incident(text, kind=IncidentKind.CONTINUED)
         return [*self._send_advert(self.priority), aborted, Handover(State.MASTER), HeartbeatStatusChanged()]
