@@ -116,8 +116,10 @@ def unreported_outages(attempts: Sequence[Attempt], any_problem: Sequence[float]
 
 
 def is_false_alarm(critical_at: float, attempts: Sequence[Attempt]) -> bool:
-    """Apply rule 4 to a critical problem."""
-    return all(attempt.succeeded for attempt in attempts if critical_at - STATUS_LIMIT_S <= attempt.at <= critical_at)
+    """Apply rule 4 to a critical problem. It is correct if a recent client has failed, or if the next one does."""
+    recent = [attempt for attempt in attempts if critical_at - STATUS_LIMIT_S <= attempt.at <= critical_at]
+    later = sorted(attempt for attempt in attempts if attempt.at > critical_at)
+    return all(attempt.succeeded for attempt in (*recent, *later[:1]))
 
 
 def total_outages(attempts: Sequence[Attempt]) -> Iterator[tuple[float, float]]:

@@ -66,3 +66,9 @@ def test_full_run_has_every_event_and_every_pair_of_options_on_each_data_plane(s
     scenarios = [scenario for scenario in generate(seed, full=True) if scenario.plane == plane]
     assert {pair for scenario in scenarios[:3] for pair in combinations(scenario.options, 2)} == set(combinations(OPTIONS, 2))
     assert all(set(scenario.events) == set(DEPLOYMENTS[scenario.deployment].events) for scenario in scenarios)
+
+
+def test_outage_that_is_reported_before_the_first_client_fails_is_no_false_alarm():
+    attempts = [Attempt(5.6, "client", succeeded=True), Attempt(8.4, "client", succeeded=False)]
+    assert not is_false_alarm(8.1, attempts)
+    assert is_false_alarm(5.0, attempts)
