@@ -7,7 +7,16 @@ import pytest
 from tests.deployments.deployments import DEPLOYMENTS
 from tests.deployments.known_failures import KNOWN_FAILURES, compare
 from tests.deployments.options import OPTIONS
-from tests.deployments.rules import Attempt, SessionResult, Step, Symptom, Violation, judge_new_clients, judge_session
+from tests.deployments.rules import (
+    Attempt,
+    SessionResult,
+    Step,
+    Symptom,
+    Violation,
+    is_false_alarm,
+    judge_new_clients,
+    judge_session,
+)
 from tests.deployments.scenario import FAULT_SCENARIOS, Scenario, generate
 from tests.scale import seeds
 
