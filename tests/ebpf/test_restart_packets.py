@@ -1,0 +1,62 @@
+"""The packets that the programs drop between a stop and the next start."""
+
+import pytest
+from scapy.layers.inet import TCP
+
+from relevo.model import Forwarding, Protocol
+from tests.ebpf.packets import (
+    CLIENT,
+    CLIENT_PORT,
+    LOCAL,
+    NOW,
+    PASS,
+    SERVER,
+    SERVER_PORT,
+    SHOT,
+    datagram,
+    families,
+    from_server,
+    ip,
+    local_port,
+    server,
+    syn,
+)
+
+
+@pytest.fixture
+def stop(director, monkeypatch):
+    """Return a function that replaces the TC program until a deadline."""
+    deadlines = director.instance.maps["restart_deadline"]
+
+    def until(deadline):
+        deadlines.update(bytes(4), deadline.to_bytes(4, "little"))
+        monkeypatch.setattr(director, "_tc", director.instance.programs["relevo_tc_stopped"])
+
+    yield until
+    deadlines.update(bytes(4), bytes(4))
+
+
+@families
+@pytest.mark.parametrize("forwarding", [Forwarding.NAT, Forwarding.FULLNAT])
+def test_only_segments_of_known_connections_are_dropped(director, stop, family, forwarding):
+    director.serve(family, Protocol.TCP, server(SERVER[family], forwarding=forwarding))
+    director.serve(family, Protocol.UDP)
+    director.run(syn(family))
+    peer, port = (CLIENT, CLIENT_PORT) if forwarding is Forwarding.NAT else (LOCAL, local_port(director.connection()))
+    director.run(datagram(family))
+    stop(NOW + 1)
+    requests = [syn(family, flags="A"), syn(family, CLIENT_PORT + 1, flags="A"), syn(family), datagram(family)]
+    assert [director.run(packet)[0] for packet in requests] == [SHOT, PASS, PASS, PASS]
+    replies = [
+        from_server(ip(SERVER[family], peer[family]) / TCP(sport=SERVER_PORT, dport=each, flags="A")) for each in (port, 9)
+    ]
+    assert [director.run(packet, director.inside)[0] for packet in replies] == [SHOT, PASS]
+
+
+@pytest.mark.parametrize(("deadline", "verdict", "remaining"), [(7, SHOT, 7), (NOW, PASS, 0), (0, PASS, 0)])
+def test_deadline_may_follow_the_wrap_around_and_is_cleared_when_it_passes(director, stop, deadline, verdict, remaining):
+    director.serve()
+    director.run(syn())
+    stop(deadline)
+    assert director.run(syn(flags="A"))[0] == verdict
+    assert director.instance.maps["restart_deadline"].lookup(bytes(4)) == remaining.to_bytes(4, "little")

@@ -1,0 +1,20 @@
+"""The C code of the data planes reports the end of a connection by number."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+import relevo
+from relevo.model.connection_log import EndReason
+
+
+@pytest.mark.parametrize("source", ["planes/proxy/relay.c", "planes/ebpf/bpf/connection_log.h"])
+def test_c_code_uses_the_numbers_of_the_model(source):
+    text = (Path(relevo.__file__).parent / source).read_text()
+    names = re.findall(r"(?:END_)?([A-Z_]+)", re.search(r"enum end_reason \{([^}]+)", text)[1])
+    assert names == [EndReason(number).name for number in range(len(names))]
+
+
+def test_no_reason_is_an_alias_of_another():
+    assert [reason.name for reason in EndReason] == list(EndReason.__members__)

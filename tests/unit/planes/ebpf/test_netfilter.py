@@ -1,0 +1,62 @@
+"""The netfilter program is attached again if another program detaches it. Without it, new connections are not checked."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from relevo.planes.ebpf import netfilter
+from relevo.planes.ebpf.layout import SettingFlag
+from relevo.planes.interface import PlaneEvent
+
+LINKS = {"filters2", "forward2"}
+"""The links on a kernel without IPv6."""
+RESTORED = PlaneEvent("ebpf: the netfilter program was detached by another program; attached it again", restored=True)
+
+
+class Kernel:
+    def __init__(self):
+        self.attached, self.flags = set(), {}
+        self.accepted, self.error = LINKS, ""
+
+    def attach(self, links, program):
+        self.attached |= self.accepted
+        return self.error
+
+    def set_flag(self, flag, *, on):
+        self.flags[flag] = on
+
+
+@pytest.fixture
+def kernel():
+    return Kernel()
+
+
+@pytest.fixture
+def program(kernel, monkeypatch, tmp_path):
+    for name in ("HostFilters", "NetlinkMonitor", "Reinjector"):
+        monkeypatch.setattr(netfilter, name, Mock())
+    monkeypatch.setattr(netfilter, "attach", kernel.attach)
+    monkeypatch.setattr(netfilter, "_is_attached", lambda pin, _: pin.name in kernel.attached)
+    return netfilter.NetfilterProgram(Mock(path=tmp_path, programs={netfilter.PROGRAM: 3}, set_flag=kernel.set_flag))
+
+
+@pytest.mark.parametrize(("error", "cause"), [("no memory", "no memory"), ("", "the kernel rejected one of its links")])
+async def test_lost_link_is_a_problem_until_it_is_restored(kernel, program, error, cause):
+    async def update():
+        return await program.update(marks=True, ipv6=False), kernel.flags[SettingFlag.FILTERS]
+
+    assert await update() == ([], True)
+    kernel.attached.remove("forward2")
+    kernel.accepted, kernel.error = set(), error
+    text = f"cannot attach the netfilter program again, so new connections bypass the firewall: {cause}"
+    assert await update() == ([PlaneEvent(text, subject="firewall")], False)
+    kernel.accepted, kernel.error = LINKS, ""
+    assert await update() == ([RESTORED], True)
+    assert await update() == ([], True)
+
+
+async def test_failed_first_attachment_is_repeated_for_all_links(kernel, program):
+    kernel.accepted, kernel.error = {"filters2"}, "no memory"
+    assert (await program.update(marks=True, ipv6=False), program.attach_error) == ([], "no memory")
+    kernel.accepted, kernel.error = LINKS, ""
+    assert (await program.update(marks=True, ipv6=False), kernel.attached) == ([], LINKS)
