@@ -198,3 +198,18 @@ def test_route_with_vrf_is_in_the_table_of_that_vrf():
 def test_encapsulation_equals_its_decoded_attributes(written):
     (hop,) = routes(f"fd01::/64 encap {written} dev eth1")[0].next_hops
     assert decode_encapsulation(attributes(memoryview(encode_encapsulation(hop.encapsulation)))) == hop.encapsulation != ""
+
+
+@pytest.mark.parametrize(
+    ("largest", "too_large"),
+    [("mpls 1048575", "mpls 1048576"), ("mpls 7" + "/7" * 29, "mpls 7" + "/7" * 30), ("ip ttl 255", "ip ttl 256")],
+)
+def test_encapsulation_has_the_limits_of_the_kernel(largest, too_large):
+    assert routes(f"10.1.0.0/16 encap {largest} dev eth1")[0].next_hops[0].encapsulation == largest
+    assert routes(f"10.1.0.0/16 encap {too_large} dev eth1") == ()
+
+
+@pytest.mark.parametrize(("written", "prefixes"), [("fd02::/64", ["fd02::/64"]), ("::/0", [""]), ("10.0.0.0/8", [])])
+def test_source_prefix_is_an_ipv6_network_other_than_the_default(written, prefixes):
+    assert [route.source_prefix for route in routes(f"fd01::/64 from {written} dev eth1")] == prefixes
+    assert written == "::/0" or routes(f"10.1.0.0/16 from {written} dev eth1") == ()

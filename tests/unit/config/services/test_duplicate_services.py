@@ -85,3 +85,30 @@ def test_agent_check_with_weight_1_gets_note(weight: int, notes: int) -> None:
 def test_group_accepts_slash_20_with_two_ports() -> None:
     (service,) = services("virtual_server_group DNS {\n10.1.0.0/20 80\n10.1.0.0/20 443\n}\n", TCP)
     assert len(service.keys) == 8192
+
+
+def merged(first: str, second: str) -> VirtualServer:
+    (service,) = services(
+        block("192.0.2.1 53", f"protocol TCP\n{first}", "10.0.0.1"),
+        block("192.0.2.1 53", f"protocol TCP\n{second}", "10.0.0.2", "10.0.0.3", "10.0.0.4"),
+    )
+    return service
+
+
+def test_each_block_keeps_its_quorum_and_scripts() -> None:
+    first, second = merged("", "quorum 2\nhysteresis 1\nquorum_up /up\nquorum_down /down").blocks
+    assert [(len(each.servers), each.quorum, each.hysteresis) for each in (first, second)] == [(1, 1, 0), (3, 2, 1)]
+    assert (first.quorum_up, second.quorum_up.argv, second.quorum_down.argv) == (None, ("/up",), ("/down",))
+
+
+@pytest.mark.parametrize("second", ["", "lb_kind DR", "quorum 2\nbackup_real_server 10.0.0.9 53 {\n}"])
+def test_blocks_share_one_quorum_if_it_is_equal_or_one_has_backup_servers(second: str) -> None:
+    assert merged("", second).blocks == ()
+
+
+@pytest.mark.parametrize("keyword", ["lvs_method", "sorry_server_lvs_method"])
+def test_sorry_server_keeps_the_forwarding_method_of_its_block(keyword: str) -> None:
+    service = merged("", f"sorry_server 10.0.0.9 53\n{keyword} TUN type gue port 6080\nsorry_server_inhibit")
+    for owner in (service, service.blocks[1]):
+        assert (owner.sorry_server, owner.sorry_server_inhibit) == (Endpoint("10.0.0.9", 53), True)
+        assert (owner.sorry_forwarding, owner.sorry_tunnel.port) == (Forwarding.TUN, 6080)

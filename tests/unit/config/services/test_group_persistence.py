@@ -81,3 +81,12 @@ def test_ipvs_gets_the_chain_and_reports_what_it_cannot_share() -> None:
 
 def test_group_with_uthreshold_gets_a_mark_without_persistence() -> None:
     assert marks(configuration(service("web", "protocol TCP\nreal_server 10.0.0.2 {\nuthreshold 5\n}"))) == [1000]
+
+
+@pytest.mark.parametrize(("written", "used"), [(80, 0), (8080, 8080)])
+def test_quorum_of_a_second_block_refers_to_the_changed_ports(written: int, used: int) -> None:
+    second = service("web", f"{PERSISTENT}\nsorry_server 10.0.0.9 {written}", f"10.0.0.2 {written}")
+    (merged,) = configuration(service("web"), second).configuration.virtual_servers
+    block = merged.blocks[1]
+    assert block.servers == (merged.real_servers[1].endpoint,)
+    assert [each.port for each in (*block.servers, block.sorry_server, merged.sorry_server)] == [used] * 3
