@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from relevo.config import compile_text
+from relevo.fsm.events import BlockQuorumChanged
 from relevo.fsm.pool import CheckUpdate, PoolMachine, State
 from relevo.model import Endpoint
 from relevo.model.reload_diff import CheckName
@@ -53,3 +54,17 @@ def test_fifo_has_the_written_port_of_a_dr_server_in_a_group() -> None:
     )
     check(harness, pool, Endpoint("10.0.0.1"), up=False)
     assert harness.pipes.lines[0] == "RS [10.0.0.1]:tcp:80 [G]:0 DOWN"
+
+
+def test_quorum_of_a_block_is_reported_once_until_a_reload_removes_the_block() -> None:
+    first, second = (block("192.0.2.1 80", f"omega\nquorum_down /down-{number}", f"10.0.0.{number}") for number in (1, 2))
+    (service,) = compile_text(first + second, "a.conf").configuration.virtual_servers
+    harness, _ = start(first + second)
+    for reloaded, scripts in ((first + second, ["/down-2"]), (first + second, []), (first, ["/down-2"])):
+        for text in (reloaded, first + second):
+            harness.dispatcher.configure(compile_text(text, "a.conf").configuration)
+        for name in (service.name, "unknown"):
+            harness.dispatcher.receive(BlockQuorumChanged(name, 1, service.blocks[1], up=False))
+        assert harness.alerts()[1] == scripts
+    harness.dispatcher.shutdown({service.name: ()})
+    assert harness.alerts()[1] == ["/down-1", "/down-2"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from contextlib import closing
 from itertools import pairwise
 from typing import Any
 
@@ -192,3 +193,22 @@ def test_message_for_another_worker_is_reported_and_skipped() -> None:
         ((sent_by_peer),) = Unpacker[Log](FromWorker).feed(theirs.recv(1 << 16))
         assert sent_by_peer.severity is Severity.ERROR
         assert "PlaneRestarted" in sent_by_peer.text
+
+
+async def test_worker_reports_an_invalid_message_and_returns_each_probe() -> None:
+    near, far = socket.socketpair()
+    supervisor, worker = AsyncChannel[Any](near, FromWorker), AsyncChannel[Any](far, ToWorker, worker=True)
+    with closing(supervisor), closing(worker):
+        await supervisor.open()
+        await worker.open()
+        for _ in range(2):
+            returned = supervisor.probe()
+            assert not returned.is_set()
+            supervisor.send("invalid")
+            supervisor.send(Stop())
+            assert await anext(worker.messages()) == Stop()
+            assert (await anext(supervisor.messages())).text.startswith("the worker received an invalid message: ")
+            assert returned.is_set()
+        worker.send("invalid")
+        with pytest.raises(InvalidMessage):
+            await anext(supervisor.messages())

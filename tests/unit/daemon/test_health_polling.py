@@ -1,0 +1,36 @@
+"""The interval at which the supervisor evaluates the node's health depends on the CPU time of a snapshot."""
+
+import asyncio
+import itertools
+
+import pytest
+
+from relevo.daemon.publish_problems import ProblemsComponent
+from relevo.model.reason import text_reason
+from relevo.node.vrrp.effects import InstanceChanged
+from tests.unit.config.compile_shortcuts import with_globals
+from tests.unit.daemon.fake_daemon import FakeDaemon
+from tests.unit.observe.snapshots import node
+from tests.unit.virtual_time import elapsed_s, on_virtual_clock
+
+
+@pytest.mark.parametrize(
+    ("cpu_s", "change_at", "expected"),
+    [(0.001, 4, [3, 6, 9]), (0.03, 8, [3, 8, 18]), (0.1, 4, [3, 8, 38]), (1.0, 4, [3, 33, 63])],
+)
+@on_virtual_clock
+async def test_state_change_shortens_one_pause_within_the_cpu_limit(tmp_path, monkeypatch, cpu_s, change_at, expected):
+    polls = asyncio.Queue()
+
+    async def snapshot():
+        polls.put_nowait(elapsed_s())
+        return node()
+
+    monkeypatch.setattr("time.process_time", itertools.count(50.0, cpu_s).__next__)
+    daemon = FakeDaemon(tmp_path)
+    daemon.configuration, daemon.snapshot = with_globals("directors 192.0.2.2 192.0.2.3").configuration, snapshot
+    component = ProblemsComponent(daemon)
+    component.start()
+    await asyncio.sleep(change_at)
+    component.receive(InstanceChanged("VI", "MASTER", 100, text_reason("")))
+    assert [await polls.get() for _ in expected] == expected
