@@ -19,6 +19,8 @@ from tests.ebpf.packets import (
     PORT,
     REDIRECT,
     SECOND,
+    SERVER,
+    SERVER_PORT,
     TRANSPORTS,
     VIRTUAL,
     XDP_PASS,
@@ -30,7 +32,7 @@ from tests.ebpf.packets import (
 
 pytestmark = families
 
-SYN, ACK = 0x02, 0x10
+SYN, RST, ACK = 0x02, 0x04, 0x10
 IP_HEADER = {4: 20, 6: 40}
 
 
@@ -126,3 +128,14 @@ def test_servers_on_one_link_do_not_share_a_cached_route(director, family):
     director.clear_neighbours()
     director.run(frame_of(first))
     assert [xdp(director, frame_of(each)).value for each in (first, second)] == [XDP_REDIRECT, XDP_PASS]
+
+
+def test_reply_returns_on_its_ingress_interface_and_needs_a_redirect_otherwise(director, family):
+    director.serve(family)
+    request = connect(director, family)
+    reply = PacketFields(family, request.protocol, SERVER[family], CLIENT[family], SERVER_PORT, CLIENT_PORT, flags=ACK)
+    director.run(frame_of(reply))
+    director.instance.maps["exits"].delete(director.outside.to_bytes(4, "little"))
+    with director.with_xdp():
+        for frame in map(frame_of, (reply, replace(reply, flags=RST))):  # a reset does not take the fast path
+            assert (xdp(director, frame).value, director.xdp(frame, director.outside).verdict) == (XDP_PASS, XDP_TX)

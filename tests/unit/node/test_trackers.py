@@ -199,3 +199,30 @@ def test_ignored_tracker_is_a_problem_until_a_reload_corrects_it():
         (Subject(SubjectKind.INSTANCE, "V"),),
     )
     assert trackers.configure(file(), {}, 1.0) == [ClearProblem(Kind.NOT_IN_EFFECT, "tracker chk of V")]
+
+
+def test_hidden_file_is_a_problem_of_its_instances_until_it_is_read():
+    tracked = (Tracked(TrackerKind.FILE, "mode"), Tracked(TrackerKind.PROCESS, "web"))
+    trackers = started(file(files=(MODE,), processes=(WEB,), tracked=tracked))
+    problem = RaiseProblem(Kind.CHECK_NOT_RUN, "track_file mode", "denied", owners=(Subject(SubjectKind.INSTANCE, "V"),))
+    assert trackers.cannot_observe(TrackerKind.FILE, "mode", "denied") == [problem, Observation(TrackerKind.FILE, None, "mode")]
+    assert trackers.cannot_observe(TrackerKind.FILE, "mode", "denied") == []
+    assert trackers.cannot_observe(TrackerKind.FILE, "untracked", "denied")[0].owners == ()
+    assert trackers.file_read("mode", 3) == [
+        ClearProblem(problem.kind, problem.subject),
+        Observation(TrackerKind.FILE, 3, "mode"),
+    ]
+
+
+def test_process_that_is_visible_again_is_observed_with_its_first_count():
+    trackers = started(file(processes=(WEB,)))
+    for now in (1.0, 2.0):
+        assert observations(trackers.processes_counted("web", 1, now)) == [(TrackerKind.PROCESS, "web", 1)]
+        trackers.cannot_observe(TrackerKind.PROCESS, "web", "hidepid")
+
+
+def test_directory_is_needed_only_for_the_first_value_of_a_reversed_file():
+    trackers = started(file(files=(MODE,), tracked=(Tracked(TrackerKind.FILE, "mode", weight=0, reverse=True),)))
+    assert (trackers.needs_directory("mode"), trackers.needs_directory("other")) == (True, False)
+    trackers.file_read("mode", 0)
+    assert not trackers.needs_directory("mode")

@@ -1,0 +1,35 @@
+"""Values that the model derives from several of its fields."""
+
+import pytest
+
+from relevo.model.routes import NextHop, Route
+from relevo.model.service_table import Traffic
+from tests.unit.config.compile_shortcuts import BODY, INSTANCE, compiled
+
+SECOND = "vrrp_instance W {\ninterface eth0\nvirtual_router_id 2\nvirtual_ipaddress {\n192.0.2.2\n192.0.2.3\n}\n}\n"
+
+
+@pytest.mark.parametrize(
+    ("services", "names"),
+    [
+        (["192.0.2.9 80"], []),
+        (["192.0.2.3 80"], ["W"]),
+        (["192.0.2.3 80", "fwmark 7"], ["W"]),
+        (["192.0.2.9 80", "fwmark 7"], ["VI", "W"]),
+    ],
+)
+def test_firewall_mark_belongs_to_all_instances_unless_one_has_a_service(services, names):
+    configuration = compiled(INSTANCE + SECOND + "".join(f"virtual_server {head} {BODY}" for head in services)).configuration
+    assert [each.name for each in configuration.instances_with_services()] == names
+
+
+def test_route_is_formatted_like_ip_route():
+    route = Route(destination="fd01::/64", source_prefix="fd02::/64", next_hops=(NextHop(device="eth0", encapsulation="mpls 7"),))
+    assert str(route) == "fd01::/64 from fd02::/64 encap mpls 7 dev eth0"
+
+
+@pytest.mark.parametrize(
+    ("forwarding", "bytes_out", "included"), [("NAT", 0, True), ("DR", 0, False), ("TUN", 0, False), ("DR", 1, True)]
+)
+def test_replies_of_dr_and_tun_servers_count_only_if_one_was_seen(forwarding, bytes_out, included):
+    assert Traffic(bytes_in=9, bytes_out=bytes_out).includes_replies(forwarding) is included
