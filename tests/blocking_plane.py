@@ -31,8 +31,8 @@ class BlockingPlane:
         with self.network.inside("director") if self.network else contextlib.nullcontext():
             return asyncio.run(call())
 
-    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
-        return self._run(lambda: self.plane.apply(operations, retained))
+    def apply(self, *operations: Operation, retained: RetainedServers | None = None, ended=None) -> list[Refused]:
+        return self._run(lambda: self.plane.apply(operations, retained, ended))
 
     def observe(self) -> list[ServiceState]:
         return self._run(self.plane.observe)

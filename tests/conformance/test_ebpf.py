@@ -17,6 +17,7 @@ from relevo.model.service_table import (
 from relevo.planes.ebpf import loopback_sysctls as forwarding
 from relevo.planes.interface import Refused
 from tests.conformance.ebpf_director import Director, director, host, loaded_programs
+from tests.conformance.ending import EndingSuite
 from tests.conformance.host_setups import HostSuite
 from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import DATA, SelftestSuite, Topology
@@ -60,6 +61,10 @@ class TestEbpfHosts(HostSuite):
     """The common host setups."""
 
     plane = "ebpf"
+
+
+class TestEbpfEnding(EndingSuite):
+    """The resets to both ends."""
 
 
 class TestEbpfSelftest(SelftestSuite):

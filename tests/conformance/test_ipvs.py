@@ -15,7 +15,7 @@ import pytest
 from relevo.config import compile_text
 from relevo.errors import PlaneError
 from relevo.fsm.pool_entries import desired
-from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey, Sysctl
+from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -34,6 +34,7 @@ from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
 from relevo.wire.nftables_marks import Chain
 from tests.blocking_plane import BlockingPlane
+from tests.conformance.ending import EndingSuite
 from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import SelftestSuite, Topology
@@ -250,11 +251,32 @@ class TestIpvsPlane(PlaneSuite):
 
 
 @pytest.fixture
-def apply(topology: Topology) -> Iterator[Callable[..., list[Refused]]]:
-    """Yield a function that changes the IPVS table on the director."""
+def director(topology: Topology) -> Iterator[BlockingPlane]:
     director = BlockingPlane(IpvsPlane(), topology)
-    yield director.apply
+    yield director
     director._run(director.plane.close)
+
+
+@pytest.fixture
+def apply(director: BlockingPlane) -> Callable[..., list[Refused]]:
+    return director.apply
+
+
+class TestIpvsEnding(EndingSuite):
+    """The resets to both ends."""
+
+    @pytest.mark.parametrize("value", ["0", "1"])
+    def test_entries_are_deleted_and_the_sysctl_and_the_services_are_unchanged(self, rig, value):
+        rig.use(Forwarding.NAT)
+        service = rig.add_service()
+        rig.topology.sysctl("director", "ipv4/vs/expire_nodest_conn", value)
+        session = rig.connect(service)
+        rig.end(service)
+        rig.await_resets(*session)
+        assert rig.director.connections() == []
+        assert [state.service.key for state in rig.director.observe()] == [service.key]
+        with rig.topology.inside("director"):
+            assert Path("/proc/sys/net/ipv4/vs/expire_nodest_conn").read_text().strip() == value
 
 
 @pytest.mark.full

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import threading
 import time
@@ -13,6 +14,7 @@ import pytest
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
 from tests.blocking_plane import BlockingPlane
+from tests.conformance.ending import EndingSuite
 from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.packet_links import SocketLink
 from tests.conformance.selftest import Topology
@@ -152,6 +154,19 @@ class TestProxyPlane(PlaneSuite):
                 link.socket.close()
             assert process.running(), "the proxy process has exited"
         servers.release()
+
+
+@pytest.mark.namespaces
+@pytest.mark.usefixtures("namespaces")
+class TestProxyEnding(EndingSuite):
+    """The resets to both ends."""
+
+    @pytest.fixture
+    def director(self, topology: Topology) -> Iterator[ProxyProcess]:
+        with contextlib.ExitStack() as stack:
+            with topology.inside("director"):
+                process = stack.enter_context(proxy_process())
+            yield process
 
 
 @pytest.mark.full

@@ -59,25 +59,6 @@ HANDOVERS: Final = ("the master stops", "the node starts again", "planned failov
 KNOWN_FAILURES: Final = (
     # -- connections -------------------------------------------------------------------------------------------------------
     KnownFailure("any failed check of the writer ends its sessions", [Symptom.ENDED], FAILED_CHECK),
-    KnownFailure(
-        "a removed server gets no reset",
-        [Symptom.SERVER_WAITS],
-        [*FAILED_CHECK, MAINTENANCE],
-        planes=KERNEL_PLANES,
-        deployments=["web", "fwmark", "nat", "api", "postgres", "redis"],
-    ),
-    KnownFailure(
-        "a demoted writer gets no reset", [Symptom.SERVER_WAITS], [SWITCHOVER], planes=KERNEL_PLANES, deployments=["redis"]
-    ),
-    KnownFailure(
-        "a client that only reads gets no reset",
-        [Symptom.CLIENT_WAITS],
-        [*FAILED_CHECK, "the writer crashes"],
-        possible_steps=[SWITCHOVER, MAINTENANCE],
-        planes=KERNEL_PLANES,
-        clients=["reader", "download"],
-    ),
-    KnownFailure("IPVS drops the packets for a removed server", [Symptom.CLIENT_WAITS], [MAINTENANCE], planes=["ipvs"]),
     KnownFailure("an isolated backup replaces the master's writer", [Symptom.NOT_SERVED], ["the backup's rack returns"]),
     KnownFailure("an outdated primary replaces a full writer", [Symptom.NOT_SERVED], ["the writer is briefly full"]),
     KnownFailure(

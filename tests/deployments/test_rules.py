@@ -5,7 +5,7 @@ from itertools import combinations
 import pytest
 
 from tests.deployments.deployments import DEPLOYMENTS
-from tests.deployments.known_failures import KNOWN_FAILURES, compare
+from tests.deployments.known_failures import KNOWN_FAILURES, KnownFailure, compare
 from tests.deployments.options import OPTIONS
 from tests.deployments.rules import (
     Attempt,
@@ -54,10 +54,12 @@ def test_session_ends_only_for_a_reason_and_at_both_ends(effects, state, symptom
     assert [violation.symptom for violation in judge_session(Step("step", **effects), result)] == symptoms
 
 
-def test_known_failure_must_occur_and_covers_no_other_violation():
+def test_known_failure_must_occur_and_covers_no_other_violation(monkeypatch):
+    failure = KnownFailure("no reset", [Symptom.CLIENT_WAITS], ["the writer crashes"], planes=["ebpf"], clients=["reader"])
+    monkeypatch.setattr("tests.deployments.known_failures.KNOWN_FAILURES", [failure])
     scenario = Scenario("redis", "ebpf", ("writer_crash",))
     known = Violation("the writer crashes", Symptom.CLIENT_WAITS, "reader", "")
-    assert compare(scenario, [known.step], [known]) == (["a client that only reads gets no reset"], [])
+    assert compare(scenario, [known.step], [known]) == (["no reset"], [])
     assert "did not occur" in compare(scenario, [known.step], []).errors[0]
     for other in (known._replace(step="failback"), known._replace(symptom=Symptom.ENDED), known._replace(client="transaction")):
         assert compare(scenario, [known.step], [known, other]).errors == [str(other)]

@@ -54,8 +54,8 @@ def connections(
 ) -> None:
     """List or drop entries of the connection table.
 
-    A connection must match all the given filters. A persistence template is shown as a connection from port 0. After --drop,
-    further packets of a dropped connection match no entry.
+    A connection must match all the given filters. A persistence template is shown as a connection from port 0. With --drop,
+    the client and the server of a TCP connection both receive a reset.
     """
     servers = server_endpoints(server, run_dir)
     filters = [

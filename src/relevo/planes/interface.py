@@ -9,7 +9,7 @@ The balancer calls a data plane in this order::
     prepare                                             once, before the process drops its privileges
     set_local, synchronise, observe, apply, events      each round
     required_sizes, prepare_resize, resize              between rounds, if the configuration has outgrown the data plane
-    failing_servers                                     repeatedly, beside the rounds
+    failing_servers, ended_connections                  repeatedly, beside the rounds
     close                                               at exit, if the table is kept for the next balancer
     synchronise(None), remove                           at exit otherwise
 """
@@ -27,6 +27,7 @@ from relevo.model import Protocol as Transport
 from relevo.model.access_lists import AccessChange, AccessListSummary, AccessPart, ListRead
 from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.connection_log import LogBatch
+from relevo.model.ended_connections import EndedConnection, EndedServers
 from relevo.model.service_table import (
     Connection,
     ConnectionFilter,
@@ -180,12 +181,20 @@ class Plane(ConnectionSync, Protocol):
     async def observe(self) -> list[ServiceState]:
         """Return the table with its counters."""
 
-    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
+    async def apply(
+        self, operations: Sequence[Operation], retained: RetainedServers | None = None, ended: EndedServers | None = None
+    ) -> list[Refused]:
         """Apply operations in order; return the rejected ones, as the same objects, because two may be equal.
 
         A removed server keeps its connections while it is in ``retained``, and regains them when it is added again. ``None``
         leaves that set unchanged.
+
+        ``ended`` are servers that these or earlier operations remove. Both ends of their TCP connections must be reset: the data
+        plane either does that itself, or returns the connections from ``ended_connections``. The same applies to ``drop``.
         """
+
+    async def ended_connections(self) -> list[EndedConnection]:
+        """Wait until connections have been ended; return those whose ends the caller must reset."""
 
     async def failing_servers(self) -> list[ServerKey]:
         """Wait until servers refuse TCP handshakes or do not respond to them; return those servers.

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from relevo.model import Forwarding, PlaneTimeouts, Protocol, Sysctl
+from relevo.model.ended_connections import EndedConnection
 from relevo.model.service_table import PlaneSettings, SyncState, SyncTask
 from relevo.planes.capacity import FixedCapacity
 from relevo.planes.interface import Capabilities
@@ -44,6 +46,10 @@ class UserSpacePlane(NoAccessLists, FixedCapacity):
     async def synchronise(self, task: SyncTask | None, in_sync: Callable[[bool], None]) -> str:
         """Do nothing: a connection terminated here cannot be transferred to another node."""
         return ""
+
+    async def ended_connections(self) -> list[EndedConnection]:
+        """Wait forever: the data plane has both sockets of a connection, and resets them itself."""
+        return await asyncio.Future[list[EndedConnection]]()
 
     async def complete_sync(self) -> int:
         return 0

@@ -15,7 +15,6 @@ an ordinary SYN to the server's own address. A reply to only that one shows that
 from __future__ import annotations
 
 import contextlib
-import errno
 import secrets
 import socket
 import time
@@ -26,6 +25,7 @@ from typing import Final, NamedTuple
 from relevo.errors import HostError
 from relevo.host.network.local_addresses import list_addresses
 from relevo.host.network.next_hop import mac_of_next_hop, resolve, route_to
+from relevo.host.sockets.segment_sender import SegmentSender
 from relevo.host.sockets.socket_filter import accept_sequence_prefix
 from relevo.host.sockets.tcp_capture import Captured, TcpCapture
 from relevo.model import Endpoint, Forwarding, Protocol, Tunnel
@@ -44,7 +44,6 @@ SOURCE_PORTS: Final = range(61000, 65536)
 """These are above the ports that Linux assigns by default."""
 REMOTE_SOURCES: Final = {4: "198.19.255.254", 6: "2001:2::fffe"}
 """The NAT source of a node that has only one network. No host has these addresses (RFC 2544, RFC 5180)."""
-TTL: Final = 64
 
 _Outcome = tuple[PathStatus, ReasonKind | None]
 
@@ -140,6 +139,7 @@ class _Prober:
     def __init__(self) -> None:
         self._prefix = secrets.randbits(16)
         self._capture = TcpCapture(accept_sequence_prefix(self._prefix))
+        self._sender = SegmentSender()
         self._sent: dict[int, tuple[_Path, tcp.Segment]] = {}  # by sequence number
         self._final: dict[_Path, _Outcome] = {}
         self._provisional: dict[_Path, _Outcome] = {}  # applies unless a later packet is the correct reply
@@ -175,21 +175,10 @@ class _Prober:
             self._send(path, syn)
 
     def _send(self, path: _Path, segment: tcp.Segment) -> None:
-        packet, family = tcp.encode(segment, TTL), socket.AF_INET6 if ":" in path.server else socket.AF_INET
         try:
-            if path.forwarding is Forwarding.DR:
-                if mac := mac_of_next_hop(path.route):
-                    self._capture.send_frame(packet, socket.if_indextoname(path.route.link), mac)
-                return
-            protocol = socket.IPPROTO_RAW
-            if path.forwarding is Forwarding.TUN:
-                protocol, packet = tcp.encapsulate(packet, path.tunnel.kind)
-            is_udp = protocol == socket.IPPROTO_UDP
-            with socket.socket(family, socket.SOCK_DGRAM if is_udp else socket.SOCK_RAW, protocol) as sock:
-                sock.sendto(packet, socket.MSG_DONTWAIT, (path.server, path.tunnel.port if is_udp else 0))
-        except OSError as error:
-            if error.errno not in (errno.EHOSTUNREACH, errno.EAGAIN):  # these are the same as a lost packet
-                self._provisional[path] = PathStatus.NOT_VERIFIED, ReasonKind.PROBE_NOT_SENT
+            self._sender.send_to_server(segment, path.server, path.route, path.forwarding, path.tunnel)
+        except OSError:
+            self._provisional[path] = PathStatus.NOT_VERIFIED, ReasonKind.PROBE_NOT_SENT
 
     def _receive(self, captured: Captured) -> None:
         reply = captured.segment
@@ -213,6 +202,7 @@ class _Prober:
 
     def close(self) -> None:
         self._capture.close()
+        self._sender.close()
 
 
 def _comes_from_next_hop(reply: Captured, route: SelectedRoute) -> bool:

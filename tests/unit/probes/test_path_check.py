@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from relevo.host.sockets import segment_sender
 from relevo.host.sockets.tcp_capture import Captured
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Tunnel, TunnelKind
 from relevo.model.path_check import PathStatus, PathTarget, is_active
@@ -50,6 +51,8 @@ class Network:
         return self
 
     def open_socket(self, *kind):
+        if kind[0] == socket.AF_PACKET:
+            return Mock(sendto=lambda packet, _, address: self.send_frame(packet, address[0], address[-1]))
         return nullcontext(SimpleNamespace(sendto=lambda packet, _, address: self.send_frame(packet, *kind, address)))
 
     def send_frame(self, packet, *route):
@@ -85,6 +88,8 @@ def network(monkeypatch):
     patch("route_to", lambda _: network.route)
     patch("mac_of_next_hop", lambda _: network.mac)
     patch("resolve", lambda _: setattr(network, "mac", MAC))
+    for name in ("socket", "mac_of_next_hop", "resolve"):
+        monkeypatch.setattr(segment_sender, name, getattr(path_check, name))
     yield network
     assert not network.is_open
 

@@ -43,7 +43,7 @@ def likely_mistakes(configuration: Configuration, positions: PositionIndex, plan
     yield from _hidden_client_addresses(configuration, plane)
     yield from port_range_limits(configuration, plane, Severity.WARNING)
     yield from _too_many_separate_ports(configuration, plane)
-    yield from weakened_single_writers(configuration, plane)
+    yield from weakened_single_writers(configuration)
 
 
 def port_range_limits(configuration: Configuration, plane: str, severity: Severity) -> Iterator[ModelDiagnostic]:

@@ -7,17 +7,17 @@ from collections.abc import Iterator
 from relevo.config.text.diagnostics import Severity
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.model import Configuration, Sysctl
-from relevo.model.sysctls import EXPIRE_NODEST_CONN, EXPIRE_QUIESCENT
+from relevo.model.sysctls import EXPIRE_QUIESCENT
 from relevo.model.writer import MAX_CLAIMS
 
 
-def weakened_single_writers(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
+def weakened_single_writers(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     names = [service.name for service in configuration.virtual_servers if service.single_writer]
-    for message, hint in _reasons(configuration, plane, len(names)) if names else ():
+    for message, hint in _reasons(configuration, len(names)) if names else ():
         yield ModelDiagnostic(Severity.WARNING, message, hint, ("virtual_server", names[-1], "single_writer"))
 
 
-def _reasons(configuration: Configuration, plane: str, count: int) -> Iterator[tuple[str, str]]:
+def _reasons(configuration: Configuration, count: int) -> Iterator[tuple[str, str]]:
     settings, has_peers = configuration.global_defs, bool(configuration.directors.addresses)
     if not has_peers and (configuration.vrrp_instances or configuration.bgp):
         message = "without directors, each node selects its own writer: they can differ while two servers pass"
@@ -25,11 +25,6 @@ def _reasons(configuration: Configuration, plane: str, count: int) -> Iterator[t
     if has_peers and count > MAX_CLAIMS:
         message = f"the nodes agree on the writers of only the first {MAX_CLAIMS} of {count} services with single_writer"
         yield message, "move the other services to another cluster"
-    if Sysctl(EXPIRE_NODEST_CONN.name, (0,)) in settings.lvs_sysctls:
-        yield "with expire_nodest_conn 0, connections to a former writer hang and are not reset", "remove it from lvs_sysctls"
     if Sysctl(EXPIRE_QUIESCENT.name, (0,)) in settings.lvs_sysctls:
         message = "with expire_quiescent_template 0, persistent clients can reach an unchecked server at startup"
         yield message, "remove it from lvs_sysctls"
-    if plane == "ipvs" and settings.lvs_sync_daemon is not None:
-        message = "after a failover, IPVS can forward a synchronised connection to a former writer"
-        yield message, "use data_plane ebpf, or remove lvs_sync_daemon"

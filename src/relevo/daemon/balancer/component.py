@@ -2,7 +2,7 @@
 
 - It keeps the state that must survive a worker restart, and starts each new worker from it (``entry_point``).
 - It does the work that the sandbox forbids: it runs MISC_CHECK commands (``misc_check_runner``), reads keys, certificates and
-  prefix lists, and loads the programs for a resize of the data plane.
+  prefix lists, resets ended connections (``send_resets``), and loads the programs for a resize of the data plane.
 - It sends requests for other components: data plane calls, and moving traffic away before a planned failover or a stop.
 - It rebuilds a failed data plane, and reports the failure to the VRRP process (``plane_repair``).
 """
@@ -26,6 +26,7 @@ from relevo.daemon.balancer.diagnosis import Diagnostics
 from relevo.daemon.balancer.ipc_messages import PlaneResponse, ReadAccess
 from relevo.daemon.balancer.misc_check_runner import MiscCommands
 from relevo.daemon.balancer.plane_repair import PlaneRepair
+from relevo.daemon.balancer.send_resets import ResetSender
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Daemon, StepsFuture
@@ -104,6 +105,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self.awaits_servers = False  # set by discovery to delay the first worker until real servers are found
         self._commands = MiscCommands(self.send, self.report)
         self._diagnostics = Diagnostics(daemon)
+        self._resets = ResetSender(self.report)
         self._echo_range = PingGroupRange()
         self._access_files = asyncio.Lock()
         self._resize: asyncio.Task[None] | None = None
@@ -230,7 +232,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 self.send(UseConfiguration(self._adapted(configuration)))
                 self.overrides.configure(configuration)
 
-    def handle_message(self, message: Any) -> None:
+    def handle_message(self, message: Any) -> None:  # noqa: C901, PLR0912 - one case for each message
         match message:
             case ipc_messages.RunCheck() | ipc_messages.CancelCheck():
                 self._commands.handle(message)
@@ -239,6 +241,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 self._resize = self.daemon.start_task(self._prepare_resize(sizes), "resize")
             case StartDiagnosis():
                 self.daemon.start_task(self._diagnose(message), "diagnosis")
+            case ipc_messages.ResetConnections(connections=connections):
+                self.daemon.start_task(self._resets.reset(connections), "resets")
             case ipc_messages.ResultsChanged(changed=changed, removed=removed):
                 self._results.update(changed)
                 for key in removed:

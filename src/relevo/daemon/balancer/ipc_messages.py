@@ -17,6 +17,7 @@ from relevo.model import Configuration
 from relevo.model.access_lists import AccessListSummary, AccessPart
 from relevo.model.checks import ProbeCheck
 from relevo.model.connection_log import LogBatch
+from relevo.model.ended_connections import EndedConnection
 from relevo.model.service_table import SyncState
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.balancer.effects import ServerFound, ServiceFound, StartDiagnosis
@@ -120,6 +121,12 @@ class PrepareResize(msgspec.Struct, frozen=True, tag=True):
     sizes: dict[str, int]
 
 
+class ResetConnections(msgspec.Struct, frozen=True, tag=True):
+    """Reset both ends of these connections, which needs CAP_NET_RAW."""
+
+    connections: list[EndedConnection]
+
+
 FromWorker = (
     Ready
     | Reportable
@@ -148,6 +155,7 @@ FromWorker = (
     | CancelCheck
     | PrepareResize
     | StartDiagnosis
+    | ResetConnections
 )
 
 # -- to the balancer --------------------------------------------------------------------------------------------------

@@ -42,6 +42,13 @@ _JUMP: Final = 0x05
 _JUMP_ANY_BIT: Final = 0x45
 _JUMP_EQUAL: Final = 0x15
 _JUMP_GREATER_EQUAL: Final = 0x35
+_LOAD_CONSTANT: Final = 0x00
+_LOAD_INDEX_FROM_MEMORY: Final = 0x61
+_COPY_TO_INDEX: Final = 0x07
+_AND: Final = 0x54
+_SHIFT_RIGHT: Final = 0x74
+_SHIFT_RIGHT_BY_INDEX: Final = 0x7C
+_XOR_INDEX: Final = 0xAC
 _RETURN: Final = 0x06
 _NETWORK_HEADER: Final = -0x100000 & 0xFFFFFFFF
 """Add an offset to this to load from the network header, wherever the socket's data begin (SKF_NET_OFF)."""
@@ -69,6 +76,7 @@ _SOURCE_IN_IPV6: Final = 8 + 12
 _TARGET_IN_ADVERTISEMENT: Final = 48 + 12
 
 _SOURCE_PORT, _DESTINATION_PORT, _SEQUENCE, _ACKNOWLEDGED, _TCP_FLAGS = 0, 2, 4, 8, 13  # in the TCP header
+_PORT_PAIR_BITS: Final = 2048
 
 # Offsets in a netlink message about a route, and the types of such messages (rtnetlink(7)).
 _TYPE_IN_NETLINK: Final = 4
@@ -190,6 +198,40 @@ def accept_handshakes(addresses: Collection[str], ports: Collection[int]) -> lis
 def accept_sequence_prefix(prefix: int) -> list[Instruction]:
     """Return a filter that passes the TCP segments whose sequence or acknowledgement number begins with these 16 bits."""
     return [*_require_tcp(), *_require_any(_LOAD_HALF + _INDEXED, (_SEQUENCE, _ACKNOWLEDGED), [prefix]), _ACCEPT]
+
+
+def port_pair_bit(first: int, second: int) -> int:
+    """Return the bit of a connection with these ports in the bitmap of ``accept_port_pairs``. Other connections share it."""
+    return 1 << (first ^ second) % _PORT_PAIR_BITS
+
+
+def accept_port_pairs(bitmap: int) -> list[Instruction]:
+    """Return a filter that passes the TCP segments whose ``port_pair_bit`` is set. Its size is limited for any number of them."""
+    program = [
+        *_require_tcp(),
+        Instruction(_LOAD_HALF + _INDEXED, 0, 0, _SOURCE_PORT),
+        Instruction(_STORE, 0, 0, 2),
+        Instruction(_LOAD_HALF + _INDEXED, 0, 0, _DESTINATION_PORT),
+        Instruction(_LOAD_INDEX_FROM_MEMORY, 0, 0, 2),
+        Instruction(_XOR_INDEX, 0, 0, 0),
+        Instruction(_AND, 0, 0, _PORT_PAIR_BITS - 1),
+        Instruction(_STORE, 0, 0, 2),
+        Instruction(_AND, 0, 0, 31),
+        Instruction(_COPY_TO_INDEX, 0, 0, 0),  # the position in a 32-bit word
+        Instruction(_LOAD_MEMORY, 0, 0, 2),
+        Instruction(_SHIFT_RIGHT, 0, 0, 5),  # the number of that word
+    ]
+    for number in range(_PORT_PAIR_BITS // 32):
+        if word := bitmap >> 32 * number & 0xFFFFFFFF:
+            test = [
+                Instruction(_LOAD_CONSTANT, 0, 0, word),
+                Instruction(_SHIFT_RIGHT_BY_INDEX, 0, 0, 0),
+                Instruction(_JUMP_ANY_BIT, 0, 1, 1),
+                _ACCEPT,
+                _REJECT,
+            ]
+            program += [Instruction(_JUMP_EQUAL, 0, len(test), number), *test]
+    return [*program, _REJECT]
 
 
 def _require_tcp() -> list[Instruction]:

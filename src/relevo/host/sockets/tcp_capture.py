@@ -1,10 +1,11 @@
 """Captures TCP segments on all interfaces, before the TC programs and the firewall; needs CAP_NET_RAW.
 
-The kernel runs the filter for every packet of the host, so a capture is open for a few seconds only. Its calls block.
+The kernel runs the filter for every packet of the host, so a capture is open only while it is needed. Its calls block.
 """
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -13,7 +14,7 @@ from relevo.host.sockets.socket_filter import Instruction, attach_filter, open_p
 from relevo.wire import tcp
 
 MAX_PACKETS: Final = 4000
-"""Packets that one capture reads, which limits its CPU time during a flood."""
+"""Packets that a limited capture reads, which limits its CPU time during a flood."""
 _HEADER_BYTES: Final = 60  # IPv6, and TCP without options
 _ALL_PROTOCOLS: Final = 3  # ETH_P_ALL
 
@@ -31,9 +32,9 @@ class Captured(NamedTuple):
 class TcpCapture:
     """A packet socket with a filter; ``OSError`` if it cannot be opened."""
 
-    def __init__(self, program: Sequence[Instruction]) -> None:
+    def __init__(self, program: Sequence[Instruction], *, is_limited: bool = True) -> None:
         self._socket = open_packet_socket(_ALL_PROTOCOLS)
-        self._remaining = MAX_PACKETS
+        self._remaining = MAX_PACKETS if is_limited else math.inf
         self.set_filter(program)
 
     def set_filter(self, program: Sequence[Instruction]) -> None:
@@ -52,10 +53,6 @@ class TcpCapture:
             self._remaining -= 1
             if (segment := tcp.decode(packet)) is not None:
                 yield Captured(segment, interface, packet_type, mac)
-
-    def send_frame(self, packet: bytes, interface: str, mac: bytes) -> None:
-        """Send an IP packet to a MAC address, regardless of its destination address."""
-        self._socket.sendto(packet, (interface, tcp.ETHERTYPES[packet[0] >> 4], 0, 0, mac))
 
     def close(self) -> None:
         self._socket.close()

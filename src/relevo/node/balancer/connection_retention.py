@@ -10,7 +10,7 @@ therefore retained until it is clear that the server itself has failed::
 
 A server that starts as down (``alpha``) may have connections from a previous daemon: they are retained until a check fails. The
 connections of a server that an administrator removes are never retained. The ``ebpf`` and ``proxy`` data planes reset the
-connections of every removed server unless they are retained; IPVS resets none.
+connections of every removed server unless they are retained; IPVS resets only those of ``ended_servers``.
 """
 
 from __future__ import annotations

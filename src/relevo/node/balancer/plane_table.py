@@ -218,10 +218,8 @@ class PlaneTable:
     def pending_sysctls(self) -> tuple[Sysctl, ...] | None:
         """Return the IPVS sysctls to set now; ``None`` if they are unchanged since the last call."""
         declared = self._services.configuration.global_defs.lvs_sysctls
-        # By default, IPVS lets the connections of a former writer hang.
-        defaults = (EXPIRE_QUIESCENT, EXPIRE_NODEST_CONN) if self._services.writers else (EXPIRE_QUIESCENT,)
-        names = {sysctl.name for sysctl in declared}
-        declared = (*declared, *(sysctl for sysctl in defaults if sysctl.name not in names))
+        if all(sysctl.name != EXPIRE_QUIESCENT.name for sysctl in declared):
+            declared = (*declared, EXPIRE_QUIESCENT)
         if declared == self._sysctls:
             return None
         self._sysctls = declared

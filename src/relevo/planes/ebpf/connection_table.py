@@ -15,7 +15,7 @@ import struct
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from itertools import compress
 from pathlib import Path
 from typing import Final
@@ -91,6 +91,19 @@ class ConnectionTable:
                 for index, begin in enumerate(range(0, len(data), BUCKET_SIZE), number * SEGMENT_BUCKETS + first):
                     if data[begin + tags : begin + tags + BUCKET_SLOTS] != free:  # most buckets are usually empty
                         yield index, Bucket.from_buffer_copy(data, begin)
+
+    def entries_of(self, servers: Container[int]) -> Iterator[Connection]:
+        """Yield copies of the entries that have one of these server indexes, without creating an object for the others."""
+        for segment in self.segments:
+            for _, memory in segment.chunks(min(CHUNK, segment.max_entries)):
+                data = memory.cast("B")
+                for slot in range(BUCKET_SLOTS):
+                    begin = Bucket.slot.offset + slot * ctypes.sizeof(Connection)
+                    tags = data[Bucket.tag.offset + slot :: BUCKET_SIZE]
+                    numbers = data[begin + Connection.server.offset :].cast("I")[:: BUCKET_SIZE // 4]
+                    for bucket in compress(range(len(tags)), tags):
+                        if numbers[bucket] in servers:
+                            yield Connection.from_buffer_copy(data, bucket * BUCKET_SIZE + begin)
 
     def count_by_flags(self, now: int) -> Counter[int]:
         """Count the entries that have not expired. With an object for each, this would delay connection sync for seconds."""

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import functools
+import socket
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 from typing import Final
 
-from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.service_table import Connection, ConnectionFilter
+from relevo.host.network.source_address import local_address_towards
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.ended_connections import EndedConnection, EndedServers
+from relevo.model.service_table import Connection, ConnectionFilter, ServerEntry
 from relevo.planes.ebpf.layout import Connection as Entry
 from relevo.planes.ebpf.layout import ConnectionFlag, TcpState, address_text, port_from_network, signed
 from relevo.planes.ebpf.loaded_instance import Instance
@@ -27,17 +31,73 @@ def count_connections(instance: Instance) -> tuple[int, int]:
 
 def list_connections(instance: Instance, table: Table) -> list[Connection]:
     """Return connections and templates, except those of removed servers."""
-    return [connection for _, _, connection in _in_use(instance, table)]
+    return [connection for _, _, _, connection in _in_use(instance, table)]
 
 
-def drop_connections(instance: Instance, table: Table, selection: ConnectionFilter) -> int:
-    """Delete the connections and templates that match; return how many."""
+def drop_connections(instance: Instance, table: Table, selection: ConnectionFilter) -> tuple[int, list[EndedConnection]]:
+    """Delete the connections and templates that match. Return their number, and the connections whose ends need a reset."""
     matches = selection.predicate()
-    return sum(instance.delete(slot, port) for slot, port, connection in _in_use(instance, table) if matches(connection))
+    source_towards = functools.cache(local_address_towards)
+    count = 0
+    ended = []
+    for slot, entry, server, connection in _in_use(instance, table):
+        if not matches(connection) or not instance.delete(slot, entry.client_port):
+            continue
+        count += 1
+        vip = connection.virtual.address
+        if _is_open(entry) and not table.is_closed(vip):
+            # The host responds with a reset only for its own addresses.
+            ended.append(_ended_connection(table, entry, server, drops_client=source_towards(vip) != vip))
+    return count, ended
 
 
-def _in_use(instance: Instance, table: Table) -> Iterator[tuple[int, int, Connection]]:
-    """Yield slot, client port (network order) and connection of every entry in use, except those of removed servers."""
+def orphaned_connections(instance: Instance, table: Table, ended: EndedServers, *, drops_clients: bool) -> list[EndedConnection]:
+    """Return the open TCP connections of removed servers. Each entry stays until the programs reset its client."""
+    servers = {number: server for key, server in ended.items() for number in table.orphaned_slots(key)}
+    if not servers:
+        return []
+    generations = {number: table.server_value(number).generation - 1 for number in servers}  # before the removal
+    return [
+        _ended_connection(table, entry, servers[entry.server], drops_client=drops_clients)
+        for entry in instance.connection_table.entries_of(servers)
+        if entry.generation == generations[entry.server] and _is_open(entry)
+    ]
+
+
+def _is_open(entry: Entry) -> bool:
+    if entry.protocol != socket.IPPROTO_TCP or entry.flags & ConnectionFlag.TEMPLATE:
+        return False
+    return entry.state not in (TcpState.TIME_WAIT, TcpState.CLOSE)
+
+
+def _ended_connection(table: Table, entry: Entry, server: ServerEntry, *, drops_client: bool) -> EndedConnection:
+    """Return a connection with the addresses that ``to_server`` in ``bpf/balance.h`` gives its packets."""
+    value = table.server_value(entry.server)
+    client = Endpoint(address_text(bytes(entry.client.bytes)), port_from_network(entry.client_port))
+    virtual = Endpoint(address_text(bytes(entry.virtual.bytes)), port_from_network(entry.virtual_port))
+    source = client
+    destination = virtual
+    is_delivered_unchanged = value.is_local and (":" in server.endpoint.address) == (":" in virtual.address)
+    if server.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) and not is_delivered_unchanged:
+        keeps_port = not value.port or entry.flags & ConnectionFlag.KEEP_PORT
+        destination = Endpoint(server.endpoint.address, virtual.port if keeps_port else port_from_network(value.port))
+        if entry.flags & ConnectionFlag.FULLNAT:
+            address = client.address if entry.flags & ConnectionFlag.OWN_ADDRESS else table.snat_address(entry.snat_address)
+            source = Endpoint(address, port_from_network(entry.local_port))
+    return EndedConnection(
+        client=client,
+        virtual=virtual,
+        source=source,
+        destination=destination,
+        server=server.endpoint.address,
+        forwarding=server.forwarding,
+        tunnel=server.tunnel,
+        drops_client=drops_client,
+    )
+
+
+def _in_use(instance: Instance, table: Table) -> Iterator[tuple[int, Entry, ServerEntry, Connection]]:
+    """Yield slot, entry, server and connection of every entry in use, except those of removed servers."""
     servers = table.server_numbers()
     now, hz = instance.jiffies(), instance.settings.hz
     groups = {template_key(service): service for service in table.services.values() if service.entry.persistence_group}
@@ -49,7 +109,7 @@ def _in_use(instance: Instance, table: Table) -> Iterator[tuple[int, int, Connec
         remaining = signed(entry.expires - now)
         # A template does not expire while it controls a connection.
         if key and server and (remaining > 0 or (entry.flags & ConnectionFlag.TEMPLATE and entry.master)):
-            yield slot, entry.client_port, _to_connection(entry, key, server.endpoint, max(0, remaining) / hz)
+            yield slot, entry, server, _to_connection(entry, key, server.endpoint, max(0, remaining) / hz)
 
 
 def _to_connection(entry: Entry, key: ServiceKey, server: Endpoint, remaining_s: float) -> Connection:

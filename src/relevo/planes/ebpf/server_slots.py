@@ -121,6 +121,10 @@ class ServerSlots:
             self._free.release(slot.number)
             self._set_owner(slot.number, slot.entry.endpoint, (key, server.entry.endpoint))
 
+    def orphaned(self, server: _ServerKey) -> list[int]:
+        """Return the slots of a removed server that still have connections."""
+        return [number for number in self._freed.get(server, ()) if self._values[number].active or self._values[number].inactive]
+
     def hand_over(self, successors: Mapping[ServiceKey, ServiceKey]) -> None:
         """Keep the slots of the removed servers of replaced services for their return to a successor."""
         for number, (key, server) in list(self._last_owner.items()):

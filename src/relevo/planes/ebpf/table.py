@@ -30,6 +30,7 @@ from relevo.model.service_table import (
     Operation,
     RetainedServers,
     ServerEntry,
+    ServerKey,
     ServerState,
     ServiceEntry,
     ServiceState,
@@ -622,6 +623,20 @@ class Table:
             listen_error=NO_SPACE if service.dirty else "",
             flood_protection=self._flood_protection.state(service.number, service.value.flags),
         )
+
+    def orphaned_slots(self, server: ServerKey) -> list[int]:
+        """Return the indexes of a removed server that connections still refer to."""
+        return self._slots.orphaned(server)
+
+    def server_value(self, number: int) -> ServerValue:
+        return self._slots[number]
+
+    def snat_address(self, index: int) -> str:
+        return self._snat_addresses.read_range(index, 1)[0]
+
+    def is_closed(self, address: str) -> bool:
+        """Whether another node holds this VIP."""
+        return self._closed is not None and address in self._closed
 
     def server_numbers(self) -> dict[int, tuple[ServiceKey, ServerEntry, int]]:
         """Return service key, entry and generation of each server, by index."""

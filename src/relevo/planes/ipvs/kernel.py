@@ -18,6 +18,7 @@ from relevo.wire.netlink import Fault, Malformed
 
 PROC: Final = Path("/proc/thread-self/net")
 """The files of this thread's network namespace; ``/proc/net`` is that of the process's first thread."""
+SYSCTLS: Final = Path("/proc/sys/net/ipv4/vs")
 MODULE: Final = "ip_vs"
 STOP_DAEMON_TIMEOUT_S: Final = 1.0
 """How long ``stop_daemon`` waits for a reply, which the kernel may not send."""

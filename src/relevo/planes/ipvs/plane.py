@@ -14,13 +14,14 @@ import asyncio
 import errno
 import os
 from collections.abc import Callable, Iterable, Sequence
-from pathlib import Path
 from typing import Final, TypeVar
 
 import msgspec
 
 from relevo.errors import PlaneError
+from relevo.host.background_tasks import in_daemon_thread
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl, TunnelChecksum, TunnelKind, sysctls
+from relevo.model.ended_connections import EndedConnection, EndedServers
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.scheduling import ALGORITHMS
 from relevo.model.service_table import (
@@ -50,10 +51,11 @@ from relevo.planes.ephemeral_ports import EphemeralPorts
 from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.ipvs import convert, reset_filter, sync
+from relevo.planes.ipvs.end_connections import EntryRemover, clients_by_target
 from relevo.planes.ipvs.groups import Groups
 from relevo.planes.ipvs.handover import Handover
 from relevo.planes.ipvs.handshakes import HandshakeEstimator
-from relevo.planes.ipvs.kernel import PROC, KernelIpvs
+from relevo.planes.ipvs.kernel import PROC, SYSCTLS, KernelIpvs
 from relevo.planes.ipvs.trace import trace
 from relevo.planes.no_access_lists import NoAccessLists
 from relevo.planes.run_in_thread import in_thread
@@ -64,7 +66,6 @@ from relevo.wire.netlink import Malformed
 
 FALLBACK: Final = "wlc"
 """The scheduler that a service gets if the kernel module of its own is missing."""
-SYSCTLS: Final = Path("/proc/sys/net/ipv4/vs")
 TIME_WAIT_S: Final = 120.0
 """How long a closed connection stays in the table, and keeps its persistence template alive (ip_vs_proto_tcp.c)."""
 TEMPLATE_EXTENSION_S: Final = 60.0
@@ -113,6 +114,9 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         self._kernel_ports = EphemeralPorts()
         self._floating: frozenset[str] = frozenset()
         self._previous_sysctls: dict[str, Sysctl] = {}  # the original values
+        self._remover = EntryRemover()
+        self._unlisted: dict[ServerKey, ServerEntry] = {}  # ended servers whose connections have not been listed yet
+        self._has_unlisted = asyncio.Event()
 
     def capabilities(self) -> Capabilities:
         return ipvs_capabilities()
@@ -179,9 +183,22 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
             return declared
         return entry
 
-    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
+    async def apply(
+        self, operations: Sequence[Operation], retained: RetainedServers | None = None, ended: EndedServers | None = None
+    ) -> list[Refused]:
         """Change the table, in batches of netlink messages. The kernel keeps the connections of every removed server."""
-        return await self._with_kernel(lambda kernel: self._apply_with_groups(operations))
+
+        def apply(kernel: KernelIpvs) -> list[Refused]:
+            if ended:
+                self._remover.keep_entries()
+                self._unlisted.update(ended)
+            return self._apply_with_groups(operations)
+
+        try:
+            return await self._with_kernel(apply)
+        finally:
+            if self._unlisted:
+                self._has_unlisted.set()
 
     def _apply_with_groups(self, operations: Sequence[Operation]) -> list[Refused]:
         self._groups.release_marks(operations)
@@ -238,6 +255,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
                 self._servers.pop(key, None)
             case AddServer(key=key, server=server) | EditServer(key=key, server=server):
                 self._servers.setdefault(key, {})[server.endpoint] = server
+                self._remover.forget((key, server.endpoint))
             case DeleteServer(key=key, endpoint=endpoint):
                 self._servers.get(key, {}).pop(endpoint, None)
 
@@ -250,6 +268,19 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
 
     async def connections(self) -> list[Connection]:
         return await self._with_kernel(lambda kernel: list(_read_connections()))
+
+    async def ended_connections(self) -> list[EndedConnection]:
+        """List the connections without the lock: that can take a minute, and must delay neither the table nor an exit."""
+        await self._has_unlisted.wait()
+        async with self._lock:
+            self._has_unlisted.clear()
+            ended, self._unlisted = self._unlisted, {}
+        clients = await in_daemon_thread(lambda: clients_by_target(_read_connections()))
+
+        def end(kernel: KernelIpvs) -> list[EndedConnection]:
+            return self._remover.end(kernel, ended, clients, self._read_table(kernel), has_unlisted=bool(self._unlisted))
+
+        return await self._with_kernel(end)
 
     async def trace(self, flow: Flow) -> Trace:
         return await self._with_kernel(lambda kernel: self._trace(kernel, flow))
@@ -269,7 +300,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
     async def drop(self, selection: ConnectionFilter) -> int:
         raise PlaneError(
             "the kernel's IPVS cannot drop connections",
-            hint="set their server's weight to 0, or set net.ipv4.vs.expire_nodest_conn and remove the server",
+            hint="to end all connections of a server, run relevo server SERVICE SERVER maint",
         )
 
     # -- synchronisation ---------------------------------------------------------------------------------------
@@ -339,6 +370,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
 
     async def close(self) -> None:
         await self._handover.configure(None)
+        self._remover.restore_sysctl()
         self._close_socket()
 
     def _close_socket(self) -> None:

@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 
 from relevo.model import Endpoint, ServiceKey
+from relevo.model.ended_connections import EndedServers
 from relevo.model.service_table import (
     Connection,
     ConnectionFilter,
@@ -46,7 +47,9 @@ class MemoryPlane(UserSpacePlane):
         self.table.expire(self._clock())
         return self.table.observe()
 
-    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
+    async def apply(
+        self, operations: Sequence[Operation], retained: RetainedServers | None = None, ended: EndedServers | None = None
+    ) -> list[Refused]:
         return self.table.apply(operations, retained)
 
     async def failing_servers(self) -> list[ServerKey]:

@@ -15,6 +15,7 @@ from typing import Final
 from relevo.errors import PlaneError
 from relevo.model import Configuration, PlaneTimeouts
 from relevo.model.connection_log import LogBatch
+from relevo.model.ended_connections import EndedServers
 from relevo.model.service_table import (
     Connection,
     ConnectionFilter,
@@ -95,7 +96,9 @@ class ProxyPlane(UserSpacePlane):
             usage["persistence"] = (sum(server.persistent for state in observed for server in state.servers), MAX_TEMPLATES)
         return usage
 
-    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
+    async def apply(
+        self, operations: Sequence[Operation], retained: RetainedServers | None = None, ended: EndedServers | None = None
+    ) -> list[Refused]:
         reply = await self._request(Apply(tuple(operations), retained))
         return [Refused(operations[index], reason) for index, reason in reply.refused.items()]
 

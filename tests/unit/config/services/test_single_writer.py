@@ -26,14 +26,13 @@ def test_ineffective_setting_is_reported(settings, expected):
 
 
 @pytest.mark.parametrize(
-    ("settings", "plane", "expected"),
+    ("settings", "expected"),
     [
-        ("", "ebpf", ["without directors"]),
-        ("directors 10.1.0.1 10.1.0.2\nlvs_sync_daemon eth0 VI", "ebpf", []),
-        ("directors 10.1.0.1 10.1.0.2\nlvs_sync_daemon eth0 VI", "ipvs", ["after a failover"]),
-        ("directors 10.1.0.1 10.1.0.2\nlvs_sysctls {\nexpire_nodest_conn 0\n}", "ipvs", ["with expire_nodest_conn 0"]),
+        ("", ["without directors"]),
+        ("directors 10.1.0.1 10.1.0.2\nlvs_sync_daemon eth0 VI\nlvs_sysctls {\nexpire_nodest_conn 0\n}", []),
+        ("directors 10.1.0.1 10.1.0.2\nlvs_sysctls {\nexpire_quiescent_template 0\n}", ["with expire_quiescent_template 0"]),
     ],
 )
-def test_global_setting_that_weakens_single_writer_is_reported(settings, plane, expected):
+def test_global_setting_that_weakens_single_writer_is_reported(settings, expected):
     declared = with_server(CHECK, "single_writer", f"global_defs {{\n{settings}\n}}\n{INSTANCE}").configuration
-    assert [each.message.partition(",")[0] for each in weakened_single_writers(declared, plane)] == expected
+    assert [each.message.partition(",")[0] for each in weakened_single_writers(declared)] == expected

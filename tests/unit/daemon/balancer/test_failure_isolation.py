@@ -53,11 +53,11 @@ class LimitedPlane(MemoryPlane):
         self.batches: list[Sequence[Operation]] = []
         self.before_apply: Callable[[int], None] = lambda number: None
 
-    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
+    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None, ended=None) -> list[Refused]:
         self.before_apply(len(self.batches))
         await asyncio.sleep(0.001)  # as with a real data plane, the worker handles messages meanwhile
         self.batches.append(operations)
-        return await super().apply(operations, retained)
+        return await super().apply(operations, retained, ended)
 
     def resources(self, resized_for: Configuration | None = None) -> list[Resource]:
         return [Resource(self.size if resized_for is None else self.max_size, lambda service: 1, "too many services")]

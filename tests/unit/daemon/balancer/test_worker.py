@@ -211,7 +211,7 @@ async def test_routes_are_not_evaluated_while_a_reload_is_pending(reloads: bool,
     worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,), bgp=Bgp())), 0.0)
     apply = plane.apply
 
-    async def change_meanwhile(operations: Any, retained: Any = None) -> Any:
+    async def change_meanwhile(operations: Any, retained: Any = None, ended: Any = None) -> Any:
         before = BalancerBefore(worker.balancer)
         effects = worker.balancer.receive(UseConfiguration(new), 0.0)
         worker._reload = pending_reload(7, before, effects) if reloads else None
@@ -241,7 +241,7 @@ async def test_reload_that_arrives_during_another_stays_pending(monkeypatch: pyt
     effects = worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
     worker._reload, second = pending_reload(7, before, effects), pending_reload(8, before, [])
 
-    async def reload_meanwhile(operations: Any, retained: Any = None) -> Any:
+    async def reload_meanwhile(operations: Any, retained: Any = None, ended: Any = None) -> Any:
         worker._reload = second
         return await apply(operations, retained)
 
@@ -358,7 +358,7 @@ async def test_service_that_is_deleted_from_ipvs_is_restored() -> None:
 
 @pytest.mark.parametrize("fails", [False, True], ids=["rejected", "failed"])
 async def test_unapplied_change_is_not_mistaken_for_an_external_one(monkeypatch: pytest.MonkeyPatch, fails: bool) -> None:
-    async def reject(operations: list[Operation], _: object) -> list[Refused]:
+    async def reject(operations: list[Operation], *_: object) -> list[Refused]:
         if fails:
             raise PlaneError("no response")
         return [Refused(operation, Refusal(Kind.NO_SCHEDULER)) for operation in operations]

@@ -9,7 +9,7 @@ from relevo.host.network.discarded_packets import DiscardedPackets
 from relevo.host.network.inspect_firewall_and_routing import FirewallSurvey, survey_firewall_for
 from relevo.host.network.next_hop import is_unresolved, mac_of_next_hop, resolve, route_to
 from relevo.host.sockets import tcp_capture
-from relevo.host.sockets.socket_filter import accept_handshakes, accept_sequence_prefix
+from relevo.host.sockets.socket_filter import accept_handshakes, accept_port_pairs, accept_sequence_prefix, port_pair_bit
 from relevo.model import Endpoint
 from relevo.wire import tcp
 from tests.conftest import shell
@@ -20,9 +20,10 @@ ip_versions = pytest.mark.parametrize("prefix", ["192.0.2.", "2001:db8::"])
 
 def passing(program, segments):
     """Return the segments that pass a filter. A capture receives an outgoing packet before the call that sends it returns."""
-    with closing(tcp_capture.TcpCapture(program)) as capture, closing(tcp_capture.TcpCapture(program)) as sender:
+    with closing(tcp_capture.TcpCapture(program)) as capture, socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender:
         for segment in segments:
-            sender.send_frame(tcp.encode(segment, 64), "lo", bytes(6))
+            packet = tcp.encode(segment, 64)
+            sender.sendto(packet, ("lo", tcp.ETHERTYPES[packet[0] >> 4], 0, 0, bytes(6)))
         outgoing = [each for each in capture.read(0.2) if (each.interface, each.packet_type) == ("lo", socket.PACKET_OUTGOING)]
     return [each.segment._replace(option_bytes=0) for each in outgoing]
 
@@ -34,6 +35,18 @@ def test_handshake_filter_passes_syns_of_the_service_in_both_directions(prefix):
     others = [tcp.Segment(client, end, tcp.SYN, 3) for end in (Endpoint(vip.address, 81), Endpoint(f"{prefix}101", 80))]
     program = accept_handshakes([f"{prefix}99", vip.address], [80, 443])
     assert passing(program, [*others, tcp.Segment(client, vip, tcp.ACK, 4), *wanted]) == wanted
+
+
+@ip_versions
+def test_port_pair_filter_passes_the_selected_connections_in_both_directions(prefix):
+    vip = Endpoint(f"{prefix}100", 80)
+    ports = (80, 1000, 1031, 80 ^ 2047, 65535)
+    wanted = [tcp.Segment(Endpoint(f"{prefix}1", port), vip, tcp.ACK, 1) for port in ports]
+    wanted.append(tcp.Segment(vip, wanted[1].source, tcp.ACK, 1))
+    others = [tcp.Segment(Endpoint(f"{prefix}1", port), vip, tcp.ACK, 1) for port in (81, 1001, 1016, 1032, 2024)]
+    bitmap = sum(port_pair_bit(port, vip.port) for port in ports)
+    assert passing(accept_port_pairs(bitmap), [*others, *wanted]) == wanted
+    assert passing(accept_port_pairs((1 << 2048) - 1), others) == others
 
 
 @ip_versions

@@ -131,9 +131,9 @@ def test_alpha_servers_retain_connections_until_a_check_fails(changes: dict[str,
     assert not retained
 
 
-def test_sysctl_for_a_single_writer_does_not_end_the_retention_of_other_services() -> None:
+def test_single_writer_does_not_end_the_retention_of_other_services() -> None:
     pool = Pool(lambda _, now: Failure.TIMEOUT if now > 20 else None)
     database = service(server(4), endpoint=Endpoint("192.0.2.2", 5432), single_writer=True)
     pool.deliver(UseConfiguration(configuration_of(*pool.balancer.configuration.virtual_servers, database)))
-    assert EXPIRE_NODEST_CONN in pool.balancer.table.pending_sysctls()
+    assert EXPIRE_NODEST_CONN not in pool.balancer.table.pending_sysctls()
     assert pool.run(60) == {}

@@ -1,0 +1,128 @@
+"""Runs ``ConnectionResets`` in a thread of the supervisor, because the balancer process has no CAP_NET_RAW."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import secrets
+import socket
+import threading
+import time
+from collections import deque
+from collections.abc import Iterable
+from typing import Final
+
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import Incident, Reportable, Reporter
+from relevo.host.background_tasks import in_daemon_thread
+from relevo.host.network.next_hop import route_to
+from relevo.host.sockets.abort_socket import abort_socket
+from relevo.host.sockets.segment_sender import SegmentSender
+from relevo.host.sockets.socket_filter import accept_port_pairs, port_pair_bit
+from relevo.host.sockets.tcp_capture import TcpCapture
+from relevo.model.ended_connections import EndedConnection
+from relevo.model.problem_kinds import IncidentKind
+from relevo.node.balancer.connection_resets import BURST_S, ConnectionResets, Send
+
+READ_S: Final = 2 * BURST_S
+"""The longest time for which the thread reads segments before it looks for new connections."""
+
+
+class ResetSender:
+    """Its thread and its sockets exist only while connections are being reset."""
+
+    def __init__(self, report: Reporter) -> None:
+        self._report = report
+        self._queue: deque[EndedConnection] = deque()
+        self._is_running = False
+
+    async def reset(self, connections: Iterable[EndedConnection]) -> None:
+        """Reset both ends of the connections, or add them to the work of a call that is still running."""
+        self._queue.extend(connections)
+        if self._is_running:
+            return
+        self._is_running = True
+        cancelled = threading.Event()
+        try:
+            while self._queue:
+                self._report(await in_daemon_thread(functools.partial(self._run, cancelled)))
+        except OSError as error:
+            self._queue.clear()
+            self._report(Incident(f"cannot reset ended connections: {error.strerror or error}", kind=IncidentKind.CONTINUED))
+        finally:
+            cancelled.set()
+            self._is_running = False
+
+    def _run(self, cancelled: threading.Event) -> Reportable:
+        with (
+            contextlib.closing(TcpCapture(accept_port_pairs(0), is_limited=False)) as capture,
+            contextlib.closing(SegmentSender()) as sender,
+        ):
+            return _Run(capture, sender).process(self._queue, cancelled)
+
+
+class _Run:
+    def __init__(self, capture: TcpCapture, sender: SegmentSender) -> None:
+        self._capture = capture
+        self._sender = sender
+        self._resets = ConnectionResets(secrets.randbits(31))
+        self._route_to = functools.cache(route_to)
+        self._port_pairs = 0
+        self._last_error = ""
+
+    def process(self, queue: deque[EndedConnection], cancelled: threading.Event) -> Reportable:
+        """Reset the connections in a queue, to which another thread may append. Return the result for the log."""
+        while True:
+            if queue:
+                self._add_all(queue)
+            self._send(self._resets.expire(time.monotonic()))
+            deadline = self._resets.deadline()
+            if deadline is None or cancelled.is_set():
+                return self._result()
+            # The responses to a burst must be read before the next one, even if sending it has taken the whole interval.
+            read_s = min(max(deadline - time.monotonic(), BURST_S), READ_S)
+            for captured in self._capture.read(read_s):
+                self._send(self._resets.receive(captured.segment, is_outgoing=captured.packet_type == socket.PACKET_OUTGOING))
+
+    def _add_all(self, queue: deque[EndedConnection]) -> None:
+        while queue:
+            connection = queue.popleft()
+            for source, destination in self._resets.add(connection, is_server_open=not self._abort_local_server(connection)):
+                self._port_pairs |= port_pair_bit(source.port, destination.port)
+        self._capture.set_filter(accept_port_pairs(self._port_pairs))
+
+    def _abort_local_server(self, connection: EndedConnection) -> bool:
+        """Close the socket of a server on this node; return whether it is closed."""
+        try:
+            if not self._route_to(connection.server).is_local:
+                return False
+            abort_socket(connection.destination, connection.source)
+        except OSError as error:
+            self._last_error = f"{connection.server}: {error.strerror}"
+            return False
+        return True
+
+    def _send(self, sends: Iterable[Send]) -> None:
+        for segment, connection, to_server in sends:
+            try:
+                if not to_server:
+                    self._sender.send_to_client(segment)
+                    continue
+                route = self._route_to(connection.server)
+                if route.is_local and connection.destination == connection.virtual:
+                    continue  # the data plane would forward the segment to another server
+                self._sender.send_to_server(segment, connection.server, route, connection.forwarding, connection.tunnel)
+            except OSError as error:
+                self._last_error = f"{segment.destination.address}: {error.strerror}"
+
+    def _result(self) -> Reportable:
+        resets = self._resets
+        if not (resets.silent_clients or resets.silent_servers):
+            return Log(f"Reset both ends of ended connections: {resets.total}")
+        text = (
+            f"cannot confirm the reset of all ended connections: no response from the client for {resets.silent_clients}, "
+            f"and from the server for {resets.silent_servers} of {resets.total}"
+        )
+        if self._last_error:
+            text += f" ({self._last_error})"
+        return Incident(text, kind=IncidentKind.CONTINUED)

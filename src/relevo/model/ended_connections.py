@@ -1,0 +1,31 @@
+"""The servers and connections that Relevo ends on purpose, so that both ends must be reset."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from relevo.model.endpoint import Endpoint
+from relevo.model.service_table import ServerEntry, ServerKey
+from relevo.model.services import Forwarding, Tunnel
+
+EndedServers = Mapping[ServerKey, ServerEntry]
+"""Servers whose TCP connections must end (``node.balancer.ended_servers``). The entry has the forwarding method."""
+
+
+class EndedConnection(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """A TCP connection that a kernel data plane no longer forwards. Its client and its server do not know that yet."""
+
+    client: Endpoint
+    virtual: Endpoint
+    source: Endpoint
+    """The remote endpoint of the server's socket: the client or, with FULLNAT, an address of this node."""
+    destination: Endpoint
+    """The local endpoint of the server's socket. With DR and TUN, it is the virtual one."""
+    server: str
+    """The server's own address."""
+    forwarding: Forwarding
+    tunnel: Tunnel = Tunnel()
+    drops_client: bool = False
+    """Whether this node drops the client's segments. Otherwise the data plane or the host responds to them with a reset."""

@@ -1,0 +1,182 @@
+"""Resets both ends of connections whose sequence numbers are unknown.
+
+TCP accepts a reset only with the exact next sequence number. It reveals that number in the ACK with which it responds to an
+unexpected segment (RFC 5961, RFC 9293 §3.10.7.4), so each end is sent such a probe, in the name of the other end:
+
+    end                  its response goes      it is reset
+    client               to this node           by the data plane or the host; from here if they drop the response
+    NAT, FULLNAT server  to this node           with the acknowledgement number of its response
+    DR, TUN server       to the client          with the sequence number of the client's ACK, or of the client's reset
+
+Probes alternate between segments with and without SYN. A stateful firewall drops an ACK outside the window, but passes a SYN.
+Linux before 6.0 responds to only 1,000 unexpected SYNs per second, but to any number of ACKs.
+
+Invariants:
+
+- A reset has the addresses and ports of an ended connection, and goes to its client or its former server. A forged segment can
+  therefore affect no other connection.
+- A client may reuse its port for a connection to another server. It is reset from here only while the data plane drops its
+  segments, and never after a SYN. A probe does not harm an established connection.
+- The work for a connection ends after ``ATTEMPTS`` probes, whether or not its ends respond.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+import msgspec
+
+from relevo.model import Endpoint, Forwarding
+from relevo.model.ended_connections import EndedConnection
+from relevo.wire.tcp import ACK, RST, SYN, Segment
+
+ATTEMPTS: Final = 10
+"""They outlast the few seconds for which a new master suppresses the resets of its host."""
+ATTEMPT_S: Final = 0.6
+"""Seconds between two probes. A Linux socket responds to one in 0.5 s (``tcp_invalid_ratelimit``)."""
+BURST: Final = 25
+BURST_S: Final = 0.01
+"""At most ``BURST`` connections are probed in this time."""
+
+Direction = tuple[Endpoint, Endpoint]
+"""The source and the destination of segments."""
+
+
+class Send(NamedTuple):
+    segment: Segment
+    connection: EndedConnection
+    to_server: bool
+
+
+class _Progress(msgspec.Struct):
+    connection: EndedConnection
+    is_server_open: bool
+    is_client_open: bool = True
+    attempts: int = 0
+    due: float = 0.0
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether the server's segments bypass this node."""
+        return self.connection.forwarding in (Forwarding.DR, Forwarding.TUN)
+
+
+class ConnectionResets:
+    """The connections that are being reset. ``sequence`` is a random number below 2³¹ for the probes."""
+
+    def __init__(self, sequence: int) -> None:
+        self.total = 0
+        self.silent_clients = 0
+        self.silent_servers = 0
+        self._sequence = sequence
+        self._by_client: dict[Direction, _Progress] = {}
+        self._by_server: dict[Direction, _Progress] = {}
+        self._new: list[_Progress] = []  # the newest is taken first, so that a large backlog does not delay a later switchover
+        self._probed: deque[_Progress] = deque()  # ordered by ``due``
+        self._next_burst_at = 0.0
+
+    def add(self, connection: EndedConnection, *, is_server_open: bool = True) -> Collection[Direction]:
+        """Begin to reset a connection. Return the directions whose segments ``receive`` needs."""
+        progress = _Progress(connection, is_server_open)
+        self._by_client[connection.client, connection.virtual] = progress
+        if not progress.is_direct:
+            self._by_server[connection.destination, connection.source] = progress
+        self._new.append(progress)
+        self.total += 1
+        return (connection.client, connection.virtual), (connection.destination, connection.source)
+
+    def deadline(self) -> float | None:
+        if self._new:
+            return self._next_burst_at
+        if self._probed:
+            return max(self._next_burst_at, self._probed[0].due)
+        return None
+
+    def expire(self, now: float) -> list[Send]:
+        if now < self._next_burst_at:
+            return []
+        self._next_burst_at = now + BURST_S
+        sends = []
+        for _ in range(BURST):
+            if self._new:
+                sends += self._attempt(self._new.pop(), now)
+            elif self._probed and self._probed[0].due <= now:
+                sends += self._attempt(self._probed.popleft(), now)
+        return sends
+
+    def _attempt(self, progress: _Progress, now: float) -> list[Send]:
+        connection = progress.connection
+        with_syn = progress.attempts % 2 == 0
+        sends = []
+        if progress.is_client_open:
+            sends.append(_to_client(connection, SYN | ACK if with_syn else ACK, self._sequence, self._sequence))
+        if progress.is_server_open:
+            sends.append(_to_server(connection, SYN if with_syn else ACK, self._sequence))
+        if not sends or progress.attempts == ATTEMPTS:
+            self._finish(progress)
+            return []
+        progress.attempts += 1
+        progress.due = now + ATTEMPT_S
+        self._probed.append(progress)
+        return sends
+
+    def _finish(self, progress: _Progress) -> None:
+        connection = progress.connection
+        self.silent_clients += progress.is_client_open
+        self.silent_servers += progress.is_server_open
+        # A later connection with the same ports may have replaced this one.
+        if self._by_client.get((connection.client, connection.virtual)) is progress:
+            del self._by_client[connection.client, connection.virtual]
+        if self._by_server.get((connection.destination, connection.source)) is progress:
+            del self._by_server[connection.destination, connection.source]
+
+    def receive(self, segment: Segment, *, is_outgoing: bool) -> list[Send]:
+        """Process a captured segment. A server on this node responds with an outgoing one."""
+        direction = segment.source, segment.destination
+        if direction in self._by_server:
+            return self._from_server(self._by_server[direction], segment)
+        if direction in self._by_client and not is_outgoing:  # probes for a DR server have this direction too
+            return self._from_client(self._by_client[direction], segment)
+        return []
+
+    def _from_server(self, progress: _Progress, segment: Segment) -> list[Send]:
+        """Send at most one reset. A later segment may belong to a new connection with the same ports."""
+        if not progress.is_server_open:
+            return []
+        progress.is_server_open = False
+        if segment.flags & RST:
+            return []
+        if segment.flags & SYN and segment.acknowledged != self._sequence + 1:  # it accepts a new connection, not the probe
+            return []
+        return [_to_server(progress.connection, RST, segment.acknowledged)]
+
+    def _from_client(self, progress: _Progress, segment: Segment) -> list[Send]:
+        connection = progress.connection
+        resets_server = progress.is_direct and progress.is_server_open
+        if segment.flags & SYN:
+            progress.is_client_open = False
+            return []
+        if segment.flags & RST:
+            progress.is_client_open = False
+            if not resets_server or segment.sequence == self._sequence:  # the latter responds to the client's own probe
+                return []
+            progress.is_server_open = False
+            return [_to_server(connection, RST, segment.sequence)]
+        if not progress.is_client_open:
+            return []
+        sends = []
+        if connection.drops_client:
+            sends.append(_to_client(connection, RST | ACK, segment.acknowledged, segment.sequence))
+        if resets_server:  # the number is too high if the server has missed data; its next probe then provides the right one
+            sends.append(_to_server(connection, RST, segment.sequence))
+        return sends
+
+
+def _to_client(connection: EndedConnection, flags: int, sequence: int, acknowledged: int) -> Send:
+    return Send(Segment(connection.virtual, connection.client, flags, sequence, acknowledged), connection, to_server=False)
+
+
+def _to_server(connection: EndedConnection, flags: int, sequence: int) -> Send:
+    return Send(Segment(connection.source, connection.destination, flags, sequence), connection, to_server=True)

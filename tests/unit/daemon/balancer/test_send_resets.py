@@ -1,0 +1,60 @@
+"""The thread that resets connections, and its reports."""
+
+import asyncio
+import socket
+from unittest.mock import Mock
+
+import pytest
+
+from relevo.daemon.balancer import send_resets
+from relevo.fsm.events import Log
+from relevo.host.sockets.abort_socket import abort_socket
+from relevo.model import Endpoint, Forwarding
+from relevo.model.ended_connections import EndedConnection
+from relevo.node.balancer import connection_resets
+
+pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
+VIP = Endpoint("127.0.0.80", 80)
+
+
+def ended(client, server):
+    ends = {"client": Endpoint(client, 1000), "source": Endpoint(client, 1000), "destination": Endpoint(server, 80)}
+    return EndedConnection(**ends, virtual=VIP, server=server, forwarding=Forwarding.NAT)
+
+
+def reports_of(*rounds):
+    """Each round has connections that are passed in concurrent calls."""
+    reports = []
+
+    async def run():
+        sender = send_resets.ResetSender(reports.append)
+        for connections in rounds:
+            await asyncio.gather(*(sender.reset([each]) for each in connections))
+
+    asyncio.run(run())
+    return reports
+
+
+def test_connections_that_end_together_are_logged_once():
+    connections = [ended("127.0.0.2", "127.0.0.9"), ended("127.0.0.3", "127.0.0.9")]
+    assert reports_of(connections) == [Log("Reset both ends of ended connections: 2")]
+
+
+def test_unreachable_ends_are_reported_with_the_cause(monkeypatch):
+    monkeypatch.setattr(connection_resets, "ATTEMPTS", 1)
+    monkeypatch.setattr(connection_resets, "ATTEMPT_S", 0)
+    (report,) = reports_of([ended("198.51.100.7", "203.0.113.1")])
+    assert report.text.endswith("from the client for 1, and from the server for 1 of 1 (203.0.113.1: Network is unreachable)")
+
+
+def test_missing_capability_is_reported_each_time(monkeypatch):
+    monkeypatch.setattr(send_resets, "TcpCapture", Mock(side_effect=PermissionError(1, "Operation not permitted")))
+    reports = reports_of(*[[ended("127.0.0.2", "127.0.0.9")]] * 2)
+    assert [report.text for report in reports] == ["cannot reset ended connections: Operation not permitted"] * 2
+
+
+def test_abort_of_a_connection_that_is_gone_leaves_the_listening_socket():
+    with socket.create_server((VIP.address, VIP.port)):
+        abort_socket(VIP, Endpoint("127.0.0.2", 1000))
+        with socket.create_connection((VIP.address, VIP.port)) as client:
+            assert client.getpeername() == (VIP.address, VIP.port)

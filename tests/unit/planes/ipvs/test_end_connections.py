@@ -1,0 +1,108 @@
+"""The selection of the entries of ended servers. ``tests/conformance/ending.py`` tests it with the kernel."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.service_table import Connection, ServerEntry, ServerState, ServiceEntry, ServiceState
+from relevo.planes.ipvs import end_connections
+from relevo.planes.ipvs.end_connections import EntryRemover, clients_by_target
+
+CLIENT, VIP = Endpoint("198.51.100.7", 40000), Endpoint("192.0.2.80", 80)
+A, B = Endpoint("10.0.0.1", 80), Endpoint("10.0.0.2", 80)
+KEY = ServiceKey(Protocol.TCP, VIP)
+MARK, OTHER_MARK = (ServiceKey(Protocol.TCP, Endpoint("0.0.0.0", 0), mark=mark) for mark in (1, 2))
+
+
+def connection(server, **changes):
+    return Connection(**{"protocol": Protocol.TCP, "state": "ESTABLISHED"} | changes, client=CLIENT, virtual=VIP, server=server)
+
+
+class Kernel:
+    def __init__(self, directory):
+        self.sysctl = directory / "expire_nodest_conn"
+        self.sysctl.write_text("0")
+        self.release = "5.9.0-1-amd64"
+        self.error = 0
+        self.remover = EntryRemover()
+
+    def change(self, commands):
+        assert self.sysctl.read_text() == "1"
+        return [self.error] * len(commands)
+
+    def end(self, *connections, key=KEY, server=A, table=None, forwarding=Forwarding.NAT, has_unlisted=False):
+        states = [
+            ServiceState(
+                service=ServiceEntry(key=each), servers=tuple(ServerState(server=ServerEntry(endpoint=e)) for e in present)
+            )
+            for each, present in (table or {key: []}).items()
+        ]
+        ended = {(key, server): ServerEntry(endpoint=server, forwarding=forwarding)}
+        self.remover.keep_entries()
+        return self.remover.end(self, ended, clients_by_target(connections), states, has_unlisted=has_unlisted)
+
+    def deletes(self, *others, **options):
+        (ended,) = self.end(connection(A), *others, **options)
+        return not ended.drops_client
+
+
+@pytest.fixture
+def kernel(tmp_path, monkeypatch):
+    kernel = Kernel(tmp_path)
+    monkeypatch.setattr(end_connections, "SYSCTLS", tmp_path)
+    monkeypatch.setattr(end_connections, "DELETION_S", 0)
+    monkeypatch.setattr(end_connections, "os", SimpleNamespace(uname=lambda: kernel))
+    return kernel
+
+
+@pytest.mark.parametrize(("forwarding", "destination"), [(Forwarding.NAT, A), (Forwarding.DR, VIP), (Forwarding.TUN, VIP)])
+def test_only_open_tcp_connections_of_the_server_are_returned(kernel, forwarding, destination):
+    others = connection(A, state="TIME_WAIT"), connection(A, template=True), connection(A, protocol=Protocol.SCTP), connection(B)
+    (ended,) = kernel.end(connection(A), *others, key=MARK, forwarding=forwarding)
+    assert (ended.source, ended.destination, ended.server) == (CLIENT, destination, A.address)
+
+
+def test_entries_stay_while_another_removed_server_has_an_open_connection(kernel):
+    assert not kernel.deletes(connection(B))
+    assert kernel.deletes(connection(B, state="CLOSE"))
+    assert kernel.deletes(connection(B), table={KEY: [B]})
+    assert kernel.sysctl.read_text() == "0"
+
+
+def test_entries_of_an_ended_server_are_deleted_later_unless_it_has_returned(kernel):
+    kernel.end(server=B)
+    assert kernel.deletes(connection(B))
+    kernel.remover.forget((KEY, B))
+    assert not kernel.deletes(connection(B))
+
+
+def test_sysctl_of_the_administrator_is_off_until_all_ended_servers_are_listed(kernel):
+    kernel.sysctl.write_text("1")
+    assert (kernel.deletes(has_unlisted=True), kernel.sysctl.read_text()) == (False, "0")
+    assert (kernel.deletes(connection(B)), kernel.sysctl.read_text()) == (True, "1")
+    kernel.sysctl.write_text("0")
+    assert (kernel.deletes(), kernel.sysctl.read_text()) == (True, "0")
+
+
+@pytest.mark.parametrize("limitation", ["old kernel", "rejected command", "no sysctl"])
+def test_clients_are_reset_by_the_caller_if_the_kernel_cannot_delete_entries(kernel, limitation):
+    if limitation == "old kernel":
+        kernel.release = "5.8.18"
+    elif limitation == "rejected command":
+        kernel.error = 12
+    else:
+        kernel.sysctl.unlink()
+    assert not kernel.deletes()
+
+
+@pytest.mark.parametrize("key", [MARK, ServiceKey(Protocol.TCP, Endpoint(VIP.address, 0))])
+def test_connection_belongs_to_a_service_for_any_port_unless_its_port_has_a_service(kernel, key):
+    server = Endpoint(A.address, 0)
+    assert kernel.end(connection(A), key=key, server=server)
+    assert not kernel.end(connection(A), key=key, server=server, table={key: [], KEY: []})
+
+
+def test_connection_that_may_belong_to_a_server_in_the_table_is_not_ended(kernel):
+    assert not kernel.end(connection(A), table={KEY: [A]})
+    assert not kernel.end(connection(A), key=MARK, table={MARK: [], OTHER_MARK: [A]})
