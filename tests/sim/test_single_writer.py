@@ -11,7 +11,8 @@ from relevo.node.vrrp.inputs import Observation, PlaneReady
 from tests.recordings import decisions, segments
 from tests.scale import seeds
 from tests.sim.service_host import ServiceHost
-from tests.sim.writer_cluster import PRIMARY, REPLICA, ROLES, SERVERS, SILENT, TICK_S, A, B, C, Cluster, configuration
+from tests.sim.writer_cluster import SERVERS, TICK_S, A, B, C, Cluster, configuration
+from tests.sim.writer_invariants import FULL, PRIMARY, REPLICA, ROLES, SILENT, STOPPED
 
 SETTINGS = (
     "sorry_server 10.0.0.9 80", "inhibit_on_failure", "max_unavailable 34%", "persistence_timeout 60", "ha_suspend", "quorum 2",
@@ -25,7 +26,7 @@ def random_configuration(cluster: Cluster, count: int = 3) -> Configuration:
     rng, vrrp = cluster.rng, bool(cluster.nodes[0].balancer.configuration.vrrp_instances)
     settings = "\n".join(("single_writer", *rng.sample(SETTINGS, 3)))
     check = f"alpha off\nretry {rng.randrange(2)}\nrise {rng.randint(1, 3)}"
-    return configuration(settings, rng.sample(SERVERS, count), check, vrrp=vrrp)
+    return configuration(settings, tuple(rng.sample(SERVERS, count)), check, vrrp=vrrp)
 
 
 def random_event(cluster: Cluster) -> None:
@@ -44,30 +45,77 @@ def random_event(cluster: Cluster) -> None:
         case 4:
             node.unreachable = set(rng.choice(((), (), (server,), SERVERS)))
         case 5:
-            cluster.partitioned = not cluster.partitioned
+            node.segment = rng.randrange(3)
         case _:
             cluster.roles[server] = rng.choice((PRIMARY, *ROLES))
 
 
-@pytest.mark.parametrize("seed", seeds(6, 600))
-def test_no_node_uses_two_servers_and_all_nodes_agree_afterwards(seed: int) -> None:
-    cluster = Cluster(seed, 1 + seed % 3, configuration(vrrp=bool(seed % 4)))
-    for _ in range(30):
+def settled_cluster(seed: int, count: int) -> Cluster:
+    """Return a cluster with the writer A. The other servers are replicas, or have not been seen yet."""
+    cluster = Cluster(seed, count, configuration(check=f"retry {seed % 5 // 3}\nrise {1 + seed % 7 // 4}", vrrp=seed % 8 > 1))
+    cluster.run({server: cluster.rng.choice((REPLICA, STOPPED)) for server in (B, C)}, 3)
+    return cluster
+
+
+def run_random_faults(cluster: Cluster, count: int) -> None:
+    for _ in range(count):
         random_event(cluster)
-        cluster.run(duration_s=cluster.rng.choice((0, 0.1, 0.5, 3)))
-    cluster.partitioned, declared = False, random_configuration(cluster)
+        cluster.run(duration_s=cluster.rng.choice((0, 0.1, 0.5, 4)))
+    declared = random_configuration(cluster)
     cluster.make_master(cluster.nodes[0])
     for node in cluster.nodes:
-        node.unreachable = set()
+        node.unreachable, node.segment = set(), 0
         node.override(A, ServerMode.READY)
         node.configure(declared)
-    first, *others = cluster.run()
+    first, *others = cluster.run({server: PRIMARY for server, role in cluster.roles.items() if role is FULL})
     primaries = {server for server, role in cluster.roles.items() if role is PRIMARY}
-    assert all(serving == first for serving in others)
-    assert first == primaries or (len(primaries) > 1 and first < primaries)
+    assert all(serving == first for serving in others), "invariant 6: the nodes have different writers"
+    assert first <= primaries
     for node in cluster.nodes:
         assert any(node.conflicts[-1:]) is (len(primaries) > 1)
+    if len(primaries) == 1 and not first:  # the only reason is an outdated primary, which an operator can accept
+        for node in cluster.nodes:
+            node.override(*primaries, ServerMode.READY)
+        assert all(serving == primaries for serving in cluster.run(duration_s=1))
+
+
+@pytest.mark.parametrize("seed", seeds(3, 5000))
+def test_random_faults_violate_no_invariant(seed: int) -> None:
+    run_random_faults(settled_cluster(seed, 2 + seed % 2), 14)
+
+
+@pytest.mark.parametrize("seed", seeds(3, 600))
+def test_random_faults_from_the_start_are_replayed_from_the_recording(seed: int) -> None:
+    cluster = Cluster(seed, 1 + seed % 3, configuration(vrrp=bool(seed % 4)), records=True)
+    run_random_faults(cluster, 30)
+    for node in cluster.nodes:
         decisions(segments(balancer=node.recording), WriterChanged)
+
+
+@pytest.mark.parametrize("seed", seeds(3, 5000))
+def test_isolated_nodes_without_clients_never_replace_the_writer(seed: int) -> None:
+    cluster = settled_cluster(seed, 2 + seed % 2)
+    rng = cluster.rng
+    for _ in range(rng.choice((1, 1, 1, 2))):
+        master, *others = rng.sample(cluster.nodes, len(cluster.nodes))
+        isolated = others[: rng.randint(1, len(others))]
+        cluster.make_master(master)
+        cluster.run({B: PRIMARY}, rng.choice((0, 2)))
+        for node in isolated:
+            node.segment, node.unreachable, node.has_clients = rng.randint(1, 2), {A}, False
+        for _ in range(3):
+            node = rng.choice(cluster.nodes)
+            if rng.random() < 0.3:
+                node.restart(daemon=node in isolated and rng.random() < 0.5)
+            cluster.make_master(master, *rng.sample(isolated, rng.randint(0, len(isolated))))
+            cluster.run({rng.choice((B, C)): rng.choice((PRIMARY, *ROLES))}, rng.choice((0.5, 2, 4)))
+        for node in isolated:
+            node.segment, node.unreachable, node.has_clients = 0, set(), True
+        cluster.make_master(rng.choice(cluster.nodes))
+        servers = cluster.run(duration_s=6)
+        assert master.history[-1] == A, "invariant 4: the writer was replaced"
+        assert cluster.written == {A}, "invariant 4: a client has reached another server"
+        assert all(serving == {A} for serving in servers), "invariant 6: a node has not returned to the writer"
 
 
 @pytest.mark.parametrize("seed", seeds(3, 200))
@@ -135,7 +183,9 @@ def test_master_that_was_partitioned_with_the_former_primary_adopts_the_newer_wr
     first, second = cluster.nodes
     cluster.run()
     cluster.partitioned, first.unreachable, second.unreachable = True, {B, C}, {A}
+    cluster.make_master(first, second)
     assert cluster.run({B: PRIMARY}) == [{A}, {B}]
+    cluster.make_master(first)
     cluster.partitioned, first.unreachable, second.unreachable = False, set(), set()
     assert cluster.run() == [{B}, {B}]
     assert second.history == [A, B]

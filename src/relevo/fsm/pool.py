@@ -197,6 +197,8 @@ class PoolMachine:
             return []
         old, new = (writer.formatted(self.service.protocol) if writer else "none" for writer in (before.writer, choice.writer))
         line = Log(f"Changing the writer of VS {self.service.label} from {old} to {new}")
+        if before.writer in choice.suspended:
+            line = Log(f"Suspending the writer {old} of VS {self.service.label}: it keeps its sessions, but receives no new ones")
         return [line, WriterChanged(self.service.name, choice.writer), *self._update_quorum(now)]
 
     def _on_server_transition(self, health: ServerHealth, by: CheckName, reason: Reason | None, now: float) -> list[Effect]:
@@ -367,7 +369,7 @@ class PoolMachine:
     def live_weight(self) -> int:
         """Return the weight that counts towards the quorum."""
         if self.service.single_writer:
-            return sum(health.live_weight for server, health in self.servers.items() if server == self.choice.writer)
+            return sum(health.weight for server, health in self.servers.items() if server == self.choice.writer)
         return self._live_weight - sum(health.live_weight for health in self._backups)
 
     @property

@@ -8,7 +8,7 @@ A real server has an entry with its weight, an entry with weight 0 (which keeps 
     up, but replaced                 absent *      0                          * 0 while it is drained
 
 The sorry server replaces all servers, and the primary and backup servers replace each other. With ``single_writer``, only the
-writer has an entry.
+writer has an entry, which has weight 0 while the writer is suspended.
 
 These are pure functions of the state in ``pool``.
 """
@@ -56,7 +56,7 @@ def desired_for_writer(service: VirtualServer, servers: Iterable[ServerHealth], 
     entries = [
         _entry(service, health.server, health.weight if choice.writer else 0)
         for health in servers
-        if health.server.endpoint == choice.writer or health.server.endpoint in choice.undecided
+        if health.server.endpoint == choice.writer or health.server.endpoint in choice.suspended
     ]
     return [_desired_for_key(service, key, entries) for key in service.keys]
 

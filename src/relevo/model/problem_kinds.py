@@ -213,6 +213,9 @@ class Kind(enum.StrEnum):
         "demote the wrong server in the database, or set it to maint with relevo server",
     )
     """Several real servers of a ``single_writer`` service pass their checks, usually because a former primary has restarted."""
+    WRITER_NOT_CHECKED = "writer_not_checked", "has a writer that cannot be checked"
+    """The writer of a ``single_writer`` service is full, is paused or rejects the login, or its check cannot run. It keeps its
+    clients, but a change of its role would not be detected. Fix the cause that the problem names."""
     SERVERS_DOWN = "servers_down", "is degraded"
     """Some real servers fail their health checks, but the virtual server still has quorum. Run ``relevo explain`` on the virtual
     server and restore the failed servers."""

@@ -180,6 +180,8 @@ class ReasonKind(enum.StrEnum):
     WRITER_KEPT = "writer_kept", "{} pass their checks; only {} receives connections"
     NONE_CHOSEN = "none_chosen", "{} pass their checks; none of them receives connections"
     PEER_WRITER_FAILS = "peer_writer_fails", "the writer of a peer does not pass the checks of this node"
+    OUTDATED_PRIMARY = "outdated_primary", "{} may have outdated data; to use it anyway, set it to ready with relevo server"
+    WRITER_SUSPENDED = "writer_suspended", "the writer {} keeps its sessions, but receives no new connections"
     WRITER_UNCONFIRMED = "writer_unconfirmed", "a server has no current check result"
     # -- clock steps
     SET_FORWARD = "set_forward", "forward by {}; earlier events keep their original timestamps"

@@ -111,6 +111,10 @@ class ServiceKey(msgspec.Struct, frozen=True, order=True, gc=False):
         return cls(Protocol.TCP, Endpoint("::" if ipv6 else "0.0.0.0"), mark)  # noqa: S104 - a placeholder, not a bind address
 
 
+UNLISTED_SOURCE: Final = "a source that no longer lists it"
+"""The ``source`` of a discovered server that is being drained before its removal."""
+
+
 class RealServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """One server of a pool. It is up when all of its ``checks`` are up; without checks it is always up."""
 

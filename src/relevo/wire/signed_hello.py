@@ -35,7 +35,10 @@ def encode(hello: Hello, key: bytes, sender: str, receiver: str) -> bytes:
             hello = replace(hello, departures=hello.departures[:-1], ending=hello.ending if hello.departures else None)
         body = _encode(hello)
     if len(body) > MAX_HELLO - TAG_SIZE:  # the writers need the space, and the prefixes are only displayed
-        body = _encode(replace(hello, announced=()))
+        hello = replace(hello, announced=())
+        body = _encode(hello)
+    if len(body) > MAX_HELLO - TAG_SIZE:  # each node also detects outdated servers itself
+        body = _encode(replace(hello, writers=tuple(replace(claim, outdated=()) for claim in hello.writers)))
     return sign(body, key, sender, receiver)
 
 

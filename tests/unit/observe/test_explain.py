@@ -184,7 +184,7 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
      "MAINT for 12 min 0 s. It was taken out of service by anna, 12 min 0 s ago."),
     (real(override="weight 7", **BY_ANNA), real(override="drain", **BY_ANNA),
      "UP for 1.0 s. It was set to weight 7 by anna, 12 min 0 s ago."),
-    (real(writer=True), real(), "It is the writer, and stays the writer for as long as it passes its checks."),
+    (real(writer=True), real(), "It is the writer, and keeps its sessions until it reports another role or is replaced."),
     (real(backup=True), real(), "It is a backup server, which receives traffic after the primary servers have failed."),
     (real(standby=True), real(), "STANDBY for 1.0 s. It is not the writer, so its checks are expected to fail (single_writer)."),
     (real(override="weight 0", unused=IN_FAULT), real(override="weight 0"), ""),

@@ -12,7 +12,8 @@ from relevo.model.writer import WriterChoice
 from relevo.node.balancer.inputs import UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.explain import remarks
-from tests.sim.writer_cluster import PRIMARY, REPLICA, STOPPED, A, B, C, Cluster
+from tests.sim.writer_cluster import A, B, C, Cluster
+from tests.sim.writer_invariants import PRIMARY, REPLICA, STOPPED
 from tests.unit.node.balancer.fallback_servers import Host, three_blocks
 from tests.unit.node.balancer.scenario import NAME, Scenario, at, server, service, service_snapshots
 

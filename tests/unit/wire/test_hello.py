@@ -6,7 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.model.reason import Reason, ReasonKind, text_reason
-from relevo.model.writer import MAX_CLAIMS, MAX_TERM, Rank, WriterClaim
+from relevo.model.writer import MAX_CHANGES, MAX_CLAIMS, MAX_TERM, Rank, WriterClaim
 from relevo.wire.hello import MAX_HELLO, MAX_MASTERS, MAX_NAME, MAX_PREFIXES, MAX_TEXT, Hello, StepDownReport, truncate
 from relevo.wire.signed_hello import decode, encode
 
@@ -25,8 +25,12 @@ def test_the_longest_message_fits_a_frame() -> None:
     assert decode(sent, b"key", *ADDRESSES) == longest
     explained = replace(longest, structured_reason=Reason(ReasonKind.TEXT, (longest.worst,)))
     assert encode(explained, b"key", *ADDRESSES) == sent  # the receiver would reject a longer one, and consider the node down
-    claiming = replace(longest, writers=(WriterClaim(2**32 - 1, 2**32 - 1, Rank.MASTER, MAX_TERM),) * MAX_CLAIMS)
+    claiming = replace(
+        longest, writers=(WriterClaim(2**32 - 1, 2**32 - 1, Rank.MASTER, MAX_TERM, MAX_TERM, MAX_CHANGES),) * MAX_CLAIMS
+    )
     assert decode(encode(claiming, b"key", *ADDRESSES), b"key", *ADDRESSES) == replace(claiming, announced=())
+    with_outdated = replace(claiming, writers=tuple(replace(claim, outdated=(2**32 - 1,) * 3) for claim in claiming.writers))
+    assert encode(with_outdated, b"key", *ADDRESSES) == encode(claiming, b"key", *ADDRESSES)
 
 
 def test_older_message_is_decoded_and_unknown_fields_are_skipped() -> None:

@@ -27,6 +27,7 @@ from relevo.daemon.balancer.ipc_messages import PlaneResponse, ReadAccess
 from relevo.daemon.balancer.misc_check_runner import MiscCommands
 from relevo.daemon.balancer.plane_repair import PlaneRepair
 from relevo.daemon.balancer.send_resets import ResetSender
+from relevo.daemon.balancer.writer_store import WriterStore
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Daemon, StepsFuture
@@ -51,7 +52,7 @@ from relevo.model.checks import PingCheck
 from relevo.model.path_check import PathResult
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.subject import SubjectKind, owners
-from relevo.node.balancer.effects import StartDiagnosis
+from relevo.node.balancer.effects import RememberWriters, StartDiagnosis
 from relevo.node.balancer.flood_protection import FloodProtectionChanged
 from relevo.node.balancer.inputs import (
     DrainRoutes,
@@ -59,6 +60,7 @@ from relevo.node.balancer.inputs import (
     PeerDigests,
     PeerWriters,
     RestoredState,
+    ServersReady,
     UseConfiguration,
     UseOverrides,
 )
@@ -101,7 +103,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self.recording = memoryview(mmap(-1, SIZE))  # shared memory: each worker writes to it, and it survives restarts
-        self.overrides = ServerOverrides(daemon.state, self._send_overrides, self.report)
+        self.overrides = ServerOverrides(daemon.state, self._send_overrides, self.report, self._send_ready)
         self.awaits_servers = False  # set by discovery to delay the first worker until real servers are found
         self._commands = MiscCommands(self.send, self.report)
         self._diagnostics = Diagnostics(daemon)
@@ -121,6 +123,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._results: dict[CheckKey, Result] = {}
         self._with_quorum: set[str] = set()
         self._writers: dict[str, Endpoint | None] = {}
+        self._writer_store = WriterStore(daemon.state)
 
         # Withdrawal of BGP routes.
         self._withdrawn = False
@@ -141,6 +144,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             drained=self._withdrawn,
             removed=None if self._first else frozenset(self._removed),
             restored=restored if self._had_worker else None,
+            writer_memory=self._writer_store.memory,
         )
         self._first, self._had_worker = False, True
         self._cancel_resize()  # the new worker must not receive the response
@@ -165,6 +169,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             if self.needed:
                 sandbox.preload_modules(ROLES[self.daemon.plane.name])
             self.overrides.recover(configuration)
+            self._writer_store.recover()
             return None
         self._first = False
         if not self.needed:
@@ -249,7 +254,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                     self._results.pop(key, None)
             case ipc_messages.ReconcileResult(error=error):
                 self._record_reconciliation(error)
-            case QuorumChanged() | WriterChanged():
+            case QuorumChanged() | WriterChanged() | RememberWriters():
                 self._record_pool(message)
             case Drained():
                 self._drained.set()
@@ -298,7 +303,10 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         if self._resize is not None:
             self._resize.cancel()
 
-    def _record_pool(self, change: QuorumChanged | WriterChanged) -> None:
+    def _record_pool(self, change: QuorumChanged | WriterChanged | RememberWriters) -> None:
+        if isinstance(change, RememberWriters):
+            self._writer_store.update(change.memory)
+            return
         if isinstance(change, WriterChanged):
             self._writers[change.service] = change.writer
         elif change.up:
@@ -329,6 +337,9 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
 
     def _send_overrides(self, overrides: tuple[ServerOverride, ...]) -> None:
         self.send(UseOverrides(overrides))
+
+    def _send_ready(self, servers: tuple[ServerOverride, ...]) -> None:
+        self.send(ServersReady(servers))
 
     async def snapshot(self) -> Mapping[str, Any]:
         """Return the worker's snapshot plus the unsupported features: the sandboxed worker cannot read the host's firewall."""

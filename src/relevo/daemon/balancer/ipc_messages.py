@@ -20,7 +20,7 @@ from relevo.model.connection_log import LogBatch
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.service_table import SyncState
 from relevo.node.balancer.config_consistency import ServiceStatus
-from relevo.node.balancer.effects import ServerFound, ServiceFound, StartDiagnosis
+from relevo.node.balancer.effects import RememberWriters, ServerFound, ServiceFound, StartDiagnosis
 from relevo.node.balancer.flood_protection import FloodProtectionChanged
 from relevo.node.balancer.inputs import (
     Diagnosed,
@@ -28,6 +28,7 @@ from relevo.node.balancer.inputs import (
     MasterInstances,
     PeerDigests,
     PeerWriters,
+    ServersReady,
     UseConfiguration,
     UseOverrides,
 )
@@ -135,6 +136,7 @@ FromWorker = (
     | QuorumChanged
     | FailoverChanged
     | WriterChanged
+    | RememberWriters
     | BlockQuorumChanged
     | ServiceFound
     | PlaneReady
@@ -216,6 +218,7 @@ ToWorker = (
     | SpeakerReport
     | UseConfiguration
     | UseOverrides
+    | ServersReady
     | Observation
     | TakeSnapshot
     | Reload

@@ -42,14 +42,20 @@ MAX_LISTED: Final = 20
 STAMP_LIFETIME_S: Final = 60.0
 """Seconds for which the last command for a server is remembered. The command of a peer is rejected as late much sooner."""
 
+Listener = Callable[[tuple[ServerOverride, ...]], None]
+
 
 class ServerOverrides:
-    """The active overrides. ``changed`` receives all of them after each change; those with ``keep`` are stored in ``state``."""
+    """The active overrides. ``changed`` receives all of them after each change; those with ``keep`` are stored in ``state``.
 
-    def __init__(self, state: StateStore, changed: Callable[[tuple[ServerOverride, ...]], None], report: Reporter) -> None:
+    ``set_ready`` receives the servers of each ``ready`` command, which may change no override.
+    """
+
+    def __init__(self, state: StateStore, changed: Listener, report: Reporter, set_ready: Listener = lambda _: None) -> None:
         self.active: tuple[ServerOverride, ...] = ()
         self._state = state
         self._changed = changed
+        self._set_ready = set_ready
         self._report = report
         self._stored: tuple[ServerOverride, ...] = ()  # the overrides that were last passed to the state store
         self._written: tuple[ServerOverride, ...] = ()  # the overrides in the file, while a write is pending
@@ -100,6 +106,8 @@ class ServerOverrides:
         overrides |= {(override.service, override.server): override for override in new_overrides}
         # "ready" clears an override, and is not stored.
         self._use(tuple(override for override in overrides.values() if override.mode is not ServerMode.READY))
+        if request.mode is ServerMode.READY:
+            self._set_ready(tuple(new_overrides))
         for override in new_overrides:
             self._log(override)
         self._report(ClearProblem(Kind.OVERRIDES_LOST))  # the operator is managing the overrides again

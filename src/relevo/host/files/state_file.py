@@ -36,6 +36,7 @@ class StateName(enum.StrEnum):
     MARKER = "format.json"
     OVERRIDES = "orders.json"
     DISCOVERED = "discovered.json"
+    OUTDATED_PRIMARIES = "outdated-primaries.json"
     ROLLBACK_INDEX = "configurations/index.json"
     ROLLBACK_COPIES = "configurations"
     EVENTS = "events.jsonl"

@@ -72,6 +72,7 @@ class Balancer:
         if state.removed is not None:
             self.table.adopt(state.removed)
         self.routes.states = dict(state.routes)
+        self.services.writer_memory = state.writer_memory
         for observed in state.inputs():
             self.receive(observed, now)
 

@@ -8,6 +8,7 @@ from relevo.fsm.events import BlockQuorumChanged, FailoverChanged, QuorumChanged
 from relevo.fsm.reporting import Reportable
 from relevo.model import Check, ServiceKey
 from relevo.model.path_check import PathTarget
+from relevo.model.writer import WriterMemory
 from relevo.node.balancer.flood_protection import FloodProtectionChanged
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
@@ -52,6 +53,12 @@ class ServiceFound(msgspec.Struct, frozen=True, tag=True):
     up: bool
 
 
+class RememberWriters(msgspec.Struct, frozen=True, tag=True):
+    """The state of all ``single_writer`` services, by name, for the next balancer process."""
+
+    memory: dict[str, WriterMemory]
+
+
 Effect = (
     Reportable
     | StartProbe
@@ -63,6 +70,7 @@ Effect = (
     | QuorumChanged
     | FailoverChanged
     | WriterChanged
+    | RememberWriters
     | BlockQuorumChanged
     | ServiceFound
     | PlaneReady

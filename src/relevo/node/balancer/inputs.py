@@ -39,6 +39,12 @@ class UseOverrides(msgspec.Struct, frozen=True, tag="Orders"):
     overrides: tuple[ServerOverride, ...] = msgspec.field(default=(), name="orders")
 
 
+class ServersReady(msgspec.Struct, frozen=True, tag="ServersReady"):
+    """An operator has run ``relevo server … ready`` for these servers, whether or not they had an override."""
+
+    servers: tuple[ServerOverride, ...]
+
+
 class RestoredState(msgspec.Struct, frozen=True, tag="Recalled"):
     """The state of a previous balancer's checks and pools: its ``Services.results``, and the services that had quorum."""
 
@@ -143,6 +149,7 @@ Input = (
     UseConfiguration
     | MasterInstances
     | UseOverrides
+    | ServersReady
     | RestoredState
     | LocalAddresses
     | Observation

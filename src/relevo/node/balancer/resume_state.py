@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import msgspec
 
 from relevo.model import ServerOverride, ServiceKey
+from relevo.model.writer import WriterMemory
 from relevo.node.balancer.inputs import DrainRoutes, Input, MasterInstances, RestoredState, UseOverrides
 from relevo.node.balancer.select_bgp_routes import RouteState
 from relevo.node.vrrp.effects import LocalAddresses
@@ -28,6 +29,7 @@ class BalancerState(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the BGP routes were withdrawn on request."""
     routes: dict[str, RouteState] = {}
     restored: RestoredState | None = None
+    writer_memory: dict[str, WriterMemory] = {}
 
     def inputs(self) -> Iterator[Input]:
         """Yield the inputs that restore this state. They precede the first configuration."""

@@ -16,8 +16,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from copy import copy
 from typing import ClassVar
 
-from msgspec.structs import replace
-
 from relevo.fsm import check as checking
 from relevo.fsm.base import earliest
 from relevo.fsm.check import Result, Weight
@@ -32,12 +30,21 @@ from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason
 from relevo.model.reload_diff import CheckName, changes, check_names
 from relevo.model.service_table import ServerKey
-from relevo.model.writer import MAX_CLAIMS, WriterChoice, WriterClaim
+from relevo.model.writer import MAX_CLAIMS, WriterChoice, WriterClaim, WriterMemory
 from relevo.node.balancer.connection_retention import ConnectionRetention
-from relevo.node.balancer.effects import CancelProbe, Effect, ReconcileTable, ServerFound, ServiceFound, StartProbe
-from relevo.node.balancer.inputs import Input, PeerWriters, ProbeFinished, RestoredState, UseOverrides
+from relevo.node.balancer.effects import (
+    CancelProbe,
+    Effect,
+    ReconcileTable,
+    RememberWriters,
+    ServerFound,
+    ServiceFound,
+    StartProbe,
+)
+from relevo.node.balancer.inputs import CountersRead, Input, PeerWriters, ProbeFinished, RestoredState, ServersReady, UseOverrides
 from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner, Checks
-from relevo.node.balancer.single_writer import WriterSelection, conflicts_of, rank_of, report_conflicts
+from relevo.node.balancer.single_writer import WriterSelection, rank_of
+from relevo.node.balancer.writer_problems import WriterProblems, problems_of, report_problems
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation
 from relevo.node.vrrp.tracker_values import tracked_services
@@ -50,7 +57,15 @@ Weights = dict[str, dict[Endpoint, dict[CheckName, Weight]]]
 class Services:
     """All virtual servers of a configuration. ``draw`` returns a number in [0, 1), for spreading checks in time."""
 
-    INPUTS: ClassVar[tuple[type, ...]] = (Observation, UseOverrides, LocalAddresses, RestoredState, PeerWriters)
+    INPUTS: ClassVar[tuple[type, ...]] = (
+        Observation,
+        UseOverrides,
+        LocalAddresses,
+        RestoredState,
+        PeerWriters,
+        ServersReady,
+        CountersRead,
+    )
 
     def __init__(self, draw: Callable[[], float]) -> None:
         self.configuration = Configuration()
@@ -60,7 +75,8 @@ class Services:
         self.retention = ConnectionRetention()
         self.writers: dict[str, WriterSelection] = {}
         self.peer_claims: tuple[WriterClaim, ...] = ()
-        self._conflicts: dict[ServiceKey, Reason] = {}  # as last reported
+        self.writer_memory: dict[str, WriterMemory] = {}  # as last reported, or from a previous balancer
+        self._writer_problems: WriterProblems = {}  # as last reported
         self.overrides: tuple[ServerOverride, ...] = ()
         self.local_vips: frozenset[str] | None = None
         """The VIPs that this node holds; ``None`` without VRRP, in which case it holds all of them."""
@@ -75,12 +91,12 @@ class Services:
         clone.pools = {name: copy(pool) for name, pool in self.pools.items()}  # shallow: a reload replaces a pool's servers
         clone.checks, clone.initial_checks = self.checks.copy(), copy(self.initial_checks)
         clone.retention = ConnectionRetention()  # a plan does not read it, but ``configure`` would prune a shared one
-        clone.writers = {name: replace(each, pool=clone.pools[name], checks=clone.checks) for name, each in self.writers.items()}
+        clone.writers = {name: each.copy(clone.pools[name], clone.checks) for name, each in self.writers.items()}
         return clone
 
     def is_starting(self, name: str) -> bool:
         """Whether a service accepts no connections yet, because it waits for its first check results."""
-        return name in self.initial_checks.pending or bool(self.pools[name].choice.undecided)
+        return name in self.initial_checks.pending or self.pools[name].choice.is_starting
 
     def pool_of(self, key: ServiceKey) -> PoolMachine | None:
         """Return the pool of a service in the data plane; ``None`` if it is not in the configuration."""
@@ -134,8 +150,8 @@ class Services:
                 self.local_vips = addresses
                 self._rank_writers()
                 return [*self._suspend(now), *self._choose_writers(self.writers, now)]
-            case PeerWriters(claims=claims):
-                self.peer_claims = claims
+            case PeerWriters() | ServersReady() | CountersRead():
+                self._pass_to_writers(observed, now)
                 return self._choose_writers(self.writers, now)
             case RestoredState():
                 self._restored = observed
@@ -182,8 +198,10 @@ class Services:
         if result is not None and is_new and self.retention.record_result(pool, runner.key, result, now, was_up=was_up):
             effects.append(ReconcileTable())
         if service in self.writers:
-            effects += self.writers[service].record_result(runner, now, was_up=was_up)
+            effects += self.writers[service].checks.record_result(runner, now, was_up=was_up)
             effects += self._choose_writers((service,), now)
+            if self.writers[service].expects_clients(now):
+                effects.append(ReconcileTable())  # this reads the counters
         return effects
 
     def _apply_weight(self, runner: CheckRunner, weight: Weight | None, now: float) -> list[Effect]:
@@ -227,14 +245,37 @@ class Services:
         """Return this node's writers, for its hellos."""
         return tuple(selection.claim() for selection in self.writers.values())[:MAX_CLAIMS]
 
+    def _pass_to_writers(self, observed: PeerWriters | ServersReady | CountersRead, now: float) -> None:
+        match observed:
+            case PeerWriters(claims=claims):
+                self.peer_claims = claims
+                for selection in self.writers.values():
+                    selection.receive_claims(claims, now)
+            case ServersReady(servers=servers):
+                for ready in servers:
+                    if ready.service in self.writers:
+                        self.writers[ready.service].approve(ready.server)
+            case CountersRead() if self.writers:
+                table = {state.service.key: state for state in observed.observed}
+                for selection in self.writers.values():
+                    selection.observe_counters(table)
+
     def _choose_writers(self, services: Iterable[str], now: float) -> list[Effect]:
         effects: list[Effect] = []
         for name in services:
-            pool, choice = self.pools[name], self.writers[name].choose(self.peer_claims, now)
+            pool, choice = self.pools[name], self.writers[name].choose(now)
             if choice != pool.choice:
                 effects += [*self._forward_effects(pool, pool.set_choice(choice, now)), ReconcileTable()]
-        before, self._conflicts = self._conflicts, conflicts_of(self.writers.values())
-        return [*effects, *report_conflicts(before, self._conflicts)]
+            if self.writers[name].memory() != self.writer_memory.get(name):
+                effects += self._remember_writers()
+        before, self._writer_problems = self._writer_problems, problems_of(each.pool for each in self.writers.values())
+        return [*effects, *report_problems(before, self._writer_problems)]
+
+    def _remember_writers(self) -> list[Effect]:
+        before, self.writer_memory = self.writer_memory, {name: each.memory() for name, each in self.writers.items()}
+        if self.writer_memory == before:
+            return []
+        return [RememberWriters(self.writer_memory), ReconcileTable()]  # a reconciliation publishes the claims
 
     def _rank_writers(self) -> None:
         for selection in self.writers.values():
@@ -244,11 +285,15 @@ class Services:
         if not self.configuration.directors.addresses:
             self.peer_claims = ()
         pools = ((name, pool) for name, pool in self.pools.items() if pool.service.single_writer)
-        self.writers = {name: self.writers.get(name) or WriterSelection(pool, self.checks) for name, pool in pools}
+        self.writers = {name: self.writers.get(name) or self._create_selection(pool) for name, pool in pools}
         for selection in self.writers.values():
             selection.configure(now)
+            selection.receive_claims(self.peer_claims, now)
         self._rank_writers()
-        return self._choose_writers(self.writers, now)
+        return [*self._choose_writers(self.writers, now), *self._remember_writers()]
+
+    def _create_selection(self, pool: PoolMachine) -> WriterSelection:
+        return WriterSelection(pool, self.checks, self.writer_memory.get(pool.service.name, WriterMemory()))
 
     # -- time --------------------------------------------------------------------------------------------------
 

@@ -1,170 +1,317 @@
-"""Selects the one server of each ``single_writer`` service that receives connections. The first rule that applies decides:
+"""Selects the one server of each ``single_writer`` service that receives connections. ``fsm.writer`` has the transition tables.
 
-    a peer that this node follows has a writer     that server if it passes, otherwise none
-    the writer still passes                        the writer
-    the writer of another peer passes              that server
-    the previous writer passes again               that server
-    one server passes, and all others fail         that server
-    otherwise                                      none
+Invariants, which ``tests/sim/test_single_writer.py`` checks:
 
-Each check has its own schedule, so the results of two servers describe different moments. After a change, the results that may be
-outdated are therefore *unconfirmed* until their checks have run again, which they do at once. An unconfirmed server counts
-neither as passing nor as failed, but it stays the writer.
+1. While a server receives new connections, no other server has an entry in the table.
+2. The writer keeps its entry, and with it its sessions, until it reports another role, an operator takes it out of service, or
+   another writer is selected.
+3. A writer that responds but cannot be checked keeps receiving connections, unless a replica is promoted meanwhile.
+4. A node that has served no client does not replace a writer that has not failed (see ``WriterVersion``).
+5. A former primary that has passed beside the writer is not selected until it has been a replica, or an operator decides.
+6. Nodes that reach each other and the servers agree on the writer.
 """
 
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
+from copy import copy
+from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from relevo.fsm.pool import PoolMachine
-from relevo.fsm.reporting import raise_or_clear
+from relevo.fsm.pool_entries import at_port
+from relevo.fsm.writer import SERVER_TRANSITIONS, WRITER_TRANSITIONS, ServerSymbol, WriterSymbol
 from relevo.model import Endpoint, ServiceKey, VirtualServer
-from relevo.model.checks import TrackerCheck
-from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Reason, ReasonKind
-from relevo.model.reload_diff import check_names
-from relevo.model.subject import SubjectKind, owners
-from relevo.model.writer import MAX_TERM, Rank, WriterChoice, WriterClaim
-from relevo.node.balancer.connection_retention import LINK_FAILURES
-from relevo.node.balancer.effects import CancelProbe, Effect
-from relevo.node.balancer.problem_subjects import explain_command, subject_of
-from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner, Checks
+from relevo.model.service_table import ServiceState
+from relevo.model.writer import Eligibility, Rank, WriterChoice, WriterClaim, WriterMemory, WriterState
+from relevo.node.balancer.schedule_checks import Checks
+from relevo.node.balancer.writer_checks import Condition, WriterChecks
+
+RECONNECT_S: Final = 5.0
+"""Clients reconnect this soon after a selection, so the counters are read after each check result during this time."""
 
 
-class WriterSelection(msgspec.Struct):
-    """The selection for one ``pool``. Its collections are never mutated, so a shallow copy is safe."""
+class WriterSelection:
+    """The selection for one ``pool``, which continues from ``memory``. Its collections are replaced, never mutated."""
 
-    pool: PoolMachine
-    checks: Checks
-    rank: Rank = Rank.ACTIVE
-    previous: Endpoint | None = None
-    """The server that last received the clients, through this node or a peer that it follows."""
-    term: int = 0
-    is_starting: bool = True
-    unconfirmed: frozenset[CheckKey] = frozenset()
-    unreachable: frozenset[CheckKey] = frozenset()
-    """The checks whose last failure may be due to this node's link."""
+    def __init__(self, pool: PoolMachine, checks: Checks, memory: WriterMemory) -> None:
+        self.pool = pool
+        self.checks = WriterChecks(pool, checks)
+        self.rank = Rank.ACTIVE
+        self._state = memory.state
+        self._selected = memory.selected  # a digest, because a peer's writer may be unknown on this node
+        self._version = memory.version
+        self._eligibility: Mapping[Endpoint, Eligibility] = dict(memory.eligibility)
+        self._servers: Mapping[int, Endpoint] = {}  # by digest
+        self._claims: tuple[WriterClaim, ...] = ()  # of the peers, for this service
+        self._connections: Mapping[Endpoint, int] | None = None  # the last reading of the counters
+        self._reconnects_end_at = 0.0
+        self._is_starting = True
+        if pool.choice.writer is not None and not self._selected:  # a reload has added ``single_writer``
+            self._selected, self._state = _digest(pool.choice.writer), WriterState.SERVING
+            self._version = self._version.changed()
+
+    def copy(self, pool: PoolMachine, checks: Checks) -> WriterSelection:
+        """Return a copy for ``relevo plan``. It must be configured before it is used."""
+        clone = copy(self)
+        clone.pool, clone.checks = pool, replace(self.checks, pool=pool, checks=checks)
+        return clone
+
+    def memory(self) -> WriterMemory:
+        return WriterMemory(self._selected, self._state, self._version, tuple(self._eligibility.items()))
+
+    def claim(self) -> WriterClaim:
+        server = self._selected if self._state is WriterState.SERVING else 0
+        outdated = tuple(digest for digest, each in self._servers.items() if self._is_outdated(each))
+        return WriterClaim.of(_digest(self.pool.service.identity), server, self.rank, self._version, outdated)
+
+    @property
+    def _writer(self) -> Endpoint | None:
+        """The server that was selected last, in any state."""
+        return self._servers.get(self._selected)
+
+    # -- inputs; ``choose`` follows each of them ---------------------------------------------------------------
 
     def configure(self, now: float) -> None:
-        """Run the checks that are new or edited."""
-        self.unconfirmed = frozenset(key for key in self.unconfirmed if key in self.checks.runners)
-        unchecked = [runner for runner in self._runners(self.pool.servers) if not runner.has_result]
-        self.unconfirmed |= {runner.key for runner in unchecked if runner.machine.last is None}  # includes the tracker checks
-        self._recheck(unchecked, now)
+        self.checks.configure(now)
+        self._servers = {_digest(server): server for server in self.checks.runners}
+        self._eligibility = {server: each for server, each in self._eligibility.items() if server in self.checks.runners}
 
-    def record_result(self, runner: CheckRunner, now: float, *, was_up: bool) -> list[Effect]:
-        """Process a result after the pool has. ``was_up`` is the check's previous state."""
-        result, key = runner.machine.last, runner.key
-        if result is None or runner.machine.not_run_result is not None:
-            return []
-        effects: list[Effect] = []
-        if result.failure in LINK_FAILURES:
-            self.unreachable |= {key}
-        elif key in self.unreachable:
-            self.unreachable -= {key}
-            if self.pool.choice.writer is None:
-                self.unconfirmed |= {key}
-                effects = self._recheck_unreachable(now)
-        if result.passed is runner.machine.up:  # otherwise ``retry`` or ``rise`` is still counting
-            self.unconfirmed -= {key}
-        if not was_up and self.pool.servers[key.server].up:  # after a switchover, the former primary still appears to pass
-            self._recheck(self._runners(server for server in self._up() if server != key.server), now)
-        return effects
+    def receive_claims(self, claims: Iterable[WriterClaim], now: float) -> None:
+        service, before = _digest(self.pool.service.identity), self._claims
+        self._claims = tuple(claim for claim in claims if claim.service == service)
+        if {claim.server for claim in before} != {claim.server for claim in self._claims}:
+            self.checks.probe_all(now)  # a peer that has noticed a change may be waiting for this node
 
-    def _recheck_unreachable(self, now: float) -> list[Effect]:
-        """The link may have returned, and the first server to respond must not win. Probes from before then are restarted."""
-        runners = [runner for runner in self._runners(self.pool.servers) if runner.key in self.unreachable]
-        running = [leader for runner in runners if (leader := runner.leader or runner).running]
-        for leader in running:
-            leader.running = False
-        self.unreachable = frozenset()
-        self._recheck(runners, now)
-        return [CancelProbe(leader.key) for leader in running]
+    def approve(self, name: str) -> None:
+        """Process ``relevo server … ready`` for the server with this endpoint."""
+        for server in self._servers.values():
+            if str(server) == name and self.checks.condition(server) is Condition.PASSES:
+                self._step_server(server, ServerSymbol.SET_READY)
 
-    def _recheck(self, runners: Iterable[CheckRunner], now: float) -> None:
-        for runner in runners:
-            if not isinstance(runner.check, TrackerCheck):  # the value of a tracker is always current
-                self.unconfirmed |= {runner.key}
-                self.checks.probe_early(runner.leader or runner, now)
+    def observe_counters(self, table: Mapping[ServiceKey, ServiceState]) -> None:
+        """Commit the selection when a client has used it. The first reading may include the clients of a previous daemon."""
+        before = self._connections
+        self._connections = {server: _connections(self.pool.service, server, table) for server in self._servers.values()}
+        writer = self.pool.choice.writer
+        if before is None or writer is None or self.rank is Rank.BACKUP:
+            return
+        if self._version.is_provisional and self._connections[writer] > before.get(writer, 0):
+            self._commit()
 
-    def _runners(self, servers: Iterable[Endpoint]) -> list[CheckRunner]:
-        service, pool = self.pool.service.name, self.pool.servers
-        keys = (CheckKey(service, server, name) for server in servers for name, _ in check_names(pool[server].server))
-        return [self.checks.runners[key] for key in keys]
-
-    def _up(self) -> list[Endpoint]:
-        return [server for server, health in self.pool.servers.items() if health.up and health.server.checks]
-
-    def _possible(self) -> list[Endpoint]:
-        """Return the servers that pass, and those whose failures are all unconfirmed."""
-        service = self.pool.service.name
-        return [
-            server
-            for server, health in self.pool.servers.items()
-            if health.server.checks and not health.in_maintenance
-            if all(CheckKey(service, server, check) in self.unconfirmed for check in health.failing)
-        ]
+    def expects_clients(self, now: float) -> bool:
+        return self._version.is_provisional and now < self._reconnects_end_at
 
     # -- the choice --------------------------------------------------------------------------------------------
 
-    def choose(self, claims: Iterable[WriterClaim], now: float) -> WriterChoice:
-        """Return the choice that follows from the current results and from the ``claims`` of the peers."""
-        before, up, own = self.pool.choice, self._up(), self.claim()
-        servers = {_digest(server): server for server in self.pool.servers}
-        claims = [claim for claim in claims if claim.service == own.service]
-        peers = [claim for claim in claims if claim.server]
-        followed = _followed(own if before.writer in up else replace(own, server=0), peers)
-        self.previous = servers.get(followed) if followed else before.writer or self.previous
-        writer = before.writer if before.writer in up and before.writer == self.previous else None
-        if writer != before.writer:
-            others = self._runners(server for server in self.pool.servers if server != before.writer)
-            self._recheck((runner for runner in others if runner.machine.up or runner.key not in self.unreachable), now)
+    def choose(self, now: float) -> WriterChoice:
+        """Return the choice that follows from the current results and from the claims of the peers."""
+        self._update_eligibility()
+        self._step_writer(now)
+        self._merge_versions()
+        followed = self._followed_claim()
+        if followed is not None:
+            self._select(followed.server, now)
+        elif self._state is not WriterState.SERVING:
+            self._select_successor(now)
+        self._update_starting()
+        return self._describe(follows_peer=followed is not None)
 
-        unconfirmed, possible = {key.server for key in self.unconfirmed}, self._possible()
-        confirmed = [server for server in up if server not in unconfirmed]
-        if writer is None:
-            sole = possible if len(possible) == 1 else []
-            preferred = [self.previous] if followed else [*(servers.get(claim.server) for claim in peers), self.previous, *sole]
-            writer = next((server for server in preferred if server in confirmed), None)
-        if writer is not None:
-            self._update_term(writer, claims)
-        self.is_starting = self.is_starting and writer is None and any(map(self._is_awaited, self._runners(possible)))
-        conflict = before.passing if len(before.passing) > 1 else ()  # it lasts until a check fails
-        passing = tuple(server for server in up if server in confirmed or server in conflict)
-        return WriterChoice(writer, passing, tuple(possible) if self.is_starting else (), bool(followed) and writer is None)
+    def _step_writer(self, now: float) -> None:
+        was_serving = self._state is WriterState.SERVING
+        self._state = WRITER_TRANSITIONS[self._state, self._writer_symbol()]
+        if self._state is WriterState.SERVING:
+            self._step_server(self._servers[self._selected], ServerSymbol.IS_WRITER)
+        elif was_serving:
+            self.checks.recheck_others(self._writer, now)
 
-    def _update_term(self, writer: Endpoint, claims: Sequence[WriterClaim]) -> None:
-        """A first choice has term 0 until a peer shares it, so that a starting node cannot overrule the cluster."""
-        if agreeing := [claim.term for claim in claims if claim.server == _digest(writer)]:
-            self.term = max(1, self.term, *agreeing)
-        elif self.previous not in (None, writer):
-            self.term = min(max([self.term, *(claim.term for claim in claims)]) + 1, MAX_TERM)
+    def _writer_symbol(self) -> WriterSymbol:
+        writer = self._writer
+        if writer is None or self.pool.servers[writer].in_maintenance:
+            return WriterSymbol.DEMOTED
+        condition = self.checks.condition(writer)
+        if condition is Condition.OTHER_ROLE:
+            return WriterSymbol.DEMOTED
+        if condition in (Condition.FAILED, Condition.UNREACHABLE) or not self.checks.is_enabled(writer):
+            return WriterSymbol.FAILS
+        if condition is Condition.NOT_CHECKABLE:
+            return self._symbol_without_check(writer)
+        return WriterSymbol.PASSES if self.checks.passes(writer) else WriterSymbol.INCONCLUSIVE
 
-    def _is_awaited(self, runner: CheckRunner) -> bool:
-        can_run = runner.machine.not_run_result is None and not isinstance(runner.check, TrackerCheck)
-        return can_run and runner.key in self.unconfirmed
+    def _symbol_without_check(self, writer: Endpoint) -> WriterSymbol:
+        """Judge a writer that cannot be checked by the other servers and by the peers."""
+        if self.checks.awaits_result(writer):
+            return WriterSymbol.INCONCLUSIVE
+        if any(self.checks.condition(server) is Condition.PASSES for server in self._candidates()):
+            return WriterSymbol.FAILS
+        if any(claim.server == self._selected for claim in self._claims):
+            return WriterSymbol.PASSES
+        return WriterSymbol.INCONCLUSIVE
 
-    def claim(self) -> WriterClaim:
-        writer = self.pool.choice.writer
-        return WriterClaim(_digest(self.pool.service.identity), _digest(writer) if writer else 0, self.rank.value, self.term)
+    def _select_successor(self, now: float) -> None:
+        """Select the only server that can be the primary, or the one that a peer has selected among several."""
+        candidates = self._candidates()
+        claimed = {claim.server for claim in self._claims}
+        candidates = [server for server in candidates if _digest(server) in claimed] or candidates
+        if len(candidates) != 1 or not self.checks.passes(candidates[0]):
+            return
+        by_operator = self._writer is not None and self.pool.servers[self._writer].in_maintenance
+        self._select(_digest(candidates[0]), now)
+        if by_operator and self.rank is Rank.MASTER:
+            self._commit()
+
+    def _select(self, digest: int, now: float) -> None:
+        if digest == self._selected:
+            return
+        if self._state is WriterState.SERVING:
+            self.checks.recheck_others(self._writer, now)
+        self._selected, self._state = digest, WriterState.SUSPENDED
+        self._version = self._version.changed()
+        self._reconnects_end_at = now + RECONNECT_S
+        self._step_writer(now)
+        self._merge_versions()
+
+    # -- eligibility -------------------------------------------------------------------------------------------
+
+    def _candidates(self) -> list[Endpoint]:
+        """Return the eligible servers that pass or may pass (invariants 3 and 5)."""
+        writer = self._writer
+        possible = [server for server in self._enabled() if self.checks.may_pass(server)]
+        eligible = [server for server in possible if not self._is_outdated(server)]
+        if not self._selected:
+            return eligible
+        if writer is None or not self.checks.is_enabled(writer):  # an operator has decided against the writer
+            return eligible or possible
+        if self._state is WriterState.RELEASED or self.checks.condition(writer) is not Condition.NOT_CHECKABLE:
+            return eligible
+        promoted = (Eligibility.REPLICA, Eligibility.APPROVED)
+        return [server for server in possible if server != writer and self._eligibility.get(server) in promoted]
+
+    def _update_eligibility(self) -> None:
+        for digest, server in self._servers.items():
+            for symbol in self._server_symbols(digest, server):
+                self._step_server(server, symbol)
+
+    def _server_symbols(self, digest: int, server: Endpoint) -> Iterator[ServerSymbol]:
+        condition = self.checks.condition(server)
+        if condition is Condition.OTHER_ROLE:
+            yield ServerSymbol.OTHER_ROLE
+            return
+        if condition is Condition.FAILED:
+            yield ServerSymbol.STOPPED
+        if digest == self._selected:
+            if self._state is not WriterState.RELEASED:
+                yield ServerSymbol.IS_WRITER
+            return
+        if self._writer is not None and self._state is WriterState.SERVING:
+            match self.checks.condition_beside(server, self._writer):
+                case Condition.PASSES:
+                    yield ServerSymbol.BESIDE_WRITER
+                case Condition.NOT_CHECKABLE:
+                    yield ServerSymbol.BESIDE_UNCHECKED_WRITER
+        if any(digest in claim.outdated for claim in self._claims):
+            yield ServerSymbol.OUTDATED_ON_PEER
+
+    def _step_server(self, server: Endpoint, symbol: ServerSymbol) -> None:
+        before = self._eligibility.get(server, Eligibility.UNKNOWN)
+        after = SERVER_TRANSITIONS.get((before, symbol), before)
+        if after is not before:
+            self._eligibility = {**self._eligibility, server: after}
+
+    def _is_outdated(self, server: Endpoint | None) -> bool:
+        return server is not None and self._eligibility.get(server) is Eligibility.OUTDATED
+
+    def _enabled(self) -> list[Endpoint]:
+        return [server for server in self._servers.values() if self.checks.is_enabled(server)]
+
+    # -- peers -------------------------------------------------------------------------------------------------
+
+    def _merge_versions(self) -> None:
+        for claim in self._claims:
+            if claim.server and claim.server == self._selected:
+                self._version = self._version.shared_with(claim.version)
+        if any(map(self._must_overrule, self._claims)):
+            self._commit()
+
+    def _must_overrule(self, claim: WriterClaim) -> bool:
+        """Release 0.2.0 selects outdated primaries, and raises its term without a client. It yields only to a higher term."""
+        if not claim.is_legacy or not self._is_outdated(self._servers.get(claim.server)):
+            return False
+        return self._state is WriterState.SERVING and claim.term >= self._version.term > 0
+
+    def _commit(self) -> None:
+        self._version = self._version.committed(claim.version for claim in self._claims)
+
+    def _followed_claim(self) -> WriterClaim | None:
+        """Return the claim of the peer whose writer this node must use; ``None`` if it is free to choose."""
+        return max(filter(self._is_binding, self._claims), key=WriterClaim.precedence, default=None)
+
+    def _is_binding(self, claim: WriterClaim) -> bool:
+        if not claim.server:
+            return False
+        if not self._selected:
+            return True
+        is_outdated = self._is_outdated(self._servers.get(claim.server))
+        if is_outdated and claim.is_legacy and self._version.term:  # see ``_must_overrule``
+            return False
+        if claim.version.term > self._version.term:
+            return True
+        # A backup waits for the master. Active nodes wait for each other, because all of them have clients.
+        must_wait = claim.rank > self.rank or claim.rank == self.rank == Rank.ACTIVE
+        if not must_wait and self._is_refuted(claim):
+            return False
+        if self._state is WriterState.SERVING:
+            return claim.precedence() > self.claim().precedence()
+        if is_outdated:
+            return False
+        return must_wait or claim.version.precedence() >= self._version.precedence()
+
+    def _is_refuted(self, claim: WriterClaim) -> bool:
+        """Whether a peer's writer is unusable for a reason other than this node's link."""
+        server = self._servers.get(claim.server)
+        if server is None or not self.checks.is_enabled(server):
+            return True
+        return self.checks.condition(server) in (Condition.NOT_CHECKABLE, Condition.FAILED, Condition.OTHER_ROLE)
+
+    # -- the result --------------------------------------------------------------------------------------------
+
+    def _update_starting(self) -> None:
+        if self._state is WriterState.SERVING:
+            self._is_starting = False
+        elif self._is_starting:
+            self._is_starting = any(self.checks.may_pass(each) and self.checks.awaits_result(each) for each in self._enabled())
+
+    def _describe(self, *, follows_peer: bool) -> WriterChoice:
+        writer = self._writer if self._state is WriterState.SERVING else None
+        before = self.pool.choice.passing
+        conflict = before if len(before) > 1 else ()  # it lasts until a check fails
+        up = [server for server in self._enabled() if self.pool.servers[server].up]
+        passing = tuple(server for server in up if server in conflict or self.checks.passes(server))
+        return WriterChoice(
+            writer=writer,
+            passing=passing,
+            suspended=self._suspended(),
+            outdated=tuple(filter(self._is_outdated, passing)),
+            is_starting=self._is_starting,
+            overruled=follows_peer and writer is None,
+            check_error=None if writer is None else self.checks.check_error(writer),
+        )
+
+    def _suspended(self) -> tuple[Endpoint, ...]:
+        if self._state is WriterState.SUSPENDED:
+            return (self._servers[self._selected],)
+        if self._selected:
+            return ()
+        # Before the first selection, any server that has not reported another role may have the sessions of a previous daemon.
+        return tuple(server for server in self._enabled() if self._eligibility.get(server) is not Eligibility.REPLICA)
 
 
-def _followed(own: WriterClaim, peers: Sequence[WriterClaim]) -> int:
-    """Return the digest of the writer that this node must use; 0 if it is free to choose.
-
-    The higher term wins, so that the newer writer prevails after a partition. Within a term, a backup follows the master, and
-    active nodes follow each other: none of them changes the writer before all have released it.
-    """
-    if own.server:
-        best = max((own, *peers), key=lambda claim: (claim.term, claim.rank, claim.server))
-        return 0 if best is own else best.server
-    # A master does not wait for another master, because the last hello of a dead one stays valid for some seconds.
-    binding = [each for each in peers if each.term > own.term or each.rank > own.rank or each.rank == own.rank == Rank.ACTIVE]
-    return max(binding, key=lambda claim: (claim.term, claim.rank, claim.server)).server if binding else 0
+def _connections(service: VirtualServer, server: Endpoint, table: Mapping[ServiceKey, ServiceState]) -> int:
+    """Return how many connections a server has received since it entered the table."""
+    entries = ((key, entry) for key in service.keys if key in table for entry in table[key].servers)
+    return sum(entry.traffic.connections for key, entry in entries if entry.server.endpoint == at_port(server, key))
 
 
 def _digest(value: object) -> int:
@@ -179,25 +326,3 @@ def rank_of(service: VirtualServer, floating: frozenset[str], local: frozenset[s
     if local is None or not addresses:
         return Rank.ACTIVE
     return Rank.MASTER if addresses & local else Rank.BACKUP
-
-
-def describe_conflict(choice: WriterChoice) -> Reason | None:
-    if len(choice.passing) < 2:
-        return None
-    writer, passing = choice.writer, ", ".join(map(str, choice.passing))
-    return Reason(ReasonKind.WRITER_KEPT, (passing, str(writer))) if writer else Reason(ReasonKind.NONE_CHOSEN, (passing,))
-
-
-def conflicts_of(selections: Iterable[WriterSelection]) -> dict[ServiceKey, Reason]:
-    """Describe each service in which several servers pass."""
-    pools = (selection.pool for selection in selections)
-    return {pool.service.keys[0]: reason for pool in pools if (reason := describe_conflict(pool.choice))}
-
-
-def report_conflicts(before: Mapping[ServiceKey, Reason], after: Mapping[ServiceKey, Reason]) -> Iterator[Effect]:
-    for key in {**before, **after}:
-        if (reason := after.get(key)) != before.get(key):
-            name, command = subject_of(key), explain_command(key)
-            yield raise_or_clear(
-                Kind.SEVERAL_WRITERS, name, reason, Level.CRITICAL, command, owners=owners(SubjectKind.SERVICE, name)
-            )

@@ -22,6 +22,7 @@ from relevo.fsm.reporting import ProblemLog
 from relevo.model import VirtualServer
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, SourceKind
 from relevo.model.problem_kinds import Kind
+from relevo.model.services import UNLISTED_SOURCE
 from relevo.node.discovery.validate_servers import (
     MAX_DISCOVERED,
     Key,
@@ -199,7 +200,7 @@ class ServiceDiscovery(msgspec.Struct):
                 real_servers.setdefault(server.endpoint, replace(server, source=origins.get(key, "a previous source")))
         for _, (listed, _) in sorted(self.draining.items()):
             if (server := real_server(declared, listed)) is not None:
-                real_servers.setdefault(server.endpoint, replace(server, weight=0, source="a source that no longer lists it"))
+                real_servers.setdefault(server.endpoint, replace(server, weight=0, source=UNLISTED_SOURCE))
         return replace(declared, real_servers=tuple(real_servers.values()))
 
     def drain_missing(self, before: Servers, now: float) -> int:

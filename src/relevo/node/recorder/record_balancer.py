@@ -139,6 +139,9 @@ class BalancerRecorder(Recorder):
                 return None if self._changes_nothing(observed) else observed
             case TableReconciled():
                 return self._reduced_reconciliation(observed)
+            case CountersRead() if self.balancer.services.writers:
+                keys = self.balancer.table.single_writer_keys()
+                return CountersRead(tuple(state for state in observed.observed if state.service.key in keys))
             case CountersRead() | Diagnosed() | HandshakesFailing():
                 return None  # the result of an early probe is recorded like any other
             case PeerWriters(claims=claims) if claims == self.balancer.services.peer_claims:
@@ -224,6 +227,7 @@ def snapshot(balancer: Balancer) -> BalancerStart:
         checks=tuple(_check_snapshot(runner) for runner in services.checks.runners.values() if not _is_simply_up(runner)),
         without_quorum=frozenset(name for name, pool in balancer.pools.items() if pool.state is State.DOWN),
         writers={name: selection.pool.choice.writer for name, selection in services.writers.items()},
+        writer_memory=services.writer_memory,
         peer_claims=services.peer_claims,
         routes=dict(balancer.routes.states),
         slow_starts_end_at=_slow_starts_end_at(balancer),

@@ -61,7 +61,7 @@ def _role(real: ServerSnapshot) -> Iterator[Sentence]:
     if real.sorry:
         yield Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")
     elif real.writer:
-        yield Sentence("It is the writer, and stays the writer for as long as it passes its checks.")
+        yield Sentence("It is the writer, and keeps its sessions until it reports another role or is replaced.")
     elif real.backup:
         yield Sentence("It is a backup server, which receives traffic after the primary servers have failed.")
     elif real.standby:

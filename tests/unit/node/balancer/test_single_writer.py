@@ -1,21 +1,29 @@
 """Each rule of the writer selection, with given claims of peers. ``tests/sim/test_single_writer.py`` tests whole clusters."""
 
+import re
 import zlib
 
 import pytest
+from msgspec.structs import replace
 
 from relevo.fsm.check import Failure, Result
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model import ServerMode, ServerOverride
+from relevo.model.checks import RedisCheck
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.writer import Rank, WriterChoice, WriterClaim
-from relevo.node.balancer.effects import CancelProbe, StartProbe
-from relevo.node.balancer.inputs import PeerWriters, ProbeFinished, UseOverrides
-from relevo.node.balancer.single_writer import describe_conflict, rank_of
+from relevo.model.service_table import ServerState, ServiceState, Traffic
+from relevo.model.services import UNLISTED_SOURCE
+from relevo.model.writer import Rank, WriterChoice, WriterClaim, WriterVersion
+from relevo.node.balancer.effects import CancelProbe, ReconcileTable, StartProbe
+from relevo.node.balancer.inputs import CountersRead, PeerWriters, ProbeFinished, ServersReady, UseConfiguration, UseOverrides
+from relevo.node.balancer.single_writer import rank_of
+from relevo.node.balancer.writer_checks import Condition, classify
+from relevo.node.balancer.writer_problems import describe_conflict
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.health import derived_problems
-from tests.sim.writer_cluster import NAME, PRIMARY, REPLICA, SERVERS, SILENT, VIP, A, B, C, Cluster, configuration
+from tests.sim.writer_cluster import NAME, SERVERS, VIP, A, B, C, Cluster, configuration
+from tests.sim.writer_invariants import FULL, PRIMARY, REPLICA, SILENT, STOPPED
 from tests.unit.node.balancer.scenario import service
 from tests.unit.observe import snapshots
 
@@ -49,7 +57,7 @@ class Selection:
         for server, role in roles.items():
             self.node.now += 10
             self.balancer.expire(self.node.now)
-            self.effects = self.balancer.receive(ProbeFinished(self.keys[server], Result(role)), self.node.now)
+            self.receive(ProbeFinished(self.keys[server], role if isinstance(role, Result) else Result(role)))
         return self.choice
 
     def settle(self, *primaries):
@@ -57,28 +65,228 @@ class Selection:
             self.results({server: PRIMARY if server in primaries else REPLICA for server in SERVERS})
         return self
 
-    def peers(self, *claims, service=None):
-        claims = [WriterClaim(service or self.claim.service, digest(server), rank, term) for server, rank, term in claims]
-        self.balancer.receive(PeerWriters(tuple(claims)), self.node.now)
+    def peers(self, *claims, service=None, outdated=()):
+        """Each claim has a server, a rank, a term and, optionally, the provisional changes."""
+        service, outdated = service or self.claim.service, tuple(map(digest, outdated))
+        claims = [WriterClaim.of(service, digest(each), rank, WriterVersion(*rest), outdated) for each, rank, *rest in claims]
+        return self.receive(PeerWriters(tuple(claims)))
+
+    def legacy_peer(self, server, rank, term):
+        return self.receive(PeerWriters((WriterClaim(self.claim.service, digest(server), rank, term),)))
+
+    def receive(self, observed):
+        self.effects = self.balancer.receive(observed, self.node.now)
         return self
 
+    def repeat(self, roles):
+        for _ in range(3):
+            self.results(roles)
+        return self
 
-def test_term_is_0_until_a_peer_agrees_and_then_the_highest_of_the_agreeing_peers():
+    def set(self, server, mode):
+        override = (ServerOverride(NAME, str(server), ServerMode(mode)),)
+        return self.receive(ServersReady(override) if mode == "ready" else UseOverrides(override))
+
+    def count(self, connections):
+        """Report this number of connections for each entry of the service's first port."""
+        desired, traffic = self.balancer.pools[NAME].desired()[0], Traffic(connections=connections)
+        servers = tuple(ServerState(server=server, traffic=traffic) for server in desired.servers)
+        return self.receive(CountersRead((ServiceState(service=desired.service, servers=servers),)))
+
+    @property
+    def table(self):
+        return {server.endpoint: server.weight for server in self.balancer.pools[NAME].desired()[0].servers}
+
+
+def with_outdated_primary(rank=MASTER):
+    """Return a node whose former writer B has returned beside the writer A."""
+    return Selection(rank).settle(B).repeat({B: STOPPED, A: PRIMARY, C: REPLICA}).settle(A, B)
+
+
+# -- the state of the writer --------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("failures", "table"),
+    [
+        ((FULL, Failure.LOGIN, Failure.TLS), {A: 1}),
+        ((STOPPED, Failure.RESET), {A: 0}),
+        ((SILENT, FULL), {A: 0}),
+        ((REPLICA, STOPPED, FULL), {}),
+    ],
+)
+def test_writer_keeps_its_sessions_until_it_reports_another_role(failures, table):
+    node = Selection(check="retry 0\nrise 2").settle(A)
+    for failure in (*failures, PRIMARY):
+        node.results({A: failure})
+        assert node.table == table
+    assert node.repeat({A: PRIMARY}).table == {A: 1}
+    assert node.repeat({A: failures[0]}).repeat({A: REPLICA}).table == {}
+
+
+def test_check_with_a_role_reports_another_role_only_by_that_role():
+    timing = configuration().virtual_servers[0].real_servers[0].checks[0].timing
+    check = RedisCheck(connect=A, timing=timing, connect_timeout_s=1, role="primary")
+    assert [failure for failure in Failure if classify(check, failure) is Condition.OTHER_ROLE] == [Failure.ROLE]
+    assert classify(replace(check, role=""), Failure.QUERY) is Condition.OTHER_ROLE
+
+
+@pytest.mark.parametrize("result", [Result(FULL, "the cause"), Result.not_run("the cause")])
+def test_writer_that_cannot_be_checked_is_critical_and_yields_to_a_promoted_replica(result):
+    node = Selection().settle(A)
+    node.results({A: result})
+    (problem,) = (effect for effect in node.effects if isinstance(effect, RaiseProblem))
+    assert (problem.kind, problem.level) == (Kind.WRITER_NOT_CHECKED, Level.CRITICAL)
+    assert re.fullmatch(f"{A}.*the cause", str(problem.reason))
+    assert snapshot_of(node).up
+    assert node.repeat({B: PRIMARY, A: result, C: REPLICA}).table == {B: 1}
+    assert node.choice.check_error is None
+
+
+def test_full_writer_is_checked_again_before_a_promoted_replica_replaces_it():
+    node = Selection().settle(A)
+    assert node.results({A: FULL, B: PRIMARY}).writer == A
+    assert node.settle(A, B).table == {A: 1}
+
+
+def test_starting_node_keeps_the_sessions_of_a_full_server_and_uses_it_if_a_peer_does():
+    node = Selection().repeat({A: FULL, B: REPLICA, C: REPLICA})
+    assert (node.table, node.choice.is_starting) == ({A: 0}, False)
+    assert node.peers((A, BACKUP, 3)).table == {A: 1}
+
+
+def test_writer_that_discovery_no_longer_lists_keeps_its_sessions_until_a_listed_server_passes():
+    node, declared = with_outdated_primary().repeat({B: STOPPED}), configuration()
+    (virtual,) = declared.virtual_servers
+    first, *others = virtual.real_servers
+    virtual = replace(virtual, real_servers=(replace(first, weight=0, source=UNLISTED_SOURCE), *others))
+    assert node.receive(UseConfiguration(replace(declared, virtual_servers=(virtual,)))).table == {A: 0}
+    assert node.settle(A, B).choice == WriterChoice(B, (B,))
+
+
+# -- eligibility --------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("failure", [FULL, STOPPED, SILENT, REPLICA])
+def test_outdated_primary_is_selected_only_after_it_was_a_replica(failure):
+    roles = {A: failure, B: PRIMARY, C: REPLICA}
+    node = with_outdated_primary().repeat({B: STOPPED}).set(B, "ready").repeat(roles).set(C, "ready")
+    assert B not in node.table
+    assert node.claim.outdated == (digest(B),)
+    assert node.repeat({B: REPLICA}).repeat(roles).table == {B: 1}
+
+
+@pytest.mark.parametrize("failure", [FULL, STOPPED])
+@pytest.mark.parametrize(("server", "mode"), [(B, "ready"), (A, "maint")])
+def test_operator_can_select_an_outdated_primary(failure, server, mode):
+    roles = {A: failure, B: PRIMARY, C: REPLICA}
+    assert with_outdated_primary().repeat(roles).set(server, mode).repeat(roles).table == {B: 1}
+
+
+def test_ready_has_no_lasting_effect_while_the_writer_passes():
+    node = with_outdated_primary().set(B, "ready").repeat({A: STOPPED, B: PRIMARY, C: REPLICA})
+    assert snapshot_of(node).no_writer == Reason(ReasonKind.OUTDATED_PRIMARY, (str(B),))
+
+
+def test_promoted_replica_is_preferred_to_an_outdated_primary():
+    assert with_outdated_primary().settle(B, C).table == {C: 1}
+    assert with_outdated_primary().settle(A, B, C).set(A, "maint").settle(A, B, C).table == {C: 1}
+
+
+def test_former_primary_that_returns_beside_a_full_writer_is_outdated():
+    node = Selection().repeat({A: PRIMARY, B: STOPPED, C: REPLICA}).repeat({A: FULL, B: PRIMARY})
+    assert (node.table, node.choice.outdated) == ({A: 1}, (B,))
+
+
+@pytest.mark.parametrize(("failure", "writer"), [(FULL, A), (STOPPED, B), (REPLICA, B)])
+def test_replica_that_was_promoted_beside_the_writer_replaces_it_unless_it_is_only_full(failure, writer):
+    assert Selection().settle(A).settle(A, B).repeat({A: failure, B: PRIMARY, C: REPLICA}).table == {writer: 1}
+
+
+@pytest.mark.parametrize("before", [REPLICA, PRIMARY])
+def test_replica_that_restarts_as_a_primary_beside_the_writer_is_outdated(before):
+    node = Selection().settle(A).repeat({B: before, A: PRIMARY}).repeat({B: STOPPED})
+    assert node.settle(A, B).choice.outdated == (B,)
+
+
+def test_cold_standby_is_not_outdated_because_of_a_probe_from_before_its_start():
+    node = Selection().repeat({A: PRIMARY, B: STOPPED, C: STOPPED})
+    node.results({C: STOPPED, B: PRIMARY, A: PRIMARY})  # the probe of A has started before that of B ended
+    assert node.repeat({A: STOPPED, B: PRIMARY, C: STOPPED}).table == {B: 1}
+    assert node.repeat({B: STOPPED, A: PRIMARY, C: STOPPED}).table == {A: 1}
+
+
+def test_peer_reports_an_outdated_primary_but_cannot_prevent_a_promotion():
+    for node, writer in ((Selection(), None), (Selection().settle(A).settle(A, B), None), (Selection().settle(A), B)):
+        assert node.peers((None, BACKUP, 2), outdated=[B]).settle(B).choice.writer == writer
+
+
+@pytest.mark.parametrize("daemon", [False, True])
+def test_outdated_primary_is_remembered_across_a_restart(daemon):
+    cluster = Cluster(0)
+    for roles in ({B: STOPPED}, {B: PRIMARY}, {A: STOPPED}):
+        cluster.run(roles, 3)
+    cluster.nodes[0].restart(daemon=daemon)
+    assert cluster.run(duration_s=3) == [set()]
+    assert A in cluster.nodes[0].installed
+
+
+# -- peers --------------------------------------------------------------------------------------------------------------
+
+
+def test_version_is_the_highest_of_the_agreeing_peers_and_exceeds_that_of_a_starting_node():
     node = Selection().settle(A)
     assert (node.claim.server, node.claim.rank, node.claim.term) == (digest(A), 2, 0)
-    assert node.peers((None, BACKUP, 9)).claim.term == 0
-    assert node.peers((A, BACKUP, 0)).claim.term == 1
+    assert node.peers((None, BACKUP, 9)).claim.version == WriterVersion(0, 1)
+    assert node.legacy_peer(A, BACKUP, 0).claim.version == WriterVersion(1, 1)
+    assert node.peers((A, BACKUP, 1)).claim.version == WriterVersion(2)
     assert node.peers((A, BACKUP, 3), (A, BACKUP, 7)).claim.term == 7
     assert node.peers((A, BACKUP, 2)).claim.term == 7
     assert node.peers((B, MASTER, 6)).settle(A, B).choice.writer == A
 
 
-def test_term_exceeds_all_known_terms_only_when_the_writer_changes():
+def test_term_exceeds_all_known_terms_only_when_a_client_uses_a_new_writer():
     node = Selection().settle(A).peers((A, BACKUP, 4)).peers((None, BACKUP, 2))
-    assert node.settle().settle(A).claim.term == 4
-    assert node.settle(B).claim.term == 5
-    assert node.peers((None, BACKUP, 8)).settle(C).claim.term == 9
-    assert node.peers((None, BACKUP, 2**32 - 1)).settle(A).claim.term == 2**32 - 1
+    assert node.settle().settle(A).claim.version == WriterVersion(4)
+    claim = node.settle(B).count(5).count(5).claim
+    assert (claim.version, claim.term) == (WriterVersion(4, 1), 3)
+    assert node.count(6).count(7).claim.version == WriterVersion(5)
+    assert node.peers((None, BACKUP, 8)).settle(C).count(1).claim.term == 9
+    assert node.peers((None, BACKUP, 2**32 - 1)).settle(A).count(1).claim.term == 2**32 - 1
+    assert Selection(BACKUP).settle(A).count(0).count(1).claim.version.is_provisional
+
+
+@pytest.mark.parametrize(("rank", "is_provisional"), [(MASTER, False), (BACKUP, True)])
+def test_maintenance_of_the_writer_on_the_master_needs_no_client(rank, is_provisional):
+    assert Selection(rank).settle(A).set(A, "maint").settle(A, B).claim.version.is_provisional is is_provisional
+
+
+def test_counters_are_read_after_each_result_only_while_clients_reconnect():
+    node = Selection()
+    node.results({A: PRIMARY, B: REPLICA, C: REPLICA})
+    assert ReconcileTable() in node.receive(ProbeFinished(node.keys[B], Result(REPLICA))).effects
+    assert ReconcileTable() not in node.settle(A).effects
+
+
+def test_master_does_not_replace_an_unreachable_writer_that_a_peer_uses():
+    node = Selection().settle(A).peers((A, BACKUP, 5)).repeat({A: SILENT, B: PRIMARY, C: REPLICA})
+    assert node.table == {A: 0}
+    assert node.peers((None, BACKUP, 5)).table == {B: 1}
+    assert StartProbe in map(type, node.balancer.expire(node.node.now + 0.1))
+    assert node.peers((A, BACKUP, 5)).table == {A: 0}
+
+
+def test_backup_follows_the_master_to_an_outdated_primary_once_clients_use_it():
+    node = with_outdated_primary(BACKUP).peers((A, MASTER, 5)).settle(B)
+    assert node.peers((B, MASTER, 5, 1)).table == {}
+    assert node.peers((B, MASTER, 6)).table == {B: 1}
+
+
+def test_peer_of_0_2_0_is_followed_unless_its_writer_is_outdated():
+    node = with_outdated_primary().legacy_peer(A, BACKUP, 3).legacy_peer(B, BACKUP, 4)
+    assert (node.table, node.claim.term) == ({A: 1}, 5)
+    assert node.settle(B).legacy_peer(B, BACKUP, 6).table == {}
+    assert node.legacy_peer(C, BACKUP, 7).settle(A, B, C).table == {C: 1}
 
 
 @pytest.mark.parametrize(
@@ -93,7 +301,7 @@ def test_term_exceeds_all_known_terms_only_when_the_writer_changes():
 )
 def test_different_writers_are_decided_by_term_then_rank_then_digest(own, peer, term, writer):
     node = Selection(own).settle(A).peers((A, peer, 5)).settle(A, B)
-    assert node.peers((B, peer, term)).settle(A, B).choice == WriterChoice(writer, (A, B))
+    assert node.peers((B, peer, term)).settle(A, B).table == {writer: 1}
 
 
 @pytest.mark.parametrize(
@@ -101,7 +309,7 @@ def test_different_writers_are_decided_by_term_then_rank_then_digest(own, peer, 
     [
         (BACKUP, MASTER, 4, True),
         (ACTIVE, ACTIVE, 5, True),
-        (MASTER, BACKUP, 6, True),
+        (MASTER, BACKUP, 6, False),
         (MASTER, BACKUP, 5, False),
         (MASTER, MASTER, 5, False),
         (BACKUP, BACKUP, 5, False),
@@ -115,15 +323,15 @@ def test_failed_writer_is_not_replaced_while_a_followed_peer_uses_it(own, peer, 
 
 def test_node_without_a_writer_follows_the_best_claim_for_its_own_service():
     node = Selection(BACKUP).settle(A, B, C)
-    assert node.peers((A, MASTER, 9), service=1).choice == WriterChoice(None, SERVERS)
+    assert node.peers((A, MASTER, 9), service=1).choice == WriterChoice(None, SERVERS, SERVERS)
     assert node.peers((A, MASTER, 2), (B, BACKUP, 3), (None, MASTER, 4)).choice.writer == B
     assert Selection().settle(A, B).peers((B, BACKUP, 0)).choice.writer == B
 
 
 def test_first_choice_waits_for_the_result_of_every_server():
     node = Selection()
-    assert node.choice == WriterChoice(undecided=SERVERS)
-    assert node.results({A: PRIMARY, B: REPLICA}) == WriterChoice(None, (A,), (A, C))
+    assert node.choice == WriterChoice(suspended=SERVERS, is_starting=True)
+    assert node.results({A: PRIMARY, B: REPLICA}) == WriterChoice(None, (A,), (A, C), is_starting=True)
     assert node.results({C: REPLICA}) == WriterChoice(A, (A,))
     assert node.results({A: REPLICA}) == WriterChoice()
 
@@ -204,7 +412,7 @@ def test_server_is_standby_only_if_its_failure_can_mean_another_role():
         node.results({B: failure})
         if snapshot_of(node).servers[1].standby:
             standby.add(failure.name)
-    assert standby == {"ROLE", "QUERY", "STATUS", "REGEX", "REPLY", "SCRIPT", "FILE"}
+    assert standby == {"ROLE", "QUERY", "STATUS", "REGEX", "REPLY", "SCRIPT", "FILE", "DIGEST", "AGENT"}
     snapshot = snapshot_of(node)
     assert [(each.writer, each.display_state) for each in snapshot.servers] == [(True, "UP"), (False, "DOWN"), (False, "STANDBY")]
     assert (snapshot.failing_servers, snapshot.servers_standby, bool(snapshot.no_writer)) == ([], 1, False)
@@ -223,7 +431,10 @@ def test_rising_server_is_standby_but_an_unchecked_one_is_not():
 def test_status_states_why_a_passing_server_is_not_the_writer():
     unconfirmed = Selection().settle(A)
     unconfirmed.results({A: REPLICA, B: PRIMARY})
+    suspended = Selection().settle(A)
+    suspended.results({A: STOPPED, B: PRIMARY})
     for node, cause in (
+        (suspended, ReasonKind.WRITER_SUSPENDED),
         (unconfirmed, ReasonKind.WRITER_UNCONFIRMED),
         (Selection().settle(A, B), ReasonKind.NONE_CHOSEN),
         (Selection(BACKUP).peers((A, MASTER, 1)).settle(B), ReasonKind.PEER_WRITER_FAILS),
