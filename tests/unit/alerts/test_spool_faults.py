@@ -60,3 +60,11 @@ def test_damaged_file_is_named_once_and_kept(tmp_path, alerts):
     for number in reversed(numbers):
         spool.remove(number)
     assert (os.listdir(tmp_path), spool.unsaved.changes) == ([f"{name}.damaged"], {})
+
+
+def test_each_queue_restores_its_own_unwritten_alerts(tmp_path):
+    mail = Spool(tmp_path)
+    with read_only():
+        Spool(tmp_path, ".webhook", unsaved=mail.unsaved).add(b"webhook")
+        mail.add(b"mail")
+    assert restarted(mail) == [b"mail"]

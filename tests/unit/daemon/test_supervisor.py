@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from relevo.api.schema import Reloaded
 from relevo.daemon import supervisor as supervisors
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.balancer.ipc_messages import UseOverrides
@@ -26,7 +27,9 @@ from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.worker_component import ProcessStarted
 from relevo.errors import PartialReload
-from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
+from relevo.model import Configuration, Endpoint, GlobalDefs, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
+from relevo.model.reason import Reason, ReasonKind
+from relevo.observe.config_diff import differences
 from tests.support.waiting import async_wait_until
 from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
 
@@ -229,3 +232,11 @@ def test_pid_file_that_is_a_fifo_is_preserved(tmp_path: Path) -> None:
     os.close(reader)
     asyncio.run(component.shutdown())
     assert os.listdir(tmp_path) == ["pipe"]
+
+
+async def test_reload_event_counts_the_changes_and_the_operations(tmp_path: Path) -> None:
+    supervisor = supervisor_in(tmp_path)
+    changes = differences(Configuration(), Configuration(global_defs=GlobalDefs(router_id="new")))
+    supervisor._report_reloaded(Reloaded(changes=changes), "file")
+    (event,) = supervisor.history_store.history.latest(9)
+    assert (event.kind, event.state, event.structured_reason) == ("reload", "done", Reason(ReasonKind.RELOADED, ("1", "0")))

@@ -90,3 +90,20 @@ def test_quorum_of_a_second_block_refers_to_the_changed_ports(written: int, used
     block = merged.blocks[1]
     assert block.servers == (merged.real_servers[1].endpoint,)
     assert [each.port for each in (*block.servers, block.sorry_server, merged.sorry_server)] == [used] * 3
+
+
+@pytest.mark.parametrize(
+    ("plane", "group", "settings", "count"),
+    [
+        ("ebpf", "web", "nftables_ipvs", 1),
+        ("ebpf", "web", "", 0),
+        ("ebpf", "range", "nftables_ipvs", 0),
+        ("ipvs", "web", "nftables_ipvs", 0),
+    ],
+)
+def test_uthreshold_is_reported_only_if_the_members_cannot_share_it(plane: str, group: str, settings: str, count: int) -> None:
+    limited = service(group, "protocol TCP\nreal_server 10.0.0.2 8080 {\nuthreshold 5\n}")
+    declared = configuration("virtual_server_group range {\n192.0.2.9 80-89\n}\n", limited, global_defs=settings).configuration
+    assert [feature.keyword for feature in unsupported_features(declared, registry.capabilities(plane))] == [
+        "nftables_ipvs"
+    ] * count

@@ -226,3 +226,8 @@ def test_directors_line_is_suggested_if_missing():
     assert generate_peer(text, "f").suggested_directors == "directors 10.0.0.2 10.0.0.3"
     peer = generate_peer(f"global_defs {{\ndirectors 10.0.0.2 10.0.0.3\n}}\n{text}", "f")
     assert (peer.suggested_directors, "directors 10.0.0.2 10.0.0.3" in peer.text) == ("", True)
+
+
+@pytest.mark.parametrize("block", ["web {\ntoken_file /etc/lb1.token\n}", "SSL {\nca /etc/lb1.pem\nkey /etc/lb1.key\n}"])
+def test_only_the_tls_files_of_the_dashboard_are_reported_as_node_specific(block):
+    assert messages(f"global_defs {{\nrouter_id lb1\n}}\n{block}\n") == []
