@@ -206,9 +206,16 @@ def test_new_entry_replaces_one_in_its_first_bucket_if_both_buckets_rank_equally
         director.delete_all()
 
 
+CLOSED_IMPORT = Kind(State.TIME_WAIT, HZ + 2, Flag.FOREIGN, packets=1)
+OPEN_IMPORTS = [*UNUSED_IMPORTS, Kind(State.FIN_WAIT, HZ + 1, Flag.FOREIGN, packets=1)]
+
+
 @pytest.mark.parametrize(
     ("protocol", "yielding"),
-    [(Protocol.TCP, CLOSED), (Protocol.UDP, [kind for kind in EVICTED if kind not in IN_HANDSHAKE])],
+    [
+        (Protocol.TCP, [*CLOSED, CLOSED_IMPORT]),
+        (Protocol.UDP, [kind for kind in EVICTED if kind not in IN_HANDSHAKE + OPEN_IMPORTS]),
+    ],
     ids=["TCP", "UDP"],
 )
 def test_only_local_port_is_taken_from_an_entry_that_no_longer_needs_it(

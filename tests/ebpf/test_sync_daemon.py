@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from relevo.fsm.sync_states import StartSync
 from relevo.model.service_table import SyncRole, SyncTask
@@ -173,6 +174,23 @@ def test_missing_key_file_is_a_problem_until_it_is_restored(director: Director, 
         assert daemon.configure(wanted) == ""
 
     run(director, task(peer, key_file=str(key_file)), scenario)
+
+
+def test_new_fullnat_source_enables_the_export_and_starts_a_new_session(
+    director: Director, peer: socket.socket, key_file: Path
+) -> None:
+    keyed = task(peer, key_file=str(key_file))
+
+    async def scenario(daemon: SyncDaemon) -> None:
+        sessions = []
+        for sources in ((), ("10.2.0.200",), ("10.2.0.200",)):
+            daemon.configure(replace(keyed, fullnat_sources=frozenset(sources)))
+            assert bool(director.settings.flags & SettingFlag.SYNC_FULLNAT) is bool(sources)
+            assert len(list(director.instance.maps["nat_servers"].keys())) == len(sources)
+            sessions.append(daemon._peers.session)
+        assert sessions[0] != sessions[1] == sessions[2]
+
+    run(director, keyed, scenario)
 
 
 # -- overload ----------------------------------------------------------------------------------------------------------

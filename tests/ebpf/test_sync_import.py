@@ -157,7 +157,7 @@ def test_entries_that_this_plane_cannot_continue_are_counted(
     assert (dict(importer.refused), director.connections()) == ({UNSUITABLE: 1}, [])
 
 
-def test_nothing_is_imported_for_a_fullnat_server(director: Director, importer: SyncImport) -> None:
+def test_nat_connection_is_not_imported_for_a_fullnat_server(director: Director, importer: SyncImport) -> None:
     director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=Forwarding.FULLNAT))
     receive(importer, [entry()], 0.0)
     assert (dict(importer.refused), director.connections()) == ({UNSUITABLE: 1}, [])

@@ -28,6 +28,8 @@ SETUPS = {
     "ebpf-dr-key-directors-vmac": Setup(forwarding="DR", directors=True, vmac=True),
     "ebpf-nat-key-ipv6": Setup(ipv6=True),
     "ebpf-nat-key-fwmark": Setup(fwmark=True),
+    "ebpf-fullnat-key": Setup(forwarding="FULLNAT"),
+    "ebpf-fullnat-key-ipv6": Setup(forwarding="FULLNAT", ipv6=True),
     "ipvs-nat": Setup(plane="ipvs", key=False, advert_s=0.5),
     "ipvs-dr": Setup(plane="ipvs", key=False, advert_s=0.5, forwarding="DR"),
 }

@@ -13,6 +13,7 @@ import pytest
 
 from relevo.api import schema
 from relevo.api.client import send_request
+from tests.netns.fullnat_pair import FullnatPair, exchange_data
 from tests.netns.maintenance_rig import DIRECTORS, PORT, REQUEST, TIMEOUT_S, VIP, DirectRoutingPair, await_hellos, orders
 from tests.releases.builds import WORKING_TREE, built_release
 from tests.support.waiting import wait_until
@@ -135,3 +136,23 @@ def test_cluster_commands_work_in_both_directions(pair: Pair, commit: str) -> No
         for mode, expected in (("drain", ["drain"]), ("ready", [])):
             pair.run(name, "server", "all", pair.rig.servers[0].address, mode, "--all-nodes", "--wait")
             assert [orders(pair.rig, each) for each in DIRECTORS] == [expected, expected]
+
+
+@pytest.mark.parametrize("commit", WITH_HEARTBEATS)
+def test_release_ignores_fullnat_connections_and_receives_them_after_its_upgrade(tmp_path: Path, commit: str) -> None:
+    source = built_release(commit)
+    with FullnatPair(tmp_path, 4) as pair:
+        pair.start("lb1")
+        pair.start("lb2", source)
+        pair.wait_for_master("lb1")
+        sessions = pair.open_sessions()
+        backup = pair.daemons["lb2"]
+        wait_until(lambda: backup.snapshot().balancer.sync.refused.get("option", 0) >= 2, TIMEOUT_S, "the entries are skipped")
+        pair.wait_for_master("lb1")
+        assert not send_request(backup.run_dir, schema.Connections(limit=10)).connections
+        backup.stop()
+        pair.start("lb2")
+        pair.wait_for_master("lb1")
+        pair.fail_over()
+        exchange_data(sessions)
+        assert "Traceback" not in backup.log()

@@ -244,6 +244,13 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
         """Return the addresses that VRRP moves between nodes."""
         return frozenset(virtual.address for instance in self.vrrp_instances for virtual in instance.all_addresses)
 
+    def synced_source_addresses(self) -> frozenset[str]:
+        """Return the FULLNAT source addresses whose connections a peer can continue: the VIPs, if sync is authenticated."""
+        daemon = self.global_defs.lvs_sync_daemon
+        if daemon is None or not daemon.key_file:
+            return frozenset()
+        return self.virtual_addresses() & {address for service in self.virtual_servers for address in service.local_addresses}
+
     def instances_with_services(self) -> tuple[VrrpInstance, ...]:
         """Return the instances with a VIP that is the address of a virtual server.
 

@@ -117,7 +117,7 @@ class ReasonKind(enum.StrEnum):
     RISES_ABOVE = "rises_above", "this node takes over the VIPs from {} (priority {}); {}"
     MAY_RISE_ABOVE = "may_rise_above", "this node may take over the VIPs from {} (priority {}); {}"
     CONNECTIONS_END = "connections_end", "a failover drops established connections"
-    SYNCED_SURVIVE = "synced_go_on", "synchronised connections survive a failover, except FULLNAT connections"
+    SYNCED_SURVIVE = "synced_go_on", "synchronised connections survive a failover; with FULLNAT, the source must be a VIP"
     CONNECTIONS_STAY = "connections_stay", "no connections are dropped or refused"
     ANOTHER_SERVER = "another_server", "a client's next connection may go to a different server"
     SERVER_LEAVES = "server_leaves", "the server receives no new connections, and established connections may be dropped"

@@ -453,6 +453,10 @@ class SyncTask(msgspec.Struct, frozen=True, kw_only=True):
     """The VRRP instances of which this node is master. Connections move to a peer with each of them."""
     vrrp_interfaces: frozenset[str] = frozenset()
     """The interfaces of all instances and of their VIPs."""
+    fullnat_sources: frozenset[str] = frozenset()
+    """The source addresses whose FULLNAT connections are synchronised. They are VIPs, and there are none without a key."""
+    fullnat_servers: frozenset[Endpoint] = frozenset()
+    """The configured servers for these addresses. After a start, they can send segments before they have passed a check."""
 
     @property
     def uses_vrrp(self) -> bool:

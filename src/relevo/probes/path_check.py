@@ -100,8 +100,11 @@ def _plan(target: PathTarget, addresses: Sequence[Address], vips: Collection[str
         sources.sort(key=lambda address: address != route.source)
     elif forwarding is Forwarding.NAT:
         sources = [*_outside_addresses(own, route.link, key.endpoint.address), REMOTE_SOURCES[version]]
-    else:
-        sources = [route.source] if terminates else [*server.local_addresses, route.source]
+    elif terminates:
+        sources = [route.source]
+    else:  # the reply to a VIP of another node would not arrive here
+        elsewhere = set(vips) - {each.address for each in own}
+        sources = [*(address for address in server.local_addresses if address not in elsewhere), route.source]
     blockers = {
         ReasonKind.NOT_TCP: key.protocol is not Protocol.TCP,
         ReasonKind.NO_FIXED_PORT: not destination.port,

@@ -16,6 +16,9 @@ numbers are in network order:
     |    client, virtual and server address     |   4 or 16 bytes each
     |  option  |  length  |  data …             |
 
+Relevo adds an option for FULLNAT connections, which it sends only with authenticated sync. A receiver that does not support the
+option skips the entry.
+
 Messages are not authenticated. The caller decides which changes an entry may make to a connection table.
 """
 
@@ -71,6 +74,8 @@ _PLAIN_ENTRIES: Final = {
 _LENGTH_MASK: Final = 0x0FFF
 _VERSION_SHIFT: Final = 12
 _OPTION_SEQUENCE, _OPTION_DATA, _OPTION_NAME = 1, 2, 3
+_OPTION_FULLNAT: Final = 32
+_FULLNAT: Final = struct.Struct("!H16s16s")
 _IGNORABLE: Final = 0x40
 """Set in the type of an option that a receiver may skip if it does not support it."""
 _SEQUENCE_SIZE: Final = 24
@@ -94,6 +99,14 @@ class SyncDropReason(enum.StrEnum):
     SECONDS = "time_out"
 
 
+class Fullnat(NamedTuple):
+    """The server's side of a FULLNAT connection. It may have another IP version than the entry, so IPv4 addresses are mapped."""
+
+    source_port: int
+    source: bytes
+    server: bytes
+
+
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
     """One connection. Addresses are packed, all of one family. ``seconds`` is its full timeout, 0 for the state's default.
 
@@ -115,6 +128,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     sequence: bytes = b""
     engine: str = ""
     engine_data: bytes = b""
+    fullnat: Fullnat | None = None
 
     @property
     def is_template(self) -> bool:
@@ -160,6 +174,7 @@ def _options(entry: Entry) -> bytes:
         _OPTION_SEQUENCE: entry.sequence,
         _OPTION_DATA: entry.engine_data,
         _OPTION_NAME: entry.engine.encode("ascii"),
+        _OPTION_FULLNAT: _FULLNAT.pack(*entry.fullnat) if entry.fullnat else b"",
     }
     return b"".join(bytes((kind, len(value))) + value for kind, value in values.items() if value)
 
@@ -271,7 +286,7 @@ def _entry(fields: tuple[int, ...], addresses: bytes, options: bytes) -> Entry |
         seconds=seconds,
         mark=mark,
     )
-    if options:  # only for FTP and persistence engines; skipping this keeps a flood of entries cheap
+    if options:  # only for FULLNAT, FTP and persistence engines; skipping this keeps a flood of entries cheap
         values = _read_options(options)
         if values is None:
             return SyncDropReason.OPTION
@@ -280,6 +295,7 @@ def _entry(fields: tuple[int, ...], addresses: bytes, options: bytes) -> Entry |
             sequence=values.get(_OPTION_SEQUENCE, b""),
             engine=values.get(_OPTION_NAME, b"").decode("ascii", "replace"),
             engine_data=values.get(_OPTION_DATA, b""),
+            fullnat=Fullnat(*_FULLNAT.unpack(values[_OPTION_FULLNAT])) if _OPTION_FULLNAT in values else None,
         )
     return check(entry) or entry
 
@@ -290,6 +306,8 @@ def check(entry: Entry) -> SyncDropReason | None:
     # No kernel sends such entries, and recent kernels reject them too.
     if entry.flags & ONE_PACKET or (template and entry.flags & NO_CLIENT_PORT):
         return SyncDropReason.FLAGS
+    if template and entry.fullnat:
+        return SyncDropReason.OPTION
     states = _TEMPLATE_STATES.get(entry.protocol) if template else _STATES.get(entry.protocol)
     if states is None:
         return SyncDropReason.PROTOCOL
@@ -309,7 +327,9 @@ def _read_options(data: bytes) -> dict[int, bytes] | None:
             return None
         if kind == _OPTION_NAME and length > _MAX_ENGINE_NAME:
             return None
-        if kind in (_OPTION_SEQUENCE, _OPTION_DATA, _OPTION_NAME):
+        if kind == _OPTION_FULLNAT and length != _FULLNAT.size:
+            return None
+        if kind in (_OPTION_SEQUENCE, _OPTION_DATA, _OPTION_NAME, _OPTION_FULLNAT):
             values[kind] = data[2 : 2 + length]
         elif not data[0] & _IGNORABLE:
             return None

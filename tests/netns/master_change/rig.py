@@ -4,7 +4,7 @@
 
     client-a ──┬── front-a ═════ front-b ──┬── client-b        10.72.0.0/24, VIP .9; with DR also the servers
              node a                      node b
-    servers  ──┴── back-a  ═════ back-b  ──┴── servers         10.71.0.0/24, gateway VIP .9; only with NAT
+    servers  ──┴── back-a  ═════ back-b  ──┴── servers         10.71.0.0/24, gateway VIP .9; not with DR
 
 Each client uses the service whose servers are on its side, so both sides keep working during a partition. The clients have a
 route to the servers, so that they can reset a server whose reply was not translated.
@@ -68,7 +68,7 @@ class PartitionablePair:
         self.directory = Path(tempfile.mkdtemp(prefix="relevo-master-change-"))
         self.directory.chmod(0o755)
         self.vip = self._address(FRONT, 9)
-        self._lans = {"front": FRONT, "back": BACK} if setup.forwarding == "NAT" else {"front": FRONT}
+        self._lans = {"front": FRONT, "back": BACK} if setup.forwarding != "DR" else {"front": FRONT}
         self._key = write_key(self.directory / "key")
         self._network = Network()
         self._build_network()
@@ -148,8 +148,12 @@ class PartitionablePair:
         instance += [*_block("virtual_ipaddress", addresses), *_block("track_file", ["change"])]
         lines = [*_block("global_defs", settings), *_block("track_file change", [f"file {self.directory}/{side}.priority"])]
         lines += _block("vrrp_instance V", instance)
+        if setup.forwarding == "FULLNAT":
+            lines += _block("local_address_group gateway", [self._address(BACK, 9)])
         for near in SIDES:
             service = ["lb_algo rr", f"lb_kind {setup.forwarding}", "protocol TCP"]
+            if setup.forwarding == "FULLNAT":
+                service.append("laddr_group_name gateway")
             for number in (1, 2):
                 service += _block(f"real_server {self._address(*self._server(near, number))} {_port(near)}", ["weight 1"])
             lines += _block(f"virtual_server {'fwmark' if setup.fwmark else self.vip} {_port(near)}", service)

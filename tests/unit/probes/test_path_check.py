@@ -130,6 +130,13 @@ def test_syn_and_reset_take_the_path_of_the_forwarding_method(network, forwardin
     assert reset == (tcp.Segment(syn.source, destination, tcp.RST, syn.sequence + 1), route)
 
 
+def test_fullnat_sends_from_a_vip_only_while_this_node_has_it(network):
+    for source in (VIP.address, "10.0.0.1"):
+        assert check(FULLNAT, local_addresses=(VIP.address,)) == VERIFIED
+        assert network.sent[-1][0].source.address == source
+        del network.addresses[source]
+
+
 def test_direct_routing_resolves_the_server_and_never_sends_from_a_vip(network):
     network.mac = b""
     network.route = network.route._replace(source=VIP.address)

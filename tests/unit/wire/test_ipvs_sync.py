@@ -3,6 +3,7 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_sync import Entry, SyncDropReason, assemble, decode, encode
@@ -161,3 +162,10 @@ def test_random_bytes_after_a_valid_header_are_rejected_without_raising(noise, c
     header = bytes((0, 5)) + (8 + len(noise)).to_bytes(2, "big") + bytes((count, 1, 0, 0))
     received = decode(header + noise)
     assert len(received.entries) + len(received.dropped) <= count or (count == 0 and not received.entries)
+
+
+def test_fullnat_option_is_rejected_in_a_template_or_with_another_length():
+    valid = replace(CONNECTION, fullnat=ipvs_sync.Fullnat(5000, at("fd00::1"), at("fd00::2")))
+    too_short = encode(replace(CONNECTION, engine_data=b"xx")).replace(b"\x02\x02xx", b"\x20\x02xx")
+    (message,) = assemble(1, [encode(replace(valid, flags=ipvs_sync.TEMPLATE)), too_short, encode(valid)])
+    assert decode(message) == ([valid], [SyncDropReason.OPTION] * 2)

@@ -35,7 +35,7 @@ def _reasons(configuration: Configuration, plane: str, instance: VrrpInstance) -
             "example during an upgrade"
         )
         hint = f"add 'lvs_sync_daemon {instance.interface or 'INTERFACE'} {instance.name}' to global_defs on both nodes"
-        yield message, hint + "; it synchronises NAT, DR and TUN connections, but not FULLNAT connections" * bool(fullnat)
+        yield message, hint + "; FULLNAT connections also need lvs_sync_key, and a VIP as their source address" * bool(fullnat)
         return
     if not daemon.key_file:
         message = (
@@ -44,9 +44,9 @@ def _reasons(configuration: Configuration, plane: str, instance: VrrpInstance) -
         )
         hint = "if all nodes run Relevo, set data_plane ebpf and lvs_sync_key; with a keepalived node, nopreempt avoids a move"
         yield message, hint
-    if fullnat:
-        message = f"{fullnat[0].name}: FULLNAT connections are not synchronised, and are lost when the master changes"
-        yield message, "to keep them, use lb_kind NAT, DR or TUN"
+    if lost := next((service for service in fullnat if not daemon.key_file or not _sources_move(service, configuration)), None):
+        message = f"{lost.name}: FULLNAT connections are lost when the master changes"
+        yield message, "to keep them, set lvs_sync_key, and use a local_address_group with only VIPs that move with the service"
     if plane == "ipvs" and Sysctl("backup_only", (1,)) in configuration.global_defs.lvs_sysctls:
         message = "with backup_only, a master cannot receive connections: those that open during a failover are reset"
         yield message, "remove backup_only from lvs_sysctls, or use data_plane ebpf"
@@ -54,3 +54,16 @@ def _reasons(configuration: Configuration, plane: str, instance: VrrpInstance) -
 
 def _uses_fullnat(service: VirtualServer) -> bool:
     return any(server.forwarding is Forwarding.FULLNAT for server in service.possible_servers)
+
+
+def _sources_move(service: VirtualServer, configuration: Configuration) -> bool:
+    """Whether all source addresses of a FULLNAT service are VIPs of its own VRRP instance or sync group."""
+    versions = {":" in address for address in service.local_addresses}
+    servers = (server.endpoint.address for server in service.real_servers if server.forwarding is Forwarding.FULLNAT)
+    if not versions or any((":" in server) not in versions for server in servers):
+        return False  # the node's own address is used
+    instance_of = {vip.address: instance.name for instance in configuration.vrrp_instances for vip in instance.all_addresses}
+    addresses = {*service.local_addresses, *(key.endpoint.address for key in service.keys if not key.mark)}
+    if not addresses <= instance_of.keys():
+        return False
+    return len({configuration.members_with(instance_of[address]) for address in addresses}) == 1

@@ -240,6 +240,8 @@ class PlaneTable:
             roles = frozenset((SyncRole.MASTER if daemon.instance in self.masters else SyncRole.BACKUP,))
         settings = {sysctl.name: sysctl.values[0] for sysctl in configuration.global_defs.lvs_sysctls}
         default_id = router_ids.get(daemon.instance, 0)  # as in keepalived: both nodes must use the same ID
+        sources = configuration.synced_source_addresses()
+        services = (service for service in configuration.virtual_servers if sources.intersection(service.local_addresses))
         return SyncTask(
             ports=settings.get("sync_ports", 1),
             roles=roles,
@@ -253,6 +255,8 @@ class PlaneTable:
             key_file=daemon.key_file,
             masters=self.masters,
             vrrp_interfaces=frozenset(name for instance in configuration.vrrp_instances for name in _interfaces_of(instance)),
+            fullnat_sources=sources,
+            fullnat_servers=frozenset(server.endpoint for service in services for server in service.real_servers),
         )
 
 

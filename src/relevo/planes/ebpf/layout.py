@@ -334,6 +334,14 @@ class SyncGrace(_Value):
     _fields_ = [("jiffies", c_uint32)]
 
 
+class EndpointRole(enum.IntFlag):
+    """``enum endpoint_role``."""
+
+    NAT_SERVER = 1
+    FULLNAT_SERVER = 2
+    FULLNAT_SOURCE = 4
+
+
 class EndpointKey(_Value):
     _fields_ = [("address", Address), ("port", c_uint16), ("is_rejected", c_uint8), ("reserved", c_uint8 * 5)]
 
@@ -394,6 +402,8 @@ class SettingFlag(enum.IntFlag):
     SYNC_EAGER = 8192
     SYNC_GRACE = 16384
     SYNC_GRACE_REPLIES = 32768
+    SYNC_FULLNAT = 1 << 16
+    SYNC_TRANSFER = 1 << 17
     LOG = 1 << 20
 
 

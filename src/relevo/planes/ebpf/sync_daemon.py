@@ -85,6 +85,7 @@ class SyncDaemon:
         self._grace_timer: asyncio.TimerHandle | None = None
         # Only with a key.
         self._key = b""
+        self._session_settings = _session_settings(task)
         self._peers: SyncPeers | None = None
         self._guard = _new_guard()
         self._timer: asyncio.TimerHandle | None = None  # for the next deadline of ``_peers``
@@ -111,6 +112,7 @@ class SyncDaemon:
         if self._open_problem or index != self._interface_index or _socket_settings(task) != _socket_settings(self.task):
             self._close_sockets()
         self.task, self._interface_index = task, index
+        self._configure_fullnat()
         self._open_problem = ""
         try:
             self._configure_peers()
@@ -130,6 +132,12 @@ class SyncDaemon:
         self._import.set_role(sole_master=self._transitions.is_sole_master, authenticated=bool(task.key_file))
         self._update_grace()
         return self.problem
+
+    def _configure_fullnat(self) -> None:
+        sources = self.task.fullnat_sources
+        self._exporter.set_fullnat(on=bool(sources))
+        self._import.set_fullnat_sources(sources)
+        self._grace.set_fullnat(sources, self.task.fullnat_servers)
 
     def _open_sockets(self) -> None:
         """Open the sockets for both directions. A backup sends after a failover, and a master receives what it sends."""
@@ -328,7 +336,7 @@ class SyncDaemon:
     def table_changed(self, *, added: bool) -> None:
         """Handle a change to the table, timeouts or sysctls. With ``added``, retry the entries that wait for a server."""
         self._grace.update_servers()
-        if added:
+        if added or self.task.fullnat_sources:  # an edited server may have the source address for which an entry waits
             self._import.table_changed(time.monotonic())
         else:
             self._import.clear_targets()
@@ -337,8 +345,9 @@ class SyncDaemon:
 
     def _configure_peers(self) -> None:
         key = get_key(self.task.key_file) if self.task.key_file else b""  # a reload may have changed it
-        if key == self._key and (self._peers is None or self._peers.sync_id == self.task.sync_id):
+        if key == self._key and (self._peers is None or self._session_settings == _session_settings(self.task)):
             return
+        self._session_settings = _session_settings(self.task)
         self._drop_peers()
         self._guard = _new_guard()
         self._limit_senders()
@@ -439,6 +448,11 @@ def _peer_states(peers: SyncPeers) -> tuple[SyncPeer, ...]:
         )
         for peer in peers.peers.values()
     )
+
+
+def _session_settings(task: SyncTask) -> tuple[object, ...]:
+    """Return the settings that need a new session. Its full sync repeats the entries that the previous settings rejected."""
+    return (task.sync_id, task.fullnat_sources)
 
 
 def _socket_settings(task: SyncTask) -> tuple[object, ...]:

@@ -74,6 +74,10 @@ class Exporter:
         self.is_eager = on
         self._instance.set_flag(SettingFlag.SYNC_EAGER, on=on)
 
+    def set_fullnat(self, *, on: bool) -> None:
+        """Start or stop sending FULLNAT connections."""
+        self._instance.set_flag(SettingFlag.SYNC_FULLNAT, on=on)
+
     def close(self) -> None:
         self.set_eager(on=False)
         self.set_enabled(on=False)

@@ -26,6 +26,7 @@ from relevo.planes.ebpf.layout import (
     ConnectionFlag,
     ServiceFlag,
     TcpState,
+    address_text,
     jiffies_of,
     mapped,
     packed,
@@ -48,7 +49,7 @@ TEMPLATE_S: Final = 180
 NO_SERVER: Final = "no_server"
 NO_ROOM: Final = "no_room"
 UNSUITABLE: Final = "unsuitable"
-"""This data plane cannot continue the connection: it uses SCTP, a persistence engine, or a server that is FULLNAT here."""
+"""This node cannot continue the connection: it uses SCTP, a persistence engine, or FULLNAT without a shared source address."""
 SUPERSEDED: Final = "superseded"
 """The table's entry takes precedence: it is newer, or it has another server and the received one is inactive (IPVS's rule)."""
 
@@ -70,6 +71,21 @@ class Target(msgspec.Struct):
     def connection(self, client: bytes, port: bytes) -> bytes:
         return b"".join((client if len(client) == 16 else MAPPED + client, self.virtual, port, self.tail))
 
+    def connection_of(self, entry: Entry) -> bytes:
+        connection = self.connection(entry.client, entry.client_port.to_bytes(2))
+        if entry.fullnat is None:
+            return connection
+        offset = Connection.local_port.offset
+        return connection[:offset] + entry.fullnat.source_port.to_bytes(2) + connection[offset + 2 :]
+
+    def can_continue(self, entry: Entry) -> bool:
+        """Whether the server would receive the connection's packets with the same source as from the peer."""
+        if entry.is_template:
+            return True
+        if self.server.entry.forwarding is not Forwarding.FULLNAT:
+            return entry.fullnat is None
+        return entry.fullnat is not None and not self.server.value.is_local
+
 
 class SyncImport(msgspec.Struct):
     """Inserts received entries, and counts those that it cannot insert at once."""
@@ -80,8 +96,9 @@ class SyncImport(msgspec.Struct):
     inserted: int = 0
     _default_keep: Keep | None = None
     """The protection of a master's entries; ``None`` on other nodes."""
+    _fullnat_sources: frozenset[bytes] = frozenset()
     _targets: dict[tuple[object, ...], Target | None] = {}
-    """Keyed by all fields of an entry but its client; ``None`` if the server is not in the table."""
+    """Keyed by all fields of an entry but its client and FULLNAT port; ``None`` if the server is not in the table."""
     _decoded: dict[tuple[bytes, ...], tuple[Target, Entry]] = {}
     """The targets by the encoded form of those fields, each with one of its entries. Decoding costs more than inserting."""
     _waiting: dict[tuple[object, ...], tuple[Entry, float]] = {}
@@ -93,6 +110,10 @@ class SyncImport(msgspec.Struct):
         if keep is not self._default_keep:
             self._default_keep = keep
             self.clear_targets()
+
+    def set_fullnat_sources(self, sources: frozenset[str]) -> None:
+        """Accept the FULLNAT connections that have one of these source addresses."""
+        self._fullnat_sources = frozenset(map(packed, sources))
 
     def waiting(self, now: float) -> int:
         """Drop the waiting entries that have expired; return how many still wait for their server."""
@@ -142,16 +163,19 @@ class SyncImport(msgspec.Struct):
         if entry.protocol not in (0, *PROTOCOL_OF) or entry.engine or entry.engine_data:
             self.refused[UNSUITABLE] += 1
             return None
+        if entry.fullnat and entry.fullnat.source not in self._fullnat_sources:
+            self.refused[UNSUITABLE] += 1
+            return None
         self._waiting.pop(_connection_key(entry, entry.client, entry.client_port), None)  # this entry supersedes it
         target = self._target(entry)
         if target is None:
             self.refused[NO_SERVER] += 1
             self._wait(entry, now)
             return None
-        if target.server.entry.forwarding is Forwarding.FULLNAT:
+        if not target.can_continue(entry):
             self.refused[UNSUITABLE] += 1
             return None
-        connections.append(target.connection(entry.client, entry.client_port.to_bytes(2)))
+        connections.append(target.connection_of(entry))
         return target
 
     def _insert(self, connections: Sequence[bytes]) -> None:
@@ -170,14 +194,14 @@ class SyncImport(msgspec.Struct):
         # Thousands may wait for a server that is never added: look up only the entries whose address is in some service.
         servers = (server for service in self.table.services.values() for server in service.servers)
         addresses = {packed(server.entry.endpoint.address) for server in servers}
-        ready = [(key, entry, since) for key, (entry, since) in self._waiting.items() if mapped(entry.server) in addresses]
+        ready = [(key, entry, since) for key, (entry, since) in self._waiting.items() if _server_of(entry) in addresses]
         connections = []
         for key, entry, since in ready:
             target = self._target(msgspec.structs.replace(entry, seconds=_remaining_s(entry, since, now)))
             if target is not None:
                 del self._waiting[key]
-                if target.server.entry.forwarding is not Forwarding.FULLNAT:
-                    connections.append(target.connection(entry.client, entry.client_port.to_bytes(2)))
+                if target.can_continue(entry):
+                    connections.append(target.connection_of(entry))
         self._insert(connections)
 
     def clear_targets(self) -> None:
@@ -196,6 +220,8 @@ class SyncImport(msgspec.Struct):
 
     def _target(self, entry: Entry) -> Target | None:
         key = _target_key(entry)
+        if entry.fullnat:
+            key += (entry.fullnat.source, entry.fullnat.server)
         target = self._targets.get(key)
         if target is not None and target.server.value.generation == target.generation:
             return target
@@ -208,7 +234,7 @@ class SyncImport(msgspec.Struct):
         return target
 
     def _find(self, entry: Entry) -> Target | None:
-        address = str(ip_address(entry.server))
+        address = address_text(_server_of(entry))
         for key in _service_keys(entry, self.table):
             service = self.table.services.get(key)
             if service is None:
@@ -221,11 +247,14 @@ class SyncImport(msgspec.Struct):
             # For FTP data, and in a service for all ports, the entry has the client's port or none: match the address alone.
             if server is None and (entry.server_port in (0, entry.virtual_port) or service.value.flags & ServiceFlag.ANY_PORT):
                 server = next((candidate for candidate in service.servers if candidate.entry.endpoint.address == address), None)
-            if server is not None:
-                return self._new_target(entry, service, server)
+            if server is None:
+                continue
+            source_index = self.table.source_index(server, address_text(entry.fullnat.source)) if entry.fullnat else 0
+            if source_index is not None:
+                return self._new_target(entry, service, server, source_index)
         return None
 
-    def _new_target(self, entry: Entry, service: Service, server: Server) -> Target:
+    def _new_target(self, entry: Entry, service: Service, server: Server, source_index: int) -> Target:
         value, settings = server.value, self.instance.settings
         flags = ConnectionFlag.FOREIGN
         if entry.is_template:
@@ -233,7 +262,9 @@ class SyncImport(msgspec.Struct):
             state, seconds = 0, entry.seconds or TEMPLATE_S
             max_jiffies = jiffies_of(service.entry.persistence_timeout_s or TEMPLATE_S, settings.hz)
         else:
-            if value.forwarding or value.is_local:  # DR, TUN, or this node itself: the replies bypass the eBPF programs
+            if entry.fullnat:
+                flags |= ConnectionFlag.FULLNAT
+            elif value.forwarding or value.is_local:  # DR, TUN, or this node itself: the replies bypass the eBPF programs
                 flags |= ConnectionFlag.NO_OUTPUT
             if service.value.flags & ServiceFlag.ANY_PORT:
                 flags |= ConnectionFlag.KEEP_PORT
@@ -261,6 +292,7 @@ class SyncImport(msgspec.Struct):
             expires=jiffies,
             packets=settings.sync_threshold,  # as in IPVS; a higher count later shows that the client has used it here
             last_sync=self._keep(entry),
+            snat_address=source_index,
         )
         return Target(server, value.generation, mapped(virtual), bytes(connection)[Connection.virtual_port.offset :])
 
@@ -270,6 +302,11 @@ class SyncImport(msgspec.Struct):
         if entry.protocol == ipvs_sync.TCP and entry.state in (TcpState.SYN_RECV, TcpState.SYNACK):
             return Keep.OPEN  # the client may have repeated its SYN to this node, and completed the handshake here
         return self._default_keep or Keep.NEWER
+
+
+def _server_of(entry: Entry) -> bytes:
+    """Return the server's address in 16 bytes."""
+    return entry.fullnat.server if entry.fullnat else mapped(entry.server)
 
 
 def _remaining_s(entry: Entry, since: float, now: float) -> int:

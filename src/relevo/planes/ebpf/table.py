@@ -557,6 +557,12 @@ class Table:
         values = (slot.value for server in self._servers() for slot in server.slots())
         return any(counter_value(value.active) or counter_value(value.inactive) for value in values)
 
+    def source_index(self, server: Server, source: str) -> int | None:
+        """Return the index by which a connection to a FULLNAT server refers to one of the server's source addresses."""
+        first: int = server.value.snat_first
+        sources = self._snat_addresses.read_range(first, server.value.snat_count)
+        return first + sources.index(source) if source in sources else None
+
     def fullnat_addresses(self) -> set[str]:
         """Return the source addresses that FULLNAT uses."""
         values = (server.value for server in self._servers() if server.entry.forwarding is Forwarding.FULLNAT)

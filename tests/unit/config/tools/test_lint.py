@@ -109,7 +109,7 @@ ADVICE = "add 'lvs_sync_daemon eth0 A' to global_defs on both nodes"
         (OTHER + instance() + SERVED + SERVICE % (81, "DR", 81, ""), [ADVICE]),
         (
             instance() + SERVICE % (80, "FULLNAT", 80, ""),
-            [f"{ADVICE}; it synchronises NAT, DR and TUN connections, but not FULLNAT connections"],
+            [f"{ADVICE}; FULLNAT connections also need lvs_sync_key, and a VIP as their source address"],
         ),
         ("global_defs {\nlvs_sync_daemon eth0 A\n}\n" + instance() + SERVED, []),
         (instance("lvs_sync_daemon_interface eth0") + SERVED, []),
@@ -131,13 +131,24 @@ SYNC = "lvs_sync_daemon eth0 A"
 KEYED = f"data_plane ebpf\n{SYNC}\nlvs_sync_key file:/etc/relevo/sync.key"
 
 
+def fullnat(sources: str, server: str = "10.0.0.1") -> str:
+    lines = f"protocol TCP\nlb_algo rr\nlb_kind FULLNAT\nladdr_group_name L\nreal_server {server} 80 {{\n}}\n"
+    return f"local_address_group L {{\n{sources}\n}}\nvirtual_server 192.0.2.1 80 {{\n{lines}}}\n"
+
+
 @pytest.mark.parametrize(
     ("settings", "service", "named"),
     [
         (KEYED, SERVED, []),
         (SYNC, SERVED, ["lvs_sync_key"]),
         ("data_plane proxy", SERVED, ["data_plane ebpf or ipvs"]),
-        (KEYED, SERVICE % (80, "FULLNAT", 80, ""), ["lb_kind NAT"]),
+        (KEYED, SERVICE % (80, "FULLNAT", 80, ""), ["local_address_group"]),
+        (KEYED, fullnat("192.0.2.1"), []),
+        (SYNC, fullnat("192.0.2.1"), ["lvs_sync_key", "local_address_group"]),
+        (KEYED, fullnat("192.0.2.1-2"), ["local_address_group"]),
+        (KEYED, fullnat("192.0.2.1", server="2001:db8::1"), ["local_address_group"]),
+        (KEYED, OTHER + fullnat("198.51.100.1"), ["local_address_group"]),
+        (KEYED, OTHER + fullnat("198.51.100.1") + "vrrp_sync_group G {\ngroup {\nA\nB\n}\n}\n", []),
         (f"data_plane ipvs\n{SYNC}\nlvs_sysctls {{\nbackup_only 1\n}}", SERVED, ["lvs_sync_key", "remove backup_only"]),
     ],
 )

@@ -437,6 +437,19 @@ def test_settings_are_applied_only_when_they_change():
     assert balancer.table.pending_sysctls() == (kept,), "a configured value overrides the default"
 
 
+@pytest.mark.parametrize(("key_file", "sources"), [("key", {"192.0.2.1"}), ("", set())])
+def test_fullnat_is_synchronised_only_for_source_vips_and_with_a_key(key_file, sources):
+    vips = tuple(VirtualAddress(address=address) for address in ("192.0.2.1", "192.0.2.2"))
+    instance = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=vips)
+    sync = GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1", key_file=key_file))
+    fullnat = service(server(1), local_addresses=("192.0.2.1", "192.0.2.3"))
+    balancer = Balancer(lambda: 0.0)
+    configure(balancer, fullnat, global_defs=sync, vrrp_instances=(instance,))
+    task = balancer.table.sync_task()
+    assert task.fullnat_sources == sources
+    assert task.fullnat_servers == ({fullnat.real_servers[0].endpoint} if sources else set())
+
+
 def test_connection_sync_role_follows_the_instance():
     instance = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=(VirtualAddress(address="192.0.2.1"),))
     sync = GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1", instance="V"), lvs_sysctls=(Sysctl("sync_ports", (4,)),))

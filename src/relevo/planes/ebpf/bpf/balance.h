@@ -202,6 +202,8 @@ INLINE enum reason to_client(frame_t *frame, struct job *job)
 
 	if (!e)
 		return PASS_NOT_OURS;
+	if (unlikely(is_port_conflict(job->settings, p, e)))
+		return DROP_AWAITING_SYNC;
 	job->server = e->server;
 	t.source = e->virtual;
 	t.source_port = e->virtual_port;

@@ -121,7 +121,7 @@ GLOBAL int try_reserve_port(__u32 choice)
 #define EVICTION_TRIES 16 /* random buckets */
 
 /* Deletes a closed FULLNAT connection. `translations` fills up long before the table, which has twice its capacity. */
-GLOBAL int free_translation(__u32 now)
+GLOBAL int free_translation(__u32 now, __u32 which)
 {
 	struct settings *settings = get_settings();
 	int i;
@@ -131,7 +131,7 @@ GLOBAL int free_translation(__u32 now)
 		struct connection *e = entry_at(victim);
 
 		if (e && e->flags & CONNECTION_FULLNAT && victim >> 32 >= JUST_CLOSED << IDLE_BITS)
-			return delete(victim, e->client_port, 0);
+			return delete(victim, e->client_port, which);
 	}
 	return 0;
 }
@@ -198,10 +198,22 @@ INLINE int reserve_port(const struct packet *p, const struct server *s, const st
 	else
 		reservation = try_reserve_port(choose_port(0));
 	if (reservation == MAP_FULL)
-		free_translation(p->now);
+		free_translation(p->now, 0);
 	if (reservation == RESERVED || try_reserve_port(choose_port(0)) == RESERVED) /* another CPU may have chosen the same port */
 		return 1;
 	return unserved_ports_of(p) && try_reserve_port(choose_port(1)) == RESERVED;
+}
+
+/* Assigns the reserved port of the scratch's `fresh` to its slot, or releases the port if the slot is NOWHERE. */
+INLINE void finish_reservation(struct scratch *work, const struct server *s, __u32 slot_id)
+{
+	__u32 *reserved;
+
+	translation_of(&work->fresh, s, &work->translation);
+	if (slot_id == NOWHERE)
+		bpf_map_delete_elem(&translations, &work->translation);
+	else if ((reserved = bpf_map_lookup_elem(&translations, &work->translation)))
+		*reserved = slot_id; /* bpf_map_update_elem would allocate a second entry, which can fail */
 }
 
 /*
@@ -277,7 +289,7 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 	struct settings *settings = get_settings();
 	struct scratch *work = get_scratch(0);
 	struct packet *p = get_packet();
-	__u32 slot_id, fullnat, *reserved;
+	__u32 slot_id, fullnat;
 
 	if (!s || !service || !settings || !work || !p)
 		return DROP_ORPHAN;
@@ -289,13 +301,8 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 	if (fullnat && !reserve_port(p, s, &work->previous))
 		return DROP_NO_LOCAL_PORT;
 	slot_id = insert(p->now, 0);
-	if (fullnat) {
-		translation_of(&work->fresh, s, &work->translation);
-		if (slot_id == NOWHERE)
-			bpf_map_delete_elem(&translations, &work->translation);
-		else if ((reserved = bpf_map_lookup_elem(&translations, &work->translation)))
-			*reserved = slot_id; /* bpf_map_update_elem would allocate a second entry, which can fail */
-	}
+	if (fullnat)
+		finish_reservation(work, s, slot_id);
 	if (slot_id == NOWHERE)
 		return DROP_TABLE_FULL;
 	work->slot_id = slot_id;

@@ -6,6 +6,7 @@
 #include "source_limit.h"
 #include "connection_create.h"
 #include "sync_export.h"
+#include "sync_import.h"
 
 #define SWEEP_BUCKETS 64 /* per run; the daemon repeats the run until the whole table is done */
 
@@ -152,15 +153,6 @@ int relevo_adjust(struct __sk_buff *frame)
 
 #define INSERT_MAX 32 /* per run: a request must fit in one page */
 
-enum outcome { NO_ROOM, INSERTED, UPDATED, IGNORED };
-
-/* Which entries of this node's own clients a received connection must not change. */
-enum keep {
-	KEEP_NEWER,             /* those with a later packet than the received connection */
-	KEEP_OPEN,              /* also all that are not closing */
-	KEEP_ALL,
-};
-
 struct insert_item {
 	struct connection connection; /* `expires`: jiffies from now; `last_sync`: an enum keep */
 	__u32 place;                  /* the slot */
@@ -174,103 +166,6 @@ struct insert_request {
 	__u32 reserved_2;
 	struct insert_item item[INSERT_MAX];
 };
-
-/* Finds the entry with the same addresses and ports as the scratch's `fresh`. Returns its slot, or NOWHERE. */
-INLINE __u32 find_same(const struct settings *settings, struct scratch *work, __u32 now)
-{
-	const struct connection *fresh = &work->fresh;
-	struct packet p = {};
-
-	p.now = now;
-	if (fresh->flags & CONNECTION_TEMPLATE)
-		return find(settings, &p, fresh, template_hash(settings, fresh), TEMPLATE);
-	p.source = fresh->client;
-	p.destination = fresh->virtual;
-	p.source_port = fresh->client_port;
-	p.destination_port = fresh->virtual_port;
-	p.protocol = fresh->protocol;
-	return find_forward(settings, &p);
-}
-
-/* Updates the entry in slot `slot_id` from the scratch's `fresh`, which has the same server. */
-INLINE void update(__u32 slot_id, const struct scratch *work)
-{
-	__u32 bucket = slot_id / BUCKET_SLOTS, slot = slot_id % BUCKET_SLOTS, was, is, number;
-	struct bucket *b = bucket_at(bucket);
-	struct bpf_spin_lock *lock = lock_of(bucket);
-	const struct connection *fresh = &work->fresh;
-	struct connection *e;
-	struct server *s;
-
-	if (!b || !lock)
-		return;
-	e = &b->slot[slot];
-	bpf_spin_lock(lock);
-	was = e->flags;
-	is = was & ~(CONNECTION_ACTIVE | HANDSHAKE_FLAGS); /* the peer sees the rest of a handshake */
-	is |= (fresh->flags & (CONNECTION_ACTIVE | CONNECTION_ASSURED)) | CONNECTION_FOREIGN;
-	e->flags = is;
-	e->last_sync = 0;
-	e->packets = fresh->packets;
-	forget_sequence(e);
-	e->state = fresh->state;
-	e->expires = fresh->expires;
-	bpf_spin_unlock(lock);
-	number = fresh->server;
-	s = bpf_map_lookup_elem(&servers, &number);
-	if (s && (was ^ is) & CONNECTION_ACTIVE) {
-		count_removed(s, was);
-		count_added(s, is);
-	}
-}
-
-/* Whether entry `e` takes precedence over the received `fresh`. While the master changes, both nodes send their entries. */
-INLINE int has_precedence(const struct settings *s, const struct connection *e, const struct connection *fresh, __u32 keep, __u32 now)
-{
-	if (is_unused_import(s, e))
-		return 0;
-	if (keep == KEEP_ALL || (keep == KEEP_OPEN && (e->flags & (CONNECTION_ACTIVE | CONNECTION_TEMPLATE) || e->state == STATE_UDP)))
-		return 1;
-	if (s->flags & SETTING_SYNC_EAGER && e->flags & CONNECTION_ACTIVE && e->server != fresh->server)
-		return 1; /* it is being handed over, and the peer has an earlier connection from its port */
-	return idle(s, e, now) < reported_idle(s, fresh, now);
-}
-
-/*
- * Inserts or updates the entry of the scratch's `fresh`; its slot is left in the scratch. If the connection exists with
- * another server, an active `fresh` replaces it and an inactive one is ignored, as IPVS does with synced connections.
- */
-GLOBAL int upsert(__u32 now)
-{
-	struct settings *settings = get_settings();
-	struct scratch *work = get_scratch(1);
-	struct connection *e;
-	__u32 number, slot_id, keep;
-	struct server *s;
-
-	if (!settings || !work)
-		return NO_ROOM;
-	keep = work->fresh.last_sync;
-	work->fresh.last_sync = 0;
-	slot_id = find_same(settings, work, now);
-	e = entry_at(slot_id);
-	if (e) {
-		work->slot_id = slot_id;
-		number = e->server;
-		s = bpf_map_lookup_elem(&servers, &number);
-		if (s && s->generation == e->generation && has_precedence(settings, e, &work->fresh, keep, now))
-			return IGNORED;
-		if (number == work->fresh.server && e->generation == work->fresh.generation) {
-			update(slot_id, work);
-			return UPDATED;
-		}
-		if (s && s->generation == e->generation && !(work->fresh.flags & (CONNECTION_ACTIVE | CONNECTION_TEMPLATE)))
-			return IGNORED;
-		delete(slot_id, e->client_port, 1);
-	}
-	work->slot_id = insert(now, 1);
-	return work->slot_id == NOWHERE ? NO_ROOM : INSERTED;
-}
 
 /* Inserts connections that no packet opened: those that a peer has synced. */
 SEC("tc")
@@ -342,7 +237,7 @@ GLOBAL int export_unless_expired(__u32 number, __u32 now, __u32 which)
 	const struct connection *e = entry_at(number);
 	struct settings *settings = get_settings();
 
-	if (!e || !settings || is_expired(e, now) || e->flags & CONNECTION_FULLNAT)
+	if (!e || !settings || is_expired(e, now) || !is_transferable(settings, e))
 		return NOTHING_TO_EXPORT;
 	if (!can_sync(e, which & EXPORT_HALF_OPEN) || is_skipped(settings, e, now, which))
 		return NOTHING_TO_EXPORT;

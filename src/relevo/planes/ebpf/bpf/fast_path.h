@@ -232,6 +232,8 @@ INLINE int fast_to_client(frame_t *frame, const void *ip, const struct settings 
 	e = find_fast(ip, settings, p, TO_CLIENT, &slot_id);
 	if (!e || e->flags & CONNECTION_FROM_HERE || (unlikely(e->flags & CONNECTION_FULLNAT) && needs_nat64(p, &e->client)))
 		return NOT_FAST;
+	if (unlikely(settings->flags & SETTING_SYNC_TRANSFER) && e->state == STATE_SYN_RECV) /* see `is_port_conflict` */
+		return NOT_FAST;
 	if (!route_fast(frame, ip, p, &e->virtual, &e->client, 0, &route))
 		return XDP_PASS;
 	account(ip, settings, p, slot_id, e, TO_CLIENT);

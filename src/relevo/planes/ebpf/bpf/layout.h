@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Map values, shared by the programs and the daemon. `layout.py` mirrors this file field by field, and a test compares the two by
- * name through the object's BTF. Every change here needs a new LAYOUT_VERSION. The daemon adopts pinned maps of another version
- * only if `load_or_adopt.py` lists them as unchanged.
+ * name through the object's BTF. A change of a size or an offset needs a new LAYOUT_VERSION. The daemon adopts pinned maps of
+ * another version only if `load_or_adopt.py` lists them as unchanged.
  *
  * Addresses are 16 bytes; IPv4 addresses are mapped (::ffff:a.b.c.d), so that one table, one hash and one comparison serve both
  * families. Ports are in network order. Times are 32-bit jiffies, compared with wrap-around.
@@ -392,6 +392,12 @@ struct unknown_client {
 	__u32 sequence;          /* its latest TCP sequence number */
 };
 
+enum endpoint_role {         /* the flags in `nat_servers` */
+	ROLE_NAT_SERVER = 1 << 0,
+	ROLE_FULLNAT_SERVER = 1 << 1,
+	ROLE_FULLNAT_SOURCE = 1 << 2, /* a VIP, with port 0 */
+};
+
 struct endpoint_key {
 	struct address address;
 	__be16 port;
@@ -424,6 +430,8 @@ enum setting_flag {
 	SETTING_SYNC_EAGER = 1 << 13,     /* the master is changing: connections are synced at their first packet and each change */
 	SETTING_SYNC_GRACE = 1 << 14,     /* clients' segments without a connection have a grace period (sync_grace.h) */
 	SETTING_SYNC_GRACE_REPLIES = 1 << 15, /* the segments of NAT servers have it too */
+	SETTING_SYNC_FULLNAT = 1 << 16,   /* sync is authenticated, and FULLNAT has a source address that moves between the nodes */
+	SETTING_SYNC_TRANSFER = 1 << 17,  /* this node has just taken over, or is receiving the connections of another master */
 	SETTING_LOG = 1 << 20,            /* ended connections are recorded (connection_log.h) */
 };
 

@@ -362,7 +362,7 @@ struct {
 	TYPE(value, struct unknown_client);
 } unknown_clients SEC(".maps");
 
-/* The real servers of TCP services that use NAT. The value is unused. */
+/* The endpoints whose replies have a grace period (sync_grace.h), with their enum endpoint_role. */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_HASH);
 	NUMBER(map_flags, BPF_F_NO_PREALLOC);

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Exports connections for connection sync. The programs write entries in wire format to a ring, and the daemon packs them into
- * messages. A connection is synced by IPVS's rule (by packet count, by time since the last sync, or both), with four
+ * messages. A connection is synced by IPVS's rule (by packet count, by time since the last sync, or both), with five
  * differences:
  *
  * - A connection in use is synced again at the first packet after half of its timeout, so that peers do not expire it.
  * - A connection that this node has never synced, because the ring was full or it came from a peer, is synced at its next packet.
+ * - A FULLNAT connection is synced as soon as it is established, so that the peers reserve its source port.
  * - A template is synced at most once a second.
  * - While the master changes (SETTING_SYNC_EAGER), a connection is synced at its first packet and at every change of state.
  */
@@ -149,6 +150,41 @@ INLINE long output_group_template(struct sync_entry *entry, const struct service
 	return output_entry(entry);
 }
 
+#define SYNC_OPTION_FULLNAT 32
+
+/* Follows the entry of a FULLNAT connection (wire/ipvs_sync.py). The addresses may be of another IP version than the entry's. */
+struct fullnat_option {
+	__u8 type, length;
+	__be16 source_port;
+	__be32 source[4], server[4];
+};
+
+/* Writes the first `length` bytes of the scratch's `entry`, and its `translation` as an option. `length` must be a constant. */
+INLINE long output_with_option(struct scratch *work, __u32 length)
+{
+	__u32 *record = bpf_ringbuf_reserve(&sync_ring, length + sizeof(struct fullnat_option), 0);
+	struct fullnat_option *option;
+
+	if (!record)
+		return 1;
+	work->entry.length = be16(length + sizeof(*option));
+	__builtin_memcpy(record, &work->entry, length);
+	option = (void *)record + length;
+	option->type = SYNC_OPTION_FULLNAT;
+	option->length = sizeof(*option) - __builtin_offsetof(struct fullnat_option, source_port);
+	option->source_port = work->translation.local_port;
+	put_v6(option->source, &work->translation.local);
+	put_v6(option->server, &work->translation.remote);
+	bpf_ringbuf_submit(record, 0);
+	return 0;
+}
+
+INLINE long output_fullnat_entry(struct scratch *work, const struct connection *e, const struct server *s)
+{
+	translation_of(e, s, &work->translation);
+	return work->entry.type ? output_with_option(work, SYNC_V6) : output_with_option(work, SYNC_V4);
+}
+
 enum export_result { NOTHING_TO_EXPORT, EXPORTED, RING_FULL };
 
 /* Writes the entry in slot `number` into the ring, using scratch buffer `scratch`. Returns an enum export_result. */
@@ -171,6 +207,8 @@ GLOBAL int export_connection(__u32 number, __u32 scratch)
 	s = bpf_map_lookup_elem(&servers, &key);
 	if (!s || s->generation != e->generation)
 		return NOTHING_TO_EXPORT;
+	if (e->flags & CONNECTION_TEMPLATE && is_v4(&e->client) != is_v4(&s->address))
+		return NOTHING_TO_EXPORT; /* the addresses of an entry have one IP version */
 	key = s->service;
 	service = bpf_map_lookup_elem(&services, &key);
 	if (!service)
@@ -200,7 +238,12 @@ GLOBAL int export_connection(__u32 number, __u32 scratch)
 		entry->seconds = be32(settings->timeout[e->state & (TIMEOUTS - 1)] / settings->hz - idle_jiffies / settings->hz);
 	}
 	write_sync_addresses(entry, e, s, mark);
-	failed = unlikely(e->flags & CONNECTION_GROUP) ? output_group_template(entry, service, s) : output_entry(entry);
+	if (unlikely(e->flags & CONNECTION_GROUP))
+		failed = output_group_template(entry, service, s);
+	else if (e->flags & CONNECTION_FULLNAT)
+		failed = output_fullnat_entry(work, e, s);
+	else
+		failed = output_entry(entry);
 	if (failed)
 		return RING_FULL;
 	if (!is_half_open(e->state)) /* otherwise it must be synced again once it is established */
@@ -215,11 +258,19 @@ INLINE int is_synced_state(__u8 state)
 	       state == STATE_TIME_WAIT || state == STATE_UDP;
 }
 
-/* FULLNAT connections are not synced, because the server identifies them by an address and a port of this node. */
 INLINE int can_sync(const struct connection *e, int with_half_open)
 {
-	return !(e->flags & CONNECTION_FULLNAT) &&
-	       ((e->flags & CONNECTION_TEMPLATE) || is_synced_state(e->state) || (with_half_open && is_half_open(e->state)));
+	return e->flags & CONNECTION_TEMPLATE || is_synced_state(e->state) || (with_half_open && is_half_open(e->state));
+}
+
+/* Whether a peer may be able to continue a connection. The server identifies a FULLNAT connection by its source address and port. */
+INLINE int is_transferable(const struct settings *s, const struct connection *e)
+{
+	if (likely(!(e->flags & CONNECTION_FULLNAT)))
+		return 1;
+	if (!(s->flags & SETTING_SYNC_FULLNAT) || e->flags & CONNECTION_OWN_ADDRESS)
+		return 0;
+	return !is_short_flow(e); /* these may occupy all ports, and a peer could not distinguish them from streams */
 }
 
 /* The due_* functions return NOT_DUE, 0 for a sync that is due, or the number of the retry. */
@@ -259,6 +310,8 @@ INLINE int connection_due(const struct settings *s, const struct connection *e, 
 	if (changed && e->state != STATE_ESTABLISHED)
 		return 0;
 	if (s->flags & SETTING_SYNC_EAGER && !e->last_sync)
+		return 0;
+	if (changed && e->flags & CONNECTION_FULLNAT)
 		return 0;
 	if (e->last_sync && since > in_ticks(s, timeout) / 2)
 		return 0;
@@ -308,7 +361,9 @@ GLOBAL int maybe_sync(__u32 number, __u32 changed, __u32 now)
 	time = last_sync_time(settings, now);
 	due = connection_due(settings, e, time, changed);
 	template = template_of(e, e->master);
-	if (due != NOT_DUE) {
+	if (!is_transferable(settings, e)) {
+		due = changed ? 0 : NOT_DUE; /* only for its template */
+	} else if (due != NOT_DUE) {
 		if (template_suffices(settings, e) && !(settings->flags & SETTING_SYNC_EAGER))
 			e->last_sync = time | due; /* its template is then synced as often as the connection would be */
 		else

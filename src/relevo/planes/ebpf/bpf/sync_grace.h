@@ -2,7 +2,8 @@
 /*
  * The grace period of connection sync. When the master changes, a segment can arrive before the sync message with its connection.
  * A client's segment would then be reset. A NAT server's segment would reach the client untranslated, and the client would reset
- * the server. The segments of an unknown connection are therefore dropped for a short time, and TCP retransmits them.
+ * the server. This node would itself reset a FULLNAT server. The segments of an unknown connection are therefore dropped for a short
+ * time, and TCP retransmits them.
  *
  * The period starts with the first segment of each connection, so it ends even if the daemon has died. The daemon sets its length.
  */
@@ -26,14 +27,17 @@ INLINE int is_outdated(const struct settings *s, const struct packet *p, const s
 	return is_closed(e) && p->flags & SETTING_SYNC_GRACE && (is_idle(s, e, p->now) || is_unused_import(s, e));
 }
 
-/* Whether a packet comes from a real server that uses NAT. A server with port 0 serves all ports. */
-INLINE int is_from_nat_server(const struct packet *p, struct endpoint_key *key)
+/*
+ * Whether a FULLNAT server responds to a first SYN as it does on an established connection. The previous master may have used
+ * the same port, and the new client would reset that connection. The entry is replaced when the connection arrives (sync_import.h).
+ */
+INLINE int is_port_conflict(const struct settings *s, const struct packet *p, const struct connection *e)
 {
-	fill_endpoint_key(key, &p->source, p->source_port);
-	if (bpf_map_lookup_elem(&nat_servers, key))
-		return 1;
-	key->port = 0;
-	return !!bpf_map_lookup_elem(&nat_servers, key);
+	if (!(s->flags & SETTING_SYNC_TRANSFER) || !(s->flags & SETTING_SYNC_FULLNAT))
+		return 0;
+	if (!(e->flags & CONNECTION_FULLNAT) || e->state != STATE_SYN_RECV || e->packets != 1)
+		return 0;
+	return !(p->tcp_flags & (TCP_SYN | TCP_RST));
 }
 
 /* Whether a server rejects a segment as unknown. The entry that selected this server may be older than the peer's. */
@@ -58,10 +62,8 @@ INLINE int has_grace(const struct packet *p, enum grace_case which)
 		return 0;
 	if (which == UNKNOWN_REQUEST)
 		fill_endpoint_key(&key, &p->source, p->source_port);
-	else if (which == REJECTION || is_from_nat_server(p, &key))
-		fill_endpoint_key(&key, &p->destination, p->destination_port);
 	else
-		return 0;
+		fill_endpoint_key(&key, &p->destination, p->destination_port);
 	key.is_rejected = which == REJECTION; /* a reset has the server's sequence number, so it needs a separate record */
 	known = bpf_map_lookup_elem(&unknown_clients, &key);
 	if (known && !(p->tcp_flags & TCP_SYN) && client.sequence - known->sequence + MAX_WINDOW < 2 * MAX_WINDOW) {
@@ -76,6 +78,32 @@ INLINE int has_grace(const struct packet *p, enum grace_case which)
 }
 
 #if !defined(RELEVO_XDP) && !defined(RELEVO_FILTERS)
+
+INLINE int has_role(const struct address *address, __be16 port, enum endpoint_role role)
+{
+	struct endpoint_key key;
+	__u8 *roles;
+
+	fill_endpoint_key(&key, address, port);
+	roles = bpf_map_lookup_elem(&nat_servers, &key);
+	return roles && *roles & role;
+}
+
+/* Whether the current packet comes from a real server with an enum endpoint_role. A server with port 0 serves all ports. */
+GLOBAL int is_from_server(__u32 role)
+{
+	struct packet *p = get_packet();
+
+	return p && (has_role(&p->source, p->source_port, role) || has_role(&p->source, 0, role));
+}
+
+/* Whether the current packet is from a FULLNAT server to a source address that moves between the nodes. */
+GLOBAL int is_fullnat_reply(void)
+{
+	struct packet *p = get_packet();
+
+	return p && has_role(&p->destination, 0, ROLE_FULLNAT_SOURCE) && is_from_server(ROLE_FULLNAT_SERVER);
+}
 
 /* `has_grace` for the current packet. `which` is an enum grace_case. */
 GLOBAL int current_has_grace(__u32 which)

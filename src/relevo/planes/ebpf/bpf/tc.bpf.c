@@ -33,9 +33,15 @@ INLINE int is_in_grace_period(frame_t *frame, struct job *job, enum reason reaso
 {
 	struct packet *p = job->packet;
 
+	if (p->protocol != IPPROTO_TCP)
+		return 0;
 	if (reason == PASS_NO_CONNECTION)
-		return p->protocol == IPPROTO_TCP && !is_expected(frame, p) && awaits_sync(frame, p, UNKNOWN_REQUEST);
-	return reason == PASS_NOT_OURS && p->flags & SETTING_SYNC_GRACE_REPLIES && maybe_server(job->settings, &p->source) &&
+		return !is_expected(frame, p) && awaits_sync(frame, p, UNKNOWN_REQUEST);
+	if (reason != PASS_NOT_OURS)
+		return 0;
+	if (p->flags & SETTING_SYNC_FULLNAT && is_fullnat_reply())
+		return !is_expected(frame, p) && awaits_sync(frame, p, UNKNOWN_REPLY);
+	return p->flags & SETTING_SYNC_GRACE_REPLIES && maybe_server(job->settings, &p->source) && is_from_server(ROLE_NAT_SERVER) &&
 	       !is_local_destination(frame, p) && awaits_sync(frame, p, UNKNOWN_REPLY);
 }
 
