@@ -12,15 +12,13 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
-from relevo.host import pcre
 from relevo.probes import run_probe
 from tests.interop.keepalived_checks import keepalived_check_results, skip_without_ipvs
 
 pytestmark = pytest.mark.namespaces
 
 SERVER = "127.0.0.1"
-REGEX = "x(a|b)*c" + "(d)?" * 70
-"""Each group enlarges the frames that Relevo's search keeps on the heap."""
+REGEX = "x(a|b)*c"
 
 
 @pytest.fixture
@@ -48,9 +46,8 @@ def test_regex_that_backtracks_deeply_matches_with_regex_stack(
 ) -> None:
     text = f"virtual_server 192.0.2.80 80 {{\nprotocol TCP\n{regex_server(keyword)}\n}}\n"
     (check,) = compile_text(text, "f").configuration.virtual_servers[0].real_servers[0].checks
-    pcre.pattern.cache_clear()  # a compiled pattern keeps the heap memory of its earlier searches
     result = asyncio.run(run_probe(check))
-    assert (result.passed, "heap limit exceeded" in result.detail) == (passes, not passes)
+    assert (result.passed, "stack limit" in result.detail) == (passes, not passes)
 
 
 @pytest.mark.full

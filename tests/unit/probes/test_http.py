@@ -613,6 +613,5 @@ def test_relative_path_gets_a_slash_only_after_the_server_has_rejected_it(unchan
 
 
 @pytest.mark.parametrize(("end", "offset"), [(b"<a><b>UP", 9680), (b"UP", None)])
-def test_page_of_lines_that_backtrack_is_searched_without_the_interpreter(monkeypatch, end: bytes, offset: int | None) -> None:
-    monkeypatch.setattr(pcre, "MATCH_LIMIT", 1)  # with its real limit, the interpreter would block the checks for seconds
+def test_page_of_lines_that_backtrack_is_searched_within_the_limits(end: bytes, offset: int | None) -> None:
     assert pcre.Pattern("<.*>.*<.*>UP", ()).search((b"<a>" + b"<x>y" * 120 + b"\n") * 20 + end) == offset

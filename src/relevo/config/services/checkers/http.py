@@ -167,7 +167,7 @@ _REGEX: Final = (
         "regex_stack",
         Argument(_regex_stack, "START MAX"),
         "lets the `regex` search backtrack as deeply as it can in keepalived with a stack of MAX bytes; START is ignored",
-        default_text="4 MB of heap memory",
+        default_text="a stack of 32 KiB",
     ),
 )
 TLS_COMPLIANT: Final = Keyword(
