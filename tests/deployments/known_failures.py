@@ -64,7 +64,6 @@ KNOWN_FAILURES: Final = (
     KnownFailure(
         "an unusable password file stops the checks", UNREPORTED_OUTAGE, ["the databases change roles after the reload"]
     ),
-    KnownFailure("UDP_CHECK ignores ICMP host unreachable", UNREPORTED_OUTAGE, ["a host with UDP_CHECK is off"]),
     # -- data planes -------------------------------------------------------------------------------------------------------
     KnownFailure(
         "ebpf does not deliver UDP to a server on the node's address",

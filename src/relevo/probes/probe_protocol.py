@@ -59,6 +59,8 @@ class SocketOptions(msgspec.Struct, frozen=True):
     server_first: bool = False
     half_open: bool = False
     close_notify: bool = False
+    all_icmp_errors: bool = False
+    """Whether a datagram socket also receives errors such as host unreachable, which the kernel treats as temporary."""
 
     @classmethod
     def of(cls, check: TlsCheck, *, server_first: bool = False) -> SocketOptions:
@@ -100,10 +102,14 @@ class Exchange(Generic[C]):
             return b""
         return self.secret_files[secret.file].key if secret.file else secret.secret
 
+    def confidential(self, secret: Secret) -> bytes:
+        """Return the part of sent data that a quoted reply must not show."""
+        return self.reveal(secret)
+
     def quote(self, reply: bytes | str) -> str:
         """Return a server's text in a form that is safe for the detail of a result."""
         data = reply if isinstance(reply, bytes) else reply.encode(errors="replace")
-        return quote_reply(data, [self.reveal(secret) for secret in self.check.secrets])
+        return quote_reply(data, [self.confidential(secret) for secret in self.check.secrets])
 
     def opened(self) -> Step:
         """Return the first step, once the connection is open and any TLS handshake is complete."""

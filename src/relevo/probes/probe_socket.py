@@ -35,6 +35,7 @@ MAX_UNSENT: Final = 1 << 20
 """Maximum bytes buffered for a server that does not read."""
 
 _IP_BIND_ADDRESS_NO_PORT: Final = 24  # missing from a Python that was built with headers older than Linux 4.2
+_IP_RECVERR, _IPV6_RECVERR = 11, 25  # missing before Python 3.14
 _IN, _OUT, _FAILED = select.EPOLLIN, select.EPOLLOUT, select.EPOLLERR | select.EPOLLHUP
 
 Outcome = Result | Exchange[Any] | InThread | None
@@ -294,7 +295,11 @@ def _socket(options: SocketOptions, ipv6: bool) -> socket.SocketType:
     """Open a raw ``SocketType``, without the Python wrapper ``socket.socket``: thousands are opened per second."""
     family = socket.AF_INET6 if ipv6 else socket.AF_INET
     if options.transport is Transport.DATAGRAM:
-        return socket.SocketType(family, _DATAGRAM)
+        sock = socket.SocketType(family, _DATAGRAM)
+        if options.all_icmp_errors:
+            level, option = (socket.IPPROTO_IPV6, _IPV6_RECVERR) if ipv6 else (socket.IPPROTO_IP, _IP_RECVERR)
+            sock.setsockopt(level, option, 1)
+        return sock
     if options.transport is Transport.ECHO:
         return socket.SocketType(family, _DATAGRAM, socket.IPPROTO_ICMPV6 if ipv6 else socket.IPPROTO_ICMP)
     sock = socket.SocketType(family, _STREAM)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from msgspec.structs import replace
@@ -10,11 +11,14 @@ from relevo.errors import HostError
 from relevo.fsm.check import Failure, Result
 from relevo.host import pcre
 from relevo.model.checks import BANNING_PORTS, TcpCheck, TcpStep
+from relevo.model.secret import Secret
 from relevo.non_utf8 import encode_lossless, escape_line
 from relevo.probes.probe_protocol import Exchange, SendLast, SocketOptions, Step, exchange_for
 
 MAX_REPLY: Final = 65_536
 """Maximum size in bytes of the reply that an expect step searches: four times HAProxy's buffer."""
+_STATUS_COMMAND: Final = re.compile(rb"(?im)^(?:ping|quit|role|status|version|(?:info|stats)(?: [a-z]+)?)\r?$")
+"""A sent line that has no credential. Its words are not masked, because they also occur in the reply."""
 
 
 @exchange_for(TcpCheck)
@@ -81,9 +85,14 @@ class StepsExchange(Exchange[TcpCheck]):
     def expired(self) -> Result:
         return self._mismatch() if self._reply else super().expired()
 
+    def confidential(self, secret: Secret) -> bytes:
+        return self.reveal(secret) if secret.file else _STATUS_COMMAND.sub(b"", secret.secret)
+
     def _matches(self, step: TcpStep) -> bool:
         if step.regex:
-            return pcre.pattern(step.regex, step.regex_options).search(self._reply) is not None
+            pattern = pcre.pattern(step.regex, step.regex_options)
+            forms = {self._reply, self._reply.replace(b"\r\n", b"\n")}  # for PCRE2, ``$`` does not match before CRLF
+            return any(pattern.search(form) is not None for form in forms)
         return encode_lossless(step.expect) in self._reply
 
     def _mismatch(self, failure: Failure = Failure.REPLY) -> Result:

@@ -14,7 +14,7 @@ MAX_QUOTED = 32
 class UdpExchange(Exchange[UdpCheck]):
     """Passes if no ICMP error arrives before the timeout, unless a reply is required."""
 
-    default_options = SocketOptions(Transport.DATAGRAM)
+    default_options = SocketOptions(Transport.DATAGRAM, all_icmp_errors=True)
 
     def opened(self) -> Step:
         return self.check.payload

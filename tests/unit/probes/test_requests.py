@@ -12,6 +12,7 @@ import pytest
 from relevo.model import Endpoint
 from relevo.probes import Engine, probe_protocol
 from relevo.probes.quote_reply import quote_reply
+from tests.conftest import shell
 from tests.support.waiting import wait_until
 from tests.unit.probes.from_text import outcome, results
 from tests.unit.probes.misbehaving_servers import ADDRESS, read_request, server, tcp
@@ -96,6 +97,28 @@ def test_expect_ignores_data_from_before_the_send_and_quotes_the_reply_safely() 
     with server(lambda sock: (sock.sendall(b"+OK"), sock.sendall(b"\x1b[2J\xff\n" + sock.recv(99)))) as target:
         result = outcome("TCP_CHECK", target, "expect +OK", *CHECKS["TCP_CHECK"])
     assert result == r"wrong reply: step 3 expected '+OK', received '\x1b[2J\xff\x0a*** ***'"
+
+
+@pytest.mark.parametrize("regex", ["^role:slave$", r"^role:slave\r$", r"^role.*\n"])
+def test_expect_regex_matches_a_crlf_line(regex: str) -> None:
+    with server(greeting(b"# Replication\r\nrole:slave\r\n")) as target:
+        assert outcome("TCP_CHECK", target, f'expect_regex "{regex}"') == "ok"
+
+
+def test_status_command_is_not_masked_unless_it_is_from_a_file(token) -> None:
+    token.write_text("version")
+    steps = (rf'send "AUTH {SECRET}\r\nINFO replication\r\n"', f"send_file {token}", "expect +OK")
+    with server(lambda sock: (sock.recv(999), sock.sendall(f"# Replication {SECRET} version".encode()))) as target:
+        assert outcome("TCP_CHECK", target, *steps).endswith("'# Replication *** ***'")
+
+
+@pytest.mark.parametrize(("local", "remote"), [("10.9.0.1/24", "10.9.0.2"), ("fd09::1/64 nodad", "fd09::2")])
+def test_udp_check_fails_for_a_host_that_is_off(lone_host: None, local: str, remote: str) -> None:
+    shell(f"ip address add {local} dev eth0")
+    for table in ("arp_cache", "ndisc_cache"):
+        shell(f"ip ntable change name {table} dev eth0 retrans 50")
+    wait_until(lambda: f"{local.partition('/')[0]} " in shell("ip route show table all type local"), 30, "the local route exists")
+    assert outcome("UDP_CHECK", Endpoint(remote, 514)) == "unreachable: No route to host"
 
 
 def test_partly_echoed_secret_is_masked() -> None:
