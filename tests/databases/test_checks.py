@@ -107,7 +107,7 @@ def test_redis_login_role_and_tls(tmp_path) -> None:
         target = Endpoint(replica.address, replica.port)
         assert outcome("REDIS_CHECK", target).startswith("login failed: NOAUTH")
         assert outcome("REDIS_CHECK", target, f"password {PASSWORD}", "role replica") == "replica"
-        steps = (rf'send "AUTH {PASSWORD}\r\n"', "expect +OK", r'send "INFO\r\n"', r'expect_regex "^role:master\s"')
+        steps = (rf'send "AUTH {PASSWORD}\r\n"', "expect +OK", r'send "INFO\r\n"', r'expect_regex "^role:master$"')
         assert outcome("TCP_CHECK", Endpoint(primary.address, 6380), "tls", *steps) == "ok"
         primary.kill()
         wait_until(lambda: "master_link_status:down" in replica.run("INFO"), 30, "the replica loses its primary")
@@ -140,7 +140,7 @@ def test_tcp_check_causes_no_ban_on_a_nonstandard_port(tmp_path) -> None:
     target = Endpoint("10.9.0.1", 3307)
     prefix = resolving(tmp_path, target.address)
     with MariaDb(target.address, target.port, prefix=prefix, options=["--max-connect-errors=50"]) as server:
-        assert all(result.passed for result in results("TCP_CHECK", target, times=300))
+        assert all(result.passed for result in results("TCP_CHECK", target, times=300, source_nat=True))
         assert check(server) == "ok"
-        results("TCP_CHECK", target, "half_open off", times=300)
+        results("TCP_CHECK", target, "half_open off", times=300, source_nat=True)
         assert "is blocked because of many connection errors" in check(server)

@@ -175,7 +175,8 @@ class TcpStep(msgspec.Struct, frozen=True):
 class TcpCheck(TlsCheck, frozen=True, kw_only=True, tag="TCP_CHECK"):
     """Up when a TCP connection to ``connect`` opens, and any ``steps`` complete, within ``connect_timeout_s``.
 
-    With ``half_open``, the server application never sees the connection. ``None`` selects that for servers that ban clients.
+    With ``half_open``, the server application never sees the connection. ``None`` selects that for servers that ban clients,
+    if their clients have the address of this node.
     """
 
     probe = "tcp"

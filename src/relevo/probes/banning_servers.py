@@ -1,7 +1,8 @@
 """Recognises MySQL, MariaDB and SSH servers on any port by their greeting, so that TCP_CHECK does not get this node banned.
 
 These servers ban an address after repeated connections without a login, and with source NAT that blocks all clients. A half-open
-probe avoids the ban, but it never fills the accept queue of a hung application, so other servers keep keepalived's probe.
+probe avoids the ban, but it never fills the accept queue of a hung application, so it is automatic only for these servers,
+and only with source NAT.
 
 The greeting is read after the probe has its result and has sent its FIN. Neither the check nor the server sees a difference.
 """

@@ -24,11 +24,11 @@ from msgspec.structs import replace
 from relevo.fsm.check import Failure, Result
 from relevo.host.files.key_files import Key
 from relevo.model.certificate import Certificate
-from relevo.model.checks import NetworkCheck, TlsCheck
+from relevo.model.checks import NetworkCheck, TcpCheck, TlsCheck
 from relevo.probes.banning_servers import BanningServers
 from relevo.probes.probe_protocol import Exchange, InThread, create_exchange, load_error
 from relevo.probes.probe_socket import Outcome, ProbeSocket, connection_error_result, open_error_result
-from relevo.probes.tcp import HalfOpenExchange, UnidentifiedExchange
+from relevo.probes.tcp import HalfOpenExchange, UnidentifiedExchange, exchange_without_ban
 from relevo.probes.tls import TlsContexts
 
 MAX_PROBES: Final = 512
@@ -54,6 +54,7 @@ class Engine(Generic[K]):
     def __init__(self, finished: Callable[[list[tuple[K, Result]]], None]) -> None:
         self.tls = TlsContexts()
         self.secrets: Mapping[str, Key] = {}  # the contents of the checks' secret files, by path
+        self.has_source_nat: Callable[[str], bool] = lambda _address: False  # whether a server sees clients as this node
         self._finished = finished
         self._banning = BanningServers()
         self._in_thread: set[K] = set()
@@ -103,10 +104,15 @@ class Engine(Generic[K]):
         if error := load_error(check) or self._secrets_error(check):
             self._add_result(key, Result.not_run(error))
             return
-        exchange = create_exchange(check)
+        self.run(key, self._create_exchange(check))
+
+    def _create_exchange(self, check: NetworkCheck) -> Exchange[Any]:
+        if not isinstance(check, TcpCheck) or not self.has_source_nat(check.connect.address):
+            return create_exchange(check)
+        exchange = exchange_without_ban(check)
         if isinstance(exchange, UnidentifiedExchange) and check.connect in self._banning.endpoints:
-            exchange = HalfOpenExchange(exchange.check)
-        self.run(key, exchange)
+            return HalfOpenExchange(check)
+        return exchange
 
     def _secrets_error(self, check: NetworkCheck) -> str:
         """Return why the check cannot send its secrets, or an empty string."""

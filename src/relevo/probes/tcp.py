@@ -27,8 +27,13 @@ def tcp_exchange(check: TcpCheck) -> Exchange[TcpCheck]:
         return StepsExchange(check)
     if check.half_open:
         return HalfOpenExchange(replace(check, proxy_protocol=0))  # the header would complete the handshake
-    if check.half_open is False or check.proxy_protocol:
-        return Exchange(check)
+    return Exchange(check)
+
+
+def exchange_without_ban(check: TcpCheck) -> Exchange[TcpCheck]:
+    """Return the exchange for a server whose clients have this node's address, so that a ban of the check would block them."""
+    if check.half_open is not None or check.steps or check.tls or check.proxy_protocol:
+        return tcp_exchange(check)
     if check.connect.port in BANNING_PORTS:
         return HalfOpenExchange(check)
     # A socket that waits for a greeting would keep a fixed source port from the next probe.

@@ -14,7 +14,9 @@ from relevo.probes.tls import TlsContexts
 from tests.unit.config.compile_shortcuts import with_server
 
 
-def results(keyword: str, target: Endpoint, *lines: str, outside: str = "", times: int = 1) -> list[Result]:
+def results(
+    keyword: str, target: Endpoint, *lines: str, outside: str = "", times: int = 1, source_nat: bool = False
+) -> list[Result]:
     block = (f"{keyword} {{", f"connect_ip {target.address}", f"connect_port {target.port}", "connect_timeout 30", *lines, "}")
     configuration = with_server("\n".join(block), outside=outside).configuration
     (check,) = configuration.virtual_servers[0].real_servers[0].checks
@@ -25,6 +27,7 @@ def results(keyword: str, target: Endpoint, *lines: str, outside: str = "", time
         finished: asyncio.Queue[Result] = asyncio.Queue()
         engine, collected = Engine(lambda batch: finished.put_nowait(batch[0][1])), []
         engine.tls, engine.secrets = TlsContexts(files.tls), files.secrets
+        engine.has_source_nat = lambda address: source_nat and address == target.address
         for _ in range(times):
             engine.start(0, check)
             collected.append(await finished.get())

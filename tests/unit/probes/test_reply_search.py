@@ -11,7 +11,7 @@ from relevo.model.checks import TcpStep
 from relevo.model.secret import Secret
 from relevo.probes import regex_search
 from relevo.probes.probe_protocol import Exchange
-from relevo.probes.tcp import HalfOpenExchange, StepsExchange, UnidentifiedExchange, tcp_exchange
+from relevo.probes.tcp import HalfOpenExchange, StepsExchange, UnidentifiedExchange, exchange_without_ban, tcp_exchange
 from tests.unit.node.balancer.scenario import tcp
 
 
@@ -39,10 +39,11 @@ def test_search_in_windows_equals_a_search_of_the_whole_body(monkeypatch, regex,
         ({"proxy_protocol": 2}, Exchange, 2),
         ({"proxy_protocol": 2, "half_open": True}, HalfOpenExchange, 0),
         ({"tls": True}, StepsExchange, 0),
+        ({"steps": (TcpStep(expect="SSH"),)}, StepsExchange, 0),
     ],
 )
 def test_tcp_check_completes_the_handshake_if_its_settings_need_that(settings, kind, proxy_protocol):
-    exchange = tcp_exchange(replace(tcp(1), **settings))
+    exchange = exchange_without_ban(replace(tcp(1), **settings))
     assert (type(exchange), exchange.check.proxy_protocol) == (kind, proxy_protocol)
 
 

@@ -185,6 +185,7 @@ def test_missing_library_is_named_with_its_install_command(monkeypatch: pytest.M
 async def test_only_servers_that_ban_clients_get_half_open_probes(banner: bytes, bans: bool, monkeypatch) -> None:
     finished, half_open = asyncio.Queue(), []
     engine = Engine(finished.put_nowait)
+    engine.has_source_nat = lambda _address: True
     with socket.create_server((ADDRESS, 0)) as listener:
         check = tcp(Endpoint(*listener.getsockname()), 30)
         engine.start(0, check)

@@ -18,6 +18,7 @@ from relevo.probes import Engine, engine, probe_socket, run_probe
 from relevo.probes.probe_socket import connection_error_result
 from tests.conftest import shell
 from tests.support.waiting import async_wait_until, wait_until
+from tests.unit.probes import from_text
 from tests.unit.probes.misbehaving_servers import ADDRESS, http, server, tcp
 from tests.unit.reasons import because
 
@@ -148,10 +149,12 @@ def test_local_resource_exhaustion_is_reported_as_not_run(monkeypatch: pytest.Mo
     assert not probe(tcp(Endpoint(ADDRESS, 1))).asked
 
 
-@pytest.mark.parametrize(("port", "is_seen"), [(3306, False), (3305, True)])
-def test_half_open_probe_hides_check_from_servers_that_ban_clients(lone_host: None, port: int, is_seen: bool) -> None:
+@pytest.mark.parametrize(("port", "source_nat", "is_seen"), [(3306, True, False), (3305, True, True), (3306, False, True)])
+def test_half_open_probe_hides_check_from_servers_that_ban_clients(
+    lone_host: None, port: int, source_nat: bool, is_seen: bool
+) -> None:
     with socket.create_server((ADDRESS, port)) as listener:
-        assert probe(tcp(Endpoint(ADDRESS, port))) == Result()
+        assert from_text.results("TCP_CHECK", Endpoint(ADDRESS, port), source_nat=source_nat) == [Result()]
         with socket.create_connection((ADDRESS, port)) as client:
             connection, first = listener.accept()
             connection.close()

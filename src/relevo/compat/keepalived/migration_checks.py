@@ -22,7 +22,7 @@ from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.config import list_references
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.model import Configuration, Protocol
-from relevo.model.checks import HttpCheck, MiscCheck, TcpCheck
+from relevo.model.checks import HttpCheck, MiscCheck
 from relevo.model.routes import Route
 from relevo.model.sysctls import EXPIRE_QUIESCENT
 
@@ -181,8 +181,6 @@ def _service_differences(configuration: Configuration) -> Iterator[str]:
             "an HTTP check will end after ten times its connect_timeout, and will read only 256 KiB of the body unless it has "
             "a digest or regex"
         )
-    if any(isinstance(check, TcpCheck) and check.half_open is None for check, _ in list_references.checks(configuration)):
-        yield "a TCP_CHECK of an SSH or MySQL server will not complete its handshake on any port, unless it has half_open off"
     is_declared = any(sysctl.name == EXPIRE_QUIESCENT.name for sysctl in configuration.global_defs.lvs_sysctls)
     if not is_declared and any(service.persistence_timeout_s for service in services):
         yield (

@@ -29,7 +29,7 @@ from msgspec.structs import replace
 
 from relevo.fsm import check as checking
 from relevo.fsm.check import CheckMachine, Failure, Result, Weight
-from relevo.model import Check, Endpoint, RealServer, TrackerKind, VirtualServer
+from relevo.model import Check, Endpoint, Forwarding, RealServer, TrackerKind, VirtualServer
 from relevo.model.checks import FAULT_WEIGHT, AgentCheck, BfdCheck, TrackerCheck
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload_diff import CheckName, check_names
@@ -112,6 +112,7 @@ class Checks:
 
     def __init__(self, draw: Callable[[], float]) -> None:
         self.runners: dict[CheckKey, CheckRunner] = {}
+        self.fullnat_addresses: set[str] = set()  # of the real servers that any service reaches with FULLNAT
         self._draw = draw
         self._slots: dict[int, list[tuple[float, CheckRunner]]] = {}  # slot number → checks, with their exact times
         self._next: list[int] = []  # the keys of ``_slots``, as a heap
@@ -240,10 +241,13 @@ class Checks:
         """
         previous, self.runners = self.runners, {}
         self._by_source = {}
+        self.fullnat_addresses = set()
         cancelled: list[CheckKey] = []
         start_times = count(now, 1 / EDITED_PER_S)
         for service in services:
             for server in service.real_servers:
+                if server.forwarding is Forwarding.FULLNAT:
+                    self.fullnat_addresses.add(server.endpoint.address)
                 initial_up = passing.get((service.name, server.endpoint))
                 for name, check in check_names(server):
                     key = CheckKey(service.name, server.endpoint, name)

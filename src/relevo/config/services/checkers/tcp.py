@@ -39,7 +39,7 @@ HALF_OPEN: Final = Keyword(
     "half_open",
     Argument(Cursor.boolean, "[on|off]"),
     "reset the connection instead of completing the handshake, so that the server application does not see the check",
-    default_text="on for MySQL, MariaDB and SSH servers",
+    default_text="on for MySQL, MariaDB and SSH servers with FULLNAT or the `proxy` data plane",
     since=RELEVO_ONLY,
 )
 TCP_CHECK: Final = Block(
