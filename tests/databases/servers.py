@@ -101,6 +101,10 @@ class Server:
         """End the server as in a crash."""
         self._end(signal.SIGKILL)
 
+    def send_signal(self, number: int) -> None:
+        assert self._process is not None
+        self._process.send_signal(number)
+
     def run(self, command: str) -> Any:
         """Run a command as the administrator; return its rows, or Redis's text."""
         raise NotImplementedError

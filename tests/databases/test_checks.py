@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import signal
+
 import pytest
 
 from relevo.fsm.check import Failure
@@ -144,3 +146,18 @@ def test_tcp_check_causes_no_ban_on_a_nonstandard_port(tmp_path) -> None:
         assert check(server) == "ok"
         results("TCP_CHECK", target, "half_open off", times=300, source_nat=True)
         assert "is blocked because of many connection errors" in check(server)
+
+
+@pytest.mark.full
+def test_mysql_check_of_a_hung_server_causes_no_ban(tmp_path) -> None:
+    shell("ip address add 10.9.0.1/24 dev eth0")
+    target = Endpoint("10.9.0.1", 3306)
+    with MariaDb(target.address, prefix=resolving(tmp_path, target.address), options=["--max-connections=500"]) as server:
+        for _ in range(2):
+            assert check(server) == "ok"
+            server.send_signal(signal.SIGSTOP)
+            checked = results("MYSQL_CHECK", target, *LOGIN, "connect_timeout 0.03", times=140)
+            server.send_signal(signal.SIGCONT)
+            assert {result.failure for result in checked} == {Failure.TIMEOUT}
+            wait_until(lambda: not shell("ss -Htn state close-wait"), 30, "the server closes the queued connections")
+        assert check(server) == "ok"

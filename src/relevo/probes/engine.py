@@ -26,6 +26,7 @@ from relevo.host.files.key_files import Key
 from relevo.model.certificate import Certificate
 from relevo.model.checks import NetworkCheck, TcpCheck, TlsCheck
 from relevo.probes.banning_servers import BanningServers
+from relevo.probes.pending_greetings import PendingGreetings
 from relevo.probes.probe_protocol import Exchange, InThread, create_exchange, load_error
 from relevo.probes.probe_socket import Outcome, ProbeSocket, connection_error_result, open_error_result
 from relevo.probes.tcp import HalfOpenExchange, UnidentifiedExchange, exchange_without_ban
@@ -57,6 +58,7 @@ class Engine(Generic[K]):
         self.has_source_nat: Callable[[str], bool] = lambda _address: False  # whether a server sees clients as this node
         self._finished = finished
         self._banning = BanningServers()
+        self._greetings = PendingGreetings()
         self._in_thread: set[K] = set()
         self._epoll = select.epoll()
         self._loop = asyncio.get_running_loop()
@@ -92,6 +94,7 @@ class Engine(Generic[K]):
             self.cancel(key)
         self._waiting.clear()
         self._banning.close()
+        self._greetings.close()
         for handle in (self._timer, self._reporting, self._tick):
             if handle is not None:
                 handle.cancel()
@@ -129,7 +132,10 @@ class Engine(Generic[K]):
         exchange.secret_files = self.secrets
         probe = self._running[key] = ProbeSocket(key, exchange, self._loop.time(), self.tls, certificate)
         try:
-            probe.open()
+            if exchange.awaits_greeting and (sock := self._greetings.take(exchange.check)):
+                probe.resume(sock)
+            else:
+                probe.open()
             self._epoll.register(probe.descriptor, probe.interest)
         except OSError as error:
             self._finish(probe, open_error_result(error, exchange))
@@ -184,6 +190,7 @@ class Engine(Generic[K]):
             self._identify_server(probe, outcome)
             self._finish(probe, outcome)
         elif isinstance(outcome, InThread):
+            self._greetings.forget(probe.exchange.check)
             self._start_thread(probe, outcome)
         else:
             self._release(probe)
@@ -281,12 +288,19 @@ class Engine(Generic[K]):
             self._extend_timeouts(now)
         for timeout_s, queue in list(self._by_timeout.items()):
             while queue and (first := next(iter(queue))).deadline <= now:
+                if first.awaits_greeting:
+                    self._keep_connection(first)
                 self._conclude(first, first.expired())  # this removes it from the queue
             if not queue:
                 del self._by_timeout[timeout_s]
         if self._by_timeout:
             self._set_timer(min(next(iter(queue)).deadline for queue in self._by_timeout.values()))
         self._report()
+
+    def _keep_connection(self, probe: ProbeSocket[K]) -> None:
+        self._epoll.unregister(probe.descriptor)  # closing does not do that while a duplicate is open
+        with contextlib.suppress(OSError):
+            self._greetings.keep(probe.exchange.check, probe.duplicate())
 
     def _extend_timeouts(self, now: float) -> None:
         """Restart the timeouts after a stall, so that no server is marked down because this process was delayed."""

@@ -87,6 +87,8 @@ class Exchange(Generic[C]):
     default_options: ClassVar[SocketOptions] = SocketOptions()
     restarts_timeout: ClassVar[bool] = True
     """Whether progress restarts the timeout, as in keepalived's checks. Otherwise it limits the whole exchange."""
+    awaits_greeting: ClassVar[bool] = False
+    """Whether ``opened`` is called only when the server has sent data, which stays unread. See ``PendingGreetings``."""
     secret_files: Mapping[str, Key] = {}
     """The contents of the check's secret files. The engine sets this before ``opened``."""
 

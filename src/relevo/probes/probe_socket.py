@@ -56,6 +56,7 @@ class ProbeSocket(Generic[K]):
         "_sock",
         "_tls",
         "_unsent",
+        "awaits_greeting",
         "certificate",
         "deadline",
         "descriptor",
@@ -82,6 +83,7 @@ class ProbeSocket(Generic[K]):
         self.interest = _OUT  # the epoll events to wait for: a socket becomes writable when it is connected
         self.has_more = False  # the last read has filled the buffer, so more may be waiting
         self.timeout_extended = False  # the engine has already extended the timeout once
+        self.awaits_greeting = False  # the socket is connected, and the exchange begins when it is readable
         self._connecting = True
         self._is_lent = False
         self._responding = False  # the first bytes of a TLS response have arrived
@@ -115,10 +117,20 @@ class ProbeSocket(Generic[K]):
         if error not in (0, errno.EINPROGRESS):
             raise OSError(error, os.strerror(error))
 
+    def resume(self, sock: socket.socket) -> None:
+        """Wait for the greeting on the connection of an earlier probe, instead of opening one."""
+        self._sock, self.descriptor = sock, sock.fileno()
+        self._connecting = False
+        self.awaits_greeting = True
+        self.interest = _IN
+
     def handle_events(self, events: int) -> Outcome:
         """Handle epoll events; ``OSError`` if the connection fails."""
         if self._connecting:
             return self._connected(events)  # if data is readable too, epoll reports that again: it is level-triggered
+        if self.awaits_greeting:
+            self.awaits_greeting = False
+            return self._advance(self.exchange.opened())
         if self._outcome is not None:
             return self._discard_input()
         if self._unsent and events & _OUT:
@@ -165,6 +177,9 @@ class ProbeSocket(Generic[K]):
         options = self.exchange.socket_options
         if self.exchange.check.proxy_protocol:  # before TLS begins: the header is not encrypted
             self._send_proxy_header(stream=options.transport is Transport.STREAM)
+        if self.exchange.awaits_greeting:
+            self.awaits_greeting = True
+            return None
         if options.tls:
             context = self._contexts.context(verify=options.verify, check_name=bool(options.server_name))
             self._tls = TlsConnection(context, options.server_name)
