@@ -20,6 +20,7 @@ from relevo.observe import chart_history, event_history, rate_history
 from relevo.planes import persistence
 from relevo.planes.ebpf import layout, map_sizes, requirements
 from relevo.planes.proxy import control_client, lingering
+from relevo.probes import engine
 from relevo.web import server
 
 Row = tuple[str, float, str, str]
@@ -122,6 +123,20 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
             lingering.LINGER_S,
             "s",
             "the rest is discarded, and the peer is reset",
+        ),
+    ),
+    "Health checks": (
+        (
+            "concurrent network checks; each needs up to two open files",
+            engine.MAX_PROBES,
+            "",
+            f"the others wait for {engine.MAX_QUEUED_S:g} s, and are then reported as not run",
+        ),
+        (
+            "concurrent SQL checks whose servers have begun to respond",
+            engine.MAX_THREADS,
+            "",
+            "further ones are reported as not run",
         ),
     ),
     "Alerts, events and clients": (

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import socket
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -104,6 +106,27 @@ def test_reload_loads_the_libraries_and_passwords_and_no_output_has_a_secret(dae
             output.append(daemon.command(*line.split()))
     text = "".join(output) + (daemon.directory / "log").read_text()
     assert not any(form in text.encode() for form in encodings(PASSWORD[:9].encode()))
+
+
+@pytest.mark.alone
+@pytest.mark.parametrize("keyword", ["PGSQL_CHECK", "MYSQL_CHECK"])
+def test_1100_hung_servers_do_not_delay_the_check_of_another_service(daemon: Daemon, keyword: str) -> None:
+    check = f"{keyword} {{;user {USER};delay_loop 1;connect_timeout 5"
+    daemon.configure({f"127.1.{number // 250}.{number % 250 + 1} {5000 + number % 10}": check for number in range(1100)})
+    other = "virtual_server 127.0.0.9 4001 {;protocol TCP;delay_loop 1;real_server 127.0.0.1 6000 {;TCP_CHECK {;};};};"
+    with (daemon.directory / "conf").open("a") as file:
+        file.write(other.replace(";", "\n"))
+    with contextlib.ExitStack() as stack, socket.create_server(("127.0.0.1", 6000)) as healthy:
+        for port in range(5000, 5010):
+            stack.enter_context(socket.create_server(("", port), backlog=4096))
+        daemon.command("reload")
+        healthy.settimeout(LIMIT_S)
+        times: list[float] = []
+        while not times or times[-1] < times[0] + 30:
+            healthy.accept()[0].close()
+            times.append(time.monotonic())
+        assert len(times) - 1 >= 28
+        daemon.await_results(*["timeout"] * 1100)
 
 
 def test_galera_node_leaves_the_pool_while_desynced_or_donor_and_checks_abort_no_connection(daemon: Daemon, tmp_path) -> None:

@@ -53,6 +53,7 @@ class ServiceHost:
         self.effects: list[Effect] = []  # the balancer's outgoing messages, oldest first
         self.table: dict[object, ServiceState] = {}  # the data plane, by service key
         self._passes = passes
+        self.run_id = ""
         self._probes: list[tuple[float, int, CheckKey, Check]] = []  # a heap: end time, order, key, check
         self._order = count()
         self._operations: list[Operation] = []  # table operations since the last configuration
@@ -75,7 +76,7 @@ class ServiceHost:
             self.now = max(self.now, time)
             while self._probes and self._probes[0][0] <= self.now:
                 _, _, key, check = heapq.heappop(self._probes)
-                result = Result() if self._passes(check) else Result(Failure.REFUSED)
+                result = Result(run_id=self.run_id) if self._passes(check) else Result(Failure.REFUSED)
                 self._execute(self.recorder.receive(ProbeFinished(key, result), self.now))
             self._execute(self.recorder.expire(self.now))
         self.now = until

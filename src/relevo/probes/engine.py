@@ -4,15 +4,16 @@
     engine.start(key, check)
 
 A probe has no task and no stream of its own, which would double the CPU time: ten thousand checks every few seconds are
-thousands of connections a second. Beyond ``MAX_PROBES`` at once, probes wait in a queue. A check with several URLs runs one
+thousands of connections a second. Beyond ``MAX_STARTING`` at once, probes wait in a queue. A check with several URLs runs one
 ``ProbeSocket`` after the other, each on its own connection. As in keepalived, the timeout restarts when a probe makes progress.
-Only a probe that uses a blocking client library gets a thread, once it is connected.
+Only a probe that uses a blocking client library gets a thread, once its server has responded.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import resource
 import select
 import threading
 from collections import OrderedDict
@@ -32,8 +33,19 @@ from relevo.probes.probe_socket import Outcome, ProbeSocket, connection_error_re
 from relevo.probes.tcp import HalfOpenExchange, UnidentifiedExchange, exchange_without_ban
 from relevo.probes.tls import TlsContexts
 
-MAX_PROBES: Final = 512
-"""Maximum number of concurrent probes; each uses a file descriptor."""
+MAX_STARTING: Final = 512
+"""Maximum number of probes that compete for the CPU. With more, they could time out although their servers respond."""
+STARTING_S: Final = 0.05
+"""Seconds after which probes that only wait for their servers no longer count as starting, so that they delay no others."""
+MAX_PROBES: Final = 16_384
+"""Maximum number of concurrent probes. Each uses a local port, and up to two file descriptors."""
+RESERVED_DESCRIPTORS: Final = 512
+MAX_QUEUED_S: Final = 5.0
+"""Seconds that a probe waits because of ``MAX_PROBES``, before it is reported as not run."""
+MAX_THREADS: Final = 2048
+"""Maximum number of SQL probes in threads. Scripts need a part of systemd's TasksMax, which is often 4915."""
+THREAD_STACK: Final = 2 << 20
+"""Stack size of those threads in bytes. With ``checker_no_swap``, all of it is resident."""
 TICK_S, LONG_TICK_S = 0.005, 0.02
 """Seconds between two polls while sockets keep becoming ready; the longer one after a poll with ``BUSY_EVENTS`` events."""
 BUSY_EVENTS: Final = 8
@@ -65,7 +77,11 @@ class Engine(Generic[K]):
         # asyncio watches only the epoll set, which is readable when any socket in it is ready.
         self._loop.add_reader(self._epoll.fileno(), self._start_polling)
         self._tick: asyncio.TimerHandle | None = None  # the next poll, while asyncio is not watching the epoll set
-        self._waiting: dict[K, NetworkCheck] = {}
+        descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - RESERVED_DESCRIPTORS
+        self._max_probes = min(MAX_PROBES, max(MAX_STARTING, descriptors // 2))
+        self._waiting: dict[K, tuple[NetworkCheck, float]] = {}  # with the time since which each has waited
+        self._queue_timer: asyncio.TimerHandle | None = None  # always set while probes wait
+        self._starting: set[K] = set()  # a subset of the running probes
         self._running: dict[K, ProbeSocket[K]] = {}
         self._by_descriptor: dict[int, ProbeSocket[K]] = {}
         # One timer is enough: there is one queue per timeout value, and its probes expire in the order of their last progress.
@@ -76,10 +92,12 @@ class Engine(Generic[K]):
 
     def start(self, key: K, check: NetworkCheck) -> None:
         """Run ``check`` once, as soon as a slot is free. No probe with this key may be in progress."""
-        if len(self._running) < MAX_PROBES:
+        if not self._waiting and self._has_free_slot():
             self._begin(key, check)
-        else:
-            self._waiting[key] = check
+            return
+        self._waiting[key] = (check, self._loop.time())
+        if self._queue_timer is None:
+            self._queue_timer = self._loop.call_later(STARTING_S, self._advance_queue)
 
     def cancel(self, key: K) -> None:
         """Cancel a probe; no result is reported for it."""
@@ -95,11 +113,30 @@ class Engine(Generic[K]):
         self._waiting.clear()
         self._banning.close()
         self._greetings.close()
-        for handle in (self._timer, self._reporting, self._tick):
+        for handle in (self._timer, self._reporting, self._tick, self._queue_timer):
             if handle is not None:
                 handle.cancel()
         self._loop.remove_reader(self._epoll.fileno())
         self._epoll.close()
+
+    # -- the queue ----------------------------------------------------------------------------------------------
+
+    def _has_free_slot(self) -> bool:
+        return len(self._starting) < MAX_STARTING and len(self._running) < self._max_probes
+
+    def _advance_queue(self) -> None:
+        """Free the slots of the probes that wait for their servers, and report the queued probes that cannot start."""
+        self._queue_timer = self._loop.call_later(STARTING_S, self._advance_queue) if self._waiting else None
+        has_backlog = len(self._epoll.poll(0, MAX_EVENTS)) == MAX_EVENTS
+        if not has_backlog:
+            self._starting.clear()
+        while self._waiting and len(self._running) >= self._max_probes:
+            key, (_, since) = next(iter(self._waiting.items()))
+            if self._loop.time() - since < MAX_QUEUED_S:
+                break
+            del self._waiting[key]
+            self._add_result(key, Result.not_run(f"the limit of {self._max_probes} concurrent checks is reached"))
+        self._report()
 
     # -- probes -------------------------------------------------------------------------------------------------
 
@@ -131,8 +168,9 @@ class Engine(Generic[K]):
         timeout_s = exchange.check.connect_timeout_s
         exchange.secret_files = self.secrets
         probe = self._running[key] = ProbeSocket(key, exchange, self._loop.time(), self.tls, certificate)
+        self._starting.add(key)
         try:
-            if exchange.awaits_greeting and (sock := self._greetings.take(exchange.check)):
+            if exchange.keeps_connection and (sock := self._greetings.take(exchange.check)):
                 probe.resume(sock)
             else:
                 probe.open()
@@ -217,6 +255,7 @@ class Engine(Generic[K]):
             self._reporting = self._loop.call_soon(self._report)
 
     def _release(self, probe: ProbeSocket[K]) -> None:
+        self._starting.discard(probe.key)
         self._by_descriptor.pop(probe.descriptor, None)
         probe.close()  # this also removes it from the epoll set
         if queue := self._by_timeout.get(probe.exchange.check.connect_timeout_s):
@@ -227,9 +266,10 @@ class Engine(Generic[K]):
         if self._reporting is not None:
             self._reporting.cancel()
             self._reporting = None
-        while self._waiting and len(self._running) < MAX_PROBES:
+        while self._waiting and self._has_free_slot():
             key = next(iter(self._waiting))
-            self._begin(key, self._waiting.pop(key))
+            check, _ = self._waiting.pop(key)
+            self._begin(key, check)
         if self._results:
             results, self._results = self._results, {}
             self._finished(list(results.items()))
@@ -240,6 +280,9 @@ class Engine(Generic[K]):
         """Lend the probe's socket to a thread. The probe keeps its slot and its deadline."""
         if probe.key in self._in_thread:  # a server can request seconds of password hashing, which nothing interrupts
             self._finish(probe, Result(Failure.TIMEOUT, "the previous login has not finished"))
+            return
+        if len(self._in_thread) >= MAX_THREADS:
+            self._finish(probe, Result.not_run(f"the limit of {MAX_THREADS} concurrent SQL checks is reached"))
             return
 
         def work() -> None:
@@ -288,7 +331,7 @@ class Engine(Generic[K]):
             self._extend_timeouts(now)
         for timeout_s, queue in list(self._by_timeout.items()):
             while queue and (first := next(iter(queue))).deadline <= now:
-                if first.awaits_greeting:
+                if first.awaits_data and first.exchange.keeps_connection:
                     self._keep_connection(first)
                 self._conclude(first, first.expired())  # this removes it from the queue
             if not queue:

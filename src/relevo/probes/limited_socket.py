@@ -62,6 +62,14 @@ class _LimitedFile:
 
 
 class LimitedSocket(socket.socket):
+    skips_next_message = False
+    """Whether the engine has already sent the message with which the library begins."""
+
+    def sendall(self, data: Any, flags: int = 0, /) -> None:
+        if not self.skips_next_message:
+            super().sendall(data, flags)
+        self.skips_next_message = False
+
     def makefile(self, *_args: Any, **_options: Any) -> Any:
         return _LimitedFile(self)
 

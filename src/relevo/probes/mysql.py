@@ -48,7 +48,7 @@ _DESYNCED: Final = ("donor/desynced", "joined")
 @exchange_for(MysqlCheck)
 class MysqlExchange(SqlExchange):
     product = "MySQL"
-    awaits_greeting = True
+    keeps_connection = True
 
     def log_in(self, sock: socket.socket, context: ssl.SSLContext | None) -> Any:
         check = self.check

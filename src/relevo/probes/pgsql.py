@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import socket
 import ssl
+import struct
 import time
 from typing import Any, Final
 
@@ -20,6 +21,8 @@ from relevo.probes.sql import Rows, SqlExchange
 
 time.strptime("", "")  # its first call, for a date in a result, imports a module, which the sandbox would forbid
 
+_PROTOCOL_VERSION: Final = 3 << 16
+_SSL_REQUEST: Final = struct.pack("!II", 8, 80877103)
 _UNAVAILABLE: Final = ("53", "57P")
 """Prefixes of SQLSTATE: the server has no free connection or other resource, or is starting or stopping."""
 _POOLER_ERROR: Final = "08P01"
@@ -42,6 +45,15 @@ _STATE: Final = (
 @exchange_for(PgsqlCheck)
 class PgsqlExchange(SqlExchange):
     product = "PostgreSQL"
+
+    def first_message(self) -> bytes:
+        """Return the SSLRequest or the StartupMessage, exactly as ``log_in`` would send it."""
+        check = self.check
+        if check.tls:
+            return _SSL_REQUEST
+        parameters = {"user": check.user, "database": check.database, "application_name": "relevo", "client_encoding": "UTF8"}
+        body = encode_lossless("".join(f"{name}\0{value}\0" for name, value in parameters.items())) + b"\0"
+        return struct.pack("!II", 8 + len(body), _PROTOCOL_VERSION) + body
 
     def log_in(self, sock: socket.socket, context: ssl.SSLContext | None) -> Any:
         check = self.check

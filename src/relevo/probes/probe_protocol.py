@@ -87,8 +87,10 @@ class Exchange(Generic[C]):
     default_options: ClassVar[SocketOptions] = SocketOptions()
     restarts_timeout: ClassVar[bool] = True
     """Whether progress restarts the timeout, as in keepalived's checks. Otherwise it limits the whole exchange."""
-    awaits_greeting: ClassVar[bool] = False
-    """Whether ``opened`` is called only when the server has sent data, which stays unread. See ``PendingGreetings``."""
+    awaits_data: ClassVar[bool] = False
+    """Whether ``opened`` is called only when the server has responded to ``first_message``. That data stays unread."""
+    keeps_connection: ClassVar[bool] = False
+    """Whether the next probe continues that wait after a timeout. See ``PendingGreetings``."""
     secret_files: Mapping[str, Key] = {}
     """The contents of the check's secret files. The engine sets this before ``opened``."""
 
@@ -112,6 +114,10 @@ class Exchange(Generic[C]):
         """Return a server's text in a form that is safe for the detail of a result."""
         data = reply if isinstance(reply, bytes) else reply.encode(errors="replace")
         return quote_reply(data, [self.confidential(secret) for secret in self.check.secrets])
+
+    def first_message(self) -> bytes:
+        """Return the data to send with ``awaits_data``; nothing if the server sends first."""
+        return b""
 
     def opened(self) -> Step:
         """Return the first step, once the connection is open and any TLS handshake is complete."""

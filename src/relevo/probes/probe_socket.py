@@ -56,7 +56,7 @@ class ProbeSocket(Generic[K]):
         "_sock",
         "_tls",
         "_unsent",
-        "awaits_greeting",
+        "awaits_data",
         "certificate",
         "deadline",
         "descriptor",
@@ -83,7 +83,7 @@ class ProbeSocket(Generic[K]):
         self.interest = _OUT  # the epoll events to wait for: a socket becomes writable when it is connected
         self.has_more = False  # the last read has filled the buffer, so more may be waiting
         self.timeout_extended = False  # the engine has already extended the timeout once
-        self.awaits_greeting = False  # the socket is connected, and the exchange begins when it is readable
+        self.awaits_data = False  # the socket is connected, and the exchange begins when it is readable
         self._connecting = True
         self._is_lent = False
         self._responding = False  # the first bytes of a TLS response have arrived
@@ -121,15 +121,15 @@ class ProbeSocket(Generic[K]):
         """Wait for the greeting on the connection of an earlier probe, instead of opening one."""
         self._sock, self.descriptor = sock, sock.fileno()
         self._connecting = False
-        self.awaits_greeting = True
+        self.awaits_data = True
         self.interest = _IN
 
     def handle_events(self, events: int) -> Outcome:
         """Handle epoll events; ``OSError`` if the connection fails."""
         if self._connecting:
             return self._connected(events)  # if data is readable too, epoll reports that again: it is level-triggered
-        if self.awaits_greeting:
-            self.awaits_greeting = False
+        if self.awaits_data and events & (_IN | _FAILED):
+            self.awaits_data = False
             return self._advance(self.exchange.opened())
         if self._outcome is not None:
             return self._discard_input()
@@ -177,9 +177,9 @@ class ProbeSocket(Generic[K]):
         options = self.exchange.socket_options
         if self.exchange.check.proxy_protocol:  # before TLS begins: the header is not encrypted
             self._send_proxy_header(stream=options.transport is Transport.STREAM)
-        if self.exchange.awaits_greeting:
-            self.awaits_greeting = True
-            return None
+        if self.exchange.awaits_data:
+            self.awaits_data = True
+            return self._advance(self.exchange.first_message())
         if options.tls:
             context = self._contexts.context(verify=options.verify, check_name=bool(options.server_name))
             self._tls = TlsConnection(context, options.server_name)

@@ -30,6 +30,7 @@ _FALSE_TEXTS: Final = frozenset(("", "\0", "0", "f", "false", "n", "no", "off"))
 
 class SqlExchange(DatabaseExchange[SqlCheck], ABC):
     default_options = SocketOptions(server_first=True)  # without TLS, which both protocols negotiate after their first message
+    awaits_data = True  # so that a hung server occupies no thread
     product: ClassVar[str]
     connection: Any = None
     """The library's connection, after the login."""
@@ -69,6 +70,7 @@ class SqlExchange(DatabaseExchange[SqlCheck], ABC):
             context.sslsocket_class = LimitedTlsSocket
         with LimitedSocket(fileno=connected.detach()) as sock:
             try:
+                sock.skips_next_message = bool(self.first_message())
                 sock.setblocking(True)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self.connection = self.log_in(sock, context)

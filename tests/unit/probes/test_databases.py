@@ -166,6 +166,19 @@ def test_postgresql_runs_the_query_only_with_the_required_role(database):
     assert probe(PgsqlCheck, role="primary") == Result(Failure.ROLE, "read-only primary, expected primary")
 
 
+@pytest.mark.parametrize("tls", [False, True])
+def test_first_postgresql_message_equals_that_of_the_library_which_is_skipped(tls):
+    exchange = create_exchange(PgsqlCheck(**COMMON, user="señor", tls=tls))
+    for skips, expected in ((False, exchange.first_message()), (True, b"")):
+        ours, server = socket.socketpair()
+        server.shutdown(socket.SHUT_WR)
+        with server:
+            with LimitedSocket(fileno=ours.detach()) as sock, pytest.raises(InterfaceError):
+                sock.skips_next_message = skips
+                exchange.log_in(sock, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if tls else None)
+            assert server.recv(999) == expected + (b"" if tls else b"X\0\0\0\4")  # the logout
+
+
 def test_pgbouncer_console_receives_no_sql(database):
     database.parameter_statuses = {"server_version": "1.18.0/bouncer"}
     database.replies = {"POOLS": [["shop"]]}

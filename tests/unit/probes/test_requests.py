@@ -126,9 +126,9 @@ def test_partly_echoed_secret_is_masked() -> None:
     assert quote_reply(b"." * 158 + SECRET.encode(), [SECRET.encode()]).endswith(".***")
 
 
-@pytest.mark.parametrize("keyword", CHECKS)
-def test_silent_server_times_out_and_leaves_no_thread(keyword: str) -> None:
-    with server(drain) as target:
+@pytest.mark.parametrize(("keyword", "start"), [*((each, b"") for each in CHECKS), ("PGSQL_CHECK", b"R"), ("MYSQL_CHECK", b"Z")])
+def test_silent_server_times_out_and_leaves_no_thread(keyword: str, start: bytes) -> None:
+    with server(lambda sock: (sock.sendall(start), drain(sock))) as target:
         assert outcome(keyword, target, *CHECKS[keyword], "connect_timeout 0.1") == "timeout: no response within 0.1 s"
         wait_until(lambda: all(thread.name != "probe" for thread in threading.enumerate()), 30, "the thread ends")
 

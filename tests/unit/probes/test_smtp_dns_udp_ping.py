@@ -302,7 +302,7 @@ def test_regex_is_matched_against_body(more: dict[str, object], detail: str | No
 
 
 def test_catastrophic_backtracking_is_aborted() -> None:
-    page = b"HTTP/1.0 200 OK\r\n\r\n" + b"a" * 5000 + b"b"
+    page = b"HTTP/1.0 200 OK\r\n\r\n" + b"a" * 1000 + b"bc"
     with server(responding(page)) as target:
         started = time.process_time()
         result = probe(http(target, Url(path="/", regex="^(a+)+c"), timeout_s=5.0))

@@ -195,6 +195,8 @@ def _repeats(machine: CheckMachine, result: Result) -> bool:
     last = machine.last
     if last is None or machine.passes or machine.state not in (check.State.UP, check.State.DOWN):
         return False
+    if last.run_id != result.run_id:
+        return False
     return last == result or (last.passed and result.passed and last.weight == result.weight)
 
 
@@ -245,9 +247,13 @@ def _is_simply_up(runner: CheckRunner) -> bool:
     """Whether a fresh check would be in the same state: up without a weight, or following a tracker."""
     if isinstance(runner.check, TrackerCheck):
         return True
+    if runner.run_id:
+        return False
     last = runner.machine.last
     return runner.machine.state is check.State.UP and (last is None or last.weight is None)
 
 
 def _check_snapshot(runner: CheckRunner) -> CheckSnapshot:
-    return CheckSnapshot(runner.key, runner.machine.state, runner.machine.failures, runner.machine.last, runner.machine.passes)
+    machine = runner.machine
+    last = machine.last and replace(machine.last, run_id=runner.run_id)
+    return CheckSnapshot(runner.key, machine.state, machine.failures, last, machine.passes)

@@ -99,11 +99,11 @@ def _restored(start: BalancerStart) -> RestoredState:
             key = CheckKey(service.name, server.endpoint, name)
             snapshot = known.get(key) or CheckSnapshot(key, CheckState.UP)
             last = snapshot.last or Result()
-            if snapshot.state is CheckState.DOWN:
-                results.append((key, Result(Failure.LOCAL) if last.passed else last))  # a reload may have carried it over
+            if snapshot.state is CheckState.DOWN:  # a reload may have carried this state over, without a failure
+                results.append((key, Result(Failure.LOCAL, run_id=last.run_id) if last.passed else last))
                 may_fail_open += [key] if service.max_unavailable and not check.timing.alpha else []
             elif snapshot.state in (CheckState.UP, CheckState.RETRYING) and not isinstance(check, TrackerCheck):
-                results.append((key, last if last.passed else Result()))
+                results.append((key, last if last.passed else Result(run_id=last.run_id)))
     retries = tuple((snapshot.key, snapshot.failures) for snapshot in start.checks if snapshot.state is CheckState.RETRYING)
     retries += tuple((snapshot.key, snapshot.passes) for snapshot in start.checks if snapshot.passes)
     with_quorum = frozenset(service.name for service in services) - start.without_quorum

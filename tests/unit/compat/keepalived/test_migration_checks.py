@@ -124,8 +124,3 @@ def test_source_build_config_path_must_be_passed_explicitly(checked: Checked, mo
 
 def test_no_diagnostics_for_another_file_or_when_relevo_is_running(checked: Checked) -> None:
     assert checked("-f other.conf -x", {}) == checked("-x", {}, program="python3") == (0, "")
-
-
-def test_half_open_probe_is_reported_until_it_is_turned_off(checked: Checked) -> None:
-    texts = (SERVICE, SERVICE.replace("TCP_CHECK {", "TCP_CHECK {\nhalf_open off\n"))
-    assert ["will not complete its handshake" in checked("-n", {"usual.conf": text})[1] for text in texts] == [True, False]

@@ -17,7 +17,7 @@ from relevo.daemon.balancer.worker import BalancerWorker
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.fsm.check import Failure, Result
 from relevo.fsm.events import QuorumChanged
-from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
+from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.planes.memory import MemoryPlane
@@ -82,6 +82,20 @@ def test_replacement_worker_gets_the_services_that_reloads_removed(tmp_path: Pat
     assert cast(Any, component.entry_point()).args[0].state.removed == {*SERVICE.keys, *other.keys}
     component.configure(Configuration(virtual_servers=(other,)))
     assert cast(Any, component.entry_point()).args[0].state.removed == {*SERVICE.keys}
+
+
+@pytest.mark.parametrize(("name", "expected"), [("ebpf", [True, False]), ("proxy", [True, True])])
+async def test_probes_know_which_servers_have_source_nat(tmp_path: Path, name: str, expected: list[bool]) -> None:
+    start = cast(Any, BalancerComponent(FakeDaemon(tmp_path, FakeComponents())).entry_point()).args[0]
+    plane = cast(Any, MemoryPlane())
+    capabilities = msgspec.structs.replace(plane.capabilities(), name=name)
+    plane.capabilities = lambda: capabilities
+    worker = BalancerWorker(start, cast(Any, FakeProcess()), plane, bytearray(SIZE))
+    for fullnat, other in ((server(1), server(2)), (server(2), server(1))):
+        servers = (msgspec.structs.replace(fullnat, forwarding=Forwarding.FULLNAT), other)
+        worker._feed(UseConfiguration(configuration_of(service(*servers))))
+        assert [worker._engine.has_source_nat(each.endpoint.address) for each in servers] == expected
+    worker._engine.close()
 
 
 def test_replacement_worker_and_its_replay_restore_the_table(tmp_path: Path) -> None:

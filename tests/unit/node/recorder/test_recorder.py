@@ -292,6 +292,17 @@ def test_passes_towards_rise_are_recorded_and_restored_from_the_snapshot() -> No
     assert [change.up for change in changes] == [True]
 
 
+@pytest.mark.parametrize("dead", [set(), {at(1)}], ids=["up", "retrying"])
+def test_restart_of_a_server_is_recorded_and_detected_after_a_snapshot(dead: set) -> None:
+    scenario = Scenario(service(server(1, tcp(1, retry=100, delay_loop_s=10.0))))
+    scenario.host.run_id = "old"
+    scenario.wait(30.0).dead = dead
+    scenario.wait(20.0).host.recorder.begin(50.0)
+    scenario.host.run_id, scenario.dead = "new", set()
+    changes = recordings.decisions(recordings.segments(balancer=scenario.wait(30.0).host.recording)[1:], ServerChanged)
+    assert [change.up for change in changes] == [False, True]
+
+
 def test_recording_of_a_release_whose_balancer_received_the_hellos_is_replayed() -> None:
     """Two peers outvote this node, until one of them goes silent."""
     recording = read(Path(__file__).with_name("hellos-in-balancer.txt").read_bytes())
