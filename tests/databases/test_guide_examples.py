@@ -77,15 +77,41 @@ def test_clients_follow_a_patroni_switchover(tmp_path: Path) -> None:
         assert client.successive_servers() == [first.address, second.address]
 
 
-def test_one_backup_server_replaces_a_desynced_galera_node(tmp_path: Path) -> None:
-    def node_of_client() -> str:
-        with rig.network.inside("client"), pymysql.connect(host=VIP, user=USER, password=PASSWORD.encode()) as connection:
-            (cursor := connection.cursor()).execute("SELECT @@wsrep_node_name")
+def test_galera_sessions_survive_a_backup_lock_and_end_when_a_preferred_node_returns(tmp_path: Path) -> None:
+    def node_of(session: pymysql.Connection) -> str | None:
+        with contextlib.suppress(pymysql.OperationalError), session.cursor() as cursor:
+            cursor.execute("SELECT @@wsrep_node_name")
             return cursor.fetchone()[0]
+        return None
 
-    with contextlib.closing(DirectRoutingPair(tmp_path, 3)) as rig, database_servers(rig, Galera) as (first, *backups):
+    def session_on(server: Galera, *kinds: Kind) -> pymysql.Connection:
+        await_state(rig, "lb1", [server.address], *kinds)
+        with rig.network.inside("client"):
+            session = pymysql.connect(host=VIP, user=USER, password=PASSWORD.encode())
+        assert node_of(session) == server.address
+        return session
+
+    on_backups = Kind.SERVICE_ON_BACKUP_SERVERS
+    with contextlib.closing(DirectRoutingPair(tmp_path, 3)) as rig, database_servers(rig, Galera) as (first, second, third):
         start_example(rig, "lb1", "ebpf", "MYSQL_CHECK")
-        for desync, serving, kinds in ((0, [first], []), (1, backups, [Kind.SERVICE_ON_BACKUP_SERVERS]), (0, [first], [])):
-            first.run(f"SET GLOBAL wsrep_desync = {desync}")
-            await_state(rig, "lb1", [server.address for server in serving], *kinds)
-            assert {node_of_client() for _ in range(6)} == {serving[0].address}
+        for server in (first, second):
+            server.run("SET GLOBAL read_only = ON")
+        on_third = session_on(third, on_backups)
+        second.run("SET GLOBAL read_only = OFF")
+        session_on(second, on_backups)
+        wait_until(lambda: node_of(on_third) is None, LIMIT_S, "the session of the replaced node ends")
+        first.run("SET GLOBAL read_only = OFF")
+
+        on_first = session_on(first)
+        for _ in range(2):
+            with pymysql.connect(user="root", unix_socket=f"{first.directory}/socket") as backup:
+                backup.cursor().execute("FLUSH TABLES WITH READ LOCK")
+                session_on(second, on_backups)
+                assert node_of(on_first) == first.address
+            session_on(first)
+
+        first.run("SET GLOBAL wsrep_desync = ON")
+        session_on(second, on_backups)
+        third.stop()
+        second.stop()
+        session_on(first)

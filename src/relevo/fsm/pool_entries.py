@@ -15,27 +15,45 @@ These are pure functions of the state in ``pool``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 
 import msgspec
 
 from relevo.fsm.server_health import ServerHealth
 from relevo.model import Endpoint, Forwarding, RealServer, ServiceKey, VirtualServer
+from relevo.model.checks import SYNCED, MysqlCheck
 from relevo.model.service_table import Desired, ServerEntry, ServiceEntry, flag_names
 from relevo.model.services import QuorumBlock
 from relevo.model.writer import WriterChoice
 
 
-def desired(service: VirtualServer, servers: Iterable[ServerHealth], *, uses_sorry: bool, uses_backups: bool) -> list[Desired]:
+def desired(service: VirtualServer, servers: Collection[ServerHealth], *, uses_sorry: bool, uses_backups: bool) -> list[Desired]:
     """Return the entries of a service: one, or one for each member of its group, all with the same servers."""
-    entries = [
-        _entry(service, health.server, weight)
-        for health in servers
-        if (weight := _weight(health, is_replaced=uses_sorry or health.server.backup is not uses_backups)) is not None
-    ]
+    sole = sole_backup(service, servers) if uses_backups else None
+    entries = []
+    for health in servers:
+        is_selected = health is sole if sole is not None else health.server.backup is uses_backups
+        weight = _weight(health, is_replaced=uses_sorry or not is_selected)
+        if weight is not None:
+            entries.append(_entry(service, health.server, weight))
     if service.sorry_server is not None and (uses_sorry or service.sorry_server_inhibit):
         entries = _with_sorry(service, service, service.sorry_server, entries, uses_sorry)
     return [_desired_for_key(service, key, entries) for key in service.keys]
+
+
+def sole_backup(service: VirtualServer, servers: Iterable[ServerHealth]) -> ServerHealth | None:
+    """Return the Galera node that replaces the other backup servers, because their sessions would write to a second node.
+
+    That applies if the ``fo`` scheduler sends it all new connections.
+    """
+    if service.scheduler != "fo":
+        return None
+    usable = [health for health in servers if health.server.backup and health.live_weight]
+    best = max(usable, key=lambda health: health.live_weight, default=None)
+    if best is None or best.server.upper_threshold:
+        return None
+    is_galera = any(isinstance(check, MysqlCheck) and check.role == SYNCED for check in best.server.checks)
+    return best if is_galera else None
 
 
 def desired_for_blocks(service: VirtualServer, servers: Mapping[Endpoint, ServerHealth], up: Set[int]) -> list[Desired]:

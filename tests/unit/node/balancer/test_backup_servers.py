@@ -13,6 +13,7 @@ from relevo.node.balancer.inputs import UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.health import derived_problems
 from tests.recordings import decisions, segments
+from tests.unit.config.compile_shortcuts import compiled
 from tests.unit.node.balancer.fallback_servers import Host, configuration
 from tests.unit.node.balancer.scenario import NAME, at, server
 from tests.unit.observe.snapshots import node
@@ -53,6 +54,21 @@ def test_start_with_alpha_is_no_failover_and_quorum_counts_only_primary_servers(
         QuorumChanged(NAME, up=True, weight=1),
         FailoverChanged(NAME, uses_backups=False, has_quorum=True),
     ]
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "role", "limit", "expected"),
+    [("fo", "synced", 0, "3"), ("wrr", "synced", 0, "23"), ("fo", "replica", 0, "23"), ("fo", "synced", 9, "23")],
+)
+def test_returning_galera_backup_server_replaces_the_one_with_a_lower_weight(scheduler, role, limit, expected):
+    settings = f"uthreshold {limit}\nMYSQL_CHECK {{\nuser a\nrole {role}\n}}"
+    servers = "".join(f"{'backup_' * (n > 1)}real_server 10.0.0.{n} 80 {{\nweight {n}\n{settings}\n}}\n" for n in (1, 2, 3))
+    text = f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\ndelay_loop 1\nlb_algo {scheduler}\n{servers}}}"
+    host = Host()
+    host.configure(compiled(text).configuration)
+    assert [host.serving(failed) for failed in ("", "13", "1")] == ["1", "2", expected]
+    (service,) = ServiceView(host.balancer, dict(host.table), 0.0).services()
+    assert [each.standby for each in service.servers] == [False, expected == "3", False]
 
 
 def test_max_unavailable_counts_only_primary_servers():
