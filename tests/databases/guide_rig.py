@@ -29,6 +29,8 @@ def start_example(rig: DirectRoutingPair, node: str, plane: str, check: str) -> 
     changes = {"192.0.2.80": VIP, "10.0.0.": "10.73.0.1", "user relevo": f"user {USER}", "/etc/relevo/check.password": password}
     for old, new in changes.items():
         example = example.replace(old, str(new))
+    for server in rig.servers:  # the rig prepares them for DR, but the VIP is the source address here
+        rig.network.hosts[server.address].ip(f"address flush dev lo to {VIP}/32")
     rig.start(node, plane, edit=lambda text: text.partition("virtual_server")[0] + example)
 
 

@@ -13,6 +13,7 @@ from typing import Final
 from relevo.config.tools.generate_peer_config import generate_peer
 from tests.databases.servers import PASSWORD, USER
 from tests.deployments.clients import Activity, Client, SessionKind
+from tests.deployments.options import authenticated_sync
 from tests.deployments.protocols import DnsOverTcp, DnsOverUdp, Http, Resp, Smtp, Sql
 from tests.deployments.servers import Database, Haproxy, Knot, MailServer, Nginx, Postgres, Redis
 from tests.deployments.site import Site
@@ -137,8 +138,8 @@ def database_pair(site: Site, kind: type[Database]) -> None:
     site.replace("/etc/relevo/check.password", str(site.write_secret("password", PASSWORD)))
     if site.plane == "ipvs":
         site.replace("lb_kind FULLNAT", "lb_kind NAT")
-    else:
-        site.has_source_nat = True
+    elif site.plane == "ebpf":
+        authenticated_sync(site)
     site.writer = kind(site.add_machine("db1", "10.0.0.254", back="10.0.0.1"))
     site.servers = [site.writer, kind(site.add_machine("db2", "10.0.0.254", back="10.0.0.2"), site.writer)]
 

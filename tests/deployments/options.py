@@ -19,6 +19,13 @@ def sync(site: Site) -> None:
         site.set("global_defs", "lvs_sync_daemon", f"eth0 {site.instance}")
 
 
+def authenticated_sync(site: Site) -> None:
+    """The settings with which FULLNAT sessions survive a failover."""
+    sync(site)
+    site.set("global_defs", "lvs_sync_key", f"file:{site.write_secret('sync.key', secrets.token_hex(32))}")
+    site.set("vrrp_instance", "preempt_when_synced")
+
+
 def heartbeats(site: Site) -> None:
     site.set("global_defs", "directors", " ".join(node.machine.address for node in site.nodes))
     site.set("global_defs", "directors_key", f"file:{site.write_secret('key', secrets.token_hex(32))}")

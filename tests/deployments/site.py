@@ -69,6 +69,7 @@ class Site:
         self.round_s = 0.8
         """The interval at which each client opens new connections."""
         self.has_source_nat = plane == "proxy"
+        """Whether the servers see a node's own address, which does not move at a failover."""
         self.router = Machine(network, "router", {"front": self.address(254), "uplink": "203.0.113.1"})
         self.router.configure(f"sysctl -w net.ipv4.ip_forward=1; ip route add {CLIENTS}.0/24 via 203.0.113.2")
         self.remote = Machine(network, "clients", {"uplink": "203.0.113.2"})
