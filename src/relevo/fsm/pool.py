@@ -19,14 +19,14 @@ counts.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
 from typing import ClassVar, Final
 
 import msgspec
 
 from relevo.fsm import block_quorums
 from relevo.fsm.base import Rule, Table, earliest, find_rule, ignored
-from relevo.fsm.check import Weight
+from relevo.fsm.check import Failure, Weight
 from relevo.fsm.events import BlockQuorumChanged, FailoverChanged, Log, QuorumChanged, ServerChanged, WriterChanged
 from relevo.fsm.pool_entries import desired, desired_for_blocks, desired_for_writer
 from relevo.fsm.reporting import ProblemLog
@@ -35,6 +35,7 @@ from relevo.model import Endpoint, RealServer, ServerMode, ServerOverride, Virtu
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.reload_diff import CheckName
+from relevo.model.scheduling import ANY_HASH, has_trait
 from relevo.model.service_table import Desired
 from relevo.model.writer import WriterChoice
 
@@ -173,6 +174,20 @@ class PoolMachine:
         if health.weight == old_weight or not health.up:
             return []
         return [self._weight_line(health, old_weight), *self._update_quorum(now)]
+
+    def record_failures(self, server: Endpoint, failures: Set[Failure | None]) -> bool:
+        """Record the last results of the checks that keep a server down. Return whether its entry may change."""
+        health = self.servers[server]
+        if has_trait(self.service.scheduler, ANY_HASH):  # such a scheduler would refuse the clients of a server with weight 0
+            return False
+        if failures == {None}:  # ``rise`` is counting
+            return False
+        rejects_logins = bool(failures) and failures <= {None, Failure.UNAVAILABLE, Failure.LOGIN}
+        if rejects_logins is health.rejects_logins:
+            return False
+        health.rejects_logins = rejects_logins
+        self._desired = None
+        return True
 
     def set_override(self, server: Endpoint, override: ServerOverride | None, now: float) -> list[Effect]:
         """Apply an override from ``relevo server``; ``None`` returns the server to its configuration and its checks."""

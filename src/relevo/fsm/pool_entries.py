@@ -5,6 +5,7 @@ A real server has an entry with its weight, an entry with weight 0 (which keeps 
                                      by default    with inhibit_on_failure
     up                               its weight    its weight
     down                             absent        0
+    down, but only rejects logins    0             0
     up, but replaced                 absent *      0                          * 0 while it is drained
 
 The sorry server replaces all servers, and the primary and backup servers replace each other. With ``single_writer``, only the
@@ -83,6 +84,8 @@ def _weight(health: ServerHealth, *, is_replaced: bool) -> int | None:
     """Return the weight of a server's entry; ``None`` if it must be absent from the data plane, which ends its connections."""
     if health.up and not is_replaced:
         return health.current_weight
+    if health.rejects_logins and not health.in_maintenance:  # a full server recovers only if its clients can close their sessions
+        return 0
     return 0 if health.server.inhibit_on_failure or (health.up and health.is_draining) else None
 
 

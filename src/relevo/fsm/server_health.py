@@ -39,6 +39,8 @@ class ServerHealth(msgspec.Struct):
     """When ``max_unavailable`` began to keep the server in service despite a failed check."""
     awaits_first_result: bool = False
     """Whether the server started as down (``alpha``), and no check has reported a result yet."""
+    rejects_logins: bool = False
+    """Whether the server is down only because it is full or refuses the check's login. Its sessions still work."""
     step: int = SLOW_START_STEPS
     """The progress of the slow start; ``SLOW_START_STEPS`` when it is over."""
     failed_checks: int = 0
@@ -118,6 +120,7 @@ class ServerHealth(msgspec.Struct):
         self.failed_checks, self.state_changes = previous.failed_checks, previous.state_changes
         self.past_downtime_s, self.recent_checks = previous.past_downtime_s, previous.recent_checks
         self.since, self.awaits_first_result = previous.since, previous.awaits_first_result
+        self.rejects_logins = previous.rejects_logins and bool(self.failing)
         self.step = previous.step if self.server.slow_start_s else SLOW_START_STEPS
 
     def next_step_at(self) -> float | None:

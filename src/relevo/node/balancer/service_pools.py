@@ -197,12 +197,21 @@ class Services:
             pool.servers[endpoint].record_result(passed=result.passed)
         if result is not None and is_new and self.retention.record_result(pool, runner.key, result, now, was_up=was_up):
             effects.append(ReconcileTable())
+        effects += self._record_failures(pool, endpoint)
         if service in self.writers:
             effects += self.writers[service].checks.record_result(runner, now, was_up=was_up)
             effects += self._choose_writers((service,), now)
             if self.writers[service].expects_clients(now):
                 effects.append(ReconcileTable())  # this reads the counters
         return effects
+
+    def _record_failures(self, pool: PoolMachine, server: Endpoint) -> list[Effect]:
+        health = pool.servers[server]
+        if health.passes and not health.rejects_logins:  # nearly every probe
+            return []
+        runners = (self.checks.runners[CheckKey(pool.service.name, server, check)] for check in health.failing)
+        failures = {runner.machine.last.failure if runner.machine.last else None for runner in runners}
+        return [ReconcileTable()] if pool.record_failures(server, failures) else []
 
     def _apply_weight(self, runner: CheckRunner, weight: Weight | None, now: float) -> list[Effect]:
         """Pass the weight that a check reports to the pool, if it has changed."""

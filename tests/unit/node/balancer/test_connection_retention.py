@@ -137,3 +137,34 @@ def test_single_writer_does_not_end_the_retention_of_other_services() -> None:
     pool.deliver(UseConfiguration(configuration_of(*pool.balancer.configuration.virtual_servers, database)))
     assert EXPIRE_NODEST_CONN not in pool.balancer.table.pending_sysctls()
     assert pool.run(60) == {}
+
+
+def weights(pool: Pool) -> dict[Endpoint, int]:
+    return {entry.endpoint: entry.weight for entry in pool.balancer.table.desired()[0].servers}
+
+
+@pytest.mark.parametrize("failure", [Failure.UNAVAILABLE, Failure.LOGIN])
+def test_server_that_only_rejects_logins_keeps_its_connections_through_a_reload_and_its_recovery(failure: Failure) -> None:
+    pool = Pool(lambda number, now: failure if number == 1 and 20 < now < 40 else None, timing={"rise": 3})
+    pool.run(39)
+    pool.deliver(UseConfiguration(configuration_of(service(*pool.balancer.configuration.virtual_servers[0].real_servers[:2]))))
+    assert weights(pool)[at(1)] == 0
+    assert 1 not in pool.run(80)
+    assert weights(pool)[at(1)] == 1
+    assert not pool.balancer.pools[NAME].servers[at(1)].rejects_logins
+
+
+def test_full_server_loses_its_connections_when_it_fails_otherwise_or_enters_maintenance() -> None:
+    failures = {1: Failure.UNAVAILABLE, 2: Failure.UNAVAILABLE}
+    pool = Pool(lambda number, _: failures.get(number))
+    assert pool.run(30) == {}
+    failures[1] = Failure.ROLE
+    assert pool.run(40).keys() == {1}
+    pool.deliver(UseOverrides((ServerOverride(service=NAME, server=str(at(2)), mode=ServerMode.MAINT),)))
+    assert pool.reset_at.keys() == {1, 2}
+
+
+def test_full_server_leaves_the_table_of_a_hashing_scheduler() -> None:
+    pool = Pool(lambda number, _: Failure.UNAVAILABLE if number == 1 else None, scheduler="sh")
+    pool.run(30)
+    assert at(1) not in weights(pool)
