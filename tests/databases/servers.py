@@ -84,7 +84,7 @@ class Server:
 
     def start(self) -> None:
         """Start the server, and wait until it accepts commands."""
-        process = self._process = self._spawn(*self._command(), *self._options)
+        process = self._process = self.spawn(*self._command(), *self._options)
 
         def is_ready() -> bool:
             assert process.poll() is None, self.log.read_text()
@@ -120,13 +120,13 @@ class Server:
             self._process.send_signal(number)
             self._process.wait(LIMIT_S)
 
-    def _spawn(self, *argv: str) -> subprocess.Popen[bytes]:
+    def spawn(self, *argv: str) -> subprocess.Popen[bytes]:
         user = [program("setpriv"), f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
         with self._inside(), self.log.open("a") as log:
             return subprocess.Popen([*self._prefix, *user, *argv], cwd=self.directory, env={"PATH": PATH}, stdout=log, stderr=log)
 
     def _call(self, *argv: str) -> None:
-        assert self._spawn(*argv).wait(LIMIT_S) == 0, self.log.read_text()
+        assert self.spawn(*argv).wait(LIMIT_S) == 0, self.log.read_text()
 
 
 class Postgres(Server):
@@ -168,6 +168,27 @@ class Postgres(Server):
 
     def _program(self, name: str) -> str:
         return program(name, ":".join((*glob.glob("/usr/lib/postgresql/*/bin"), PATH)))
+
+
+def patroni_settings(server: Postgres, etcd: str) -> dict[str, Any]:
+    return {
+        "scope": "guide",
+        "name": server.address,
+        "etcd3": {"host": etcd},
+        "watchdog": {"mode": "off"},
+        "restapi": dict.fromkeys(("listen", "connect_address"), f"{server.address}:8008"),
+        "bootstrap": {"dcs": {"loop_wait": 1}, "initdb": ["no-sync"]},
+        "postgresql": {
+            **dict.fromkeys(("listen", "connect_address"), f"{server.address}:{server.port}"),
+            "data_dir": str(server.data),
+            "bin_dir": str(Path(server._program("postgres")).parent),
+            "pgpass": f"{server.directory}/pgpass",
+            "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
+            "parameters": {"unix_socket_directories": str(server.directory), "fsync": "off"},
+            "pg_hba": ["local all all trust", "host all,replication all all trust"],
+            "basebackup": {"checkpoint": "fast"},
+        },
+    }
 
 
 class PgBouncer(Server):

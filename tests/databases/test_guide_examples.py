@@ -13,7 +13,7 @@ import pytest
 from relevo.model.problem_kinds import Kind
 from tests.conftest import program
 from tests.databases.guide_rig import WritingClient, database_servers, start_example, write_postgres
-from tests.databases.servers import LIMIT_S, PASSWORD, USER, Galera, Postgres
+from tests.databases.servers import LIMIT_S, PASSWORD, USER, Galera, Postgres, patroni_settings
 from tests.netns.maintenance_rig import VIP, DirectRoutingPair
 from tests.netns.server_roles import await_state
 from tests.support.waiting import wait_until
@@ -31,30 +31,12 @@ class Patroni(Postgres):
         self.start()
 
     def _command(self) -> list[str]:
-        settings = {
-            "scope": "guide",
-            "name": self.address,
-            "etcd3": {"host": ETCD},
-            "watchdog": {"mode": "off"},
-            "restapi": dict.fromkeys(("listen", "connect_address"), f"{self.address}:8008"),
-            "bootstrap": {"dcs": {"loop_wait": 1}, "initdb": ["no-sync"]},
-            "postgresql": {
-                **dict.fromkeys(("listen", "connect_address"), f"{self.address}:{self.port}"),
-                "data_dir": str(self.data),
-                "bin_dir": str(Path(self._program("postgres")).parent),
-                "pgpass": f"{self.directory}/pgpass",
-                "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
-                "parameters": {"unix_socket_directories": str(self.directory), "fsync": "off"},
-                "pg_hba": ["local all all trust", "host all,replication all all trust"],
-                "basebackup": {"checkpoint": "fast"},
-            },
-        }
-        (file := self.directory / "patroni.yml").write_text(json.dumps(settings))
+        (file := self.directory / "patroni.yml").write_text(json.dumps(patroni_settings(self, ETCD)))
         return [program("patroni"), str(file)]
 
     def switch_to(self, candidate: Patroni) -> bool:
         """Request a switchover, which Patroni rejects until the candidate has registered; return whether it has happened."""
-        self._spawn(program("patronictl"), "-c", "patroni.yml", "switchover", "--candidate", candidate.address, "--force").wait(
+        self.spawn(program("patronictl"), "-c", "patroni.yml", "switchover", "--candidate", candidate.address, "--force").wait(
             LIMIT_S
         )
         return candidate.run("SELECT pg_is_in_recovery()") == [[False]]

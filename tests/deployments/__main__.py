@@ -21,8 +21,8 @@ def main() -> int:
     deployment = DEPLOYMENTS[arguments.deployment]
     if arguments.plane not in deployment.planes:
         parser.error(f"the data planes of this deployment are: {', '.join(deployment.planes)}")
-    faults = {each.events[-1] for each in FAULT_SCENARIOS if each.deployment == arguments.deployment}
-    valid = [*deployment.events, *sorted(faults), *(f"+{option}" for option in OPTIONS)]
+    faults = {event for each in FAULT_SCENARIOS if each.deployment == arguments.deployment for event in each.events}
+    valid = [*deployment.events, *sorted(faults.difference(deployment.events)), *(f"+{option}" for option in OPTIONS)]
     if not set(arguments.words) <= set(valid):
         parser.error(f"the events and options of this deployment are: {', '.join(valid)}")
     events = tuple(word for word in arguments.words if not word.startswith("+"))

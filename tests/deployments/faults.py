@@ -10,6 +10,7 @@ import threading
 import time
 from typing import Final
 
+from relevo.wire.tcp import ACK, SYN
 from tests.deployments import events
 from tests.deployments.machine import mac_address
 from tests.deployments.observer import Observer
@@ -20,6 +21,7 @@ from tests.support.waiting import wait_until
 
 TABLE_ENTRIES: Final = 120_000
 """The closed connections that remain in the table at 1,000 connections per second."""
+FILLING_CLIENTS: Final = (251, 252, 253)
 GARP_DELAY_S: Final = 5.0
 """The time after which a new master repeats its gratuitous ARP."""
 WATCHDOG_S: Final = 11.0
@@ -138,16 +140,28 @@ def large_table(site: Site, observer: Observer) -> None:
         server.kill()
 
 
-def _fill_table(site: Site) -> None:
+def mass_reset(site: Site, observer: Observer) -> None:
+    """All connections of a large table end at once, while forged segments for them arrive. Other clients must not notice."""
+    master = site.master()
+    with observer.step("the table fills", detection_s=0.0):
+        _fill_table(site)
+    with observer.step("an operator drops the connections"):
+        for number in FILLING_CLIENTS:
+            master.command("connections", "--drop", "--client", f"{CLIENTS}.{number}")
+        _fill_table(site, flags=(ACK,))
+        wait_until(lambda: "ended connections" in master.daemon.log(), 600, "the resets are complete", interval_s=1.0)
+
+
+def _fill_table(site: Site, flags: tuple[int, ...] = (SYN, ACK)) -> None:
     """With DR, a SYN and an ACK establish an entry. They have no checksum, so the servers ignore them."""
-    for number in (251, 252, 253):
+    for number in FILLING_CLIENTS:
         with site.remote.host.inside():
             sock = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP)
         with sock:
             sock.bind((f"{CLIENTS}.{number}", 0))
             for port in range(2000, 2000 + TABLE_ENTRIES // 3):
-                for sequence, flags in ((0, 0x02), (1, 0x10)):
-                    sock.sendto(struct.pack("!HHIIBBHI", port, 80, sequence, sequence, 0x50, flags, 1000, 0), (site.vip, 0))
+                for sequence, flag in enumerate(flags):
+                    sock.sendto(struct.pack("!HHIIBBHI", port, 80, sequence, sequence, 0x50, flag, 1000, 0), (site.vip, 0))
 
 
 def password_change(site: Site, observer: Observer) -> None:

@@ -37,9 +37,9 @@ class Status(NamedTuple):
 
     @property
     def alarms(self) -> list[str]:
-        """The critical problems that report failing clients. Two primaries are a risk to the data instead."""
+        """The critical problems that report failing clients. Two primaries or an unchecked writer are a risk to the data."""
         critical = (problem.kind.value for problem in self.problems if problem.level is Level.CRITICAL)
-        return [kind for kind in critical if kind != "several_writers"]
+        return [kind for kind in critical if kind not in ("several_writers", "writer_not_checked")]
 
     def levels_for(self, client: Client) -> set[Level]:
         """Return the levels of all problems, except those that are only about other services."""

@@ -121,6 +121,9 @@ class Sql(Connection):
     def begin(self) -> None:
         self._driver.run("BEGIN; SELECT pg_advisory_xact_lock(pg_backend_pid())")
 
+    def insert(self, value: str) -> None:
+        self._driver.run("INSERT INTO writes VALUES (:value)", value=value)
+
     def listen(self) -> None:
         self._driver.run("LISTEN jobs")
 

@@ -14,7 +14,7 @@ import msgspec
 
 from relevo.host import libc
 from relevo.lab.namespaces import mount_private_bpffs
-from tests.deployments import events, faults
+from tests.deployments import events, faults, pools, switchovers
 from tests.deployments.deployments import DEPLOYMENTS
 from tests.deployments.observer import Observer
 from tests.deployments.options import OPTIONS, PORT_REUSE_S
@@ -67,7 +67,7 @@ def _play(scenario: Scenario, site: Site, report: Report) -> None:
                 assert observer.violations, "clients fail between two events"
                 return
             observer.open_sessions()
-            event = getattr(events, name, None) or getattr(faults, name)
+            (event,) = (getattr(module, name) for module in (events, faults, pools, switchovers) if hasattr(module, name))
             event(site, observer)
 
 

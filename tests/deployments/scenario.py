@@ -18,7 +18,7 @@ class Scenario:
     deployment: str
     plane: str
     events: tuple[str, ...]
-    """The names of functions in ``events`` or ``faults``."""
+    """The names of functions in ``events``, ``faults``, ``pools`` or ``switchovers``."""
     options: tuple[str, ...] = ()
 
     def has(self, option: str) -> bool:
@@ -58,7 +58,12 @@ def _with_fault(deployment: str, fault: str, *options: str, planes: tuple[str, .
     return [Scenario(deployment, plane, (fault,), options) for plane in planes or DEPLOYMENTS[deployment].planes]
 
 
+ROUTINE_WORK: Final = ("large_pool", "full_server", "planned_failover", "password_rotation", "patroni_restart")
 FAULT_SCENARIOS: Final = (
+    *(Scenario("postgres", plane, ROUTINE_WORK, ("sync",)) for plane in DEPLOYMENTS["postgres"].planes),
+    *_with_fault("postgres", "pgbouncer_pause"),
+    *_with_fault("postgres", "compared_switchovers"),
+    *_with_fault("web", "mass_reset", planes=("ebpf",)),
     *_with_fault("web", "large_table"),
     *_with_fault("web", "missing_vip", "no_timestamps"),
     *_with_fault("web", "duplicate_vip"),
