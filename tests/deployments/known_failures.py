@@ -50,7 +50,6 @@ class KnownFailure:
 KERNEL_PLANES: Final = ("ipvs", "ebpf")
 UNREPORTED_OUTAGE: Final = (Symptom.NOT_SERVED, Symptom.NOT_REPORTED)
 HANG: Final = (Symptom.ENDED, Symptom.CLIENT_WAITS, Symptom.SERVER_WAITS)
-FAILED_CHECK: Final = ("the writer is full", "the password changes")
 MAINTENANCE: Final = "a server enters maintenance"
 SWITCHOVER: Final = "the databases change roles"
 REMOVALS: Final = ("the drained server stops", "a server exits", MAINTENANCE, "the master crashes")
@@ -58,12 +57,6 @@ HANDOVERS: Final = ("the master stops", "the node starts again", "planned failov
 
 KNOWN_FAILURES: Final = (
     # -- connections -------------------------------------------------------------------------------------------------------
-    KnownFailure("any failed check of the writer ends its sessions", [Symptom.ENDED], FAILED_CHECK),
-    KnownFailure("an isolated backup replaces the master's writer", [Symptom.NOT_SERVED], ["the backup's rack returns"]),
-    KnownFailure("an outdated primary replaces a full writer", [Symptom.NOT_SERVED], ["the writer is briefly full"]),
-    KnownFailure(
-        "an unusable password file stops the checks", UNREPORTED_OUTAGE, ["the databases change roles after the reload"]
-    ),
     # -- data planes -------------------------------------------------------------------------------------------------------
     KnownFailure(
         "ebpf does not deliver UDP to a server on the node's address",
