@@ -47,16 +47,13 @@ class KnownFailure:
         return violation.symptom in self.symptoms and violation.step in (*self.steps, *self.possible_steps)
 
 
-KERNEL_PLANES: Final = ("ipvs", "ebpf")
 UNREPORTED_OUTAGE: Final = (Symptom.NOT_SERVED, Symptom.NOT_REPORTED)
 HANG: Final = (Symptom.ENDED, Symptom.CLIENT_WAITS, Symptom.SERVER_WAITS)
 MAINTENANCE: Final = "a server enters maintenance"
-SWITCHOVER: Final = "the databases change roles"
 REMOVALS: Final = ("the drained server stops", "a server exits", MAINTENANCE, "the master crashes")
 HANDOVERS: Final = ("the master stops", "the node starts again", "planned failover", "failback")
 
 KNOWN_FAILURES: Final = (
-    # -- connections -------------------------------------------------------------------------------------------------------
     # -- data planes -------------------------------------------------------------------------------------------------------
     KnownFailure(
         "ebpf does not deliver UDP to a server on the node's address",

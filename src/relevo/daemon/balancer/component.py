@@ -32,7 +32,7 @@ from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.config.server_overrides import ServerOverrides
-from relevo.daemon.ipc_messages import DryRun, Reload
+from relevo.daemon.ipc_messages import DryRun, Reload, ReloadSteps
 from relevo.daemon.select_plane import load_in_child
 from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp.component import VrrpComponent
@@ -42,7 +42,7 @@ from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged, WriterChanged
 from relevo.fsm.reporting import Incident, Reportable, Reporter, raise_or_clear
 from relevo.host.check_libraries import missing_libraries, types_with_libraries
-from relevo.host.files.check_files import read_check_files
+from relevo.host.files.check_files import LoadedCheckFiles
 from relevo.host.files.key_files import read_keys
 from relevo.host.network.ping_group_range import PingGroupRange
 from relevo.host.processes import systemd
@@ -106,6 +106,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self.overrides = ServerOverrides(daemon.state, self._send_overrides, self.report, self._send_ready)
         self.awaits_servers = False  # set by discovery to delay the first worker until real servers are found
         self._commands = MiscCommands(self.send, self.report)
+        self._check_files = LoadedCheckFiles()
         self._diagnostics = Diagnostics(daemon)
         self._resets = ResetSender(self.report)
         self._echo_range = PingGroupRange()
@@ -150,9 +151,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._cancel_resize()  # the new worker must not receive the response
         # Create the data plane before the fork: importing it in the worker during an upgrade would mix two releases.
         data_plane = registry.make(plane.name, self.daemon.options.runtime, configuration)
-        return partial(
-            worker.serve, ipc_messages.Start(self._adapted(configuration), plane.reason, state), data_plane, self.recording
-        )
+        start = ipc_messages.Start(self._adapted(configuration), plane.reason, state, self._check_files.files)
+        return partial(worker.serve, start, data_plane, self.recording)
 
     # -- configuration -----------------------------------------------------------------------------------------
 
@@ -165,6 +165,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._removed, self._services = (self._removed | self._services) - services, services
         if self._local is None and configuration.vrrp_instances:  # no VIP is local until VRRP reports one
             self.receive(LocalAddresses(frozenset(), frozenset()))
+        file_errors = "; ".join(self._check_files.read(configuration))
         if self.daemon.starting:
             if self.needed:
                 sandbox.preload_modules(ROLES[self.daemon.plane.name])
@@ -176,11 +177,12 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             self._repair.record_success()
         self._broadcast_failure()  # other instances may have virtual servers now
         keys = read_keys(configuration.key_files())
-        self.send(read_check_files(configuration))  # before the checks that use them start
+        self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "health check files", file_errors, suggested_command="relevo check"))
+        self.send(self._check_files.files)  # before the checks that use them start
         response = self.request(lambda number: Reload(number, adapted, keys))
         self.overrides.configure(configuration)  # after the reload, so that a removed server in maint gets no traffic meanwhile
         self._read_access_files()
-        return response
+        return asyncio.ensure_future(_with_error(response, file_errors)) if file_errors else response
 
     def dry_run(self, configuration: Configuration) -> StepsFuture:
         return self.request(lambda number: DryRun(number, self._adapted(configuration)))
@@ -430,6 +432,14 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             stack.callback(self._echo_range.restore)
             stack.push_async_callback(self._commands.stop)
             stack.push_async_callback(super().shutdown)
+
+
+async def _with_error(response: StepsFuture, error: str) -> ReloadSteps | None:
+    """Add an error to the worker's response to a reload."""
+    steps = ReloadSteps(0) if response is None else await response
+    if steps is None:
+        return None
+    return replace(steps, error=f"{steps.error}; {error}" if steps.error else error)
 
 
 # ``deny_file`` and ``allow_file``: only the supervisor can read them, so it sends their lines to the balancer.

@@ -49,6 +49,7 @@ class Start(msgspec.Struct, frozen=True):
     configuration: Configuration
     plane_reason: str = ""
     state: BalancerState = msgspec.field(default_factory=BalancerState)
+    files: CheckFiles = msgspec.field(default_factory=CheckFiles)
 
 
 # -- from the balancer ------------------------------------------------------------------------------------------------

@@ -10,6 +10,7 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from relevo.api import schema
 from relevo.config import compile_text
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.balancer.ipc_messages import FromWorker, UseOverrides
@@ -18,7 +19,9 @@ from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.fsm.check import Failure, Result
 from relevo.fsm.events import QuorumChanged
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
-from relevo.node.balancer.inputs import UseConfiguration
+from relevo.model.writer import Eligibility, WriterMemory
+from relevo.node.balancer.effects import RememberWriters
+from relevo.node.balancer.inputs import ServersReady, UseConfiguration
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.planes.memory import MemoryPlane
 from relevo.planes.registry import Choice
@@ -157,3 +160,38 @@ async def test_interrupted_prefix_lists_are_problems_except_during_a_stop(tmp_pa
     daemon.stopping = stopping
     await BalancerComponent(daemon)._send_access_files()
     assert len(daemon.lines) == problems
+
+
+def with_password_file(file: Path) -> Configuration:
+    file.write_text("secret")
+    file.chmod(0o600)
+    check = f"REDIS_CHECK {{\npassword_file {file}\n}}"
+    return compile_text(f"virtual_server 192.0.2.1 80 {{\nreal_server 10.0.0.1 80 {{\n{check}\n}}\n}}", "").configuration
+
+
+async def test_reload_with_an_unusable_secret_fails_and_the_next_worker_gets_the_loaded_one(tmp_path: Path) -> None:
+    component, file = BalancerComponent(FakeDaemon(tmp_path, FakeComponents())), tmp_path / "password"
+    configuration = with_password_file(file)
+    assert component.configure(configuration) is None
+    file.unlink()
+    assert "keep the loaded secret" in (await component.configure(configuration)).error
+    assert cast(Any, component.entry_point()).args[0].files.secrets[str(file)].key == b"secret"
+
+
+def test_next_worker_gets_the_writer_and_the_next_daemon_only_the_outdated_servers(tmp_path: Path) -> None:
+    outdated = (at(2), Eligibility.OUTDATED)
+    memory = {"db": WriterMemory(selected=7, eligibility=(outdated, (at(3), Eligibility.REPLICA)))}
+    first, second = (BalancerComponent(FakeDaemon(tmp_path, FakeComponents())) for _ in range(2))
+    first.handle_message(RememberWriters(memory))
+    second.daemon.starting = True
+    second.configure(Configuration())
+    restored = [cast(Any, component.entry_point()).args[0].state.writer_memory for component in (first, second)]
+    assert restored == [memory, {"db": WriterMemory(eligibility=(outdated,))}]
+
+
+def test_ready_reaches_the_worker_although_it_changes_no_override(tmp_path: Path) -> None:
+    component, process = BalancerComponent(FakeDaemon(tmp_path)), FakeProcess()
+    component.process = process.as_process()
+    for mode in (ServerMode.READY, ServerMode.DRAIN):
+        component.overrides.apply(schema.Server("all", "10.0.0.1", mode), Configuration(virtual_servers=(SERVICE,)), "anna")
+    assert [type(message) for message in process.sent] == [ServersReady, UseOverrides]
