@@ -87,9 +87,12 @@ def test_persistent_client_reaches_only_the_writer_across_restarts_and_failovers
         assert rig.request() == B
         rig.stop("lb1")
         rig.start("lb1", plane, edit=edit)
-        await_state(rig, "lb1", [], Kind.SEVERAL_WRITERS, Kind.SERVICE_DOWN)
+        await_state(rig, "lb1", [B], Kind.SEVERAL_WRITERS)
     assert A not in results
     (rig.directory / B).unlink()
+    await_state(rig, "lb1", [], Kind.SERVICE_DOWN)
+    wait_until(lambda: f"{A}:80 may have outdated data" in output(rig, "status"), TIMEOUT_S, "the status names the cause")
+    output(rig, "server", "all", A, "ready")
     await_state(rig, "lb1", [A])
     assert rig.request() == A
     if plane == "ipvs":

@@ -169,6 +169,8 @@ class Node(ServiceHost):
             return
         claimed = {DIGESTS[claim.server] for claim in services.peer_claims if claim.server}
         enabled = {server for server, health in services.pools[NAME].servers.items() if health.weight}
+        outdated = {DIGESTS[digest] for claim in services.peer_claims for digest in claim.outdated}
+        self.invariants.record_outdated_on_peers(outdated - self.installed)
         self.invariants.check(self.serving, self.installed, set(SERVERS) - enabled, claimed)
         self._passed |= claimed
         if self.serving:

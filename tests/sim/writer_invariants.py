@@ -54,6 +54,11 @@ class Invariants:
                     self._outdated.add(other)
             self._passed_after_writer = set()
 
+    def record_outdated_on_peers(self, servers: Set[Endpoint]) -> None:
+        """A peer has used another writer beside these servers, so this node may end their sessions."""
+        if self._writer in servers:
+            self._is_serving = self._has_sessions = False
+
     def check(self, serving: Set[Endpoint], installed: Set[Endpoint], disabled: Set[Endpoint], claimed: Set[Endpoint]) -> None:
         """An operator has removed or overridden the ``disabled`` servers. Peers use the ``claimed`` ones."""
         writer, role = self._writer, self._results.get(self._writer)

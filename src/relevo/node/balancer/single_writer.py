@@ -4,7 +4,7 @@ Invariants, which ``tests/sim/test_single_writer.py`` checks:
 
 1. While a server receives new connections, no other server has an entry in the table.
 2. The writer keeps its entry, and with it its sessions, until it reports another role, an operator takes it out of service, or
-   another writer is selected.
+   another writer is selected, by this node or by a peer.
 3. A writer that responds but cannot be checked keeps receiving connections, unless a replica is promoted meanwhile.
 4. A node that has served no client does not replace a writer that has not failed (see ``WriterVersion``).
 5. A former primary that has passed beside the writer is not selected until it has been a replica, or an operator decides.
@@ -25,12 +25,14 @@ from relevo.fsm.pool_entries import at_port
 from relevo.fsm.writer import SERVER_TRANSITIONS, WRITER_TRANSITIONS, ServerSymbol, WriterSymbol
 from relevo.model import Endpoint, ServiceKey, VirtualServer
 from relevo.model.service_table import ServiceState
-from relevo.model.writer import Eligibility, Rank, WriterChoice, WriterClaim, WriterMemory, WriterState
+from relevo.model.writer import Eligibility, Rank, WriterChoice, WriterClaim, WriterMemory, WriterState, WriterVersion
 from relevo.node.balancer.schedule_checks import Checks
 from relevo.node.balancer.writer_checks import Condition, WriterChecks
 
 RECONNECT_S: Final = 5.0
 """Clients reconnect this soon after a selection, so the counters are read after each check result during this time."""
+_JUSTIFIED: Final = (Eligibility.REPLICA, Eligibility.APPROVED, Eligibility.OUTDATED)
+"""An outdated server is selected only after a decision of an operator or a peer."""
 
 
 class WriterSelection:
@@ -49,6 +51,7 @@ class WriterSelection:
         self._connections: Mapping[Endpoint, int] | None = None  # the last reading of the counters
         self._reconnects_end_at = 0.0
         self._is_starting = True
+        self._is_justified = True  # whether a promotion or an operator has led to the selection
         if pool.choice.writer is not None and not self._selected:  # a reload has added ``single_writer``
             self._selected, self._state = _digest(pool.choice.writer), WriterState.SERVING
             self._version = self._version.changed()
@@ -111,6 +114,7 @@ class WriterSelection:
         self._update_eligibility()
         self._step_writer(now)
         self._merge_versions()
+        self._withdraw_if_outdated()
         followed = self._followed_claim()
         if followed is not None:
             self._select(followed.server, now)
@@ -157,9 +161,10 @@ class WriterSelection:
         candidates = [server for server in candidates if _digest(server) in claimed] or candidates
         if len(candidates) != 1 or not self.checks.passes(candidates[0]):
             return
-        by_operator = self._writer is not None and self.pool.servers[self._writer].in_maintenance
+        in_maintenance = self._writer is not None and self.pool.servers[self._writer].in_maintenance
+        is_approved = self._eligibility.get(candidates[0]) is Eligibility.APPROVED
         self._select(_digest(candidates[0]), now)
-        if by_operator and self.rank is Rank.MASTER:
+        if (in_maintenance or is_approved) and self.rank is Rank.MASTER:
             self._commit()
 
     def _select(self, digest: int, now: float) -> None:
@@ -167,6 +172,8 @@ class WriterSelection:
             return
         if self._state is WriterState.SERVING:
             self.checks.recheck_others(self._writer, now)
+        server = self._servers.get(digest)
+        self._is_justified = server is not None and self._eligibility.get(server) in _JUSTIFIED
         self._selected, self._state = digest, WriterState.SUSPENDED
         self._version = self._version.changed()
         self._reconnects_end_at = now + RECONNECT_S
@@ -241,6 +248,23 @@ class WriterSelection:
             return False
         return self._state is WriterState.SERVING and claim.term >= self._version.term > 0
 
+    def _withdraw_if_outdated(self) -> None:
+        """Undo the selection if a peer with a better version knows that the server is outdated."""
+        writer = self._writer
+        if writer is None:
+            return
+        if self._is_justified and self._version.is_provisional and self.rank is not Rank.BACKUP:
+            return  # the peer has yet to learn of it
+        if any(claim.server == self._selected and claim.rank > self.rank for claim in self._claims):
+            return
+        for claim in self._claims:
+            if not claim.version.term:  # a peer that has just started has only its stored list
+                continue
+            if self._selected in claim.outdated and claim.version.precedence() > self._version.precedence():
+                self._selected, self._state, self._version = 0, WriterState.RELEASED, claim.version
+                self._step_server(writer, ServerSymbol.OUTDATED_ON_PEER)
+                return
+
     def _commit(self) -> None:
         self._version = self._version.committed(claim.version for claim in self._claims)
 
@@ -251,7 +275,7 @@ class WriterSelection:
     def _is_binding(self, claim: WriterClaim) -> bool:
         if not claim.server:
             return False
-        if not self._selected:
+        if self._version == WriterVersion():  # this node has just started
             return True
         is_outdated = self._is_outdated(self._servers.get(claim.server))
         if is_outdated and claim.is_legacy and self._version.term:  # see ``_must_overrule``
@@ -264,9 +288,9 @@ class WriterSelection:
             return False
         if self._state is WriterState.SERVING:
             return claim.precedence() > self.claim().precedence()
-        if is_outdated:
-            return False
-        return must_wait or claim.version.precedence() >= self._version.precedence()
+        if claim.version.precedence() >= self._version.precedence():
+            return True
+        return must_wait and not is_outdated
 
     def _is_refuted(self, claim: WriterClaim) -> bool:
         """Whether a peer's writer is unusable for a reason other than this node's link."""
@@ -304,8 +328,9 @@ class WriterSelection:
             return (self._servers[self._selected],)
         if self._selected:
             return ()
-        # Before the first selection, any server that has not reported another role may have the sessions of a previous daemon.
-        return tuple(server for server in self._enabled() if self._eligibility.get(server) is not Eligibility.REPLICA)
+        # Before the first selection, any possible writer may have the sessions of a previous daemon.
+        without_sessions = (Eligibility.REPLICA, Eligibility.OUTDATED)
+        return tuple(server for server in self._enabled() if self._eligibility.get(server) not in without_sessions)
 
 
 def _connections(service: VirtualServer, server: Endpoint, table: Mapping[ServiceKey, ServiceState]) -> int:

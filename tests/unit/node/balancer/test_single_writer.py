@@ -180,7 +180,8 @@ def test_outdated_primary_is_selected_only_after_it_was_a_replica(failure):
 @pytest.mark.parametrize(("server", "mode"), [(B, "ready"), (A, "maint")])
 def test_operator_can_select_an_outdated_primary(failure, server, mode):
     roles = {A: failure, B: PRIMARY, C: REPLICA}
-    assert with_outdated_primary().repeat(roles).set(server, mode).repeat(roles).table == {B: 1}
+    node = with_outdated_primary().repeat(roles).set(server, mode).repeat(roles)
+    assert (node.table, node.claim.version.is_provisional) == ({B: 1}, False)
 
 
 def test_ready_has_no_lasting_effect_while_the_writer_passes():
@@ -280,6 +281,31 @@ def test_backup_follows_the_master_to_an_outdated_primary_once_clients_use_it():
     node = with_outdated_primary(BACKUP).peers((A, MASTER, 5)).settle(B)
     assert node.peers((B, MASTER, 5, 1)).table == {}
     assert node.peers((B, MASTER, 6)).table == {B: 1}
+
+
+@pytest.mark.parametrize(
+    ("rank", "before", "peers", "writer"),
+    [
+        (MASTER, STOPPED, [(None, BACKUP, 5)], None),
+        (MASTER, STOPPED, [(None, BACKUP, 4)], B),
+        (MASTER, REPLICA, [(None, BACKUP, 5)], B),
+        (BACKUP, REPLICA, [(None, MASTER, 5), (B, BACKUP, 5, 1)], None),
+        (BACKUP, REPLICA, [(None, BACKUP, 5), (B, MASTER, 5, 1)], B),
+    ],
+)
+def test_unused_selection_is_withdrawn_if_a_peer_knows_the_server_as_outdated(rank, before, peers, writer):
+    node = Selection(rank).settle(A).peers((A, BACKUP, 5)).peers().repeat({A: SILENT, B: before})
+    assert node.repeat({B: PRIMARY, C: REPLICA}).table == {B: 1}
+    assert node.peers(*peers, outdated=[B]).choice.writer == writer
+    assert (B in node.table) is (writer == B)
+
+
+def test_selection_with_clients_is_withdrawn_only_for_a_higher_term():
+    node = Selection().settle(A)
+    assert node.peers((None, BACKUP, 0), outdated=[A]).table == {A: 1}
+    assert node.count(0).count(1).peers((None, BACKUP, 1), outdated=[A]).table == {A: 1}
+    assert node.peers((None, BACKUP, 2), outdated=[A]).table == {}
+    assert node.peers((A, BACKUP, 2)).settle(A).table == {A: 1}
 
 
 def test_peer_of_0_2_0_is_followed_unless_its_writer_is_outdated():
