@@ -55,13 +55,13 @@ class Daemon:
         return done.stdout
 
     def await_results(self, *expected: str) -> None:
-        """Wait until each server's result begins with the expected text, and only the passing servers are in the data plane."""
+        """Wait until each server's result begins with the expected text, and only the passing servers receive connections."""
 
         def has_results() -> bool:
             with contextlib.suppress(ControlError, IndexError):
                 servers = send_request(self.directory / "run", schema.Status()).balancer.services[0].servers
                 return len(servers) == len(expected) and all(
-                    server.checks[0].last_result.startswith(text) and server.in_plane == (not server.checks[0].failures)
+                    server.checks[0].last_result.startswith(text) and server.gets_connections == (not server.checks[0].failures)
                     for server, text in zip(servers, expected, strict=True)
                 )
             return False
