@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import fcntl
 import socket
 import struct
@@ -65,6 +66,29 @@ class TestEbpfHosts(HostSuite):
 
 class TestEbpfEnding(EndingSuite):
     """The resets to both ends."""
+
+    def test_table_can_change_while_connections_are_dropped(self, rig, monkeypatch):
+        monkeypatch.setattr("relevo.planes.ebpf.plane.STEP_ENTRIES", 1)
+        rig.use(Forwarding.NAT)
+        service, plane = rig.add_service(), rig.director.plane
+        sessions = [rig.connect(service) for _ in range(3)]
+
+        async def drop_and_apply():
+            dropping = asyncio.create_task(plane.drop(ConnectionFilter()))
+            await asyncio.sleep(0)  # it takes the lock first
+            await plane.apply([])
+            assert not dropping.done()
+            assert await dropping == len(sessions)
+
+        rig.director._run(drop_and_apply)
+
+    def test_drop_on_a_backup_node_resets_nothing(self, rig):
+        rig.use(Forwarding.NAT)
+        service, plane = rig.add_service(), rig.director.plane
+        rig.connect(service)
+        rig.director._run(lambda: plane.set_local(frozenset(), frozenset([service.key.endpoint.address])))
+        assert rig.director.drop(ConnectionFilter()) == 1
+        assert rig.director._run(plane.ended_connections) == []
 
 
 class TestEbpfSelftest(SelftestSuite):

@@ -130,8 +130,7 @@ class Application:
 def compared_switchovers(site: Site, observer: Observer) -> None:
     """The writer alternately becomes read-only, and loses its link to return as a second primary. It never closes a session."""
     observer.close_sessions()
-    client, *_ = site.clients
-    site.clients = []
+    client = site.clients[0]
     site.delay_loop_s = 2
     site.set("virtual_server", "delay_loop", site.delay_loop_s)
     events.reload(site, observer)

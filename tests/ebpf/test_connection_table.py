@@ -208,9 +208,9 @@ def test_entries_in_use_are_listed_with_all_their_fields_and_can_be_dropped(dire
     for connection in list(expected):
         assert sorted(list_connections(director.instance, director.table), key=str) == sorted(expected, key=str)
         selection = ConnectionFilter(client=connection.client.address, client_port=connection.client.port)
-        assert drop_connections(director.instance, director.table, selection) == 1
+        assert sum(each.is_deleted for each in drop_connections(director.instance, director.table, selection)) == 1
         expected.remove(connection)
-    assert (drop_connections(director.instance, director.table, ConnectionFilter()), len(director.entries())) == (0, 3)
+    assert (list(drop_connections(director.instance, director.table, ConnectionFilter())), len(director.entries())) == ([], 3)
 
 
 def test_local_and_received_entries_are_counted_until_they_expire(director: Director) -> None:

@@ -103,7 +103,7 @@ def test_template_is_not_listed_when_no_member_has_its_server(director: Director
     keys = add_group(director)
     send(director, 80)
     director.apply(*(DeleteServer(key, Endpoint(SECOND[4], 0 if key.last_port else key.endpoint.port)) for key in keys))
-    assert list_connections(director.instance, director.table) == []
+    assert list(list_connections(director.instance, director.table)) == []
 
 
 def test_client_keeps_its_server_when_the_keyword_is_added(director: Director) -> None:

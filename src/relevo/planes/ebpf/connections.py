@@ -6,14 +6,14 @@ import functools
 import socket
 from collections.abc import Iterator
 from ipaddress import IPv4Address
-from typing import Final
+from typing import Final, NamedTuple
 
 from relevo.host.network.source_address import local_address_towards
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.ended_connections import EndedConnection, EndedServers
 from relevo.model.service_table import Connection, ConnectionFilter, ServerEntry
 from relevo.planes.ebpf.layout import Connection as Entry
-from relevo.planes.ebpf.layout import ConnectionFlag, TcpState, address_text, port_from_network, signed
+from relevo.planes.ebpf.layout import ConnectionFlag, ServerValue, TcpState, address_text, port_from_network, signed
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import PROTOCOL_OF, template_key
 from relevo.planes.ebpf.table import Table
@@ -29,39 +29,43 @@ def count_connections(instance: Instance) -> tuple[int, int]:
     return counts.total() - foreign, foreign
 
 
-def list_connections(instance: Instance, table: Table) -> list[Connection]:
-    """Return connections and templates, except those of removed servers."""
-    return [connection for _, _, _, connection in _in_use(instance, table)]
+def list_connections(instance: Instance, table: Table) -> Iterator[Connection]:
+    """Yield connections and templates, except those of removed servers."""
+    return (connection for _, _, _, connection in _in_use(instance, table))
 
 
-def drop_connections(instance: Instance, table: Table, selection: ConnectionFilter) -> tuple[int, list[EndedConnection]]:
-    """Delete the connections and templates that match. Return their number, and the connections whose ends need a reset."""
+class DropResult(NamedTuple):
+    is_deleted: bool = False
+    ended: EndedConnection | None = None
+    """The connection, if its ends need a reset."""
+
+
+def drop_connections(instance: Instance, table: Table, selection: ConnectionFilter) -> Iterator[DropResult]:
+    """Delete the connections and templates that match. Yield a result for every entry, so that the caller can pause."""
     matches = selection.predicate()
     source_towards = functools.cache(local_address_towards)
-    count = 0
-    ended = []
     for slot, entry, server, connection in _in_use(instance, table):
-        if not matches(connection) or not instance.delete(slot, entry.client_port):
-            continue
-        count += 1
+        is_deleted = matches(connection) and instance.delete(slot, entry.client_port)
         vip = connection.virtual.address
-        if _is_open(entry) and not table.is_closed(vip):
-            # The host responds with a reset only for its own addresses.
-            ended.append(_ended_connection(table, entry, server, drops_client=source_towards(vip) != vip))
-    return count, ended
+        ended = None
+        if is_deleted and _is_open(entry) and not table.is_closed(vip):
+            is_local = source_towards(vip) == vip  # the host responds with a reset only for its own addresses
+            ended = _ended_connection(table, entry, server, table.server_value(entry.server), drops_client=not is_local)
+        yield DropResult(is_deleted, ended)
 
 
-def orphaned_connections(instance: Instance, table: Table, ended: EndedServers, *, drops_clients: bool) -> list[EndedConnection]:
-    """Return the open TCP connections of removed servers. Each entry stays until the programs reset its client."""
+def orphaned_connections(
+    instance: Instance, table: Table, ended: EndedServers, *, drops_clients: bool
+) -> Iterator[EndedConnection]:
+    """Return the open TCP connections of removed servers. Their entries are copied now; the slow conversion happens later."""
     servers = {number: server for key, server in ended.items() for number in table.orphaned_slots(key)}
-    if not servers:
-        return []
-    generations = {number: table.server_value(number).generation - 1 for number in servers}  # before the removal
-    return [
-        _ended_connection(table, entry, servers[entry.server], drops_client=drops_clients)
-        for entry in instance.connection_table.entries_of(servers)
-        if entry.generation == generations[entry.server] and _is_open(entry)
-    ]
+    values = {number: table.server_value(number) for number in servers}
+    entries = list(instance.connection_table.entries_of(servers)) if servers else []
+    return (
+        _ended_connection(table, entry, servers[entry.server], values[entry.server], drops_client=drops_clients)
+        for entry in entries
+        if entry.generation + 1 == values[entry.server].generation and _is_open(entry)  # the removal has added 1
+    )
 
 
 def _is_open(entry: Entry) -> bool:
@@ -70,9 +74,10 @@ def _is_open(entry: Entry) -> bool:
     return entry.state not in (TcpState.TIME_WAIT, TcpState.CLOSE)
 
 
-def _ended_connection(table: Table, entry: Entry, server: ServerEntry, *, drops_client: bool) -> EndedConnection:
+def _ended_connection(
+    table: Table, entry: Entry, server: ServerEntry, value: ServerValue, *, drops_client: bool
+) -> EndedConnection:
     """Return a connection with the addresses that ``to_server`` in ``bpf/balance.h`` gives its packets."""
-    value = table.server_value(entry.server)
     client = Endpoint(address_text(bytes(entry.client.bytes)), port_from_network(entry.client_port))
     virtual = Endpoint(address_text(bytes(entry.virtual.bytes)), port_from_network(entry.virtual_port))
     source = client

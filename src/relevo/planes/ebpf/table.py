@@ -635,7 +635,8 @@ class Table:
         return self._slots.orphaned(server)
 
     def server_value(self, number: int) -> ServerValue:
-        return self._slots[number]
+        """Return a copy, which stays valid if the slot is reused."""
+        return ServerValue.from_buffer_copy(self._slots[number])
 
     def snat_address(self, index: int) -> str:
         return self._snat_addresses.read_range(index, 1)[0]
