@@ -142,6 +142,8 @@ class WriterChecks(msgspec.Struct):
     def probe_all(self, now: float) -> None:
         """Run all checks now. Their last results stay valid meanwhile."""
         for runner in self._runners(self.runners):
+            if runner.machine.passes:  # an early probe would shorten ``rise``
+                continue
             if not isinstance(runner.check, TrackerCheck):
                 self.checks.probe_early(runner.leader or runner, now)
 

@@ -277,6 +277,12 @@ def test_master_does_not_replace_an_unreachable_writer_that_a_peer_uses():
     assert node.peers((A, BACKUP, 5)).table == {A: 0}
 
 
+def test_change_of_a_peers_writer_does_not_shorten_rise():
+    node = Selection(check="retry 0\nrise 2").settle(A)
+    node.results({B: PRIMARY})
+    assert StartProbe not in map(type, node.peers((None, BACKUP, 5)).balancer.expire(node.node.now + 0.1))
+
+
 def test_backup_follows_the_master_to_an_outdated_primary_once_clients_use_it():
     node = with_outdated_primary(BACKUP).peers((A, MASTER, 5)).settle(B)
     assert node.peers((B, MASTER, 5, 1)).table == {}
