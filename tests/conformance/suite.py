@@ -473,6 +473,16 @@ class PlaneSuite:
         assert self.server(plane, key, "C").persistent == 0
         assert plane.connect(key, client).server == "B"
 
+    def test_persistence_lasts_for_its_timeout_after_a_long_connection_closes(self, plane: Adapter) -> None:
+        key = self.add_service(plane, persistence=1)
+        client = plane.client(0, 1)
+        link = plane.connect(key, client)
+        plane.elapse(1.05)
+        # The longer timeout applies from the close, so that a slow host cannot exceed it.
+        assert plane.apply(EditService(replace(self.service(plane, key).service, persistence_timeout_s=60))) == []
+        link.close()
+        assert plane.connect(key, client).server == link.server
+
     def test_a_template_does_not_expire_while_a_connection_is_open(self, plane: Adapter) -> None:
         key = self.add_service(plane, persistence=1)
         client = plane.client(0, 1)

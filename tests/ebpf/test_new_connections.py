@@ -822,12 +822,13 @@ def test_servers_with_the_same_source_addresses_share_them(director: Director) -
     assert {str(ip_address(frame[ETHERNET + 12 : ETHERNET + 16])) for frame in frames} == set(pool)
 
 
-def test_template_kept_alive_for_weeks_expires_with_its_connection(director: Director) -> None:
+def test_template_kept_alive_for_weeks_expires_one_timeout_after_its_connection(director: Director) -> None:
     director.serve(persistence_timeout_s=60)
     director.run(syn())
     for _ in range(4):  # ten days each at 1000 Hz
         director.advance_time(864_000_000 / director.settings.hz, idle=True, templates_only=True)
         director.instance.sweep()
     director.delete_all_but_templates()
+    director.advance_time(60, idle=True)
     director.instance.sweep()
     assert director.templates() == []

@@ -79,7 +79,8 @@ def synced_fields(found: tuple[int, Any]) -> tuple[Any, ...]:
     """Return the fields of a connection that must be the same on every director."""
     _, held = found
     ends = (bytes(held.client.bytes), bytes(held.virtual.bytes), held.client_port, held.virtual_port)
-    return (*ends, held.protocol, held.state, held.flags & ~ConnectionFlag.FOREIGN, held.server)
+    origin = ConnectionFlag.FOREIGN | ConnectionFlag.ODD  # the latter is TEMPLATE_OF_IMPORTS in a template
+    return (*ends, held.protocol, held.state, held.flags & ~origin, held.server, bool(held.master))
 
 
 def test_a_later_entry_updates_the_state_and_the_counters(director: Director, importer: SyncImport) -> None:

@@ -5,7 +5,7 @@ this table alone, and ``proxy`` is this table with sockets::
 
     assignment = table.open(service, address_number("198.51.100.7"), 40_000, now)   # or a RejectReason
     table.half_close(assignment)                                                    # one side has finished
-    table.close(assignment)
+    table.close(assignment, now)
 
 IPVS is the reference: the conformance suite compares the two for the same operations and connections.
 """
@@ -329,8 +329,8 @@ class ServiceTable:
             server.update_overload()
 
     @staticmethod
-    def close(assignment: Assignment) -> None:
-        """Remove the connection from the counters of its server and its template."""
+    def close(assignment: Assignment, ended_at: float) -> None:
+        """Remove the connection from the counters of its server and its template, whose timeout restarts at ``ended_at``."""
         server = assignment.server
         if assignment.inactive:
             server.inactive -= 1
@@ -338,8 +338,9 @@ class ServiceTable:
             server.active -= 1
         if assignment.answered:
             server.answered -= 1
-        if assignment.template is not None:
-            assignment.template.controlled -= 1
+        if (template := assignment.template) is not None:
+            template.controlled -= 1
+            template.expires_at = max(template.expires_at, ended_at + assignment.service.entry.persistence_timeout_s)
         if server.entry.upper_threshold:
             server.update_overload()
 

@@ -183,7 +183,7 @@ def test_a_connection_is_active_then_inactive_then_gone():
     table.table.half_close(assignment)
     table.table.half_close(assignment)
     assert counters(table) == {"A": (0, 1, 1)}
-    table.table.close(assignment)
+    table.table.close(assignment, table.now)
     assert counters(table) == {"A": (0, 0, 1)}
 
 
@@ -192,7 +192,7 @@ def test_a_datagram_flow_is_never_active():
     assignment = table.open(active=False)
     assert counters(table) == {"A": (0, 1, 1)}
     table.table.half_close(assignment)
-    table.table.close(assignment)
+    table.table.close(assignment, table.now)
     assert counters(table) == {"A": (0, 0, 1)}
 
 
@@ -219,7 +219,7 @@ def closing(table, assignments):
     """Close connections one by one; return, by the number still open, whether another would be accepted."""
     accepted = {}
     while assignments:
-        table.table.close(assignments.pop())
+        table.table.close(assignments.pop(), table.now)
         accepted[len(assignments)] = not table.server("A").overloaded
     return accepted
 
@@ -285,9 +285,10 @@ def test_a_template_is_a_connection_from_port_0():
     [template] = table.table.templates(20.0)
     assert (template.client, template.virtual, template.server) == (Endpoint("198.51.100.0", 0), KEY.endpoint, at("A"))
     assert (template.state, template.expires_s, template.template) == ("ASSURED", 30.0, True)
-    table.table.close(assignment)
+    table.table.close(assignment, table.now)
     assert table.table.templates(60.0)[0].state == "ASSURED"
-    assert table.table.templates(60.0)[0].expires_s == 0.0
+    assert table.table.templates(60.0)[0].expires_s == 10.0
+    assert table.table.templates(80.0)[0].expires_s == 0.0
 
 
 def test_templates_are_counted_with_their_server():
@@ -298,18 +299,26 @@ def test_templates_are_counted_with_their_server():
 
 def test_a_template_lives_for_the_timeout_from_the_last_new_connection():
     table = persistent("A", "B")
-    table.table.close(table.open())
+    table.table.close(table.open(), table.now)
     table.now = 49.0
     assignment = table.open()
     assert name_of(assignment.server.entry.endpoint) == "B"
-    table.table.close(assignment)
+    table.table.close(assignment, table.now)
     table.now = 98.9
     assert table.pick() == "B"
 
 
+def test_a_template_lives_for_the_timeout_from_the_latest_end_of_a_connection():
+    table = persistent("A", "B")
+    first, second = table.open(), table.open()
+    table.table.close(first, 1000.0)
+    table.table.close(second, 900.0)
+    assert table.table.templates(1000.0)[0].expires_s == 50.0
+
+
 def test_an_expired_template_is_replaced():
     table = persistent("A", "B")
-    table.table.close(table.open())
+    table.table.close(table.open(), table.now)
     table.now = 50.0
     assert table.pick() == "A"
     assert [s.templates for s in table.service.servers] == [0, 1]
@@ -322,8 +331,8 @@ def test_a_template_is_kept_while_a_connection_of_the_client_is_open():
     table.table.expire(1000.0)
     again = table.open()
     assert again.server is assignment.server
-    table.table.close(assignment)
-    table.table.close(again)
+    table.table.close(assignment, table.now)
+    table.table.close(again, table.now)
     table.table.expire(1049.0)
     assert len(table.service.templates) == 1
     table.table.expire(1050.0)
@@ -344,14 +353,14 @@ def test_a_connection_of_a_removed_server_may_still_be_closed():
     assignment = table.open()
     table.delete("B")
     table.add("B")
-    table.table.close(assignment)
+    table.table.close(assignment, table.now)
     assert counters(table) == {"A": (0, 0, 0), "B": (0, 0, 0)}
 
 
 def test_a_client_whose_server_is_dead_is_scheduled_again():
     table = persistent("A", "B")
     assignment = table.open(ONE)
-    table.table.close(assignment)
+    table.table.close(assignment, table.now)
     assert table.pick(ONE, tried=(assignment.server,)) == "A"
     assert table.pick(ONE) == "A"
     assert assignment.server.templates == 0
@@ -372,7 +381,7 @@ def test_templates_survive_edit_unless_granularity_changes_or_persistence_ends(c
     table.edit_service(**changes)
     assert len(table.service.templates) == kept
     assert assignment.server.templates == kept
-    table.table.close(assignment)
+    table.table.close(assignment, table.now)
     assert assignment.server.active == 0
 
 
@@ -380,7 +389,7 @@ def test_beyond_the_limit_clients_are_scheduled_without_a_template(monkeypatch):
     monkeypatch.setattr(persistence, "MAX_TEMPLATES", 1)
     table = persistent("A", "B", "C")
     assert table.picks(ONE, TWO, TWO, ONE) == "CBAC"
-    table.table.close(table.open(TWO))
+    table.table.close(table.open(TWO), table.now)
     assert len(table.service.templates) == 1
 
 

@@ -98,7 +98,7 @@ class MemoryPlane(UserSpacePlane):
         """Close a connection; return False if it was already closed, or reset when its server was removed."""
         if handle not in self._open:
             return False
-        self.table.close(self._open.pop(handle)[0])
+        self.table.close(self._open.pop(handle)[0], self._clock())
         return True
 
     def _reset(self, server: Server) -> None:

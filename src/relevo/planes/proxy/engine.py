@@ -351,7 +351,7 @@ class Engine(Loop):
         server = relay.assignment.server
         self.exhaustion.record(reason, server.entry.endpoint, refused=False)
         if reason is not RejectReason.NO_PORT or not self._ports.enqueue(relay, self.now):
-            self.table.close(relay.assignment)
+            self.table.close(relay.assignment, self.now)
             relay.tried = (*relay.tried, server)
             self.defer(lambda: self._retry(relay, reason))
 
@@ -415,7 +415,7 @@ class Engine(Loop):
             outcome = (relay.outcome[0] or self._end_reason, *relay.outcome[1:])
             self.log.add((relay.address, relay.port), relay.assignment.service, server, self.now - relay.started, outcome)
         self._relays.discard(relay)
-        self.table.close(relay.assignment)
+        self.table.close(relay.assignment, self.now)
 
     def _reset_server(self, server: Server) -> None:
         """Reset every connection to a removed server. A client that is still connecting is sent to another server."""

@@ -163,7 +163,7 @@ class UdpListener:
                 session = Session(self._connect(server.entry.endpoint), self._by_client)
             except OSError as error:
                 owner.reject(service, reason_for_errno(error.errno), server.entry.endpoint)
-                owner.table.close(assignment)
+                owner.table.close(assignment, self.loop.now)
                 return None
             server.connections.add(session)
             self.loop.watch(session.socket.fileno(), select.EPOLLIN, partial(self._on_event, session))

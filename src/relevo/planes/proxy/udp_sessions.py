@@ -191,7 +191,7 @@ class Sessions:
         session.has_ended = True
         del session.queue[session]
         del session.by_client[session.client]
-        self._table.close(session.assignment)
+        self._table.close(session.assignment, session.seen)
         self.count -= 1
 
     def _close_socket(self, session: Session) -> None:

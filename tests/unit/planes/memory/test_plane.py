@@ -72,7 +72,7 @@ def test_templates_are_listed_and_expire_by_the_clock():
         40.0,
     )
     made.disconnect(handle)
-    clock.now = 50.0
+    clock.now = 60.0
     assert [s.persistent for s in observed(made)[0].servers] == [0, 0]
     assert asyncio.run(made.connections()) == []
 

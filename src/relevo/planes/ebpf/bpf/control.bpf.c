@@ -185,6 +185,8 @@ int relevo_insert(struct __sk_buff *frame)
 		work->fresh.expires += now;
 		result[1] = upsert(now);
 		result[0] = work->slot_id;
+		if (result[1] == INSERTED || result[1] == UPDATED)
+			attach_template(result[0], now);
 		if (bpf_skb_store_bytes(frame, at + sizeof(struct connection), result, sizeof(result), 0))
 			return TC_ACT_SHOT;
 	}

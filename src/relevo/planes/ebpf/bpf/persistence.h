@@ -9,17 +9,18 @@
 #include "connection.h"
 #include "schedule.h"
 
-/* Fills in the key of the template of `p`'s client: that of `group`, or else that of the service alone. */
-INLINE void fill_template(const struct packet *p, const struct service *service, const struct service_group *group, struct connection *t)
+/* Fills in the key of the template of a client: that of `group`, or else that of the service alone. */
+INLINE void fill_template(const struct address *client, __u8 family, const struct service *service, const struct service_group *group,
+			  struct connection *t)
 {
 	__builtin_memset(t, 0, sizeof(*t));
-	t->client.half[0] = p->source.half[0] & service->mask.half[0];
-	t->client.half[1] = p->source.half[1] & service->mask.half[1];
+	t->client.half[0] = client->half[0] & service->mask.half[0];
+	t->client.half[1] = client->half[1] & service->mask.half[1];
 	t->protocol = service->protocol;
 	t->flags = CONNECTION_TEMPLATE;
 	if (group) {
 		t->virtual.half[0] = group->number;
-		t->virtual.half[1] = p->family;
+		t->virtual.half[1] = family;
 		t->flags |= CONNECTION_GROUP;
 	} else {
 		t->virtual = service->address;
@@ -37,7 +38,7 @@ GLOBAL __u32 find_template(__u32 service_number, __u32 own, __u32 which)
 
 	if (!service || !settings || !work || !p)
 		return NOWHERE;
-	fill_template(p, service, own ? 0 : group_of(service, service_number), &work->template);
+	fill_template(&p->source, p->family, service, own ? 0 : group_of(service, service_number), &work->template);
 	return find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE);
 }
 
@@ -162,6 +163,8 @@ GLOBAL __u32 lookup_template(__u32 service_number)
 	if (unlikely(number != t->server))
 		rebind_template(slot_id, number);
 	t->expires = p->now + service->persistence;
+	if (unlikely(t->flags & TEMPLATE_OF_IMPORTS))
+		t->flags &= ~TEMPLATE_OF_IMPORTS;
 	ADD(t->master, 1);
 	work->fresh.master = slot_id + 1;
 	return number;
@@ -183,7 +186,7 @@ GLOBAL __u32 insert_template(__u32 service_number, __u32 server_number)
 
 	if (!service || !s || !work || !p)
 		return NOWHERE;
-	fill_template(p, service, group_of(service, service_number), &work->fresh);
+	fill_template(&p->source, p->family, service, group_of(service, service_number), &work->fresh);
 	work->fresh.server = server_number;
 	work->fresh.generation = s->generation;
 	work->fresh.expires = p->now + service->persistence;

@@ -90,20 +90,6 @@ INLINE void write_sync_addresses(struct sync_entry *entry, const struct connecti
 	}
 }
 
-/* Persistence timeout of the entry's service in jiffies; 0 when it has none. */
-INLINE __u32 persistence_of(const struct connection *e)
-{
-	__u32 key = e->server;
-	struct server *s = bpf_map_lookup_elem(&servers, &key);
-	struct service *service;
-
-	if (!s || s->generation != e->generation)
-		return 0;
-	key = s->service;
-	service = bpf_map_lookup_elem(&services, &key);
-	return service ? service->persistence : 0;
-}
-
 /* Whether only the template of this connection is synced (sync_persist_mode). */
 INLINE int template_suffices(const struct settings *s, const struct connection *e)
 {
@@ -348,12 +334,20 @@ INLINE void export_due(__u32 number, struct connection *e, int due)
 	}
 }
 
+INLINE void maybe_sync_template(const struct settings *s, __u32 number, struct connection *t, __u16 time, int with_connection)
+{
+	int due = template_due(s, t, time, with_connection);
+
+	if (due != NOT_DUE)
+		export_due(number, t, due);
+}
+
 /* Exports the connection in slot `number`, and its template, if a sync is due. `changed`: the last packet changed its state. */
 GLOBAL int maybe_sync(__u32 number, __u32 changed, __u32 now)
 {
 	struct connection *e = entry_at(number), *template;
 	struct settings *settings = get_settings();
-	int due, template_export;
+	int due;
 	__u16 time;
 
 	if (!settings || !e || !can_sync(e, settings->flags & SETTING_SYNC_EAGER))
@@ -369,10 +363,7 @@ GLOBAL int maybe_sync(__u32 number, __u32 changed, __u32 now)
 		else
 			export_due(number, e, due);
 	}
-	if (!template)
-		return 0;
-	template_export = template_due(settings, template, time, due != NOT_DUE);
-	if (template_export != NOT_DUE)
-		export_due(e->master - 1, template, template_export);
+	if (template)
+		maybe_sync_template(settings, e->master - 1, template, time, due != NOT_DUE);
 	return 0;
 }

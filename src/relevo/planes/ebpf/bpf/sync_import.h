@@ -30,9 +30,9 @@ INLINE __u32 find_same(const struct settings *settings, struct scratch *work, __
 }
 
 /* Updates the entry in slot `slot_id` from the scratch's `fresh`, which has the same server. */
-INLINE void update(__u32 slot_id, const struct scratch *work)
+INLINE void update(const struct settings *settings, __u32 slot_id, const struct scratch *work)
 {
-	__u32 bucket = slot_id / BUCKET_SLOTS, slot = slot_id % BUCKET_SLOTS, was, is, number;
+	__u32 bucket = slot_id / BUCKET_SLOTS, slot = slot_id % BUCKET_SLOTS, was, is, number, released = 0;
 	struct bucket *b = bucket_at(bucket);
 	struct bpf_spin_lock *lock = lock_of(bucket);
 	const struct connection *fresh = &work->fresh;
@@ -52,7 +52,12 @@ INLINE void update(__u32 slot_id, const struct scratch *work)
 	forget_sequence(e);
 	e->state = fresh->state;
 	e->expires = fresh->expires;
+	if (is_closed_state(fresh->state) && !(was & CONNECTION_TEMPLATE)) {
+		released = e->master;
+		e->master = 0;
+	}
 	bpf_spin_unlock(lock);
+	release_template(settings, fresh, released);
 	number = fresh->server;
 	s = bpf_map_lookup_elem(&servers, &number);
 	if (s && (was ^ is) & CONNECTION_ACTIVE) {
@@ -193,7 +198,7 @@ GLOBAL int upsert(__u32 now)
 		if (s && s->generation == e->generation && has_precedence(settings, e, &work->fresh, keep, now))
 			return IGNORED;
 		if (has_same_server_side(e, &work->fresh)) {
-			update(slot_id, work);
+			update(settings, slot_id, work);
 			return UPDATED;
 		}
 		if (s && s->generation == e->generation && !replaces(settings, e, &work->fresh))
@@ -204,4 +209,63 @@ GLOBAL int upsert(__u32 now)
 		return insert_with_port(keep, now);
 	work->slot_id = insert(now, 1);
 	return work->slot_id == NOWHERE ? NO_ROOM : INSERTED;
+}
+
+/* Whether an entry is an imported connection that has not closed, and has no template. */
+INLINE int lacks_template(const struct connection *e)
+{
+	return (e->flags & (CONNECTION_FOREIGN | CONNECTION_TEMPLATE)) == CONNECTION_FOREIGN && !e->master && !is_closed_state(e->state);
+}
+
+/* Returns the slot of the template for the client of the connection in slot `slot_id`, inserting it if necessary; or NOWHERE. */
+GLOBAL __u32 find_or_insert_template(__u32 slot_id, __u32 now)
+{
+	struct connection *e = entry_at(slot_id);
+	struct server *s = e ? bpf_map_lookup_elem(&servers, &e->server) : 0;
+	struct service *service = s ? service_at(s->service) : 0;
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(1);
+	__u32 found;
+
+	if (!service || !service->persistence || !settings || !work)
+		return NOWHERE;
+	fill_template(&e->client, is_v4(&e->client) ? 4 : 6, service, group_of(service, s->service), &work->fresh);
+	work->fresh.flags |= CONNECTION_FOREIGN;
+	work->fresh.server = e->server;
+	work->fresh.generation = e->generation;
+	work->fresh.expires = now + service->persistence;
+	found = find_same(settings, work, now);
+	return found == NOWHERE ? insert(now, 1) : found;
+}
+
+/*
+ * Makes an imported connection hold its client's template, as it does on the peer. The peer sends nothing for an idle connection,
+ * so the template would otherwise expire here. This overwrites the scratch's `fresh`.
+ */
+GLOBAL int attach_template(__u32 slot_id, __u32 now)
+{
+	struct bpf_spin_lock *lock = lock_of(slot_id / BUCKET_SLOTS);
+	struct connection *e = entry_at(slot_id), *template;
+	int attached = 0;
+	__u32 master;
+
+	if (!lock || !e || !lacks_template(e))
+		return 0;
+	master = find_or_insert_template(slot_id, now) + 1;
+	template = entry_at(master - 1);
+	if (!template)
+		return 0;
+	if (!template->master)
+		template->flags |= TEMPLATE_OF_IMPORTS;
+	ADD(template->master, 1);
+	if (template_of(e, master)) { /* otherwise the client has moved to another server */
+		bpf_spin_lock(lock);
+		attached = lacks_template(e); /* a packet may have closed it, or the template may have evicted it */
+		if (attached)
+			e->master = master;
+		bpf_spin_unlock(lock);
+	}
+	if (!attached)
+		ADD(template->master, -1);
+	return attached;
 }

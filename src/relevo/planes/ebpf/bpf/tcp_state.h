@@ -102,20 +102,26 @@ INLINE __u32 expiry(const struct settings *s, __u8 state, __u32 now)
 
 /*
  * The states after a connection has closed, in which the entry remains only for stray segments. Unlike in IPVS, such an entry no
- * longer holds its template. The template expires one persistence timeout after the client's last connection began, or
- * immediately if that time has passed.
+ * longer holds its template.
  */
 INLINE int is_closed_state(__u8 state)
 {
 	return state == STATE_TIME_WAIT || state == STATE_CLOSE || state == STATE_LAST_ACK;
 }
 
-INLINE void release_template(const struct connection *e, __u32 master)
+/* Restarts the persistence timeout here and on the peers, after the connection in slot `number` has closed from state `previous`. */
+GLOBAL int restart_template(__u32 number, __u32 master, __u32 previous)
 {
-	struct connection *template = template_of(e, master);
+	struct connection *e = entry_at(number), *template;
+	struct settings *settings = get_settings();
 
-	if (template)
-		ADD(template->master, -1);
+	if (!e || !settings)
+		return 0;
+	template = template_of(e, master);
+	if (template && settings->flags & SETTING_SYNC && is_synced_state(previous))
+		maybe_sync_template(settings, master - 1, template, last_sync_time(settings, (__u32)bpf_jiffies64()), 1);
+	release_template(settings, e, master);
+	return 0;
 }
 
 /* Marks the template as assured: one of its connections was established or answered. */
@@ -165,8 +171,8 @@ GLOBAL int change_state(__u32 number, __u32 previous, __u32 state)
 		record_close(e);
 	if (state == STATE_ESTABLISHED)
 		mark_assured(e, master);
-	else if (is_closed_state(state))
-		release_template(e, master);
+	else if (is_closed_state(state) && master)
+		restart_template(number, master, previous);
 	bucket = e->server;
 	/*
 	 * A client's SYN has reopened a half-closed entry, which is the usual case of port reuse with DR and TUN. It is counted but not
