@@ -23,7 +23,7 @@ import pytest
 from tests.conftest import program
 from tests.platforms.client import Connection
 from tests.platforms.network import DR_SERVERS, VIP, GuideNetwork
-from tests.releases.builds import ROOT, released_package
+from tests.releases.builds import RELEASES, ROOT, released_package
 from tests.support.clients import counting_results
 from tests.support.waiting import wait_until
 from tests.system.booted import DIRECTOR, BootedSystem, make_root
@@ -146,9 +146,10 @@ def test_playbook_installs_a_pair_is_idempotent_and_applies_only_a_valid_configu
     assert site.run("systemctl show -p MainPID relevo") == daemons
 
 
-@pytest.mark.parametrize("commit", ["9807ef2", "95aab33"])
+@pytest.mark.parametrize("commit", RELEASES[RELEASES.index("9807ef2") :])
 def test_upgrade_from_a_released_package_loses_no_connection_alert_or_override(site: Site, package: Path, commit: str) -> None:
-    site.run("chmod o+x /sys/fs/bpf")  # the unit of these releases cannot use ebpf otherwise
+    if commit in ("9807ef2", "95aab33"):
+        site.run("chmod o+x /sys/fs/bpf")  # the unit of these releases cannot use ebpf otherwise
     site.play(released_package(commit))
     site.wait_until_lb1_is_master()
     site.run(f"relevo server {VIP}:80 {DR_SERVERS[0]}:80 weight 7 --keep")
