@@ -602,3 +602,8 @@ def test_syn_challenge_is_ignored_for_udp(keyword):
     result = with_service(f"protocol UDP\n{keyword} on")
     assert result.configuration.virtual_servers[0].flood_protection.syn_proof is None
     assert messages(result) == ["warning: syn_challenge applies only to TCP: ignored"]
+
+
+@pytest.mark.parametrize("keyword", ["failover_up", "failover_down"])
+def test_first_of_two_failover_scripts_is_used(keyword):
+    assert getattr(service(f"{keyword} /first\n{keyword} /second"), keyword).argv == ("/first",)

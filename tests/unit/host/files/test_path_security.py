@@ -259,3 +259,10 @@ def test_as_many_links_are_followed_as_by_the_kernel(tree: Path) -> None:
     assert is_followed(f"{tree}/user/../root/40")
     with pytest.raises(OSError, match="Too many levels"):
         path_security.insecure_reason(f"{tree}/root/41")
+
+
+def test_missing_parent_directories_get_the_default_mode(tmp_path: Path) -> None:
+    (tmp_path / "default").mkdir()
+    path_security.create_directories(tmp_path / "parent/private", 0o700)
+    default, parent, private = ((tmp_path / name).stat().st_mode & 0o777 for name in ("default", "parent", "parent/private"))
+    assert (parent, private) == (default, 0o700)
