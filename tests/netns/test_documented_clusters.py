@@ -89,3 +89,12 @@ def test_drill_passes(name: str, tmp_path: Path) -> None:
     assert done.stdout, done.stderr
     assert [(step["step"], step["measured"]) for step in json.loads(done.stdout) if not step["passed"]] == []
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize(("source", "has_gateway"), [("192.0.2.80", True), ("10.0.0.200", False)])
+def test_server_gets_a_gateway_for_a_fullnat_source_in_another_network(source: str, has_gateway: bool) -> None:
+    service = "virtual_server 192.0.2.80 80 {\nlb_kind FULLNAT\nladdr_group_name L\nreal_server 10.0.0.1 80 {\n}\n}\n"
+    model = compile_text(f"local_address_group L {{\n{source}\n}}\n{service}", "file").configuration
+    topology = plan_topology([("file", model)])
+    prepare_packet_forwarding(topology)
+    assert bool(topology.server_at("10.0.0.1").return_gateway) is has_gateway

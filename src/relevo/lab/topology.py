@@ -62,7 +62,7 @@ class Host(msgspec.Struct):
     text: str = ""
     """The sanitised configuration that a director runs instead of its file, if set."""
     return_gateway: str = ""
-    """For a NAT server: the VIP that is its gateway to the clients."""
+    """The gateway of a NAT server to the clients, or of a FULLNAT server to a source address in another network."""
     vips: list[str] = []
     """For a DR server: the VIPs that it must have locally, because packets reach it unchanged."""
     other_links: list[Link] = []
@@ -324,12 +324,20 @@ def _prepare_servers(topology: Topology, service: VirtualServer) -> None:
     for address, forwarding in _forwarding_by_server(service):
         host = topology.server_at(address)
         is_director = host in topology.directors
-        if forwarding is Forwarding.NAT and not is_director:
+        if _needs_gateway(topology, service, address, forwarding) and not is_director:
             # Replies must pass through the director. A server has one gateway, so active-active directors need FULLNAT.
             host.return_gateway = host.return_gateway or _gateway(topology, host, virtual)
         # DR packets arrive unchanged. A director gets the VIP from VRRP, unless it announces the VIP to a router.
         elif forwarding is Forwarding.DR and (topology.router or not is_director) and virtual not in host.vips:
             host.vips.append(virtual)
+
+
+def _needs_gateway(topology: Topology, service: VirtualServer, server: str, forwarding: Forwarding) -> bool:
+    """Whether a server's replies reach the director only by a route: with NAT, or with a FULLNAT source in another network."""
+    if forwarding is Forwarding.FULLNAT:
+        sources = filter(is_ipv4, service.local_addresses)
+        return any(IPv4Address(source) not in topology.network_of(server) for source in sources)
+    return forwarding is Forwarding.NAT
 
 
 def _gateway(topology: Topology, server: Host, virtual: str) -> str:
