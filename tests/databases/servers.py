@@ -133,10 +133,13 @@ class Postgres(Server):
     default_port, keyword, stop_signal = 5432, "PGSQL_CHECK", signal.SIGINT
 
     def run(self, command: str) -> Any:
+        with self.connect() as connection:
+            return connection.run(command)
+
+    def connect(self) -> Any:
         from pg8000.native import Connection
 
-        with Connection("postgres", unix_sock=f"{self.directory}/.s.PGSQL.{self.port}", ssl_context=False) as connection:
-            return connection.run(command)
+        return Connection("postgres", unix_sock=f"{self.directory}/.s.PGSQL.{self.port}", ssl_context=False)
 
     def kill(self) -> None:
         self._end(signal.SIGQUIT)  # SIGKILL would leave its child processes and shared memory behind

@@ -12,6 +12,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from statistics import median
 from typing import Final, NamedTuple
 
+from pg8000.native import DatabaseError, Error
+
 from tests.deployments import events
 from tests.deployments.clients import Activity, Client, Session, SessionKind
 from tests.deployments.observer import NOTICE_LIMIT_S, Observer
@@ -58,13 +60,29 @@ class StickyHaproxy(Server):
         return ["haproxy", "-db", "-f", self._write("haproxy.cfg", text)]
 
 
+class Console:
+    """An administrator's session that stays open, because a user-mode kernel can start only a few per second."""
+
+    def __init__(self, server: Database) -> None:
+        self._server = server
+        self._connection = server.admin.connect()
+
+    def run(self, query: str) -> list[list[object]]:
+        try:
+            return self._connection.run(query)
+        except (Error, OSError):  # the server has restarted
+            self._connection = self._server.admin.connect()
+            return self._connection.run(query)
+
+
 def _report_role(server: Database) -> None:
     """HAProxy's own PostgreSQL check cannot see the role, so its recipes run a query behind an HTTP endpoint."""
+    console = Console(server)
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             with contextlib.suppress(Exception):  # without a response, the check fails
-                self.send_response_only(200 if server.admin.run("SHOW transaction_read_only") == [["off"]] else 503)
+                self.send_response_only(200 if console.run("SHOW transaction_read_only") == [["off"]] else 503)
                 self.end_headers()
 
     with server.machine.host.inside():
@@ -79,7 +97,7 @@ class Write(NamedTuple):
 
 
 class Application:
-    """Holds sessions without timeouts. One more session writes all the time, and is replaced after any error."""
+    """Holds sessions without timeouts. One more session writes all the time, and is replaced when it ends."""
 
     def __init__(self, client: Client) -> None:
         self.client = client
@@ -96,6 +114,8 @@ class Application:
             self._connection = self._connection or Sql(sock)
             self._connection.insert(value := next(self._values))
             self.writes.append(Write(value, self._connection.server, time.monotonic()))
+        except DatabaseError:  # the server is read-only
+            return
         except Exception:
             sock.close()
             self._connection = None
@@ -103,14 +123,14 @@ class Application:
     def writes_to(self, server: Database) -> bool:
         return bool(self.writes) and self.writes[-1].server == server.address
 
-    def has_left(self, server: Database, *, is_reachable: bool) -> bool:
+    def has_left(self, server: Console, *, is_reachable: bool) -> bool:
         """Whether no client is waiting and, if the server is reachable, it has no session. Its locks end with the sessions."""
         if not all(session.has_ended for session in self.sessions):
             return False
         if not is_reachable:
             return True
         ports = {session.connection.port_at_server for session in self.sessions}
-        return ports.isdisjoint(port for (port,) in server.admin.run("SELECT client_port FROM pg_stat_activity"))
+        return ports.isdisjoint(port for (port,) in server.run("SELECT client_port FROM pg_stat_activity"))
 
     def record_switchover(self, former: Database, left_at: float, *, crashes: bool) -> None:
         last = max(index for index, write in enumerate(self.writes) if write.server == former.address)
@@ -131,6 +151,7 @@ def compared_switchovers(site: Site, observer: Observer) -> None:
     """The writer alternately becomes read-only, and loses its link to return as a second primary. It never closes a session."""
     observer.close_sessions()
     client = site.clients[0]
+    site.nodes.pop().daemon.stop()  # HAProxy has no peer either
     site.delay_loop_s = 2
     site.set("virtual_server", "delay_loop", site.delay_loop_s)
     events.reload(site, observer)
@@ -153,13 +174,14 @@ def _switch_over(site: Site, observer: Observer, applications: list[Application]
     for each in applications:
         wait_until(partial(each.writes_to, former), LIMIT_S, f"{each.client.name} uses the writer")
         each.sessions = [Session(kind, Sql(each.client.send_syn())) for kind in SESSIONS]
+    console = Console(former)
     port = former.machine.ports()["back"]
     if crashes:
         site.network.switch.ip(f"link set {port} nomaster")
     else:
-        former.admin.run("ALTER SYSTEM SET default_transaction_read_only = on")
-        former.admin.run("SELECT pg_reload_conf()")
-    ((position,),) = former.admin.run("SELECT pg_current_wal_flush_lsn()::text")
+        console.run("ALTER SYSTEM SET default_transaction_read_only = on")
+        console.run("SELECT pg_reload_conf()")
+    ((position,),) = console.run("SELECT pg_current_wal_flush_lsn()::text")
     has_all_data = f"SELECT pg_last_wal_receive_lsn() >= '{position}'"
     wait_until(lambda: successor.admin.run(has_all_data) == [[True]], LIMIT_S, "the replica has all writes")
     events.promote_replica(site)
@@ -167,7 +189,7 @@ def _switch_over(site: Site, observer: Observer, applications: list[Application]
 
     def have_moved() -> bool:
         for each in applications:
-            if each not in left_at and each.has_left(former, is_reachable=not crashes):
+            if each not in left_at and each.has_left(console, is_reachable=not crashes):
                 left_at[each] = time.monotonic()
         return all(each in left_at and each.writes_to(successor) for each in applications)
 
@@ -187,7 +209,7 @@ def _switch_over(site: Site, observer: Observer, applications: list[Application]
             with each.client.send_syn() as sock:
                 assert Sql(sock).server == successor.address, f"{each.client.name} uses the former writer"
     else:
-        assert former.admin.run("SELECT * FROM pg_locks WHERE locktype = 'advisory'") == []
+        assert console.run("SELECT * FROM pg_locks WHERE locktype = 'advisory'") == []
     with observer.step("the former writer becomes a replica", observe_s=site.refusal_s + 1):
         former.follow(successor)
     for each in applications:
