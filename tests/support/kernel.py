@@ -9,6 +9,7 @@ them on. A wrapper mounted over ``modprobe`` therefore passes a different root d
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import shlex
 import shutil
@@ -81,11 +82,12 @@ class Kernels:
             arguments = f"mem=2G root=/dev/root rootfstype=hostfs rootflags=/ rw init={boot} con=null con0=fd:0,fd:1 quiet"
             output = shlex.quote(str(self._output(name)))
             limited = shlex.join(["timeout", "--signal=KILL", str(LIMIT_S), "env", *registers, kernel, *arguments.split()])
-            steps.append(f"{limited} </dev/null >{output}.part 2>&1; mv {output}.part {output}")
+            steps.append(f"taskset --cpu-list {_cpu_of_slot()} {limited} </dev/null >{output}.part 2>&1; mv {output}.part {output}")
         listing = self._directory / "steps"
         listing.write_text("\0".join(steps))
         self._limit_s = LIMIT_S * (len(commands) + 1)
-        self._process = subprocess.Popen([*CONTAINED, "xargs", "-0", "-a", listing, "-n1", f"-P{AT_ONCE}", "sh", "-c"])
+        xargs = ["xargs", "-0", "-a", listing, "-n1", f"-P{AT_ONCE}", "--process-slot-var=SLOT"]
+        self._process = subprocess.Popen([*CONTAINED, *xargs, "sh", "-c"])
 
     def _output(self, name: str) -> Path:
         return self._directory / f"{name}.out"
@@ -118,6 +120,17 @@ def run_with_ipvs(command: list[str]) -> CommandResult:
     with_modules = ["sh", "-c", 'modprobe -a ipv6 ip_vs && exec "$@"', "sh", *command]
     with contextlib.closing(Kernels(kernel, {"command": with_modules})) as kernels:
         return kernels.wait("command")
+
+
+def _cpu_of_slot() -> str:
+    """Return a shell expression that selects another CPU for each test process, and for each of its two kernels.
+
+    Every system call and page fault switches between two processes of the host. That is about twice as fast on one CPU.
+    """
+    cpus = sorted(os.sched_getaffinity(0))
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    first, second = (cpus[(worker + slot) % len(cpus)] for slot in (0, 1))
+    return f"$((SLOT == 0 ? {first} : {second}))"
 
 
 def _registers(directory: Path) -> list[str]:
