@@ -32,6 +32,7 @@ MANUAL: Final = ("docs", "README.md", "CHANGELOG.md", "SECURITY.md")
 GROUPS: Final = (
     Group("unit", ("tests",), processes=3),
     Group("simulation", ("tests/sim",), processes=2, parts=3),
+    Group("writer", ("tests/sim/test_single_writer.py",), processes=2),
     Group("netns", ("tests/netns",), processes=4, parts=2),
     Group("interop", ("tests/interop",), processes=4),
     Group("configurations", ("tests/interop/test_config_vs_keepalived.py",), processes=2),
@@ -40,7 +41,7 @@ GROUPS: Final = (
     Group("releases", ("tests/releases",), processes=3),
     Group("outages", ("tests/outages", "tests/uml/test_outages.py")),
     Group("deployments", ("tests/deployments",), processes=2, parts=2, reads=("README.md", "docs/guides")),
-    Group("deployment-faults", ("tests/deployments/test_faults.py",), processes=2, parts=2, reads=("README.md", "docs/guides")),
+    Group("deployment-faults", ("tests/deployments/test_faults.py",), processes=2, parts=3, reads=("README.md", "docs/guides")),
     Group("wheel", ("tests/test_package.py",), reads=MANUAL),
     Group("packages", ("tests/packages",), reads=MANUAL),
     Group("databases", ("tests/databases",)),
