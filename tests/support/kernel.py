@@ -82,7 +82,9 @@ class Kernels:
             arguments = f"mem=2G root=/dev/root rootfstype=hostfs rootflags=/ rw init={boot} con=null con0=fd:0,fd:1 quiet"
             output = shlex.quote(str(self._output(name)))
             limited = shlex.join(["timeout", "--signal=KILL", str(LIMIT_S), "env", *registers, kernel, *arguments.split()])
-            steps.append(f"taskset --cpu-list {_cpu_of_slot()} {limited} </dev/null >{output}.part 2>&1; mv {output}.part {output}")
+            steps.append(
+                f"taskset --cpu-list {_cpu_of_slot()} {limited} </dev/null >{output}.part 2>&1; mv {output}.part {output}"
+            )
         listing = self._directory / "steps"
         listing.write_text("\0".join(steps))
         self._limit_s = LIMIT_S * (len(commands) + 1)
