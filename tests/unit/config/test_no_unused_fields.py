@@ -51,9 +51,10 @@ READ_THROUGH_PROPERTIES = {
     ("ConnectionFilter", "virtual_last_port"),
     ("GlobalDefs", "fence_timeout_s"),
     ("VirtualServer", "separate_ports"),
+    ("WriterClaim", "actual_term"),
 }
-"""Fields that are read through the model: by ``name``, ``detection_s``, ``predicate``, ``effective_fence_timeout_s`` and
-the module ``port_ranges``."""
+"""Fields that are read through the model: by ``name``, ``detection_s``, ``predicate``, ``effective_fence_timeout_s``,
+``version`` and the module ``port_ranges``."""
 FIELDS = sorted(
     {(struct.__name__, name) for struct in structs() for name in struct.__struct_fields__}
     - READ_BY_CLIENTS

@@ -420,9 +420,10 @@ def test_counters_match_open_connections(scheduler, steps):
         if step in ("open", "udp"):
             assignment = table.open(f"198.51.100.{number}", active=step == "open")
             assignments += [] if isinstance(assignment, RejectReason) else [assignment]
-        elif step in ("half", "close") and assignments:
-            getattr(table.table, "half_close" if step == "half" else "close")(assignments[number % len(assignments)])
-            assignments = assignments[: number % len(assignments)] + assignments[number % len(assignments) + (step == "close") :]
+        elif step == "half" and assignments:
+            table.table.half_close(assignments[number % len(assignments)])
+        elif step == "close" and assignments:
+            table.table.close(assignments.pop(number % len(assignments)), table.now)
         elif step in ("add", "edit", "delete"):
             getattr(table, step)(
                 *((name, number) if step != "delete" else name), **({"upper_threshold": 2} if step != "delete" else {})

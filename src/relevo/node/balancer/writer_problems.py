@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 from relevo.fsm.pool import PoolMachine
 from relevo.fsm.reporting import raise_or_clear
@@ -14,7 +15,13 @@ from relevo.model.writer import WriterChoice
 from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.problem_subjects import explain_command, subject_of
 
-WriterProblems = Mapping[tuple[Kind, ServiceKey], Reason]
+
+class _Reasons(NamedTuple):
+    conflict: Reason | None = None
+    not_checked: Reason | None = None
+
+
+WriterProblems = Mapping[ServiceKey, _Reasons]
 
 
 def describe_conflict(choice: WriterChoice) -> Reason | None:
@@ -27,18 +34,22 @@ def describe_conflict(choice: WriterChoice) -> Reason | None:
 def problems_of(pools: Iterable[PoolMachine]) -> WriterProblems:
     problems = {}
     for pool in pools:
-        key, choice = pool.service.keys[0], pool.choice
-        if conflict := describe_conflict(choice):
-            problems[Kind.SEVERAL_WRITERS, key] = conflict
+        choice = pool.choice
+        not_checked = None
         if choice.check_error is not None:
-            problems[Kind.WRITER_NOT_CHECKED, key] = Reason(ReasonKind.SUBJECT, (str(choice.writer), choice.check_error))
+            not_checked = Reason(ReasonKind.SUBJECT, (str(choice.writer), choice.check_error))
+        problems[pool.service.keys[0]] = _Reasons(describe_conflict(choice), not_checked)
     return problems
 
 
 def report_problems(before: WriterProblems, after: WriterProblems) -> Iterator[Effect]:
-    for kind, key in {**before, **after}:
-        if (reason := after.get((kind, key))) != before.get((kind, key)):
-            name = subject_of(key)
-            yield raise_or_clear(
-                kind, name, reason, Level.CRITICAL, explain_command(key), owners=owners(SubjectKind.SERVICE, name)
-            )
+    for key in {**before, **after}:
+        old, new = before.get(key, _Reasons()), after.get(key, _Reasons())
+        if new == old:
+            continue
+        name, command = subject_of(key), explain_command(key)
+        service = owners(SubjectKind.SERVICE, name)
+        if new.conflict != old.conflict:
+            yield raise_or_clear(Kind.SEVERAL_WRITERS, name, new.conflict, Level.CRITICAL, command, owners=service)
+        if new.not_checked != old.not_checked:
+            yield raise_or_clear(Kind.WRITER_NOT_CHECKED, name, new.not_checked, Level.CRITICAL, command, owners=service)

@@ -8,7 +8,7 @@ import os
 import socket
 from collections.abc import AsyncIterator
 from typing import Any, cast
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -26,7 +26,7 @@ from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident
 from relevo.host import libc
 from relevo.host.files.check_files import CheckFiles
-from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServiceKey, VirtualServer
+from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, ServiceKey, VirtualServer
 from relevo.model.bgp import Bgp, BgpRoute
 from relevo.model.problem_kinds import IncidentKind
 from relevo.model.process import PlaneAtStop
@@ -42,7 +42,7 @@ from relevo.model.service_table import (
     ServerEntry,
     ServiceEntry,
 )
-from relevo.node.balancer.inputs import CountersRead, ProbeFinished, UseConfiguration
+from relevo.node.balancer.inputs import CountersRead, ProbeFinished, UseConfiguration, UseOverrides
 from relevo.node.balancer.select_bgp_routes import BgpRoutes
 from relevo.node.plan.balancer import BalancerBefore
 from relevo.node.recorder.ring_buffer import SIZE
@@ -370,6 +370,41 @@ async def test_unapplied_change_is_not_mistaken_for_an_external_one(monkeypatch:
         await table.configure(2)
     assert table.plane.weights() == {"10.0.0.1": 1}
     assert await table.change() == {"10.0.0.1": 2}
+
+
+@on_virtual_clock
+async def test_server_in_maintenance_is_ended_once_even_if_it_has_no_entry() -> None:
+    table = SharedTable()
+    await table.configure(1)
+    await table.change(DeleteServer(table.KEY, table.SERVER))
+    table.plane.apply = AsyncMock(return_value=[])
+    override = ServerOverride(service=SERVICE.name, server=str(table.SERVER), mode=ServerMode.MAINT)
+    table.worker.balancer.receive(UseOverrides((override,)), 0.0)
+    await table.change()
+    await table.change()
+    assert [list(call.args[2]) for call in table.plane.apply.call_args_list] == [[(table.KEY, table.SERVER)]]
+
+
+@on_virtual_clock
+async def test_ended_connections_reach_the_supervisor_in_parts_also_after_an_error() -> None:
+    table, connections = SharedTable(), list(range(2500))
+    table.plane.ended_connections = AsyncMock(side_effect=[OSError("no table"), [], connections, EOFError])
+    table.channel.drain = AsyncMock()
+    with pytest.raises(EOFError):
+        await table.worker._request_resets()
+    incident, *messages = table.channel.sent
+    assert incident.text == "cannot list ended connections to reset them: no table"
+    assert [message.connections for message in messages] == [connections[:1000], connections[1000:2000], connections[2000:]]
+    assert table.channel.drain.await_count == 3
+
+
+@on_virtual_clock
+async def test_server_that_another_program_adds_to_a_single_writer_service_is_removed() -> None:
+    table = SharedTable()
+    service = msgspec.structs.replace(SERVICE, single_writer=True, real_servers=())
+    table.worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(service,))), 0.0)
+    await table.change()
+    assert await table.change(AddServer(table.KEY, ServerEntry(endpoint=table.SERVER))) == {}
 
 
 class ReconcilingWorker(BalancerWorker):
