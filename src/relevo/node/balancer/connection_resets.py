@@ -33,7 +33,7 @@ from relevo.model.ended_connections import EndedConnection
 from relevo.wire.tcp import ACK, RST, SYN, Segment
 
 ATTEMPTS: Final = 10
-"""They outlast the few seconds for which a new master suppresses the resets of its host."""
+"""They last longer than the few seconds for which a new master suppresses the resets of its host."""
 ATTEMPT_S: Final = 0.6
 """Seconds between two probes. A Linux socket responds to one in 0.5 s (``tcp_invalid_ratelimit``)."""
 BURST: Final = 25

@@ -92,32 +92,31 @@ class ConnectionTable:
                     if data[begin + tags : begin + tags + BUCKET_SLOTS] != free:  # most buckets are usually empty
                         yield index, Bucket.from_buffer_copy(data, begin)
 
-    def entries_of(self, servers: Container[int]) -> Iterator[Connection]:
-        """Yield copies of the entries that have one of these server indexes, without creating an object for the others."""
+    def _slots(self) -> Iterator[tuple[memoryview, int, memoryview]]:
+        """For each chunk and each slot of a bucket, yield the chunk's bytes, the slot's offset, and its tag in every bucket."""
         for segment in self.segments:
             for _, memory in segment.chunks(min(CHUNK, segment.max_entries)):
                 data = memory.cast("B")
                 for slot in range(BUCKET_SLOTS):
                     begin = Bucket.slot.offset + slot * ctypes.sizeof(Connection)
-                    tags = data[Bucket.tag.offset + slot :: BUCKET_SIZE]
-                    numbers = data[begin + Connection.server.offset :].cast("I")[:: BUCKET_SIZE // 4]
-                    for bucket in compress(range(len(tags)), tags):
-                        if numbers[bucket] in servers:
-                            yield Connection.from_buffer_copy(data, bucket * BUCKET_SIZE + begin)
+                    yield data, begin, data[Bucket.tag.offset + slot :: BUCKET_SIZE]
+
+    def entries_of(self, servers: Container[int]) -> Iterator[Connection]:
+        """Yield copies of the entries that have one of these server indexes, without creating an object for the others."""
+        for data, begin, tags in self._slots():
+            numbers = data[begin + Connection.server.offset :].cast("I")[:: BUCKET_SIZE // 4]
+            for bucket in compress(range(len(tags)), tags):
+                if numbers[bucket] in servers:
+                    yield Connection.from_buffer_copy(data, bucket * BUCKET_SIZE + begin)
 
     def count_by_flags(self, now: int) -> Counter[int]:
         """Count the entries that have not expired. With an object for each, this would delay connection sync for seconds."""
         counts: Counter[int] = Counter()
-        for segment in self.segments:
-            for _, memory in segment.chunks(min(CHUNK, segment.max_entries)):
-                data = memory.cast("B")
-                for slot in range(BUCKET_SLOTS):
-                    begin = Bucket.slot.offset + slot * ctypes.sizeof(Connection)
-                    tags = data[Bucket.tag.offset + slot :: BUCKET_SIZE]
-                    flags = data[begin + Connection.flags.offset :].cast("H")[:: BUCKET_SIZE // 2]
-                    times = data[begin + Connection.expires.offset :].cast("I")[:: BUCKET_SIZE // 4]
-                    used = compress(zip(flags, times, strict=True), tags)
-                    counts.update(each for each, expires in used if signed(expires - now) > 0)
+        for data, begin, tags in self._slots():
+            flags = data[begin + Connection.flags.offset :].cast("H")[:: BUCKET_SIZE // 2]
+            times = data[begin + Connection.expires.offset :].cast("I")[:: BUCKET_SIZE // 4]
+            used = compress(zip(flags, times, strict=True), tags)
+            counts.update(each for each, expires in used if signed(expires - now) > 0)
         return counts
 
     def _load(self) -> float:
