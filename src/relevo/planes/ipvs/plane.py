@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeVar
 
@@ -22,7 +21,6 @@ from relevo.errors import PlaneError
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl, TunnelChecksum, TunnelKind, sysctls
 from relevo.model.ended_connections import EndedConnection, EndedServers
-from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.scheduling import ALGORITHMS
 from relevo.model.service_table import (
     AddServer,
@@ -48,9 +46,9 @@ from relevo.model.service_table import (
 )
 from relevo.planes.capacity import FixedCapacity
 from relevo.planes.ephemeral_ports import EphemeralPorts
-from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.ipvs import convert, reset_filter, sync
+from relevo.planes.ipvs.commands import command_of, precheck, refusal_of
 from relevo.planes.ipvs.end_connections import EntryRemover, clients_by_target
 from relevo.planes.ipvs.groups import Groups
 from relevo.planes.ipvs.handover import Handover
@@ -59,8 +57,7 @@ from relevo.planes.ipvs.kernel import PROC, SYSCTLS, KernelIpvs
 from relevo.planes.ipvs.trace import trace
 from relevo.planes.no_access_lists import NoAccessLists
 from relevo.planes.run_in_thread import in_thread
-from relevo.wire import ipvs_netlink as wire
-from relevo.wire.ipvs_netlink import Command, Destination, Service, Timeouts
+from relevo.wire.ipvs_netlink import Destination, Service, Timeouts
 from relevo.wire.ipvs_proc import read_connections
 from relevo.wire.netlink import Malformed
 
@@ -453,66 +450,3 @@ def _read_connections() -> Iterable[Connection]:
             connection = convert.connection_of(line)
             if connection is not None:
                 yield connection
-
-
-# -- operations as IPVS commands, and the meaning of their error numbers -------------------------------------------------
-
-
-MAX_WEIGHT: Final = 65_535
-"""The limit of released ipvsadm versions. The kernel accepts 2³¹ - 1, but its products overflow (ip_vs_twos_schedule)."""
-_SERVICE_REFUSALS: Final = {
-    errno.EEXIST: Kind.SERVICE_EXISTS,
-    errno.ESRCH: Kind.NO_SERVICE,
-    errno.ENOENT: Kind.NO_SCHEDULER,
-    errno.EPERM: Kind.NO_PERMISSION,
-}
-_SERVER_REFUSALS: Final = {
-    errno.EEXIST: Kind.DESTINATION_EXISTS,
-    errno.ENOENT: Kind.NO_DESTINATION,
-    errno.ESRCH: Kind.UNDEFINED_SERVICE,
-    errno.EINVAL: Kind.INVALID_ADDRESS,
-    errno.ERANGE: Kind.INVALID_THRESHOLDS,
-}
-
-
-def command_of(operation: Operation) -> tuple[Command, bytes]:
-    match operation:
-        case AddService(service=entry):
-            return Command.NEW_SERVICE, wire.encode_service(convert.service_of(entry))
-        case EditService(service=entry):
-            return Command.SET_SERVICE, wire.encode_service(convert.service_of(entry))
-        case DeleteService(key=key):
-            return Command.DEL_SERVICE, wire.encode_service_key(convert.identity_of(key))
-        case AddServer(key=key, server=server):
-            return Command.NEW_DEST, wire.encode_destination(convert.identity_of(key), convert.destination_of(server))
-        case EditServer(key=key, server=server):
-            return Command.SET_DEST, wire.encode_destination(convert.identity_of(key), convert.destination_of(server))
-        case DeleteServer(key=key, endpoint=endpoint):
-            return Command.DEL_DEST, wire.encode_destination_key(convert.identity_of(key), endpoint.address, endpoint.port)
-
-
-def refusal_of(operation: Operation, error: int) -> Refusal:
-    # The service is missing, and so is the server. Report the server, as the other data planes do.
-    if isinstance(operation, EditServer | DeleteServer) and error == errno.ESRCH:
-        return Refusal(Kind.NO_DESTINATION)
-    kinds = _SERVER_REFUSALS if isinstance(operation, AddServer | EditServer | DeleteServer) else _SERVICE_REFUSALS
-    return Refusal(kinds[error]) if error in kinds else Refusal(Kind.SYSTEM, os.strerror(error))
-
-
-def precheck(operation: Operation) -> Refusal | None:
-    """Return why an operation is invalid, or ``None``. IPVS would accept some that cannot work, or reject them unclearly."""
-    if (operation.service if isinstance(operation, AddService | EditService) else operation).key.last_port:
-        return Refusal(Kind.NO_PORT_RANGES, limit=MAX_EXPANDED_PORTS)
-    match operation:
-        case AddService(service=entry) | EditService(service=entry):
-            # ip_vs_schedule() never assigns a server to connections of such a service.
-            if not (entry.key.mark or entry.key.endpoint.port or entry.persistence_timeout_s):
-                return Refusal(Kind.NOT_PERSISTENT)
-        case AddServer(server=server) | EditServer(server=server):
-            if server.forwarding not in convert.METHODS:
-                return Refusal(Kind.NO_FORWARDING, server.forwarding.value)
-            if not 0 <= server.weight <= MAX_WEIGHT:
-                return Refusal(Kind.INVALID_WEIGHT, str(server.weight), MAX_WEIGHT)
-            if server.tunnel.kind is TunnelKind.GUE and not server.tunnel.port:
-                return Refusal(Kind.NO_TUNNEL_PORT)  # the kernel returns EINVAL, as for an invalid address
-    return None
