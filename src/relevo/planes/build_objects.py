@@ -20,6 +20,8 @@ class Target(NamedTuple):
     path: Path
     sources: Iterable[Path]
     commands: Callable[[Path], Sequence[Command]]
+    check: Callable[[Path], str] | None = None
+    """Returns why a newly built object is rejected, or an empty string."""
 
     def is_stale(self) -> bool:
         return not self.path.exists() or any(source.stat().st_mtime > self.path.stat().st_mtime for source in self.sources)
@@ -36,6 +38,8 @@ class Target(NamedTuple):
                         return done.stderr.strip()
             except (OSError, subprocess.TimeoutExpired) as error:
                 return str(error)
+            if self.check and (message := self.check(fresh)):
+                return message
             fresh.replace(self.path)  # atomic, so a partial object is never loaded
         return ""
 

@@ -43,3 +43,10 @@ def test_stale_object_is_rebuilt_and_kept_on_failure(
         True,
         bool(output),
     )
+
+
+@pytest.mark.parametrize(("message", "status"), [("", 0), ("too deep", 1)])
+def test_object_is_installed_only_if_it_passes_its_check(tmp_path: Path, message: str, status: int) -> None:
+    target = Target(tmp_path / "made", (), lambda fresh: [["touch", str(fresh)]], lambda _: message)
+    assert build([target]) == status
+    assert target.path.exists() is (status == 0)

@@ -15,7 +15,13 @@ from typing import Final
 
 from relevo.planes.build_objects import Target, build
 from relevo.planes.ebpf.object_paths import PROGRAMS, SOURCES, object_file, source_file
+from relevo.planes.ebpf.stack_depth import Chain, call_chains, stack_bytes
 
+MAX_STACK_BYTES: Final = 448
+"""The limit for a call chain. It leaves a reserve for other compilers, to which only the kernel's limit applies."""
+KERNEL_STACK_BYTES: Final = 512
+MAX_FRAMES: Final = 8
+"""The kernel's limit for the length of a call chain."""
 FLAGS: Final = (
     "-O2",
     "-g",  # BTF type information, for map values and the arguments of global functions
@@ -64,9 +70,28 @@ def _commands(program: str, target: Path) -> list[list[str]]:
     return [[*command, *FLAGS, *renamed, "-c", str(source_file(program)), "-o", str(target)]]
 
 
+def check_stack(path: Path) -> str:
+    """Print the stack usage of an object; return an error message if a call chain exceeds a limit."""
+    chains = call_chains(path.read_bytes())
+    deepest = max(chains, key=stack_bytes)
+    longest = max(chains, key=len)
+    limit = MAX_STACK_BYTES if _zig() else KERNEL_STACK_BYTES
+    usage = f"{stack_bytes(deepest)} of {limit} stack bytes and {len(longest)} of {MAX_FRAMES} frames"
+    print(f"build: {path.name} uses {usage}", file=sys.stderr)  # noqa: T201
+    if stack_bytes(deepest) > limit:
+        return f"a call chain uses too much stack: {_describe(deepest)}"
+    if len(longest) > MAX_FRAMES:
+        return f"a call chain has too many frames: {_describe(longest)}"
+    return ""
+
+
+def _describe(chain: Chain) -> str:
+    return ", ".join(f"{frame.function} ({frame.size} bytes)" for frame in chain)
+
+
 def main() -> int:
     sources = tuple(SOURCES.iterdir())
-    return build(Target(object_file(program), sources, partial(_commands, program)) for program in PROGRAMS)
+    return build(Target(object_file(program), sources, partial(_commands, program), check_stack) for program in PROGRAMS)
 
 
 if __name__ == "__main__":

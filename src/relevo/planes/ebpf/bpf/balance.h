@@ -25,6 +25,16 @@
 #include "rewrite_icmp.h"
 #endif
 
+/*
+ * XDP forwards established connections in fast_path.h, so here it can afford a call, whose stack frame does not add to the deep call
+ * chains that open a connection. TC runs these functions for every packet.
+ */
+#ifdef RELEVO_XDP
+#define INLINE_AT_TC NOINLINE
+#else
+#define INLINE_AT_TC INLINE
+#endif
+
 /* It has no pointer to the entry, because the verifier would check all following code once for each map that holds entries. */
 struct job {
 	struct packet *packet;
@@ -110,7 +120,7 @@ INLINE enum reason forward_nat64(frame_t *frame, struct job *job, const struct t
 /* Finds the route to server `s` and rewrites the packet for it by the server's forwarding method. */
 INLINE enum reason forward(frame_t *frame, struct job *job, const struct server *s, const struct translation *t)
 {
-	struct address source = any_address;
+	const struct address *source = &any_address;
 	struct packet *p = job->packet;
 	enum reason reason;
 	__u32 overhead;
@@ -118,9 +128,9 @@ INLINE enum reason forward(frame_t *frame, struct job *job, const struct server 
 	if (unlikely(s->forwarding == FORWARDING_FULLNAT)) {
 		if (needs_nat64(p, &s->address))
 			return forward_nat64(frame, job, t, s->is_local);
-		source = t->source;
+		source = &t->source;
 	}
-	reason = find_route(frame, p, &source, &s->address, job->route);
+	reason = find_route(frame, p, source, &s->address, job->route);
 	if (unlikely(reason != GO_ON))
 		return reason == PASS_LOCAL && !s->is_local ? DROP_NO_ROUTE : reason;
 	if (s->forwarding == FORWARDING_DR)
@@ -145,7 +155,7 @@ INLINE enum reason forward(frame_t *frame, struct job *job, const struct server 
 }
 
 /* Forwards a client's packet to the server of its connection. */
-INLINE enum reason to_server(frame_t *frame, struct job *job)
+INLINE_AT_TC enum reason to_server(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
 	struct connection *e = entry_at(job->slot_id);
@@ -193,7 +203,7 @@ INLINE enum reason forward_to_client(frame_t *frame, struct job *job, const stru
 }
 
 /* Forwards a server's packet to the client, with the VIP as its source. */
-INLINE enum reason to_client(frame_t *frame, struct job *job)
+INLINE_AT_TC enum reason to_client(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
 	struct connection *e = entry_at(job->slot_id);
@@ -220,7 +230,6 @@ INLINE enum reason to_client(frame_t *frame, struct job *job)
 		return reason;
 	}
 	count_traffic(job->server, TO_CLIENT, p->length);
-	advance(job->slot_id, TO_CLIENT);
 	return GO_ON;
 }
 
@@ -692,5 +701,9 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 	if (!maybe_server(job->settings, &p->source) || !load_server_entry(job))
 		return PASS_NOT_OURS;
 	reason = unlikely(is_rejection(p)) ? await_newer_entry(frame, p, REJECTION) : GO_ON;
-	return likely(reason == GO_ON) ? to_client(frame, job) : reason;
+	if (likely(reason == GO_ON))
+		reason = to_client(frame, job);
+	if (likely(reason == GO_ON))
+		advance(job->slot_id, TO_CLIENT);
+	return reason;
 }

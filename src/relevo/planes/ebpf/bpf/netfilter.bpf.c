@@ -119,7 +119,7 @@ INLINE __u16 largest_fragment(const struct sk_buff *skb, const struct packet *p)
 	return *(const __u16 *)(control_block + FIELD_OFFSET(((struct inet6_skb_parm *)0)->frag_max_size));
 }
 
-#define CHUNK 256
+#define CHUNK 128
 
 /* Writes the packet into the ring `late`. */
 NOINLINE void send_late(struct sk_buff *skb, const struct packet *p, enum origin origin)

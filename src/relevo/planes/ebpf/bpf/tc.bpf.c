@@ -12,6 +12,13 @@ struct {
 	TYPE(value, struct route);
 } routes SEC(".maps");
 
+INLINE struct route *get_route(void)
+{
+	__u32 key = 0;
+
+	return bpf_map_lookup_elem(&routes, &key);
+}
+
 /*
  * Handles a packet to a closed service, whose VIP another node holds. Such packets normally pass through. If the VIP is already
  * local, this node is taking over. The local stack would reply with a reset, so the packet is dropped and the client retransmits
@@ -179,7 +186,7 @@ int relevo_tc(struct __sk_buff *frame)
 
 	job.packet = get_packet();
 	job.settings = get_settings();
-	job.route = bpf_map_lookup_elem(&routes, &(__u32){0});
+	job.route = get_route();
 	if (!job.packet || !job.settings || !job.route)
 		return TC_ACT_UNSPEC;
 	*job.route = (struct route){};
