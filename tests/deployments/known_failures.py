@@ -115,7 +115,6 @@ KNOWN_FAILURES: Final = (
         ["a server exits during the listing"],
         planes=["ipvs"],
     ),
-    KnownFailure("the previous data plane stays attached", UNREPORTED_OUTAGE, ["the master changes to ipvs"]),
     KnownFailure("a DNAT rule that takes the clients is not detected", [Symptom.NOT_REPORTED], ["the container exits"]),
     # -- status and repairs ------------------------------------------------------------------------------------------------
     KnownFailure(

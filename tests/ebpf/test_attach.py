@@ -203,12 +203,14 @@ def test_interface_added_to_a_bridge_loses_its_filter(network: Network) -> None:
 
 
 @pytest.mark.usefixtures("without_tcx")
-def test_stop_without_a_daemon_removes_only_its_own_filters(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_without_a_daemon_removes_only_its_own_filters(
+    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def stop_without_daemon(plane: Plane) -> None:
         plane._run(plane.plane.close)
         monkeypatch.setattr(registry, "pin_directory", lambda _: plane.path)
         with network.inside("director"):
-            assert stop._remove_kept_connections(plane.path)
+            assert stop._remove_leftovers(tmp_path)
 
     with running(network, "previous") as previous, running(network, "current") as current:
         with network.inside("director"), netlink() as ip:

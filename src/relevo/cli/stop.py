@@ -11,7 +11,7 @@ from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
-from relevo.errors import ControlError
+from relevo.errors import ControlError, PlaneError
 from relevo.host.files.run_dir import directory_of_daemon, is_locked
 from relevo.host.processes.wait_for_exit import RunningDaemon
 from relevo.model.process import PlaneAtStop
@@ -39,7 +39,7 @@ def stop(keep_plane: bool, for_restart: bool, timeout: int | None, run_dir: str 
 
     By default, the data plane is removed. SIGTERM, which service managers send, also takes the data plane out of service, but
     keeps its connections for the next daemon, so that they survive an upgrade or restart. If no daemon is running, this command
-    removes the connections that were kept.
+    removes what the previous one has left in the kernel, and restores its sysctls.
     """
     at_stop = PlaneAtStop.KEEP_CONNECTIONS if for_restart else PlaneAtStop.REMOVE
     if keep_plane:  # implies keeping the connections
@@ -49,8 +49,8 @@ def stop(keep_plane: bool, for_restart: bool, timeout: int | None, run_dir: str 
     if daemon is None and is_locked(directory):
         send_request(directory, schema.Plane())  # any request waits for a daemon that is starting
         daemon = RunningDaemon.at(directory)
-    if daemon is None and at_stop is PlaneAtStop.REMOVE and _remove_kept_connections(directory):
-        echo("no daemon is running; removed the connections that the previous daemon had kept", err=True)
+    if daemon is None and at_stop is PlaneAtStop.REMOVE and _remove_leftovers(directory):
+        echo("no daemon is running; removed what the previous daemon had left in the kernel", err=True)
         return
     stopping = send_request(directory, schema.Stop(at_stop))  # the reply is sent when the shutdown begins
     if daemon is not None and not daemon.is_our_ancestor():  # the daemon waits for its scripts, so waiting would deadlock
@@ -69,15 +69,14 @@ def _wait(daemon: RunningDaemon, timeout_s: float) -> None:
     raise ControlError(f"{name} did not exit within {timeout_s:g} s", hint=hint)
 
 
-def _remove_kept_connections(directory: Path) -> bool:
-    """Remove the kernel objects that a stopped ebpf data plane left behind, and return whether there were any."""
-    from relevo.planes.ebpf.attach import remove_filters
-    from relevo.planes.ebpf.pins import remove_pins
-    from relevo.planes.registry import pin_directory  # importing the data planes takes longer than the rest of the command
+def _remove_leftovers(directory: Path) -> bool:
+    """Remove what a previous daemon has left in the kernel, and return whether there was anything."""
+    from relevo.planes import leftovers  # importing the data planes takes longer than the rest of the command
 
-    pins = pin_directory(directory)
-    if not pins.exists():
-        return False
-    remove_filters(pins)
-    remove_pins(pins)
-    return True
+    try:
+        owners = [owner for owner in leftovers.OWNERS if leftovers.exist(directory, owner)]
+        for owner in owners:
+            leftovers.remove(directory, owner)
+    except OSError as error:
+        raise PlaneError(f"cannot remove the data plane of the previous daemon: {error}") from error
+    return bool(owners)

@@ -42,6 +42,7 @@ from relevo.daemon.control.event_persistence import EventPersistence
 from relevo.daemon.control.signal_dumps import DumpsComponent
 from relevo.daemon.host_setup import Firewall, LocalIgmpReports, Paths, PidFiles, StartupScripts
 from relevo.daemon.mail.component import AlertsComponent
+from relevo.daemon.plane_cleanup import PlaneCleanup
 from relevo.daemon.publish_problems import ProblemsComponent
 from relevo.daemon.sandbox import Role, supervisor_capabilities
 from relevo.daemon.trackers.component import TrackersComponent
@@ -55,6 +56,7 @@ COMPONENTS: Final = (
     ComponentSpec("dumps", DumpsComponent),
     ComponentSpec("alerts", AlertsComponent, roles=(mail.ROLE,)),  # also sends the alerts that the others raise while stopping
     ComponentSpec("scheduled reload", ScheduledReload),
+    ComponentSpec("data plane cleanup", PlaneCleanup),  # before all that change sysctls or the data plane
     ComponentSpec("membership reports", LocalIgmpReports),
     ComponentSpec("firewall", Firewall),  # its rules must stay until their VIPs are removed
     ComponentSpec("trackers", TrackersComponent),  # the balancer and VRRP processes start with its values

@@ -66,10 +66,15 @@ async def try_load(plane: Plane, owner: tuple[int, int]) -> str:
 
 async def load_in_child(load: Callable[[], None]) -> str:
     """Run a function that loads a data plane in a child process. Return its ``PlaneError``, or an empty string."""
+    return await run_in_child(load, "loading")
+
+
+async def run_in_child(work: Callable[[], None], activity: str) -> str:
+    """Run ``work`` on a data plane in a child process. Return its error, or an empty string."""
     try:
-        pid, sock = fork_connected(partial(_load, load), "relevo-trial")
+        pid, sock = fork_connected(partial(_run, work), "relevo-trial")
     except OSError as error:
-        return f"cannot start the process that loads it: {error.strerror}"
+        return f"cannot start the process for {activity} it: {error.strerror}"
     sock.setblocking(False)
     reply = bytearray()
     try:
@@ -77,18 +82,18 @@ async def load_in_child(load: Callable[[], None]) -> str:
             while chunk := await asyncio.get_running_loop().sock_recv(sock, 1 << 16):
                 reply += chunk
     except TimeoutError:
-        return f"loading it timed out after {LOAD_TIMEOUT_S:g} s"
+        return f"{activity} it timed out after {LOAD_TIMEOUT_S:g} s"
     finally:
         kill_and_reap(pid, sock)
     text = reply.decode(errors="replace")
-    return text.removesuffix(_DONE) if text.endswith(_DONE) else "the process that was loading it died"
+    return text.removesuffix(_DONE) if text.endswith(_DONE) else f"the process that was {activity} it died"
 
 
-def _load(load: Callable[[], None], parent: socket.socket) -> None:
+def _run(work: Callable[[], None], parent: socket.socket) -> None:
     try:
-        load()
+        work()
         reason = ""
-    except PlaneError as error:
+    except (PlaneError, OSError) as error:
         lines = [line.strip() for line in str(error).splitlines()]
         reason = "; ".join(dict.fromkeys((lines[0], lines[-1])))  # the last line of the verifier's log has the cause
     parent.sendall((reason + _DONE).encode())

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from relevo.host.network.original_settings import OriginalSettings
 from relevo.host.network.source_address import used_as_source
 from relevo.model import ServiceKey
 from relevo.planes import port_set
@@ -25,6 +26,7 @@ MIN_REMAINING: Final = 4096
 """Ephemeral ports that a reservation must leave for the node's own connections; in a small range, half of the ports."""
 ROUTE_CHECK_S: Final = 30.0
 """Interval for repeating the route lookups that find the node's source addresses. There is one for each real server."""
+_ADDED: Final = "ports reserved for "
 
 
 def ephemeral_range() -> range:
@@ -39,25 +41,33 @@ class EphemeralPorts:
     """The entries that this daemon has added to ``ip_local_reserved_ports``. Other entries are never changed."""
 
     def __init__(self) -> None:
-        self._added: dict[str, int] = {}  # port sets, by purpose
+        self._record = OriginalSettings()
         self._addresses: set[str] = set()  # the addresses of the last route check
         self._sources: set[str] = set()  # its result
         self._checked_at = 0.0
 
     def reserve(self, purpose: str, ports: int) -> None:
         """Replace the ports that are reserved for a purpose. Raise ``OSError`` on failure."""
-        if not ports and not self._added.get(purpose):
+        added = self._added(purpose)
+        if not ports and not added:
             return
         current = _reserved()
-        others = current & ~self._added.get(purpose, 0)
+        others = current & ~added
         if others | ports != current:
+            self._set_added(purpose, added | (ports & ~others))
             RESERVED.write_text(f"{port_set.to_text(others | ports)}\n", encoding="ascii")
-        self._added[purpose] = ports & ~others
+        self._set_added(purpose, ports & ~others)
 
     def restore(self) -> None:
-        for purpose in self._added:
+        for name in self._record.names(_ADDED):
             with contextlib.suppress(OSError):  # the namespace has been deleted, or is no longer accessible
-                self.reserve(purpose, 0)
+                self.reserve(name.removeprefix(_ADDED), 0)
+
+    def _added(self, purpose: str) -> int:
+        return port_set.parse(self._record.get(_ADDED + purpose) or "")
+
+    def _set_added(self, purpose: str, ports: int) -> None:
+        self._record.set(_ADDED + purpose, port_set.to_text(ports) or None)
 
     def exclude_services(self, keys: Iterable[ServiceKey], servers: Iterable[str]) -> list[PlaneEvent]:
         """Reserve the ephemeral ports that ``keys`` serve on a source address of this node; return a problem for the others."""
@@ -84,7 +94,7 @@ class EphemeralPorts:
         if not served:
             self.reserve("services", 0)
             return 0
-        available = port_set.of_range(ephemeral) & ~(_reserved() & ~self._added.get("services", 0))
+        available = port_set.of_range(ephemeral) & ~(_reserved() & ~self._added("services"))
         minimum = min(MIN_REMAINING, available.bit_count() // 2)
         chosen = 0
         for ports in map(port_set.of_range, sorted(port_set.to_ranges(served & available), key=len)):

@@ -266,4 +266,7 @@ class Plane(ConnectionSync, Protocol):
         """Release the data plane and remove its services, so that it stops forwarding.
 
         With ``keep_connections``, established connections are kept, if supported, for a daemon that is started later.
+
+        ``planes.leftovers`` also calls this on an unused instance, which must then find the objects of a previous daemon in the
+        kernel. Sysctls that were changed through ``host.network.sysctl`` are restored in either case.
         """

@@ -89,7 +89,7 @@ def test_unresponsive_daemon_keeps_its_data_plane(tmp_path: Path, monkeypatch: p
         raise NoResponse("no answer in time")
 
     monkeypatch.setattr(stop, "send_request", silence)
-    monkeypatch.setattr(stop, "_remove_kept_connections", lambda _: True)
+    monkeypatch.setattr(stop, "_remove_leftovers", lambda _: True)
     assert isinstance(CliRunner().invoke(stop.stop, ["--run-dir", str(tmp_path)]).exception, NoResponse)
 
 

@@ -44,6 +44,7 @@ from relevo.fsm.reporting import Incident, Reportable, Reporter, raise_or_clear
 from relevo.host.check_libraries import missing_libraries, types_with_libraries
 from relevo.host.files.check_files import LoadedCheckFiles
 from relevo.host.files.key_files import read_keys
+from relevo.host.network import original_settings
 from relevo.host.network.ping_group_range import PingGroupRange
 from relevo.host.processes import systemd
 from relevo.model import Configuration, Endpoint, GlobalDefs, ServerOverride, ServiceKey, TrackerKind
@@ -73,6 +74,7 @@ from relevo.node.vrrp.inputs import Observation, PlaneFailing, PlaneReady, Synce
 from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.planes import registry
+from relevo.planes.leftovers import KERNEL_PLANES
 from relevo.severity import Severity
 
 FULL_SYNC_TIMEOUT_S: Final = 20.0
@@ -152,6 +154,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         # Create the data plane before the fork: importing it in the worker during an upgrade would mix two releases.
         data_plane = registry.make(plane.name, self.daemon.options.runtime, configuration)
         start = ipc_messages.Start(self._adapted(configuration), plane.reason, state, self._check_files.files)
+        if plane.name in KERNEL_PLANES:
+            start = replace(start, settings_record=original_settings.record_path(self.daemon.options.runtime, plane.name))
         return partial(worker.serve, start, data_plane, self.recording)
 
     # -- configuration -----------------------------------------------------------------------------------------

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -50,9 +51,15 @@ class Start(msgspec.Struct, frozen=True):
     plane_reason: str = ""
     state: BalancerState = msgspec.field(default_factory=BalancerState)
     files: CheckFiles = msgspec.field(default_factory=CheckFiles)
+    settings_record: Path | None = None
+    """The file for the original values of the data plane's sysctls."""
 
 
 # -- from the balancer ------------------------------------------------------------------------------------------------
+
+
+class PlaneReleased(msgspec.Struct, frozen=True, tag=True):
+    """The worker has taken the data plane out of service, and has restored its sysctls."""
 
 
 class ShutdownNotice(msgspec.Struct, frozen=True, tag=True):
@@ -141,6 +148,7 @@ FromWorker = (
     | BlockQuorumChanged
     | ServiceFound
     | PlaneReady
+    | PlaneReleased
     | RouteChanged
     | FloodProtectionChanged
     | ServiceStatus

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -18,13 +17,12 @@ from msgspec.structs import replace
 
 from relevo.daemon.state_store import StateStore
 from relevo.host.files.state_file import StateName
+from relevo.host.files.undo_record import BOOT_ID
 from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.event_history import Event, EventKind, EventState
 
 MAX_FILE: Final = 1 << 20
 """Size in bytes at which a file is rotated: about three thousand events."""
-BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
-"""The boot ID, which changes at every boot (random(4))."""
 _OTHERS, _SERVERS = StateName.EVENTS, StateName.SERVER_EVENTS
 _OLDER: Final = {_OTHERS: StateName.OLDER_EVENTS, _SERVERS: StateName.OLDER_SERVER_EVENTS}
 

@@ -183,7 +183,9 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         addresses = (address for instance in instances for address in (*instance.addresses, *instance.excluded_addresses))
         if any(address.device == link and ":" in address.address for address in addresses):
             try:
-                Sysctl(Path(f"/proc/sys/net/ipv6/conf/{link}/disable_ipv6")).change("0")
+                setting = Sysctl(Path(f"/proc/sys/net/ipv6/conf/{link}/disable_ipv6"))
+                if setting.read() != "0":
+                    setting.path.write_text("0\n")  # never restored: the link is Relevo's, and may keep its VIPs after a stop
             except OSError as error:
                 # If IPv6 really is disabled, the kernel rejects the addresses, which raises a problem.
                 text = f"cannot enable IPv6 on {link}: {error.filename}: {error.strerror}"

@@ -136,7 +136,7 @@ class PlaneTable:
 
     def needs_interface(self, name: str) -> bool:
         """Whether an interface carries the VIPs of an instance with virtual servers."""
-        return any(name in _interfaces_of(each, adverts=False) for each in self._services.configuration.instances_with_services())
+        return any(name in interfaces_of(each, adverts=False) for each in self._services.configuration.instances_with_services())
 
     def operations(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
         """Return the operations that turn the observed table into the desired one. ``shared``: other programs use it too."""
@@ -254,7 +254,7 @@ class PlaneTable:
             peers=daemon.peers,
             key_file=daemon.key_file,
             masters=self.masters,
-            vrrp_interfaces=frozenset(name for instance in configuration.vrrp_instances for name in _interfaces_of(instance)),
+            vrrp_interfaces=frozenset(name for instance in configuration.vrrp_instances for name in interfaces_of(instance)),
             fullnat_sources=sources,
             fullnat_servers=frozenset(server.endpoint for service in services for server in service.real_servers),
         )
@@ -285,7 +285,7 @@ def listen_errors(observed: Iterable[ServiceState]) -> dict[ServiceKey, str]:
     return {state.service.key: state.listen_error for state in observed if state.cannot_listen}
 
 
-def _interfaces_of(instance: VrrpInstance, *, adverts: bool = True) -> set[str]:
+def interfaces_of(instance: VrrpInstance, *, adverts: bool = True) -> set[str]:
     """Return the interfaces of an instance's VIPs and ``adverts``. The traffic of a virtual link also passes its base."""
     devices = {virtual.device or instance.interface for virtual in instance.all_addresses}
     if adverts:

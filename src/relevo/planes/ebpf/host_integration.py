@@ -55,6 +55,7 @@ class HostIntegration:
         self._netfilter = NetfilterProgram(instance)
         self._policies = IpsecPolicies(instance.maps["policies"], instance.maps["neighbours"])
         self._source_validation = loopback_sysctls.SourceValidation()
+        self._route_lookups = loopback_sysctls.RouteLookups()
         self._source_ports = SourcePorts(instance)
         self._kernel_ports = EphemeralPorts()
         self._addresses = NetlinkMonitor(ROUTE, ADDRESS_CHANGES, self._on_address_change)
@@ -83,7 +84,7 @@ class HostIntegration:
         self._addresses.subscribe()
         self._source_validation.relax()
         families = self._table.families()
-        events = loopback_sysctls.enable_route_lookups(families)
+        events = self._route_lookups.enable(families)
         events += await self._netfilter.update(marks=self._table.has_marks, ipv6=6 in families)
         events += self._separate_ports()
         # A problem (``subject``) is reported for as long as it lasts; a plain log line is reported once.
@@ -154,7 +155,7 @@ class HostIntegration:
         await self.close()
         self._source_validation.restore()
         self._kernel_ports.restore()
-        loopback_sysctls.restore()
+        self._route_lookups.restore()
         await in_thread(lambda: self.attacher.detach(may_restart=may_restart))
 
 

@@ -60,24 +60,33 @@ class SourceValidation:
         self._rp_filter.restore()
 
 
-def enable_route_lookups(families: Iterable[int]) -> list[PlaneEvent]:
-    """Enable forwarding on ``lo`` for each family (4, 6) for which it is off; return an event for each failure."""
-    problems = {f"IPv{family}": _enable_forwarding(family) for family in sorted(families)}
-    return [PlaneEvent(text, subject=version) for version, text in problems.items() if text]
+class RouteLookups:
+    """Enables forwarding on ``lo``."""
+
+    def __init__(self) -> None:
+        self._forwarding = {family: Sysctl(_sysctl_path(family, "lo", "forwarding")) for family in (4, 6)}
+
+    def enable(self, families: Iterable[int]) -> list[PlaneEvent]:
+        """Enable it for each family (4, 6) for which it is off; return an event for each failure."""
+        problems = {f"IPv{family}": _enable_forwarding(self._forwarding[family], family) for family in sorted(families)}
+        return [PlaneEvent(text, subject=version) for version, text in problems.items() if text]
+
+    def restore(self) -> None:
+        for sysctl in self._forwarding.values():
+            sysctl.restore()
 
 
-def _enable_forwarding(family: int) -> str:
+def _enable_forwarding(sysctl: Sysctl, family: int) -> str:
     """Enable forwarding on ``lo``; return why it stays off, or an empty string."""
-    sysctl = _sysctl_path(family, "lo", "forwarding")
     try:
-        if _read(sysctl) != "0":
+        if sysctl.read() != "0":
             return ""
         if family == 6 and (interface := interface_with_ra_route()):
             return (
                 "IPv6 forwarding is off, and enabling it on lo would delete the routes learned from router advertisements "
                 f"on {interface}: set net.ipv6.conf.{interface}.accept_ra to 2, or net.ipv6.conf.all.forwarding to 1"
             )
-        sysctl.write_text("1", encoding="ascii")
+        sysctl.change("1")
     except OSError as error:
         return f"IPv{family} forwarding is off, and net.ipv{family}.conf.lo.forwarding cannot be set to 1: {error.strerror}"
     return ""
@@ -91,15 +100,3 @@ def interface_with_ra_route() -> str:
         if is_advertised and _read(_sysctl_path(6, os.fsdecode(interface), "accept_ra")) != ACCEPT_ALWAYS:
             return decode_lossless(interface)
     return ""
-
-
-def restore() -> None:
-    """Disable forwarding on ``lo`` again if it is globally disabled.
-
-    This needs no saved value, so it also cleans up after a daemon that was killed.
-    """
-    for family in (4, 6):
-        lo = _sysctl_path(family, "lo", "forwarding")
-        with contextlib.suppress(OSError):  # the address family is disabled, or the sysctls are read-only
-            if _read(_sysctl_path(family, "all", "forwarding")) == "0" and _read(lo) != "0":
-                lo.write_text("0", encoding="ascii")

@@ -54,10 +54,12 @@ from relevo.planes.ipvs.groups import Groups
 from relevo.planes.ipvs.handover import Handover
 from relevo.planes.ipvs.handshakes import HandshakeEstimator
 from relevo.planes.ipvs.kernel import PROC, SYSCTLS, KernelIpvs
+from relevo.planes.ipvs.sysctls import ConfiguredSysctls
+from relevo.planes.ipvs.timeouts import change_timeouts, restore_timeouts
 from relevo.planes.ipvs.trace import trace
 from relevo.planes.no_access_lists import NoAccessLists
 from relevo.planes.run_in_thread import in_thread
-from relevo.wire.ipvs_netlink import Destination, Service, Timeouts
+from relevo.wire.ipvs_netlink import Destination, Service
 from relevo.wire.ipvs_proc import read_connections
 from relevo.wire.netlink import Malformed
 
@@ -110,7 +112,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         self._groups = Groups(self._read_service, self._write, self._queue_event)
         self._kernel_ports = EphemeralPorts()
         self._floating: frozenset[str] = frozenset()
-        self._previous_sysctls: dict[str, Sysctl] = {}  # the original values
+        self._sysctls = ConfiguredSysctls(SYSCTLS)
         self._remover = EntryRemover()
         self._unlisted: dict[ServerKey, ServerEntry] = {}  # ended servers whose connections have not been listed yet
         self._has_unlisted = asyncio.Event()
@@ -136,6 +138,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         return await self._handshakes.failing_servers()
 
     def _observe(self, kernel: KernelIpvs) -> list[ServiceState]:
+        self._sysctls.renew()
         table = self._groups.observe(self._read_table(kernel))
         servers = (server.server.endpoint.address for state in table for server in state.servers)
         self._events += self._kernel_ports.exclude_services((state.service.key for state in table), servers)
@@ -257,9 +260,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
                 self._servers.get(key, {}).pop(endpoint, None)
 
     def _set_timeouts(self, kernel: KernelIpvs) -> None:
-        timeouts = Timeouts(self._timeouts.tcp_s, self._timeouts.tcp_fin_s, self._timeouts.udp_s)
-        if timeouts != Timeouts():
-            kernel.set_timeouts(timeouts)
+        change_timeouts(kernel, self._timeouts)
 
     # -- connections -------------------------------------------------------------------------------------------
 
@@ -336,19 +337,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
 
     async def set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
         # Through ``_with_kernel``, because the files exist only after opening the socket has loaded the module.
-        return await self._with_kernel(lambda kernel: self._set_sysctls(sysctls))
-
-    def _set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
-        names = {sysctl.name for sysctl in sysctls}
-        restored = [self._previous_sysctls.pop(name) for name in list(self._previous_sysctls) if name not in names]
-        errors = []
-        for sysctl in (*restored, *sysctls):
-            previous, reason = _set_sysctl(sysctl)
-            if reason:
-                errors.append(reason)
-            elif previous is not None and sysctl.name in names:
-                self._previous_sysctls.setdefault(sysctl.name, previous)  # keep the first: a later value was set by us
-        return errors
+        return await self._with_kernel(lambda kernel: self._sysctls.set(sysctls))
 
     def _queue_event(self, event: PlaneEvent) -> None:
         self._events.append(event)
@@ -382,8 +371,10 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
             await self.apply(declared)
         if self._kernel is not None:
             await self._with_kernel(lambda kernel: self._groups.remove())
+        await self._with_kernel(restore_timeouts)
         self._kernel_ports.restore()
         await self.close()
+        self._sysctls.set(())
 
     async def _with_kernel(self, work: Callable[[KernelIpvs], Result]) -> Result:
         """Run ``work`` in a thread, because ten thousand servers take 0.1 s; turn its errors into ``PlaneError``."""
@@ -406,21 +397,6 @@ def _is_backup_only() -> bool:
         return (SYSCTLS / "backup_only").read_text(encoding="ascii").strip() != "0"
     except FileNotFoundError:
         return False
-
-
-def _set_sysctl(sysctl: Sysctl) -> tuple[Sysctl | None, str]:
-    """Set a sysctl; return its previous value if that was different, and the error or an empty string."""
-    path = SYSCTLS / sysctl.name
-    try:
-        previous = Sysctl(sysctl.name, tuple(map(int, path.read_text().split())))
-        if previous == sysctl:
-            return None, ""
-        path.write_text(" ".join(map(str, sysctl.values)))
-    except FileNotFoundError:
-        return None, f"net.ipv4.vs.{sysctl.name} does not exist in this kernel"
-    except OSError as error:
-        return None, f"cannot set net.ipv4.vs.{sysctl}: {error.strerror}"
-    return previous, ""
 
 
 def _settings(kernel: KernelIpvs) -> PlaneSettings:

@@ -113,9 +113,9 @@ def test_removed_sysctl_is_restored_to_its_original_value(tmp_path: Path) -> Non
     file.write_text("3\t50\n")
     for values in ((1, 10), (2, 20)):
         assert asyncio.run(plane.set_sysctls([Sysctl("sync_threshold", values)])) == []
-    assert file.read_text() == "2 20"
+    assert file.read_text() == "2 20\n"
     (refusal,) = asyncio.run(plane.set_sysctls([Sysctl("missing", (1,))]))
-    assert ("net.ipv4.vs.missing" in refusal, file.read_text()) == (True, "3 50")
+    assert ("net.ipv4.vs.missing" in refusal, file.read_text()) == (True, "3\t50\n")
 
 
 def test_kernel_error_raises_plane_error_and_next_call_retries(ipvs: SimulatedIpvs) -> None:

@@ -1,0 +1,129 @@
+"""Records the daemon's changes to the kernel, and removes the leftovers (``planes.leftovers``) that no worker removes.
+
+at the start   those of the previous daemon, except for the objects that this daemon adopts
+at the stop    those of the balancer process, if it was dead or had to be killed
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from relevo.daemon.balancer.ipc_messages import PlaneReleased
+from relevo.daemon.component import Component, Daemon
+from relevo.daemon.select_plane import run_in_child
+from relevo.daemon.worker_component import ProcessStarted
+from relevo.errors import PlaneError
+from relevo.fsm.reporting import Incident, raise_or_clear
+from relevo.host.files.state_file import StateName
+from relevo.host.network import original_settings, sysctl
+from relevo.model import Configuration
+from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.process import PlaneAtStop
+from relevo.planes import ipvs_record, leftovers, registry
+from relevo.planes.ipvs_record import IpvsRecord
+from relevo.severity import Severity
+
+_HINT: Final = "it may still intercept clients: stop the daemon, and run relevo stop as root"
+
+
+class PlaneCleanup(Component):
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._runtime = daemon.options.runtime
+        self._has_lost_records = False
+        self._plane = ""  # the data plane that this daemon has used last
+        self._is_released = False
+
+    async def open(self) -> None:
+        """Restore the sysctls of a killed supervisor. The components set those again that they need."""
+        record = original_settings.record_path(self._runtime, original_settings.SUPERVISOR)
+        try:
+            # Releases up to 0.2.0 wrote no records, and a container may have a new run directory.
+            self._has_lost_records = not record.exists() and (self.daemon.options.state / StateName.MARKER).exists()
+            original_settings.open_record(record)
+            sysctl.restore_recorded()
+        except OSError as error:
+            self._report_record_error(error)
+
+    async def remove_previous(self, configuration: Configuration) -> None:
+        """Call this after the data plane has been selected and loaded, and before its worker starts."""
+        selected = self.daemon.plane.name if configuration.virtual_servers else ""
+        for plane in leftovers.KERNEL_PLANES:
+            problem = ""
+            try:
+                if plane != selected:
+                    await self._remove_other(plane, configuration)
+                elif registry.is_kernel_table(plane):
+                    await self._remove_unconfigured(_record_of(configuration))
+            except (PlaneError, OSError) as error:
+                problem = f"cannot remove the previous {plane} data plane ({error}); {_HINT}"
+            self.report(raise_or_clear(Kind.NOT_IN_EFFECT, f"removal of data plane {plane}", problem))
+        self._has_lost_records = False
+
+    async def _remove_other(self, plane: str, configuration: Configuration) -> None:
+        if self._has_lost_records and registry.is_kernel_table(plane):
+            configured = _record_of(configuration)  # on ipvs, this daemon would take these over too
+            if leftovers.has_ipvs_services(configured):
+                ipvs_record.write(self._runtime, configured)
+        if leftovers.exist(self._runtime, plane):
+            await _run(partial(leftovers.remove, self._runtime, plane))
+            self.daemon.log(f"Removed the {plane} data plane of the previous daemon", Severity.NOTICE)
+
+    async def _remove_unconfigured(self, configured: IpvsRecord) -> None:
+        if ipvs_record.read(self._runtime) - configured:
+            await _run(partial(leftovers.remove_from_ipvs, self._runtime, configured))
+            self.daemon.log("Removed the previous daemon's IPVS entries that are no longer configured", Severity.NOTICE)
+
+    def configure(self, configuration: Configuration) -> None:
+        """Record the objects before the balancer receives them. Earlier ones stay recorded: it may not remove them."""
+        if not configuration.virtual_servers:
+            return
+        self._plane = self.daemon.plane.name
+        if registry.is_kernel_table(self._plane):
+            try:
+                ipvs_record.write(self._runtime, ipvs_record.read(self._runtime) | _record_of(configuration))
+            except OSError as error:
+                self._report_record_error(error)
+
+    def receive(self, event: object) -> None:
+        match event:
+            case ProcessStarted(name="balancer"):
+                self._is_released = False
+            case PlaneReleased():
+                self._is_released = True
+                if self.daemon.stopping or not self.daemon.configuration.virtual_servers:
+                    self._forget_removed_services()
+
+    async def shutdown(self) -> None:
+        original_settings.close_record()
+        if self._is_released or self.daemon.at_stop is PlaneAtStop.KEEP or self._plane not in leftovers.KERNEL_PLANES:
+            return
+        keep = self.daemon.at_stop is PlaneAtStop.KEEP_CONNECTIONS
+        try:
+            await _run(partial(leftovers.remove, self._runtime, self._plane, keep_connections=keep))
+        except (PlaneError, OSError) as error:
+            self.report(Incident(f"cannot remove the {self._plane} data plane: {error}", kind=IncidentKind.AT_STOP))
+
+    def _forget_removed_services(self) -> None:
+        """Delete the record, because another program may create the same services next."""
+        try:
+            if registry.is_kernel_table(self._plane) and not leftovers.has_ipvs_services(ipvs_record.read(self._runtime)):
+                ipvs_record.write(self._runtime, IpvsRecord())
+        except (PlaneError, OSError) as error:
+            self._report_record_error(error)
+
+    def _report_record_error(self, error: Exception) -> None:
+        text = f"cannot record the changes to the kernel in {self._runtime}, so they may remain after a crash: {error}"
+        self.report(Incident(text, kind=IncidentKind.NOT_WRITTEN))
+
+
+def _record_of(configuration: Configuration) -> IpvsRecord:
+    return IpvsRecord.of(registry.adapt("ipvs", configuration))
+
+
+async def _run(removal: Callable[[], None]) -> None:
+    """Use a child process, so that the removal has a time limit and leaves no threads or modules in the supervisor."""
+    if error := await run_in_child(removal, "removing"):
+        raise PlaneError(error)

@@ -1,0 +1,95 @@
+"""The original values of the kernel settings that this process has changed.
+
+After ``open_record``, they are kept in an ``undo_record``. A process that replaces a killed one then restores the host's
+values, and not those that its predecessor had set. The supervisor and each kernel data plane have a record of their own.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+from relevo.host.files import undo_record
+
+SUPERVISOR: Final = "main"
+PAGE_BYTES: Final = 4096
+"""The file is padded to this size. Overwriting it then needs no free space, and SIGKILL cannot interrupt that."""
+
+
+class OriginalSettings:
+    """Values by the name of the setting. They are in the process's record if one is open, and otherwise in this object."""
+
+    def __init__(self) -> None:
+        self._unrecorded: dict[str, str] = {}
+
+    @property
+    def _values(self) -> dict[str, str]:
+        return self._unrecorded if _record is None else _record.values
+
+    def names(self, prefix: str) -> list[str]:
+        return [name for name in self._values if name.startswith(prefix)]
+
+    def get(self, name: str) -> str | None:
+        return self._values.get(name)
+
+    def set(self, name: str, value: str | None) -> None:
+        """Store a value, or delete it with ``None``. Raise ``OSError`` if the record cannot be written."""
+        if value == self.get(name):
+            return
+        if value is None:
+            del self._values[name]
+        else:
+            self._values[name] = value
+        if _record is not None:
+            _record.write()
+
+
+class _Record:
+    """The file stays open and is overwritten in place, because a sandboxed worker has no access to the run directory."""
+
+    def __init__(self, path: Path) -> None:
+        self.values = undo_record.read(path, dict[str, str]) or {}
+        self._scope = undo_record.current_scope()
+        self.descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+        try:
+            self.write()
+        except OSError:
+            os.close(self.descriptor)
+            raise
+
+    def write(self) -> None:
+        size = max(PAGE_BYTES, os.fstat(self.descriptor).st_size)
+        os.pwrite(self.descriptor, undo_record.encode(self._scope, self.values).ljust(size), 0)
+
+
+_record: _Record | None = None
+
+
+def record_path(runtime: Path, owner: str) -> Path:
+    return undo_record.path_of(runtime, f"{owner}-settings")
+
+
+def has_changes(path: Path) -> bool:
+    """Whether a record has settings to restore. Raise ``OSError`` if it cannot be read."""
+    return bool(undo_record.read(path, dict[str, str]))
+
+
+def open_record(path: Path) -> None:
+    """Adopt the values in a record, and keep all further ones there. Raise ``OSError`` on failure."""
+    global _record  # noqa: PLW0603 - kernel settings are global too
+    _record = _Record(path)
+
+
+def close_record() -> None:
+    if _record is not None:
+        os.close(_record.descriptor)
+    _forget_record()
+
+
+def _forget_record() -> None:
+    global _record  # noqa: PLW0603
+    _record = None
+
+
+os.register_at_fork(after_in_child=_forget_record)  # a record has one writer

@@ -1,0 +1,94 @@
+"""Finds and removes what a daemon has left in the kernel: after SIGTERM, ``relevo stop --keep-plane``, or a crash.
+
+The run directory identifies the daemon, so the objects of other programs and of other Relevo daemons are never touched:
+
+    ebpf      everything in its pin directory, and the tc filters that run those programs
+    ipvs      the objects in its ``ipvs_record``, and those that ``IpvsPlane.remove`` of a new instance finds by name
+    sysctls   those in its records of ``original_settings``
+
+Each removal is idempotent and deletes its record last, so the next attempt completes an interrupted one. The functions block,
+and raise ``PlaneError`` or ``OSError`` on failure.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from relevo.errors import PlaneError
+from relevo.host.network import original_settings, sysctl
+from relevo.model import Configuration
+from relevo.planes import ipvs_record, registry
+from relevo.planes.ephemeral_ports import EphemeralPorts
+from relevo.planes.ipvs_record import IpvsRecord
+
+KERNEL_PLANES: Final = ("ebpf", "ipvs")
+OWNERS: Final = (*KERNEL_PLANES, original_settings.SUPERVISOR)
+IPVS_TABLE: Final = Path("/proc/thread-self/net/ip_vs")
+
+
+def exist(runtime: Path, owner: str) -> bool:
+    """Whether one of ``OWNERS`` has left anything."""
+    if owner == "ebpf" and os.path.exists(registry.pin_directory(runtime)):
+        return True
+    if owner == "ipvs" and ipvs_record.read(runtime):
+        return True
+    return original_settings.has_changes(original_settings.record_path(runtime, owner))
+
+
+def remove(runtime: Path, owner: str, *, keep_connections: bool = False) -> None:
+    """Remove everything that one of ``OWNERS`` has left. The process must have no event loop and no open record."""
+    with _restoring_settings(original_settings.record_path(runtime, owner)):
+        if owner == "ebpf":
+            remove_pinned(registry.pin_directory(runtime), keep_connections=keep_connections)
+        elif owner == "ipvs":
+            asyncio.run(registry.make(owner, runtime, Configuration()).remove())
+            remove_from_ipvs(runtime, kept=IpvsRecord())
+
+
+def remove_pinned(pins: Path, *, keep_connections: bool = False) -> None:
+    """Detach the programs of the eBPF instance at ``pins``, and remove it unless ``keep_connections``."""
+    from relevo.planes.ebpf.attach import remove_filters
+    from relevo.planes.ebpf.loaded_instance import LINKS
+    from relevo.planes.ebpf.pins import remove_pins
+
+    remove_filters(pins)
+    remove_pins(pins / LINKS)
+    if not keep_connections:
+        remove_pins(pins)
+    if (pins / LINKS).exists():
+        raise PlaneError(f"cannot delete {pins / LINKS}")
+
+
+def remove_from_ipvs(runtime: Path, kept: IpvsRecord) -> None:
+    """Remove the recorded objects, except for those that the new daemon adopts."""
+    from relevo.planes.ipvs import leftovers
+
+    if obsolete := ipvs_record.read(runtime) - kept:
+        leftovers.remove(obsolete)
+        ipvs_record.write(runtime, kept)
+
+
+def has_ipvs_services(record: IpvsRecord) -> bool:
+    """Whether the kernel has one of the record's services. This loads no module."""
+    if not IPVS_TABLE.exists():
+        return False
+    from relevo.planes.ipvs import leftovers, unavailable_reason
+
+    return not unavailable_reason() and not record.services.isdisjoint(leftovers.present_services())
+
+
+@contextlib.contextmanager
+def _restoring_settings(record: Path) -> Iterator[None]:
+    try:
+        if original_settings.has_changes(record):
+            original_settings.open_record(record)
+        yield
+        EphemeralPorts().restore()
+        sysctl.restore_recorded()
+    finally:
+        original_settings.close_record()
