@@ -7,7 +7,7 @@ import sys
 
 from tests.deployments.deployments import DEPLOYMENTS
 from tests.deployments.options import OPTIONS
-from tests.deployments.runner import run
+from tests.deployments.runner import KERNELS, run
 from tests.deployments.scenario import FAULT_SCENARIOS, PLANES, Scenario
 
 
@@ -16,6 +16,7 @@ def main() -> int:
     parser.add_argument("deployment", choices=DEPLOYMENTS)
     parser.add_argument("plane", choices=PLANES)
     parser.add_argument("words", nargs="*", metavar="EVENT|+OPTION")
+    parser.add_argument("--linux", choices=KERNELS, default="", help="run on this version of user-mode Linux")
     parser.add_argument("--logs", action="store_true", help="also print the logs of the nodes")
     arguments = parser.parse_args()
     deployment = DEPLOYMENTS[arguments.deployment]
@@ -27,7 +28,7 @@ def main() -> int:
         parser.error(f"the events and options of this deployment are: {', '.join(valid)}")
     events = tuple(word for word in arguments.words if not word.startswith("+"))
     options = tuple(word[1:] for word in arguments.words if word.startswith("+"))
-    report = run(Scenario(arguments.deployment, arguments.plane, events, options))
+    report = run(Scenario(arguments.deployment, arguments.plane, events, options, arguments.linux))
     if arguments.logs:
         for node, log in report.logs.items():
             print(f"== {node}\n{log}")  # noqa: T201

@@ -13,7 +13,7 @@ def check_scenario(request, namespaces):
     """Return a function that runs a scenario. The test is an expected failure if exactly the known failures occur."""
 
     def check(scenario):
-        kernel = ("linux.uml", "modprobe", "ipvsadm") if scenario.plane == "ipvs" else ()
+        kernel = ("linux.uml", "modprobe", "ipvsadm") if scenario.user_mode_kernel else ()
         for name in ("ip", "iptables-legacy", *DEPLOYMENTS[scenario.deployment].programs, *kernel):
             program(name)
         if scenario.plane == "ebpf":

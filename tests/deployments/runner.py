@@ -21,8 +21,10 @@ from tests.deployments.options import OPTIONS, PORT_REUSE_S
 from tests.deployments.rules import Violation
 from tests.deployments.scenario import Scenario
 from tests.deployments.site import Site
-from tests.support.kernel import CONTAINED, LIMIT_S, ROOT, run_with_ipvs
+from tests.support.kernel import CONTAINED, LIMIT_S, ROOT, installed_kernel, recent_kernel, run_with_ipvs
 from tests.support.network import Network
+
+KERNELS = {"6.1": installed_kernel, "6.12": recent_kernel}
 
 
 class Report(msgspec.Struct):
@@ -40,8 +42,8 @@ class Report(msgspec.Struct):
 def run(scenario: Scenario) -> Report:
     with tempfile.NamedTemporaryFile(prefix="relevo-deployment-") as file:
         command = [sys.executable, "-m", "tests.deployments.runner", msgspec.json.encode(scenario).decode(), file.name]
-        if scenario.plane == "ipvs":
-            result = run_with_ipvs(command)
+        if scenario.user_mode_kernel:
+            result = run_with_ipvs(command, KERNELS[scenario.user_mode_kernel])
             assert result.status == 0, result.output
         else:
             subprocess.run([*CONTAINED, "--net", *command], cwd=ROOT, timeout=LIMIT_S, check=True)
@@ -77,7 +79,7 @@ def _main(encoded: str, result_file: str) -> None:
     report = Report()
     with open(result_file, "wb") as result:
         mount_private_bpffs()
-        if scenario.plane != "ipvs":  # the user-mode kernel has its own /run, with its modules
+        if not scenario.user_mode_kernel:  # that kernel has its own /run, with its modules
             libc.mount("tmpfs", "/run", "tmpfs")
         os.chmod("/run", 0o755)  # script security rejects a directory that everyone can write
         os.mkdir("/run/site")

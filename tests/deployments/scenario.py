@@ -20,13 +20,22 @@ class Scenario:
     events: tuple[str, ...]
     """The names of functions in ``events``, ``faults``, ``pools`` or ``switchovers``."""
     options: tuple[str, ...] = ()
+    linux: str = ""
+    """The version of a user-mode kernel. By default, ``ipvs`` runs on 6.1, and the other data planes on the host's kernel."""
+
+    @property
+    def user_mode_kernel(self) -> str:
+        if self.plane == "ipvs":
+            return self.linux or "6.1"
+        return self.linux
 
     def has(self, option: str) -> bool:
         return option in self.options or option in DEPLOYMENTS[self.deployment].options
 
     def arguments(self) -> list[str]:
         """Return the arguments with which ``python -m tests.deployments`` runs this scenario."""
-        return [self.deployment, self.plane, *self.events, *(f"+{option}" for option in self.options)]
+        linux = [f"--linux={self.linux}"] if self.linux else []
+        return [self.deployment, self.plane, *self.events, *(f"+{option}" for option in self.options), *linux]
 
 
 def generate(seed: int, *, full: bool) -> list[Scenario]:

@@ -1,14 +1,17 @@
-"""Boot real kernels for tests with Debian's user-mode-linux: Linux 6.1 as a process, with IPVS and all its schedulers.
+"""Boot real kernels for tests. Each has the host's file system as its root, runs one script as root, and powers off.
 
-Each kernel boots in a second with the host's file system as its root, runs one script as root, and powers off. It has one CPU, no
-BPF JIT compiler and no BTF, and its verifier assumes a CPU without unaligned access, so any other kernel accepts an eBPF program
-that this one accepts. Its modules are not in the ``modprobe`` search path, and the host may have no ``/lib/modules`` to mount
-them on. A wrapper mounted over ``modprobe`` therefore passes a different root directory; the kernel calls the wrapper too.
+The default is Debian's user-mode-linux: Linux 6.1 as a process, with IPVS and all its schedulers. It boots in a second. It has
+one CPU, no BPF JIT compiler and no BTF, and its verifier assumes a CPU without unaligned access, so any other kernel accepts an
+eBPF program that this one accepts. ``make proof`` downloads two more kernels.
+
+The modules are not in the ``modprobe`` search path, and the host may have no ``/lib/modules`` to mount them on. A wrapper mounted
+over ``modprobe`` therefore passes a different root directory; the kernel calls the wrapper too.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import shlex
@@ -16,12 +19,14 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from tests.scale import FRESH, FULL, sized
 from tests.support.network import PATH
+from tests.support.qemu import CLOCK, FASTER_KERNEL, MACHINES
 from tests.support.waiting import wait_until
 
 BOOT: Final = """#!/bin/sh
@@ -30,7 +35,7 @@ mount -t proc proc /proc
 mount -t sysfs sys /sys
 mount -t tmpfs tmpfs /run
 mkdir -p /run/tmp /run/uml/lib/modules /run/uml/bin /dev/shm
-ln -s /usr/lib/uml/modules/$(uname -r) /run/uml/lib/modules/
+ln -s {modules}/$(uname -r) /run/uml/lib/modules/
 printf '#!/bin/sh\\nexec /run/uml/bin/modprobe -d /run/uml "$@"\\n' > /run/uml/modprobe
 chmod 755 /run/uml/modprobe
 modprobe=$(command -v modprobe) && cp $modprobe /run/uml/bin/ && mount --bind /run/uml/modprobe $modprobe
@@ -54,6 +59,62 @@ LIMIT_S: Final = 1200.0
 AT_ONCE: Final = sized(1, 2)
 """The number of kernels that run at the same time. Under ``make proof``, no other tests need the second CPU."""
 PYTEST = (sys.executable, "-m", "pytest", "-q", "-rs", "--color=no", "-p", "no:cacheprovider")
+DOWNLOADS: Final = Path("/var/cache/relevo-kernels")
+USER_MODE_OPTIONS: Final = ("mem=2G", "root=/dev/root", "rootfstype=hostfs", "rw", "con=null", "con0=fd:0,fd:1", "quiet")
+
+
+@dataclass(frozen=True)
+class Kernel:
+    modules: Path
+    """The directory that corresponds to ``/lib/modules``."""
+    command: Callable[[Path], list[str]]
+    """Returns the command that boots the kernel with a script as its first process."""
+
+
+def installed_kernel() -> Kernel:
+    """Return user-mode Linux 6.1."""
+    program = shutil.which("linux.uml", path=PATH)
+    assert program is not None, "linux.uml is not installed"
+
+    def command(script: Path) -> list[str]:
+        return ["env", *_registers(script.parent), program, *USER_MODE_OPTIONS, "rootflags=/", f"init={script}"]
+
+    return Kernel(Path("/usr/lib/uml/modules"), command)
+
+
+def recent_kernel() -> Kernel:
+    """Return user-mode Linux 6.12. It needs a newer C library than the host has, so it runs in its own root directory."""
+    root = _download("trixie", "user-mode-linux")
+    enter = 'mount --rbind / "$0/host" && mount --rbind /dev "$0/dev" && mount --rbind /proc "$0/proc" && exec chroot "$0" "$@"'
+
+    def command(script: Path) -> list[str]:
+        environment = ["/bin/busybox", "env", "HOME=/tmp", *_registers(script.parent, prefix="/host")]
+        kernel = ["/usr/bin/linux.uml", *USER_MODE_OPTIONS, "hostfs=/host", f"init={script}"]
+        return ["unshare", "--mount", "sh", "-c", enter, str(root), *environment, *kernel]
+
+    return Kernel(root / "usr/lib/uml/modules", command)
+
+
+def emulated_kernel() -> Kernel:
+    """Return Debian's standard Linux 6.1 in QEMU. It is slow, but has the options that user-mode Linux lacks."""
+    root = _download("bookworm", "linux-image-amd64")
+    emulator, machine, console = MACHINES["amd64"]
+
+    def command(script: Path) -> list[str]:
+        options = f"""
+            {machine} {CLOCK} -m 2G -nodefaults -display none -no-reboot -serial stdio
+            -kernel {root}/kernel -initrd {root}/initramfs -append 'console={console} quiet panic=-1 {FASTER_KERNEL} -- {script}'
+            -virtfs local,path=/,mount_tag=host,security_model=none,multidevs=remap
+        """
+        return [emulator, *shlex.split(options)]
+
+    return Kernel(root / "lib/modules", command)
+
+
+def _download(suite: str, package: str) -> Path:
+    root = DOWNLOADS / f"{suite}-{package}"
+    subprocess.run([Path(__file__).with_name("download-kernel"), suite, package, root], timeout=LIMIT_S, check=True)
+    return root
 
 
 @dataclass(frozen=True)
@@ -67,21 +128,20 @@ class CommandResult:
 class Kernels:
     """Runs commands in the background, each in a new kernel."""
 
-    def __init__(self, kernel: str, commands: dict[str, list[str]]) -> None:
+    def __init__(self, kernel: Kernel, commands: dict[str, list[str]]) -> None:
         """Start ``commands``, which are keyed by name, with the project root as the working directory."""
         self._temporary = tempfile.TemporaryDirectory(prefix="relevo-uml-", ignore_cleanup_errors=True)
         self._directory = Path(self._temporary.name)
-        registers = _registers(self._directory)
         steps = []
         for number, (name, command) in enumerate(commands.items()):
             boot = self._directory / f"boot-{number}"
             size = f"RELEVO_FULL={int(FULL)} RELEVO_FRESH={FRESH}"
             directory, path = shlex.quote(str(ROOT)), shlex.quote(PATH)
-            boot.write_text(BOOT.format(path=path, size=size, directory=directory, command=shlex.join(command)))
+            script = BOOT.format(path=path, size=size, modules=kernel.modules, directory=directory, command=shlex.join(command))
+            boot.write_text(script)
             boot.chmod(0o755)
-            arguments = f"mem=2G root=/dev/root rootfstype=hostfs rootflags=/ rw init={boot} con=null con0=fd:0,fd:1 quiet"
             output = shlex.quote(str(self._output(name)))
-            limited = shlex.join(["timeout", "--signal=KILL", str(LIMIT_S), "env", *registers, kernel, *arguments.split()])
+            limited = shlex.join(["timeout", "--signal=KILL", str(LIMIT_S), *kernel.command(boot)])
             steps.append(
                 f"taskset --cpu-list {_cpu_of_slot()} {limited} </dev/null >{output}.part 2>&1; mv {output}.part {output}"
             )
@@ -115,12 +175,10 @@ class Kernels:
         self._temporary.cleanup()
 
 
-def run_with_ipvs(command: list[str]) -> CommandResult:
+def run_with_ipvs(command: list[str], kernel: Callable[[], Kernel] = installed_kernel) -> CommandResult:
     """Run one command in a new kernel that has loaded IPVS and IPv6, and wait for its result."""
-    kernel = shutil.which("linux.uml", path=PATH)
-    assert kernel is not None, "linux.uml is not installed"
     with_modules = ["sh", "-c", 'modprobe -a ipv6 ip_vs && exec "$@"', "sh", *command]
-    with contextlib.closing(Kernels(kernel, {"command": with_modules})) as kernels:
+    with contextlib.closing(Kernels(kernel(), {"command": with_modules})) as kernels:
         return kernels.wait("command")
 
 
@@ -135,9 +193,10 @@ def _cpu_of_slot() -> str:
     return f"$((SLOT == 0 ? {first} : {second}))"
 
 
-def _registers(directory: Path) -> list[str]:
+@functools.cache
+def _registers(directory: Path, prefix: str = "") -> list[str]:
     """Build the workaround for recent CPUs (``registers.c``); return the LD_PRELOAD setting that loads it."""
     library = directory / "registers.so"
     compiler = [sys.executable, "-m", "ziglang", "cc", "-shared", "-fPIC", "-O2", "-o", str(library)]
     built = subprocess.run([*compiler, str(Path(__file__).with_name("registers.c"))], capture_output=True, check=False)
-    return [f"LD_PRELOAD={library}"] if built.returncode == 0 else []
+    return [f"LD_PRELOAD={prefix}{library}"] if built.returncode == 0 else []

@@ -9,7 +9,7 @@ import shutil
 import pytest
 
 from tests.conftest import PATH, program
-from tests.support.kernel import CommandResult, Kernels
+from tests.support.kernel import CommandResult, Kernels, installed_kernel
 
 STARTED = pytest.StashKey[Kernels]()
 
@@ -36,7 +36,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     kernel = shutil.which("linux.uml", path=PATH)
     if session.config.option.collectonly or not commands or kernel is None or os.geteuid() != 0:
         return
-    session.config.stash[STARTED] = Kernels(kernel, commands)
+    session.config.stash[STARTED] = Kernels(installed_kernel(), commands)
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:

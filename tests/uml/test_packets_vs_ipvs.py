@@ -25,7 +25,8 @@ def ipvs(ebpf, modprobe):
     program("iptables-legacy")
     if os.geteuid() != 0:
         pytest.skip("not root: user-mode Linux would have only this user's access to the files")
-    with contextlib.closing(Ipvs(program("linux.uml"))) as started:
+    program("linux.uml")
+    with contextlib.closing(Ipvs()) as started:
         yield started
 
 

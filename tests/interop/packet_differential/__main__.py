@@ -26,7 +26,7 @@ def main() -> int:
         parser.error("root and the Debian package user-mode-linux are required")
     os.environ["PATH"] = PATH
     mount_private_bpffs()
-    with contextlib.closing(Ipvs(kernel)) as ipvs:
+    with contextlib.closing(Ipvs()) as ipvs:
         report = compare_batches(ipvs, random_batches(options.seeds, options.dialogues), options.faults, shrink=not options.whole)
     print(report)  # noqa: T201
     return 1 if report.unexpected or report.usage.excesses() else 0

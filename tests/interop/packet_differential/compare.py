@@ -24,7 +24,7 @@ from tests.interop.packet_differential.known_differences import LIMITS, Known
 from tests.interop.packet_differential.packets import ReceivedPacket
 from tests.interop.packet_differential.player import Batch, Transcript, run_batch
 from tests.interop.packet_differential.reference import Expectation
-from tests.support.kernel import Kernels
+from tests.support.kernel import Kernels, installed_kernel
 
 KERNEL_MAGLEV_SIZE = 4093
 BATCHES_PER_BOOT = 25
@@ -34,14 +34,14 @@ BATCHES_PER_BOOT = 25
 class Ipvs:
     """IPVS in user-mode Linux."""
 
-    def __init__(self, kernel: str) -> None:
-        self._kernel = kernel
+    def __init__(self) -> None:
         self._boot()
 
     def _boot(self) -> None:
         self._directory = tempfile.TemporaryDirectory(prefix="relevo-ipvs-")
         self._guest = Kernels(
-            self._kernel, {"ipvs": [sys.executable, "-m", "tests.interop.packet_differential.reference", self._directory.name]}
+            installed_kernel(),
+            {"ipvs": [sys.executable, "-m", "tests.interop.packet_differential.reference", self._directory.name]},
         )
         self._batches = 0
 
