@@ -128,7 +128,6 @@ KNOWN_FAILURES: Final = (
     KnownFailure(
         "a node does not test its firewall before it serves", UNREPORTED_OUTAGE, ["planned failover to the closed backup"]
     ),
-    KnownFailure("the replacement of a hung VRRP process takes the VIP back", HANG, ["the VRRP process hangs"]),
 )
 
 

@@ -44,11 +44,14 @@ class Watchdog:
         """Whether a probe has been unanswered for ``REPORT_S``."""
         self.kill_reason = ""
         """Why the current process was killed, as a predicate; empty if it was not."""
+        self.hung_s = 0.0
+        """The longest time for which the killed process may have hung; 0 if it was not killed."""
         self._limit_factor = 1  # doubles for each slow worker that is killed, so that a replacement can finish the same work
 
     async def watch(self, process: Process) -> None:
         """Run until the process is killed. The caller cancels this when the process exits or begins to stop."""
         self.is_unresponsive, self.kill_reason = False, ""
+        self.hung_s = 0.0
         cpu_s, unprobed, has_responded = _cpu_time_s(process.pid), MAX_UNPROBED, False
         while True:
             await asyncio.sleep(INTERVAL_S - time.monotonic() % INTERVAL_S)  # all watchdogs share one wake-up
@@ -59,6 +62,7 @@ class Watchdog:
             idle_s = INTERVAL_S if cpu_s == previous_s else 0.0
             if silent_s := await self._probe(process, idle_s, is_starting=not has_responded):
                 self.kill_reason = f"did not respond for {silent_s:g} s and was killed"
+                self.hung_s = silent_s + 2 * INTERVAL_S  # the hang began in one of the two intervals before the probe
                 process.kill()
                 return
             unprobed, has_responded, self.is_unresponsive = 0, True, False

@@ -51,6 +51,7 @@ async def test_blocked_worker_is_killed_sooner_than_a_slow_one(monkeypatch, load
     await watcher.watch(worker)
     assert (worker.probes, worker.kills) == (probes, [killed_at])
     assert watcher.kill_reason == f"did not respond for {silent_s} s and was killed"
+    assert watcher.hung_s == silent_s + 8
 
 
 @pytest.mark.parametrize(("load", "limit_s"), [(1, 40), (0, 240)])

@@ -237,7 +237,7 @@ def supervised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> VrrpComponent
     daemon.configuration = ONE_INSTANCE
     daemon.history_store = Mock()
     component = VrrpComponent(daemon)
-    component.watchdog = Mock(watch=AsyncMock(), kill_reason="")
+    component.watchdog = Mock(watch=AsyncMock(), kill_reason="", hung_s=0.0)
     component._fork = lambda: Mock(
         started=time.monotonic() - 60,
         ended=asyncio.Event(),
@@ -272,10 +272,10 @@ def test_instance_with_backup_after_stall_does_not_resume_as_master_after_a_hang
     instances = (VrrpInstance(name=name, interface="lo", virtual_router_id=1, backup_after_stall=name == "A") for name in "AB")
     supervised.daemon.configuration = Configuration(vrrp_instances=tuple(instances))
     supervised.masters = {"A", "B"}
-    for kill_reason, masters in (("", {"A", "B"}), ("did not respond", {"B"})):
-        supervised.watchdog.kill_reason = kill_reason
+    for hung_s, masters, stalled in ((0.0, {"A", "B"}, set()), (2.0, {"B"}, set()), (2.1, {"B"}, {"B"})):
+        supervised.watchdog.hung_s = hung_s
         supervised.on_death()
-        assert supervised.masters == masters
+        assert (supervised.masters, supervised.stalled) == (masters, stalled)
 
 
 def test_vrrp_process_gets_each_change_of_a_data_plane_failure_once(supervised) -> None:

@@ -75,6 +75,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         self.recording = memoryview(mmap(-1, SIZE))  # shared by successive workers
         self.failover_reasons = FailoverReasons(daemon)
         self.masters: set[str] = set()
+        self.stalled: set[str] = set()  # see ``ResumeState``
         self.handed_over: set[str] = set()
         self._fence_tasks: dict[str, asyncio.Task[None]] = {}  # by peer
         self._state_changed = asyncio.Event()
@@ -95,6 +96,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         configuration = self.daemon.configuration
         state = ResumeState(
             masters=frozenset(self.masters),
+            stalled=frozenset(self.stalled & self.masters),
             placed=self._placed,
             plane_ready=self._plane_ready,
             plane_failing=self._plane_failing,
@@ -147,6 +149,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
                     self.handed_over.discard(name)  # the instance had to take over again
                 else:
                     self.masters.discard(name)
+                self.stalled.discard(name)
                 self._state_changed.set()
                 self._notify_systemd()
                 message = self.failover_reasons.annotate_transition(message)
@@ -195,9 +198,16 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         systemd.notify(f"STATUS=master of: {', '.join(sorted(self.masters)) or 'none'}")
 
     def on_death(self) -> None:
-        """After a hang, the instances with ``backup_after_stall`` restart as backups, as they would if the worker continued."""
-        if self.watchdog.kill_reason:
-            self.masters -= {each.name for each in self.daemon.configuration.vrrp_instances if each.backup_after_stall}
+        """After a hang, find the instances that must not simply resume as master."""
+        if not self.watchdog.hung_s:
+            return
+        configuration = self.daemon.configuration
+        for instance in configuration.vrrp_instances:
+            without_adverts_s = instance.advert_interval_s + self.watchdog.hung_s
+            if instance.backup_after_stall:  # it would also become backup if the worker continued
+                self.masters.discard(instance.name)
+            elif without_adverts_s > instance.down_timer_adverts * instance.advert_interval_s:
+                self.stalled.update(configuration.members_with(instance.name))
 
     def on_give_up(self) -> None:
         """Remove the VIPs of a dead VRRP process: a peer takes over, and two nodes must not hold them."""

@@ -98,6 +98,8 @@ class PacketReceiver:
         if sender_is_master and router.yield_if_unable_to_send(advert.interval_s, now):
             self._context.needs_reconcile = True
             return []  # the state machine would announce the VIPs, which this node is about to release
+        if sender_is_master:
+            self._routers.cancel_resume(router.instance.name)
         effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
         effects += self._context.peers.record_advert(source)
         if router.instance.unicast_peers and source not in router.instance.unicast_peers and not router.saw_unlisted_peer:

@@ -54,6 +54,9 @@ class InstanceEvaluator:
             name: router.evaluate(network, virtual, context.tracker_values, context.links, context.faults.get(name, ()))
             for name, router in context.routers.items()
         }
+        for name, state in states.items():
+            if state.faults:
+                self._routers.cancel_resume(name)
         failed = self._routers.groups.failed(states)
         effects: list[Effect] = []
         for name, group in self._routers.groups.machines.items():
@@ -73,13 +76,17 @@ class InstanceEvaluator:
             return []
         before = group.state
         transitions = update_group_state(group, now, has_fault=has_fault)[-1:]  # one that starts in FAULT was never BACKUP
+        if group.state is State.BACKUP and self._routers.resume.issuperset(group.members):
+            transitions = []  # it is about to resume as master, so ``notify_backup`` must not run
         effects = self._routers.execute_commands(group, transitions, now)
         if group.state is not before:
             effects += self._routers.synchronise_group(group, now)  # members that joined meanwhile may be master
         return effects
 
     def _waits(self, group: sync_group.SyncGroupMachine) -> bool:
-        """Whether a new group waits with its members for a tracker: no script must run for a state that none of them has."""
+        """Whether a new group waits with its members: no script must run for a state that none of them has."""
+        if any(map(self._routers.stalled.is_listening, group.members)):
+            return True
         if group.state is not State.INIT or not self._routers.resume.isdisjoint(group.members):
             return False
         routers = [self._context.routers[name] for name in group.members]
@@ -113,7 +120,7 @@ class InstanceEvaluator:
         return effects
 
     def _start(self, now: float) -> list[Effect]:
-        """Start the routers that have a socket or a fault, and that need not wait for a tracker."""
+        """Start the routers that have a socket or a fault, and that need not wait for a tracker or for a peer's advert."""
         effects: list[Effect] = []
         starting = {name: router for name, router in self._context.routers.items() if router.machine.state is State.INIT}
         pending = {
@@ -122,6 +129,8 @@ class InstanceEvaluator:
             if name not in self._routers.resume  # a resuming master must not wait: a backup would take over meanwhile
         }
         for name, router in starting.items():
+            if self._routers.stalled.is_listening(name):
+                continue
             tracker = self._routers.groups.pending_tracker(name, pending)
             if tracker and tracker != router.pending_tracker:  # once for each tracker: this runs after every change
                 router.machine.reason = Reason(ReasonKind.AWAITS_TRACKER, (tracker,))

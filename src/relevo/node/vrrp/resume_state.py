@@ -12,6 +12,8 @@ class ResumeState(msgspec.Struct, frozen=True, kw_only=True):
 
     masters: frozenset[str] = frozenset()
     """The instances that were master."""
+    stalled: frozenset[str] = frozenset()
+    """Those of the ``masters`` that sent no adverts for so long that a peer may have taken over."""
     handed_over: frozenset[str] = frozenset()
     """The instances that ``relevo failover`` has moved to another node. They do not preempt."""
     placed: frozenset[AddressKey] = frozenset()

@@ -20,6 +20,7 @@ from typing import ClassVar, Final
 from msgspec.structs import replace
 
 from relevo.fsm import sync_group, vrrp
+from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import RaiseProblem
 from relevo.fsm.sync_group import SyncGroupMachine
@@ -48,6 +49,7 @@ from relevo.node.vrrp.reconcile_addresses import routes_through_virtual_mac, vir
 from relevo.node.vrrp.resume_state import ResumeState
 from relevo.node.vrrp.router import Router, identity_change
 from relevo.node.vrrp.shared_context import VrrpContext
+from relevo.node.vrrp.stalled_masters import StalledMasters
 from relevo.node.vrrp.sync_groups import SyncGroups
 from relevo.wire.vrrp import PRIORITY_STOP
 
@@ -83,6 +85,7 @@ class VirtualRouters:
         self._announcements = announcements
         self.resume = state.masters
         """The instances that were master before a crash, and have not started again yet."""
+        self.stalled = StalledMasters(state.stalled)
         self.kept: frozenset[str] = frozenset()
         """The instances whose addresses, routes and links remain after the stop (``--dont-release-vrrp``)."""
         self._handed_over = state.handed_over
@@ -165,6 +168,15 @@ class VirtualRouters:
         command = vrrp.AllowPreemption() if request.back else vrrp.BeginFailover(wait_s)
         return [effect for router in routers for effect in self.feed(router, command, now)]
 
+    def cancel_resume(self, name: str) -> None:
+        """Let a stalled master and its sync group start as on a new node, because a peer is master or they have a fault."""
+        if not self.stalled.is_listening(name):
+            return
+        members = self.groups.members_with(name)
+        self.stalled.discard(members)
+        self.resume = self.resume.difference(members)
+        self._context.needs_reconcile = True
+
     def confirm(self) -> bool:
         """Count the trials as successful, unless a failure was reported; return whether there were any."""
         tried, self._on_trial = self._on_trial, set()
@@ -192,10 +204,11 @@ class VirtualRouters:
         self._timers.set(router.instance.name, router.deadline())
 
     def deadline(self) -> float | None:
-        return self._timers.earliest()
+        return earliest((self._timers.earliest(), self.stalled.deadline()))
 
     def expire(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
+        self._context.needs_reconcile |= self.stalled.expire(now)
         placed = self._context.addresses.placed
         for router in [self._context.routers[name] for name in self._timers.due(now)]:
             self._context.needs_reconcile |= router.retry(now)
@@ -230,6 +243,7 @@ class VirtualRouters:
         # Keep the order of the file, as keepalived does: logs and notify scripts then follow that order.
         self._context.routers = {instance.name: routers[instance.name] for instance in configuration.vrrp_instances}
         self._index_by_router_id(configuration)
+        self.stalled.start(configuration, now)
         for instance in configuration.vrrp_instances:
             router, grouped = routers[instance.name], instance.name in self.groups.by_member
             if router.instance != instance or router.machine.grouped is not grouped:
@@ -264,6 +278,7 @@ class VirtualRouters:
             if router.machine.state is not State.INIT:
                 effects += self.feed(router, vrrp.Stop(), now)
         self.resume -= {name}
+        self.stalled.discard([name])
         self._timers.set(name, None)
         del self._context.routers[name]
         deletion = (_as_deletion(effect, name) for effect in effects if not isinstance(effect, InstanceHandover))
