@@ -2,6 +2,7 @@
 
     the disk is full or read-only   the change stays pending (``state_file``), is retried, and raises one problem
     a file is damaged               it is kept as NAME.damaged, its intact parts are written back, and a problem names it
+    a file belongs to another user  it is left for the next start, unless a change must replace it; a problem names it
     a file is known to be stale     its content is not used
 
 The mail process writes the alert queue itself, and passes the changes that it cannot write to the supervisor.
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -105,6 +107,11 @@ class StateStore:
         try:
             content = file.read()
             value = None if content is None else decode(content)
+        except PermissionError as error:
+            self._leave_unreadable(file, error)
+            if report_loss is not None:
+                report_loss(f"cannot read it ({error.strerror}); change its owner, and restart the daemon")
+            return None
         except (OSError, ValueError, RecursionError) as error:
             value = salvage(content or b"")
             self.replace_damaged(name, msgspec.json.encode(value) if value else None, _cause(error), report_loss)
@@ -119,6 +126,9 @@ class StateStore:
         file.accept()
         try:
             lines = (file.read(MAX_LINES_BYTES) or b"").splitlines()
+        except PermissionError as error:
+            self._leave_unreadable(file, error)
+            return []
         except OSError as error:
             if error.errno not in _RESOURCE_ERRORS:
                 self.replace_damaged(name, None, _cause(error))
@@ -193,7 +203,7 @@ class StateStore:
         """Repair the loaded files that were damaged since their last use. This costs one stat(2) for each."""
         for name in list(self._checks):
             self._check(name)
-        self._damage = {kept: each for kept, each in self._damage.items() if each[0].is_damaged or kept.exists()}
+        self._damage = {kept: each for kept, each in self._damage.items() if each[0].is_damaged or os.path.lexists(kept)}
         self._update_problems()
 
     def replace_damaged(
@@ -211,6 +221,12 @@ class StateStore:
         file.is_damaged = True
         self.write(name, content, invalidates=False)
 
+    def _leave_unreadable(self, file: StateFile, error: PermissionError) -> None:
+        """Report a file that may be intact. Its content is unknown, so a change that replaces it keeps it as a damaged file."""
+        file.is_damaged = True
+        self._unreadable = unreadable_reason(self.directory) or f"{file.path}: {error.strerror}"
+        self._update_problems()
+
     def _check(self, name: str) -> None:
         if name in self._checks and self._files[name].was_modified():
             self._checks[name]()
@@ -222,6 +238,8 @@ class StateStore:
             file.accept()
             if (content := file.read_disk()) is not None:
                 decode(content)
+        except PermissionError as error:
+            self._leave_unreadable(file, error)
         except (OSError, ValueError, RecursionError) as error:
             if getattr(error, "errno", None) not in _RESOURCE_ERRORS:
                 self.replace_damaged(name, self._documents[name], _cause(error))

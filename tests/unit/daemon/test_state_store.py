@@ -108,3 +108,26 @@ def test_only_the_state_store_is_given_the_state_directory() -> None:
     sources = (Path(relevo.__file__).parent / "daemon").rglob("*.py")
     users = [path.name for path in sources for _ in re.findall(r"options\.state\b", path.read_text())]
     assert sorted(users) == ["component.py", "host_setup.py", "options.py", "supervisor.py"]
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_file_of_another_user_is_not_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_changed: bool) -> None:
+    def open_regular(path: str, real=state_file.open_regular):
+        if Path(path).name in (StateName.EVENTS, NAME):
+            raise PermissionError(13, "Permission denied")
+        return real(path)
+
+    (tmp_path / NAME).write_text("[1]")
+    (tmp_path / StateName.EVENTS).write_text("{}\n")
+    with monkeypatch.context() as fault:
+        fault.setattr(state_file, "open_regular", open_regular)
+        run = Run(tmp_path)
+        assert run.problems == {Kind.STATE_NOT_READ: f"{tmp_path / NAME}: Permission denied"}
+        assert run.store.load_lines(StateName.EVENTS) == []
+        if is_changed:
+            run.store.write(NAME, b"[2]")
+        run.store.close()
+    corrected = Run(tmp_path)
+    assert corrected.loaded == ([2] if is_changed else [1])
+    assert corrected.store.load_lines(StateName.EVENTS) == [b"{}"]
+    assert [kept.read_text() for kept in tmp_path.glob("*.damaged")] == (["[1]"] if is_changed else [])

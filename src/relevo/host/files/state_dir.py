@@ -80,7 +80,16 @@ def unreadable_reason(directory: Path) -> str:
                 os.close(os.open(os.path.join(parent, name), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC))
             except OSError as error:
                 if error.errno == errno.EACCES and name != "lost+found":  # exists at a mount point, and is readable only by root
-                    return f"{error.filename}: {error.strerror}"
+                    return f"{error.filename}: {error.strerror}{_other_owner(error.filename)}"
+    return ""
+
+
+def _other_owner(path: str) -> str:
+    """Return a remark that names the owner of a file, unless that is the daemon's user."""
+    with contextlib.suppress(OSError):
+        owner = os.lstat(path).st_uid
+        if owner != os.geteuid():
+            return f" (its owner has the UID {owner}, and the daemon has {os.geteuid()})"
     return ""
 
 

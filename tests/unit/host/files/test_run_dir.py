@@ -158,7 +158,8 @@ def test_unreadable_state_file_is_reported(tmp_path: Path, monkeypatch: pytest.M
     user = os.geteuid()
     os.seteuid(user or 65534)
     try:
-        assert state_dir.unreadable_reason(Path()) == "./mail/1.mail: Permission denied"
+        owner = "" if user else " (its owner has the UID 0, and the daemon has 65534)"
+        assert state_dir.unreadable_reason(Path()) == f"./mail/1.mail: Permission denied{owner}"
     finally:
         restore_user(user)
     (tmp_path / "mail" / "1.mail").chmod(0o600)
