@@ -7,6 +7,9 @@ has stopped sending adverts.
 The first reason that applies wins: ``nopreempt``, a planned failover, a data plane that is not ready or is failing, incomplete
 connection sync (``preempt_when_synced``), a ``preempt_delay`` that has not elapsed, and a tracker that has no result yet.
 
+A script that Relevo refuses to run never has a result. This node may be failing, so it preempts only a master that shows a
+failure of its own by lowering its priority.
+
 With ``preempt_failing_master``, a node whose tracker fails advertises the last-resort priority, and is preempted even with
 ``nopreempt``. The backup makes this decision, because only it has its own tracker state: if both nodes fail, their priorities are
 equal and there is no takeover.
@@ -50,6 +53,9 @@ class Preemption:
         self.plane_ready = True
         self.plane_failing = False
         self.pending_tracker = ""  # a tracker without a result, which may still lower the priority
+        self.refused_tracker = ""
+        self._master = ""
+        self._highest_priority = 0  # that this master has advertised
         self.waiting: PreemptionWait | None = None
         self.lower_since: float | None = None  # when ``preempt_delay`` began
         self._sync_since: float | None = None  # when the wait for connection sync began
@@ -62,8 +68,14 @@ class Preemption:
         """Restart the delays, because there is no lower-priority master any more."""
         self.waiting, self.lower_since, self._sync_since = None, None, None
 
+    def record_priority(self, master: str, priority: int) -> None:
+        if master != self._master or priority > self._highest_priority:
+            self._master = master
+            self._highest_priority = priority
+
     def evaluate(self, master: str, priority: int, now: float) -> PreemptionDecision:
         """Decide how to react to an advert of lower ``priority`` from ``master``."""
+        self.record_priority(master, priority)
         before = self.waiting
         self.waiting = self._wait_reason(priority, now)
         if self.waiting is None or self.waiting is before:
@@ -84,6 +96,9 @@ class Preemption:
             self.lower_since = now
         if now < self.lower_since + self.instance.preempt_delay_s:
             return PreemptionWait.DELAY
+        master_fails = priority < self._highest_priority or priority == PRIORITY_LAST_RESORT
+        if self.refused_tracker and not master_fails:
+            return PreemptionWait.TRACKER
         return PreemptionWait.TRACKER if self.pending_tracker else None
 
     def _waits_for_sync(self, now: float) -> bool:
@@ -106,6 +121,8 @@ class Preemption:
                 )
             case PreemptionWait.DELAY:
                 return f"({name}) start preempt delay ({instance.preempt_delay_s:g} secs)"
+            case PreemptionWait.TRACKER if self.refused_tracker:
+                return f"({name}) Not preempting {master}, because {self.refused_tracker} is insecure and does not run"
             case PreemptionWait.TRACKER:
                 return f"({name}) Waiting for the first result of {self.pending_tracker} before preempting {master}"
             case _:

@@ -11,7 +11,7 @@ change::
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
@@ -73,6 +73,7 @@ class Trackers:
         self._services: frozenset[str] = frozenset()
         self._files: tuple[TrackFile, ...] = ()
         self._unusable: set[str] = set()
+        self._refused: set[SourceKey] = set()
         self._ignored: set[str] = set()  # the subjects of the problems about ignored lines
         self._hidden: dict[SourceKey, str] = {}  # why the daemon cannot see a file or process
         self._instances: tuple[VrrpInstance, ...] = ()
@@ -81,8 +82,17 @@ class Trackers:
         self._run_of: dict[str, int] = {}
         self._last_run = 0
 
-    def configure(self, configuration: Configuration, unusable: Mapping[str, str], now: float) -> list[Effect]:
-        """Apply a configuration. ``unusable`` maps scripts that cannot run to the reason; like keepalived, it ignores them."""
+    def configure(
+        self, configuration: Configuration, unusable: Mapping[str, str], now: float, refused: Iterable[str] = ()
+    ) -> list[Effect]:
+        """Apply a configuration. ``unusable`` maps scripts that cannot run to the reason; like keepalived, it ignores them.
+
+        ``refused`` are those of them that keepalived would run.
+        """
+        previous = self._refused
+        self._refused = {(TrackerKind.SCRIPT, name) for name in refused}
+        for key in previous ^ self._refused:
+            self.observed.pop(key, None)  # so that it is reported again
         declared = configuration.trackers
         effects = self._configure_scripts(declared.scripts, unusable, now)
         effects += self._configure_processes(declared.processes) + self._report_ignored(configuration)
@@ -236,7 +246,10 @@ class Trackers:
         if key in self.observed and self.observed[key] == value:
             return []
         self.observed[key] = None if value is None else int(value)
-        return [Observation(kind, self.observed[key], name)]
+        return [self.observation(kind, name)]
+
+    def observation(self, kind: TrackerKind, name: str) -> Observation:
+        return Observation(kind, self.observed[kind, name], name, is_refused=(kind, name) in self._refused)
 
     # -- time --------------------------------------------------------------------------------------------------
 

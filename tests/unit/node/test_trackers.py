@@ -89,6 +89,13 @@ def test_init_fail_is_observed_before_the_first_run():
     assert observations(trackers.configure(file(scripts=(changed,)), {}, 0.0)) == [(TrackerKind.SCRIPT, "chk", 0)]
 
 
+def test_each_change_of_a_refusal_is_reported():
+    trackers = started(file(scripts=(CHK,)), {"chk": "missing"})
+    for refused, expected in ((["chk"], [True]), (["chk"], []), ([], [False])):
+        effects = trackers.configure(file(scripts=(CHK,)), {"chk": "insecure"}, 0.0, refused)
+        assert [effect.is_refused for effect in effects if isinstance(effect, Observation)] == expected
+
+
 def test_unusable_script_is_untracked_and_raises_a_problem():
     trackers = node.Trackers()
     unusable = {"chk": "/bin/check: No such file or directory"}

@@ -21,7 +21,7 @@ from relevo.host import visibility
 from relevo.host.files import track_files
 from relevo.host.files.track_files import read_number
 from relevo.host.files.watched_files import FileWatcher
-from relevo.host.processes.resolve_script import Command, Identity, prepare, prepare_as, start_error
+from relevo.host.processes.resolve_script import Command, Identity, InsecureDependency, prepare, prepare_as, start_error
 from relevo.host.processes.run_command import CommandResult, Outcome, run_command
 from relevo.model import Configuration, TrackerKind, TrackFile
 from relevo.model.problem_kinds import IncidentKind, Kind
@@ -65,18 +65,18 @@ class TrackersComponent(Component):
 
     def observed(self) -> tuple[Observation, ...]:
         """Return the current values of all trackers, for a new worker."""
-        return tuple(Observation(kind, value, name) for (kind, name), value in self.trackers.observed.items())
+        return tuple(self.trackers.observation(kind, name) for kind, name in self.trackers.observed)
 
     def start(self) -> None:
         """Start the configured trackers. The VRRP process must receive the configuration before their values."""
         configuration = self.daemon.configuration
-        unusable = self._prepare(configuration)
+        unusable, refused = self._prepare(configuration)
         for file in configuration.trackers.files:
             try:
                 track_files.write_initial_value(file, starting=self.daemon.starting)
             except HostError as error:
                 self.report(Incident(f"track_file {file.name}: {error}", kind=IncidentKind.NOT_WRITTEN))
-        self._execute(self.trackers.configure(configuration, unusable, time.monotonic()))
+        self._execute(self.trackers.configure(configuration, unusable, time.monotonic(), refused))
 
     def receive(self, event: object) -> None:
         match event:
@@ -87,21 +87,24 @@ class TrackersComponent(Component):
             case SessionChanged(name=name, up=up):  # BFD runs in the VRRP process; kept only for its replacement
                 self.trackers.observed[TrackerKind.BFD, name] = int(up)
 
-    def _prepare(self, configuration: Configuration) -> dict[str, str]:
-        """Find the programs and users of all scripts; return why some of them cannot run, by name."""
+    def _prepare(self, configuration: Configuration) -> tuple[dict[str, str], set[str]]:
+        """Find the programs and users of all scripts; return ``unusable`` and ``refused`` for ``Trackers.configure``."""
         self._identities, unusable = {}, {}
+        refused = set()
         for script in configuration.trackers.scripts:
             try:
                 command = prepare(script.script, configuration.global_defs)
             except HostError as error:
                 unusable[script.name] = str(error)
+                if isinstance(error, InsecureDependency):
+                    refused.add(script.name)
                 continue
             problem = start_error(command)
             if problem:
                 unusable[script.name] = problem
             else:
                 self._identities[script.name] = command.identity
-        return unusable
+        return unusable, refused
 
     async def shutdown(self) -> None:
         self._stopped = True

@@ -280,6 +280,7 @@ class Actions:
     def follow(self, received: AdvertReceived, now: float) -> list[Effect]:
         """On an advert of equal or higher priority: accept its sender as master."""
         self.preemption.reset()
+        self.preemption.record_priority(received.source, received.advert.priority)
         self._preempt_reason = None
         self._schedule_final_advert(now)
         adapted = self._adapt_timeout(received, now)

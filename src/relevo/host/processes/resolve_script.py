@@ -41,6 +41,10 @@ MAX_INTERPRETERS: Final = 8
 """Number of nested ``#!`` lines that are checked. The kernel follows five, and a script may name itself as its interpreter."""
 
 
+class InsecureDependency(HostError):
+    """The program is secure, but its interpreter or the file that it runs is not. keepalived would run it."""
+
+
 class Identity(msgspec.Struct, frozen=True):
     uid: int
     gid: int
@@ -73,8 +77,10 @@ def prepare_as(identity: Identity | None, script: Script, defaults: GlobalDefs) 
     secure = defaults.enable_script_security and _runs_as_root(identity)
     file, arguments = target_of(path, secure=secure), script.argv[1:]
     for checked in dict.fromkeys((path, file)) if secure else ():
-        if violation := security_error((checked, *arguments)):
+        if violation := _file_error(checked):
             raise HostError(violation)
+        if violation := security_error((checked, *arguments)):
+            raise InsecureDependency(violation)
     return Command((path, *arguments), identity, "" if file == path else file)
 
 
@@ -210,12 +216,16 @@ def find_identity(user: str, group: str = "", *, supplementary: bool = False) ->
 def security_error(argv: Sequence[str]) -> str:
     """Return an error if a user other than root could change the code that a command runs; otherwise an empty string."""
     for path in executed_files(argv):
-        try:
-            if reason := insecure_reason(os.fsdecode(encode_lossless(path))):
-                return reason
-        except (OSError, ValueError) as error:  # ValueError: the path has a NUL byte
-            return f"{path}: {getattr(error, 'strerror', None) or error}"
+        if error := _file_error(path):
+            return error
     return ""
+
+
+def _file_error(path: str) -> str:
+    try:
+        return insecure_reason(os.fsdecode(encode_lossless(path)))
+    except (OSError, ValueError) as error:  # ValueError: the path has a NUL byte
+        return f"{path}: {getattr(error, 'strerror', None) or error}"
 
 
 def executed_files(argv: Sequence[str], depth: int = 0) -> Iterator[str]:

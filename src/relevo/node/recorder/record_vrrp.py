@@ -127,7 +127,10 @@ def snapshot(engine: VrrpEngine, network: NetworkState, now: float) -> VrrpStart
         plane_ready=all(router.machine.preemption.plane_ready for router in routers),
         plane_failing=engine.plane_failover.failing,
         synced=any(router.machine.preemption.synced for router in routers),
-        observed=tuple(Observation(kind, value(Tracked(kind, name)), name) for kind, name in sources),
+        observed=tuple(
+            Observation(kind, value(Tracked(kind, name)), name, engine.context.tracker_values.is_refused(kind, name))
+            for kind, name in sources
+        ),
         hold_s=max(0.0, engine.virtual_routers.hold_until - now),
         resumed=True,
         directors=tuple(context.peers.heartbeats()),

@@ -142,6 +142,8 @@ class Observation(msgspec.Struct, frozen=True, tag="Observation"):
     value: int | None
     """0 for down and 1 for up, or the number in a tracked file; ``None`` if the tracker cannot be observed."""
     name: str
+    is_refused: bool = False
+    """Whether this is a script that keepalived would run, but Relevo does not. The node's health is then unknown."""
 
 
 class PlaneReady(msgspec.Struct, frozen=True, tag="PlaneReady"):

@@ -66,6 +66,7 @@ class InstanceEvaluator:
             if self._routers.groups.others_failed(name, failed):
                 faults += (GROUP_FAULT,)
             router.machine.preemption.pending_tracker = context.tracker_values.first_without_result(router.instance.tracked)
+            router.machine.preemption.refused_tracker = context.tracker_values.first_refused(router.instance.tracked)
             effects += self._update_machine(router, faults, self._priority(router.instance, states), now)
         # Last: a state machine must have its faults before it starts, or it would be BACKUP for a moment.
         effects += self._stop_groups(now) if context.stopping else self._start(now)

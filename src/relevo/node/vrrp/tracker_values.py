@@ -24,7 +24,7 @@ class TrackerValues:
     """Values by kind and name. A missing source has no value yet; ``None`` means that it will never have one."""
 
     def __init__(self, observed: Iterable[Observation]) -> None:
-        self._values: dict[SourceKey, int | None] = {(source.kind, source.name): source.value for source in observed}
+        self._values: dict[SourceKey, Observation] = {(source.kind, source.name): source for source in observed}
         self._declared: frozenset[SourceKey] = frozenset()
         self.bases: dict[str, str] = {}
         """The base interface of each macvlan and ipvlan. It is tracked instead of the link, which is down while it is unused."""
@@ -38,7 +38,7 @@ class TrackerValues:
     def update(self, observation: Observation) -> None:
         key = (observation.kind, observation.name)
         if key in self._declared:  # a result may be in flight while a reload removes its source
-            self._values[key] = observation.value
+            self._values[key] = observation
 
     def lookup(self, network: NetworkState) -> Callable[[Tracked], int | None]:
         """Return the function that looks up a value; interfaces are those of ``network``."""
@@ -46,9 +46,18 @@ class TrackerValues:
         def value(tracked: Tracked) -> int | None:
             if tracked.kind is TrackerKind.INTERFACE:
                 return int(network.is_up(self.bases.get(tracked.name, tracked.name)))
-            return self._values.get((tracked.kind, tracked.name))
+            observation = self._values.get((tracked.kind, tracked.name))
+            return None if observation is None else observation.value
 
         return value
+
+    def is_refused(self, kind: TrackerKind, name: str) -> bool:
+        observation = self._values.get((kind, name))
+        return observation is not None and observation.is_refused
+
+    def first_refused(self, trackers: Iterable[Tracked]) -> str:
+        """Return the first of these scripts that Relevo refuses to run, with its keyword; empty if there is none."""
+        return next((f"vrrp_script {tracked.name}" for tracked in trackers if self.is_refused(tracked.kind, tracked.name)), "")
 
     def pending_tracker(self, instance: VrrpInstance) -> str:
         """Return the source whose first value decides whether the instance has a fault; empty if all of those are known.

@@ -15,6 +15,7 @@ from relevo.host.processes import resolve_script
 from relevo.host.processes.resolve_script import (
     Command,
     Identity,
+    InsecureDependency,
     executed_files,
     find_identity,
     missing_identity,
@@ -115,8 +116,11 @@ def test_world_writable_script_cannot_run_as_root_through_a_shell(tmp_path: Path
     script.write_text("#!/bin/sh\n")
     script.chmod(0o777)
     defaults = GlobalDefs(enable_script_security=True, script_user="root")
-    with pytest.raises(HostError, match="is writable by users other than root"):
+    with pytest.raises(InsecureDependency, match="is writable by users other than root"):
         prepare(Script(("/bin/sh", str(script))), defaults)
+    with pytest.raises(HostError) as direct:
+        prepare(Script((str(script),)), defaults)
+    assert direct.type is HostError  # keepalived rejects it too
     script.chmod(0o755)
     assert prepare(Script(("/bin/sh", str(script))), defaults).argv == ("/bin/sh", str(script))
 

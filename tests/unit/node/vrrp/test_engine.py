@@ -1361,6 +1361,28 @@ def observe(host, kind, name, value):
     host.observe_source(Observation(kind, value, name))
 
 
+@pytest.mark.parametrize(
+    ("is_refused", "priorities", "state"),
+    [
+        (False, (100, 100), State.MASTER),
+        (True, (100, 100), State.BACKUP),
+        (True, (90, 100), State.BACKUP),
+        (True, (100, 90), State.MASTER),
+        (True, (200, 100), State.MASTER),
+        (True, (1, 1), State.MASTER),
+    ],
+)
+def test_node_with_a_refused_script_preempts_only_a_failing_master(is_refused, priorities, state):
+    host = make_host()
+    host.start(tracking(Tracked(SCRIPT, "chk"))[1])
+    host._send_input(Observation(SCRIPT, None, "chk", is_refused))
+    for priority in priorities:
+        receive_adverts(host, priority, seconds=5)
+    assert machine(host).state is state
+    wait(host, 4.0)
+    assert machine(host).state is State.MASTER
+
+
 def test_a_failing_script_without_weight_is_a_fault_and_its_success_ends_it():
     _, configuration = tracking(Tracked(SCRIPT, "chk"))
     host = start_with_trackers(configuration, chk=1)
