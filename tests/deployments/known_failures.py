@@ -6,7 +6,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from tests.deployments.options import PORT_REUSE
 from tests.deployments.rules import Symptom, Violation
 from tests.deployments.scenario import Scenario
 
@@ -33,12 +32,7 @@ class KnownFailure:
             return False
         return not self.any_option or any(map(scenario.has, self.any_option))
 
-    def is_certain(self, scenario: Scenario, steps: Sequence[str], violations: Sequence[Violation]) -> bool:
-        if PORT_REUSE in self.clients:
-            # These clients have one address, which persistence may assign to another server. They also stop at any violation.
-            has_stopped = any(violation.client == PORT_REUSE for violation in violations)
-            if has_stopped or scenario.has("persistence"):
-                return False
+    def is_certain(self, steps: Sequence[str]) -> bool:
         return any(step in steps for step in self.steps)
 
     def explains(self, violation: Violation) -> bool:
@@ -80,41 +74,6 @@ KNOWN_FAILURES: Final = (
         deployments=["api"],
         clients=["clients on lb1", "clients on lb2", "clients on lb3"],
     ),
-    KnownFailure(
-        "with DR, IPVS sends a reused port to its previous server",
-        [Symptom.NOT_SERVED],
-        ["a server exits", MAINTENANCE],
-        possible_steps=["the drained server stops"],
-        any_option=["port_reuse"],
-        planes=["ipvs"],
-        deployments=["web", "fwmark"],
-        clients=[PORT_REUSE],
-    ),
-    KnownFailure(
-        "with persistence, IPVS sends a reused port to its previous server",
-        [Symptom.NOT_SERVED],
-        [],
-        possible_steps=REMOVALS,
-        planes=["ipvs"],
-        deployments=["nat", "dns", "api"],
-        any_option=["persistence"],
-        clients=[PORT_REUSE],
-    ),
-    KnownFailure(
-        "a node preempts before it has the connections, and forwards a NAT server's segment untranslated",
-        [Symptom.ENDED, Symptom.CLIENT_WAITS],
-        [],
-        possible_steps=["the node boots", "the node starts again"],
-        planes=["ipvs"],
-        deployments=["nat"],
-        clients=["download"],
-    ),
-    KnownFailure(
-        "a listing of the IPVS connections delays the removal of a server",
-        [Symptom.NOT_SERVED],
-        ["a server exits during the listing"],
-        planes=["ipvs"],
-    ),
     KnownFailure("a DNAT rule that takes the clients is not detected", [Symptom.NOT_REPORTED], ["the container exits"]),
     # -- status and repairs ------------------------------------------------------------------------------------------------
     KnownFailure(
@@ -145,6 +104,6 @@ def compare(scenario: Scenario, steps: Sequence[str], violations: Sequence[Viola
     for failure in failures:
         if any(map(failure.explains, violations)):
             causes.append(failure.cause)
-        elif failure.is_certain(scenario, steps, violations):
+        elif failure.is_certain(steps):
             errors.append(f"a known failure did not occur; if it is fixed, remove its entry: {failure.cause}")
     return Comparison(causes, errors)

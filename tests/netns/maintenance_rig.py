@@ -103,10 +103,8 @@ class DirectRoutingPair:
         check = "TCP_CHECK {\nconnect_timeout 1\nretry 0\n}"
         servers = "".join(f"real_server {server.address} {PORT} {{\n{check}\n}}\n" for server in self.servers)
         # The client reuses its ports after about 3,000 requests. By default, IPVS then uses the old server, even if drained.
-        sysctls = "lvs_sysctls {\nconn_reuse_mode 2\n}" if plane == "ipvs" else ""
         return f"""
             global_defs {{
-                {sysctls}
                 router_id {name}
                 data_plane {plane}
                 directors {" ".join(DIRECTORS.values())}

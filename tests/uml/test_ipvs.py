@@ -12,11 +12,13 @@ from tests.support.kernel import PYTEST, CommandResult
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 
 RELEVO = (sys.executable, "-m", "relevo")
-PLANE = "tests/conformance/test_ipvs.py"
+PLANE = ("tests/conformance/test_ipvs.py", "tests/conformance/test_ipvs_entries.py")
 FILES = ("examples/two-node-nat/master.conf", "examples/two-node-nat/backup.conf")
 
 
-@pytest.mark.uml(*PYTEST, *sized(("tests/compat/test_ipvsadm.py",), ("tests/compat", "tests/netns/test_faq_scenarios.py")), PLANE)
+@pytest.mark.uml(
+    *PYTEST, *sized(("tests/compat/test_ipvsadm.py",), ("tests/compat", "tests/netns/test_faq_scenarios.py")), *PLANE
+)
 def test_ipvs_data_plane_passes_conformance_faq_and_ipvsadm_tests(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
@@ -51,6 +53,13 @@ def test_drain_waits_until_a_server_is_idle_and_rolling_maintenance_fails_no_req
 def test_change_of_the_master_loses_no_connection(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert "4 passed" in ran.output, ran.output[-6000:]
+
+
+@pytest.mark.full
+@pytest.mark.uml(*PYTEST, "tests/netns/test_large_ipvs_table.py")
+def test_large_table_delays_no_removal_and_loses_no_connection(ran: CommandResult) -> None:
+    assert ran.status == 0, ran.output[-6000:]
+    assert "2 passed" in ran.output, ran.output[-6000:]
 
 
 @pytest.mark.full

@@ -512,6 +512,8 @@ RESPONSE_TIMEOUT_S: Final = 5.0
 """Default response timeout in seconds."""
 LONG_TIMEOUT_S: Final = 30.0
 """Timeout in seconds for data plane requests and reloads: listing a million connections takes several seconds."""
+LISTING_TIMEOUT_S: Final = 120.0
+"""Timeout in seconds for work that lists the connections of IPVS, which takes quadratic time before Linux 6.14."""
 
 
 def changes(request: _Request[Any]) -> bool:
@@ -528,13 +530,10 @@ def changes(request: _Request[Any]) -> bool:
 
 
 _SLOW_REQUESTS: Final = (
-    Connections,
     Watch,
     Access,
-    Trace,
     CheckPaths,
     Table,
-    Failover,
     Sync,
     Reload,
     ReloadPrevious,
@@ -549,4 +548,6 @@ def response_timeout_s(request: _Request[Any]) -> float:
     """Return the response timeout for a request, in seconds."""
     if isinstance(request, Events):
         return RESPONSE_TIMEOUT_S + request.wait_s
+    if isinstance(request, Connections | Trace | Failover):
+        return LISTING_TIMEOUT_S + LONG_TIMEOUT_S
     return LONG_TIMEOUT_S if isinstance(request, _SLOW_REQUESTS) else RESPONSE_TIMEOUT_S

@@ -137,9 +137,14 @@ class IdleDetector:
             return f"{activity.accepting} still receives new connections"
         if activity.open:
             return f"{pluralise(activity.open, 'connection')} left"
-        if activity.unconfirmed and began - self._traffic_at < IDLE_S:
-            entries = pluralise(activity.unconfirmed, "connection")
-            return f"waiting for {IDLE_S:g} s without traffic: {entries} may still be in use"
+        if not activity.unconfirmed:
+            return ""
+        entries = pluralise(activity.unconfirmed, "connection")
+        if activity.frozen_counters:
+            return f"waiting for {entries} to expire: traffic is not counted, because net.ipv4.vs.run_estimation is 0"
+        silence_s = max(IDLE_S, activity.silence_s)
+        if began - self._traffic_at < silence_s:
+            return f"waiting for {silence_s:g} s without traffic: {entries} may still be in use"
         return ""
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 import msgspec
 
@@ -12,6 +13,7 @@ from relevo.model.services import Forwarding, Tunnel
 
 EndedServers = Mapping[ServerKey, ServerEntry]
 """Servers whose TCP connections must end (``node.balancer.ended_servers``). The entry has the forwarding method."""
+ANY_CLIENT: Final = Endpoint("0.0.0.0", 0)  # noqa: S104 - no socket is bound to it
 
 
 class EndedConnection(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -29,3 +31,8 @@ class EndedConnection(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     tunnel: Tunnel = Tunnel()
     drops_client: bool = False
     """Whether this node drops the client's segments. Otherwise the data plane or the host responds to them with a reset."""
+
+    @property
+    def is_pattern(self) -> bool:
+        """Whether the client is unknown. This then stands for every connection to ``virtual`` that the host resets."""
+        return self.client == ANY_CLIENT

@@ -19,6 +19,8 @@ from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 AWAITS_SERVER_FIN: Final = "CLOSE_WAIT"
 """The client has closed its side, and the server has not. The state occurs only if the replies pass through the node."""
+AWAITS_SERVER_FIN_S: Final = 60.0
+"""The timeout of that state in IPVS. After this time without traffic, no such entry is left."""
 LIVE_INACTIVE_STATES: Final = {"TCP": (AWAITS_SERVER_FIN, "FIN_WAIT"), "UDP": ("UDP",)}
 """Inactive states in which data can still arrive, by protocol. In the others, such as TIME_WAIT, an entry only expires."""
 
@@ -42,7 +44,7 @@ class ActivityReader:
         if any(server.established or server.gets_connections for _, server in self._active):
             return
         for service, server in self._active:
-            if not server.inactive or self._is_one_way(server):
+            if not server.inactive or not self._is_scanned(server):
                 continue
             # DNS has a TCP and a UDP service on the same address and port; count them separately. A firewall mark covers both.
             protocols = LIVE_INACTIVE_STATES if service.mark else (service.protocol,)
@@ -59,6 +61,16 @@ class ActivityReader:
                         templates=False,
                     )
 
+    def _is_scanned(self, server: ServerSnapshot) -> bool:
+        return not self._is_one_way(server) and not self._snapshot.balancer.slow_listing
+
+    def _may_await_fin(self) -> bool:
+        """Whether an entry in ``AWAITS_SERVER_FIN`` may exist that no scan has counted."""
+        if not self._snapshot.balancer.slow_listing:
+            return False
+        with_tcp = (server for service, server in self._active if service.mark or service.protocol == "TCP")
+        return any(server.inactive and not self._is_one_way(server) for server in with_tcp)
+
     def _is_one_way(self, server: ServerSnapshot) -> bool:
         """Whether the replies bypass the node. No state then shows that the server has closed, so a scan would not help."""
         return server.forwarding in (Forwarding.DR, Forwarding.TUN) and self._snapshot.balancer.plane != "proxy"
@@ -69,7 +81,7 @@ class ActivityReader:
         servers = [*self._active, *self._standby]
         awaiting_fin = sum(count for matching, count in counts.items() if matching.state == AWAITS_SERVER_FIN)
         half_open = sum(server.active - server.established for _, server in self._active)
-        one_way = sum(server.inactive for _, server in self._active if self._is_one_way(server))
+        unscanned = sum(server.inactive for _, server in self._active if not self._is_scanned(server))
         copies = sum(server.active + server.inactive for _, server in self._standby)
         # The results of suspended checks cannot change until the node becomes master.
         checked = [(service, real) for service, real in self._standby if not any(check.suspended for check in real.checks)]
@@ -80,10 +92,12 @@ class ActivityReader:
         )
         return ServerActivity(
             open=sum(server.established for _, server in self._active) + awaiting_fin,
-            unconfirmed=sum(counts.values()) - awaiting_fin + half_open + one_way + copies,
+            unconfirmed=sum(counts.values()) - awaiting_fin + half_open + unscanned + copies,
             traffic=sum(real.packets_in + real.packets_out + real.bytes_in + real.bytes_out for _, real in servers),
             accepting=next((_label(service, real) for service, real in servers if real.gets_connections), ""),
             not_serving=next(not_serving, "") if servers else "the server is no longer configured",
+            silence_s=AWAITS_SERVER_FIN_S if self._may_await_fin() else 0.0,
+            frozen_counters=self._snapshot.balancer.frozen_counters and bool(self._active),
         )
 
 

@@ -18,11 +18,11 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 import msgspec
 
-from relevo.model import Configuration, Forwarding, PlaneTimeouts, Sysctl, TunnelChecksum, TunnelKind
+from relevo.model import Configuration, Forwarding, PlaneTimeouts, ServiceKey, Sysctl, TunnelChecksum, TunnelKind
 from relevo.model import Protocol as Transport
 from relevo.model.access_lists import AccessChange, AccessListSummary, AccessPart, ListRead
 from relevo.model.configuration import KERNEL_TIMEOUTS
@@ -167,6 +167,26 @@ class LogSource(Protocol):
 
     async def read_log(self, *, enabled: bool) -> LogBatch:
         """Remove and return the oldest records of ended connections. ``enabled`` sets whether further ones are recorded."""
+
+
+@runtime_checkable
+class KernelTable(Protocol):
+    """The additional methods of a data plane whose table belongs to the kernel, and is shared with other programs."""
+
+    def set_configured(self, keys: frozenset[ServiceKey]) -> None:
+        """Set the services of the configuration, before each ``observe`` of a round. All others are foreign."""
+
+    async def receive_table(self) -> None:
+        """Wait until the masters have sent their connections to a node that has just started. ``PlaneError`` on failure."""
+
+    async def prepare_restart(self) -> None:
+        """Protect the open connections from the removal of their services, before ``remove`` with ``keep_connections``."""
+
+    def is_listing_slow(self) -> bool:
+        """Whether ``connections`` would take seconds, as of the last ``observe``."""
+
+    def are_counters_frozen(self) -> bool:
+        """Whether the kernel does not update the traffic counters."""
 
 
 class Plane(ConnectionSync, Protocol):

@@ -9,7 +9,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from ipaddress import IPv4Address, IPv6Address
+from functools import lru_cache
+from ipaddress import IPv6Address
 from typing import Final, NamedTuple
 
 _MIN_FIELDS: Final = 9
@@ -53,7 +54,7 @@ def read_connections(lines: Iterable[str]) -> Iterator[ConnectionLine]:
                 int(fields[8]),
                 *fields[9:11],
             )
-        except ValueError:
+        except (ValueError, OverflowError):
             continue
 
 
@@ -65,7 +66,8 @@ def read_origins(lines: Iterable[str]) -> Iterator[str]:
             yield fields[8]
 
 
+@lru_cache(maxsize=4096)  # the VIPs and servers occur in many lines
 def _address(text: str) -> str:
     """Parse an address: eight hexadecimal digits for IPv4; IPv6 in full, with or without brackets."""
     bare = text.strip("[]")
-    return str(IPv6Address(bare)) if ":" in bare else str(IPv4Address(int(bare, 16)))
+    return str(IPv6Address(bare)) if ":" in bare else "{}.{}.{}.{}".format(*int(bare, 16).to_bytes(4))

@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import shutil
 import socket
+import struct
 import subprocess
 import tempfile
 import time
@@ -26,6 +27,7 @@ from typing import Final
 from relevo.api import schema
 from relevo.api.client import send_request
 from relevo.errors import ControlError
+from relevo.model import ServerMode
 from relevo.model.service_table import SyncState
 from tests.netns.master_change.load import Load, Loss, Result, Target
 from tests.support.daemon import LIMIT_S, RELEVO, Daemon, write_key
@@ -37,6 +39,8 @@ PRIORITIES: Final = {"a": 150, "b": 100}
 FRONT, BACK = 72, 71
 UNSYNCED_S: Final = {"ebpf": 1.7, "ipvs": 4.7}
 """The age up to which a connection may not be synced: its first request is due after 1.5 s, and IPVS buffers for up to 3 s."""
+FILLER_PORTS: Final = (5000, 5001, 5002)
+TRANSFER_LIMIT_S: Final = schema.LISTING_TIMEOUT_S + LIMIT_S
 MARK_RULES: Final = """table inet marks {
     chain prerouting {
         type filter hook prerouting priority mangle
@@ -55,6 +59,8 @@ class Setup:
     ipv6: bool = False
     fwmark: bool = False
     advert_s: float = 0.2
+    filler: int = 0
+    """The number of UDP flows with which ``fill_table`` enlarges the connection table."""
     sync: str = "lvs_sync_daemon front V"
     programs: tuple[tuple[str, ...], tuple[str, ...]] = (RELEVO, RELEVO)
     """The commands of the two nodes, for a comparison with another release."""
@@ -140,6 +146,7 @@ class PartitionablePair:
         setup = self.setup
         settings = [f"data_plane {setup.plane}", setup.sync]
         settings += [f"lvs_sync_key file:{self._key}"] * setup.key
+        settings += ["lvs_timeouts udp 3600"] * bool(setup.filler)
         nodes = " ".join(self._address(FRONT, number) for number in SIDES.values())
         settings += [f"directors {nodes}", f"directors_key file:{self._key}"] * setup.directors
         addresses = [self._prefixed(FRONT, 9), *[f"{self._prefixed(BACK, 9)} dev back"] * ("back" in self._lans)]
@@ -157,6 +164,9 @@ class PartitionablePair:
             for number in (1, 2):
                 service += _block(f"real_server {self._address(*self._server(near, number))} {_port(near)}", ["weight 1"])
             lines += _block(f"virtual_server {'fwmark' if setup.fwmark else self.vip} {_port(near)}", service)
+        for port in FILLER_PORTS if setup.filler else ():
+            server = _block(f"real_server {self._address(*self._server('a', 1))} {port}", ["weight 1"])
+            lines += _block(f"virtual_server {self.vip} {port}", [f"lb_kind {setup.forwarding}", "protocol UDP", *server])
         return "\n".join([*lines, ""])
 
     def start_daemon(self, side: str) -> None:
@@ -192,7 +202,8 @@ class PartitionablePair:
         return False
 
     def _await_master(self, side: str) -> None:
-        wait_until(lambda: self.has_vip(side) and not self.has_vip(_other(side)), LIMIT_S, f"only {side} has the VIP")
+        limit_s = TRANSFER_LIMIT_S if self.setup.filler else LIMIT_S
+        wait_until(lambda: self.has_vip(side) and not self.has_vip(_other(side)), limit_s, f"only {side} has the VIP")
 
     def _await_sync(self, side: str) -> None:
         if self.setup.key:
@@ -208,10 +219,40 @@ class PartitionablePair:
         yield result
         vars(result).update(vars(self.load.stop()))
 
+    def fill_table(self) -> None:
+        with self.inside("client-a"), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP) as sock:
+            for number in range(self.setup.filler):
+                source, service = divmod(number, len(FILLER_PORTS))
+                sock.sendto(struct.pack("!4H", 2000 + source, FILLER_PORTS[service], 8, 0), (self.vip, 0))
+
+    def entries(self, side: str) -> int:
+        services = self._daemons[side].snapshot().balancer.services
+        return sum(server.active + server.inactive for service in services for server in service.servers)
+
+    def request(self, side: str, request: schema.Request) -> object:
+        return send_request(self._daemons[side].run_dir, request, TRANSFER_LIMIT_S)
+
+    def removal_s(self, side: str) -> float:
+        """Return the time until a server of the filler has left the kernel's table, and put it back."""
+        service, server = f"{self.vip}:{FILLER_PORTS[0]}", self._address(*self._server("a", 1))
+        entry = f"{socket.inet_aton(server).hex().upper()}:{FILLER_PORTS[0]:04X}"
+
+        def is_listed() -> bool:
+            with self.inside(side):
+                return entry in Path("/proc/thread-self/net/ip_vs").read_text()
+
+        wait_until(is_listed, LIMIT_S, "the server is in the table")
+        started = time.monotonic()
+        self.request(side, schema.Server(service, server, ServerMode.MAINT))
+        wait_until(lambda: not is_listed(), LIMIT_S, "the server is removed")
+        elapsed_s = time.monotonic() - started
+        self.request(side, schema.Server(service, server, ServerMode.READY))
+        return elapsed_s
+
     def fail_over(self) -> None:
         """Run a planned failover on the current master."""
         master = "a" if self.has_vip("a") else "b"
-        send_request(self._daemons[master].run_dir, schema.Failover("V"), LIMIT_S)
+        self.request(master, schema.Failover("V"))
         self._await_master(_other(master))
         if master == "b":  # node b may preempt again
             send_request(self._daemons["b"].run_dir, schema.Failover("V", back=True), LIMIT_S)
@@ -221,7 +262,7 @@ class PartitionablePair:
         self._await_master("b")
 
     def preempt_by_start(self) -> None:
-        """Start node ``a`` after ``stop_master``. It preempts without waiting for connection sync."""
+        """Start node ``a`` after ``stop_master``. It has no ``preempt_when_synced``."""
         self.start_daemon("a")
         self._await_master("a")
 

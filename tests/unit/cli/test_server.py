@@ -245,6 +245,22 @@ def test_activity_has_every_counter_and_searches_only_the_entries_of_the_server(
     assert str(RemainingCapacity("web", 1, 1, 1, False)).endswith("; 1 connection is still open")
 
 
+@pytest.mark.parametrize(
+    ("limitation", "forwarding", "is_pending"),
+    [
+        ("slow_listing", "NAT", [True, True, False]),
+        ("slow_listing", "DR", [True, False, False]),
+        ("frozen_counters", "DR", [True, True, True]),
+    ],
+)
+def test_wait_is_longer_without_a_scan_or_without_counters(limitation, forwarding, is_pending):
+    shown = node(service(replace(DRAINED, active=0, inactive=3, forwarding=forwarding)))
+    shown = replace(shown, balancer=replace(shown.balancer, **{limitation: True}))
+    reader, detector = ActivityReader(shown, [ServerOverride(NAME, SERVER, ServerMode.DRAIN)]), server.IdleDetector()
+    assert not list(reader.filters())
+    assert [bool(detector.pending(reader.activity({}), now, now)) for now in (0, 59, 60)] == is_pending
+
+
 def activity_on_a_backup(shown_server, *, whole_cluster=True, state="BACKUP") -> ServerActivity:
     shown = in_a_pair(service(shown_server), workers=(replace(SILENT, answered=True), replace(SILENT, role="web")))
     backup = replace(shown.vrrp.instances[0], state=state, addresses=("192.0.2.79/32", "192.0.2.80/32"))

@@ -411,13 +411,22 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             self.report(Incident(text, kind=IncidentKind.CONTINUED))
         return self._speaker_error
 
+    @property
+    def listing_delay_s(self) -> float:
+        """The longest time for which ``complete_sync`` waits for a listing of IPVS; 0 if it needs none."""
+        if self.daemon.configuration.global_defs.lvs_sync_daemon is None or self.process is None:
+            return 0.0
+        return schema.LISTING_TIMEOUT_S if self.daemon.plane.name == "ipvs" else 0.0
+
     async def complete_sync(self) -> None:
         """Sync every connection to the peers before a planned failover or a stop, and log the result."""
         synchronises = self.daemon.configuration.global_defs.lvs_sync_daemon is not None
         if not synchronises or not self.daemon.find(VrrpComponent).masters or self.process is None:
             return
+        if self.daemon.stopping and self.listing_delay_s:
+            systemd.notify(f"EXTEND_TIMEOUT_USEC={round((self.listing_delay_s + STOP_S) * 1e6)}")
         try:
-            total = (await self.call(ipc_messages.CompleteSync(), FULL_SYNC_TIMEOUT_S)).total
+            total = (await self.call(ipc_messages.CompleteSync(), self.listing_delay_s or FULL_SYNC_TIMEOUT_S)).total
         except ControlError as error:
             self.report(Incident(f"connection sync is incomplete: {error}", kind=IncidentKind.CONTINUED))
         else:

@@ -7,14 +7,15 @@ import contextlib
 from collections.abc import Callable
 from typing import Final
 
+from relevo.api.schema import LISTING_TIMEOUT_S
 from relevo.daemon.balancer.ipc_messages import SyncChanged
 from relevo.errors import PlaneError
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident
 from relevo.model.problem_kinds import IncidentKind
 from relevo.model.service_table import SyncTask
-from relevo.node.vrrp.inputs import Synced
-from relevo.planes.interface import Plane
+from relevo.node.vrrp.inputs import PlaneReady, Synced
+from relevo.planes.interface import KernelTable, Plane
 
 FINISH_TIMEOUT_S: Final = 3.0
 """The limit for the last sync before an exit. The supervisor kills the worker after ``child_wait_time``, by default 5 s."""
@@ -30,6 +31,7 @@ class SyncControl:
         self._send = send
         self._is_configured = self._was_master = False
         self._loss_report: asyncio.Task[None] | None = None
+        self._table_wait: asyncio.Task[None] | None = None
 
     async def configure(self, task: SyncTask | None) -> str:
         """Run connection sync as ``task`` requires, or stop it with ``None``. Return the error, or an empty string."""
@@ -44,8 +46,25 @@ class SyncControl:
             with contextlib.suppress(PlaneError, OSError):  # the next reconciliation repeats this, and reports the error
                 await self.configure(current())
 
+    def report_ready(self) -> None:
+        """Let VRRP preempt, as soon as this node has the master's connections. A takeover from a failed master never waits."""
+        if self._is_configured and isinstance(self._plane, KernelTable):
+            self._table_wait = asyncio.create_task(self._report_ready_with_table(self._plane), name="table of the master")
+        else:
+            self._send(PlaneReady())
+
+    async def _report_ready_with_table(self, plane: KernelTable) -> None:
+        try:
+            await asyncio.wait_for(plane.receive_table(), LISTING_TIMEOUT_S)
+        except (TimeoutError, PlaneError) as error:
+            reason = str(error) or f"the master's connections did not arrive within {LISTING_TIMEOUT_S:g} s"
+            self._send(Incident(f"connection sync is incomplete: {reason}", kind=IncidentKind.CONTINUED))
+        self._send(PlaneReady())
+
     async def finish(self) -> None:
         """Send the connections that have opened while the VIPs moved. Call this after their release, and before the exit."""
+        if self._table_wait is not None:
+            self._table_wait.cancel()
         if not self._was_master:
             return
         try:

@@ -13,6 +13,7 @@ from relevo.daemon.balancer.ipc_messages import CompleteSync, PlaneCall, PlaneRe
 from relevo.errors import PlaneError
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Reporter
+from relevo.host.background_tasks import in_daemon_thread
 from relevo.model import PlaneTimeouts
 from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import Flow, Operation
@@ -55,7 +56,8 @@ async def _connections(request: Connections, plane: Plane) -> ConnectionList:
     if request.drop:
         return ConnectionList(await plane.drop(request.filter))
     matches = request.filter.predicate()
-    matching = [connection for connection in await plane.connections() if matches(connection)]
+    listed = await plane.connections()
+    matching = await in_daemon_thread(lambda: list(filter(matches, listed)))  # health checks continue meanwhile
     return ConnectionList(len(matching), matching[: request.limit or None])
 
 

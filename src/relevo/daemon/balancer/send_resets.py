@@ -23,6 +23,7 @@ from relevo.host.sockets.tcp_capture import TcpCapture
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.problem_kinds import IncidentKind
 from relevo.node.balancer.connection_resets import BURST_S, ConnectionResets, Send
+from relevo.node.balancer.unlisted_connections import UnlistedConnections
 
 READ_S: Final = 2 * BURST_S
 """The longest time for which the thread reads segments before it looks for new connections."""
@@ -66,6 +67,7 @@ class _Run:
         self._capture = capture
         self._sender = sender
         self._resets = ConnectionResets(secrets.randbits(31))
+        self._unlisted = UnlistedConnections()
         self._route_to = functools.cache(route_to)
         self._port_pairs = 0
         self._last_error = ""
@@ -76,20 +78,29 @@ class _Run:
             if queue:
                 self._add_all(queue)
             self._send(self._resets.expire(time.monotonic()))
+            self._unlisted.expire(time.monotonic())
             deadline = self._resets.deadline()
+            if deadline is None:
+                deadline = self._unlisted.deadline()
             if deadline is None or cancelled.is_set():
                 return self._result()
             # The responses to a burst must be read before the next one, even if sending it has taken the whole interval.
             read_s = min(max(deadline - time.monotonic(), BURST_S), READ_S)
             for captured in self._capture.read(read_s):
-                self._send(self._resets.receive(captured.segment, is_outgoing=captured.packet_type == socket.PACKET_OUTGOING))
+                segment, is_outgoing = captured.segment, captured.packet_type == socket.PACKET_OUTGOING
+                self._send(self._resets.receive(segment, is_outgoing=is_outgoing))
+                if is_outgoing and not self._resets.has_client(segment.destination, segment.source):
+                    queue.extend(self._unlisted.match(segment))
 
     def _add_all(self, queue: deque[EndedConnection]) -> None:
         while queue:
             connection = queue.popleft()
+            if connection.is_pattern:
+                self._unlisted.add(connection, time.monotonic())
+                continue
             for source, destination in self._resets.add(connection, is_server_open=not self._abort_local_server(connection)):
                 self._port_pairs |= port_pair_bit(source.port, destination.port)
-        self._capture.set_filter(accept_port_pairs(self._port_pairs))
+        self._capture.set_filter(accept_port_pairs(self._port_pairs, all_resets=self._unlisted.deadline() is not None))
 
     def _abort_local_server(self, connection: EndedConnection) -> bool:
         """Close the socket of a server on this node; return whether it is closed."""

@@ -160,7 +160,8 @@ async def _stop(request: schema.Stop, daemon: Daemon) -> schema.Stopping:
     _stop_for(daemon, _requester(request), request.plane)
     bgp, processes = daemon.configuration.bgp, daemon.configuration.global_defs.processes
     drain_s = 2 * bgp.drain_time_s if bgp else 0.0  # the routes are marked first, and then withdrawn
-    return schema.Stopping(delay_s=drain_s + (processes.shutdown_script_timeout_s if processes.shutdown_script else 0.0))
+    script_s = processes.shutdown_script_timeout_s if processes.shutdown_script else 0.0
+    return schema.Stopping(delay_s=drain_s + script_s + daemon.find(BalancerComponent).listing_delay_s)
 
 
 @dispatch.register
@@ -190,7 +191,7 @@ async def _plane(_: schema.Plane, daemon: Daemon) -> schema.PlaneName:
 
 @dispatch.register
 async def _connections(request: schema.Connections, daemon: Daemon) -> schema.ConnectionList | None:
-    return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).connections
+    return (await daemon.find(BalancerComponent).call(request, schema.LISTING_TIMEOUT_S)).connections
 
 
 @dispatch.register
@@ -205,7 +206,7 @@ async def _access(request: schema.Access, daemon: Daemon) -> AccessListSummary |
 
 @dispatch.register
 async def _trace(request: schema.Trace, daemon: Daemon) -> schema.TraceReport | None:
-    return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).trace
+    return (await daemon.find(BalancerComponent).call(request, schema.LISTING_TIMEOUT_S)).trace
 
 
 @dispatch.register

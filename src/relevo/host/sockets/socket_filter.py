@@ -76,6 +76,7 @@ _SOURCE_IN_IPV6: Final = 8 + 12
 _TARGET_IN_ADVERTISEMENT: Final = 48 + 12
 
 _SOURCE_PORT, _DESTINATION_PORT, _SEQUENCE, _ACKNOWLEDGED, _TCP_FLAGS = 0, 2, 4, 8, 13  # in the TCP header
+_LENGTH_IN_UDP, _UDP_HEADER_BYTES = 4, 8
 _PORT_PAIR_BITS: Final = 2048
 
 # Offsets in a netlink message about a route, and the types of such messages (rtnetlink(7)).
@@ -205,10 +206,12 @@ def port_pair_bit(first: int, second: int) -> int:
     return 1 << (first ^ second) % _PORT_PAIR_BITS
 
 
-def accept_port_pairs(bitmap: int) -> list[Instruction]:
+def accept_port_pairs(bitmap: int, *, all_resets: bool = False) -> list[Instruction]:
     """Return a filter that passes the TCP segments whose ``port_pair_bit`` is set. Its size is limited for any number of them."""
-    program = [
-        *_require_tcp(),
+    program = _require_tcp()
+    if all_resets:
+        program += [Instruction(_LOAD_BYTE + _INDEXED, 0, 0, _TCP_FLAGS), Instruction(_JUMP_ANY_BIT, 0, 1, tcp.RST), _ACCEPT]
+    program += [
         Instruction(_LOAD_HALF + _INDEXED, 0, 0, _SOURCE_PORT),
         Instruction(_STORE, 0, 0, 2),
         Instruction(_LOAD_HALF + _INDEXED, 0, 0, _DESTINATION_PORT),
@@ -264,6 +267,11 @@ def _require_any(load: int, offsets: Sequence[int], values: Collection[int]) -> 
             test.insert(0, Instruction(_JUMP_EQUAL, len(test), 0, value))
         test.insert(0, Instruction(load, 0, 0, offset))
     return test
+
+
+def accept_udp_size(size: int) -> list[Instruction]:
+    """Return a filter for a UDP socket that passes the datagrams with a payload of this size."""
+    return [*_require(_LOAD_HALF, _LENGTH_IN_UDP, _UDP_HEADER_BYTES + size), _ACCEPT]
 
 
 def reject_all() -> list[Instruction]:

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
 from typing import Final, Self
 
-from relevo.host.sockets.socket_filter import limit_senders
+from relevo.host.sockets.socket_filter import accept_udp_size, attach_filter, limit_senders
 from relevo.host.sockets.socket_setup import enlarge_buffer, opening_udp
 
 BUFFER: Final = 8 << 20
@@ -60,6 +60,13 @@ class SyncSender:
                 sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, ttl)
                 sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)
         self._socket = sock
+
+    def deliver_locally(self) -> None:
+        """Let this node's members of the group receive the messages too."""
+        if self._socket.family == socket.AF_INET6:
+            self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 1)
+        else:
+            self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 1)
 
     def send(self, message: bytes) -> None:
         """Send one message to the group or to each peer, without blocking. Raises the ``OSError`` of the last one that failed."""
@@ -130,6 +137,10 @@ class SyncReceiver:
 
     def _memory_info(self) -> tuple[int, ...]:
         return _MEMINFO.unpack(self._socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO.size))
+
+    def accept_only_size(self, size: int) -> None:
+        """Make the kernel drop messages of any other size. Raises ``OSError`` on failure."""
+        attach_filter(self._socket, accept_udp_size(size))
 
     def limit(self, senders: Sequence[str] | None, sample: int) -> None:
         """Make the kernel drop all but one in ``sample`` messages that are not from ``senders``; ``None`` removes the filter.

@@ -87,6 +87,9 @@ class ConnectionResets:
         self.total += 1
         return (connection.client, connection.virtual), (connection.destination, connection.source)
 
+    def has_client(self, client: Endpoint, virtual: Endpoint) -> bool:
+        return (client, virtual) in self._by_client
+
     def deadline(self) -> float | None:
         if self._new:
             return self._next_burst_at

@@ -9,19 +9,17 @@ connection, unless the administrator has set the sysctl. Entries that stay expir
 
 from __future__ import annotations
 
-import contextlib
-import os
-import re
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from relevo.host.network.inspect_firewall_and_routing import kernel_version
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.ended_connections import EndedConnection, EndedServers
+from relevo.model.ended_connections import ANY_CLIENT, EndedConnection, EndedServers
 from relevo.model.service_table import Connection, ServerEntry, ServerKey, ServiceEntry, ServiceState
-from relevo.model.sysctls import EXPIRE_NODEST_CONN
 from relevo.planes.ipvs import convert
-from relevo.planes.ipvs.kernel import SYSCTLS, KernelIpvs
+from relevo.planes.ipvs.kernel import KernelIpvs
+from relevo.planes.ipvs.nodest_sysctl import NodestSysctl
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Command
 
@@ -54,21 +52,9 @@ def clients_by_target(connections: Iterable[Connection]) -> dict[Target, list[En
 class EntryRemover:
     """All calls need the lock of the table."""
 
-    def __init__(self) -> None:
-        self._has_cleared_sysctl = False
+    def __init__(self, sysctl: NodestSysctl) -> None:
+        self._sysctl = sysctl
         self._ended: set[ServerKey] = set()  # their remaining entries may be deleted with those of a later server
-
-    def keep_entries(self) -> None:
-        """Keep the entries of removed servers until ``restore_sysctl``, even if the administrator has set the sysctl."""
-        with contextlib.suppress(OSError):
-            if _is_sysctl_set():
-                _write_sysctl(0)
-                self._has_cleared_sysctl = True
-
-    def restore_sysctl(self) -> None:
-        if self._has_cleared_sysctl:
-            self._has_cleared_sysctl = False
-            _write_sysctl(1)
 
     def forget(self, server: ServerKey) -> None:
         """Record that a server is in the table again."""
@@ -91,7 +77,7 @@ class EntryRemover:
         found: dict[Target, ServerEntry] = {}
         affects_others = False
         for target in clients:
-            owners = set(_possible_owners(target, services, marks))
+            owners = set(possible_owners(target, services, marks))
             if owners & present:
                 continue
             if not owners & self._ended:
@@ -99,10 +85,9 @@ class EntryRemover:
             elif target.protocol is Protocol.TCP and (servers := owners & ended.keys()):
                 found[target] = ended[servers.pop()]
         is_deleted = False
-        if not has_unlisted:
-            if self._has_cleared_sysctl or not affects_others:
-                is_deleted = _delete_entries(kernel)
-            self.restore_sysctl()
+        may_delete = self._sysctl.is_set_by_administrator or not affects_others
+        if may_delete and not has_unlisted:
+            is_deleted = _delete_entries(kernel, self._sysctl)
         return [
             _connection(client, target, entry, is_deleted=is_deleted)
             for target, entry in found.items()
@@ -110,7 +95,16 @@ class EntryRemover:
         ]
 
 
-def _possible_owners(target: Target, services: Collection[ServiceKey], marks: Sequence[ServiceKey]) -> Iterator[ServerKey]:
+def unlisted_connections(ended: EndedServers) -> list[EndedConnection]:
+    """Return a pattern for each server whose service has an address and a port."""
+    return [
+        _connection(ANY_CLIENT, Target(key.protocol, key.endpoint, server), entry, is_deleted=True)
+        for (key, server), entry in ended.items()
+        if key.endpoint.port
+    ]
+
+
+def possible_owners(target: Target, services: Collection[ServiceKey], marks: Sequence[ServiceKey]) -> Iterator[ServerKey]:
     """Yield the servers to which a connection may belong. The kernel does not list its firewall mark."""
     exact = ServiceKey(target.protocol, target.virtual)
     any_port = ServiceKey(target.protocol, Endpoint(target.virtual.address, 0))
@@ -138,10 +132,9 @@ def _connection(client: Endpoint, target: Target, entry: ServerEntry, *, is_dele
     )
 
 
-def _delete_entries(kernel: KernelIpvs) -> bool:
+def _delete_entries(kernel: KernelIpvs, sysctl: NodestSysctl) -> bool:
     """Delete the entries of all removed servers; return whether the kernel can do that."""
-    version = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
-    if version < DELETES_SINCE:
+    if kernel_version() < DELETES_SINCE:
         return False
     service = convert.service_of(ServiceEntry(key=ServiceKey(Protocol.TCP, _TEMPORARY), scheduler="none"))
     server = convert.destination_of(ServerEntry(endpoint=_TEMPORARY, weight=0, forwarding=Forwarding.DR))
@@ -150,22 +143,11 @@ def _delete_entries(kernel: KernelIpvs) -> bool:
         (Command.NEW_DEST, wire.encode_destination(service.identity, server)),
         (Command.DEL_SERVICE, wire.encode_service_key(service.identity)),
     ]
-    try:
-        was_set = _is_sysctl_set()
-        _write_sysctl(1)
-    except OSError:  # a container's sysctls are read-only
+    if not sysctl.override(1):
         return False
     try:
         errors = kernel.change(commands)
     finally:
-        _write_sysctl(int(was_set))
+        sysctl.override(None)
     time.sleep(DELETION_S)
     return not any(errors)
-
-
-def _is_sysctl_set() -> bool:
-    return (SYSCTLS / EXPIRE_NODEST_CONN.name).read_text(encoding="ascii").strip() != "0"
-
-
-def _write_sysctl(value: int) -> None:
-    (SYSCTLS / EXPIRE_NODEST_CONN.name).write_text(str(value), encoding="ascii")

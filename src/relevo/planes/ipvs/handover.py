@@ -1,7 +1,10 @@
 """Keeps connections when the master changes, on the ``ipvs`` data plane.
 
-The kernel's sync daemon sends a connection only after its third packet, buffers for two seconds, and discards the buffer when it
-stops. The previous master therefore sends its table itself, and the new master drops resets until that table has arrived.
+The kernel's sync daemon sends a connection only when it has traffic, buffers for up to 3 s, and discards the buffer when
+it stops. The previous master therefore sends its table itself, and the new master drops resets until that table has arrived.
+
+A large table takes long to list, so established connections do not depend on that: a starting node requests the table before it
+preempts, the kernel sends every later connection, and its daemon keeps running until it has sent its buffer.
 """
 
 from __future__ import annotations
@@ -10,25 +13,26 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, NamedTuple
 
 from relevo.errors import PlaneError
 from relevo.host.sockets.sync_socket import SyncReceiver, interface_index
-from relevo.model.service_table import ServiceState, SyncTask
+from relevo.model.service_table import SyncTask
 from relevo.planes.interface import PlaneEvent
-from relevo.planes.ipvs import reset_filter, sync
+from relevo.planes.ipvs import expire_entries, reset_filter, sync, table_transfer
 from relevo.planes.ipvs.reset_filter import Endpoints
+from relevo.planes.ipvs.table_sender import TableSender
+from relevo.planes.ipvs.table_transfer import TableRequest
 from relevo.planes.run_in_thread import in_thread
-from relevo.planes.sync_transitions import HANDOVER_S, Phase, Transitions
+from relevo.planes.sync_transitions import Phase, Transitions
 from relevo.wire import ipvs_sync
+from relevo.wire.sync_notice import UNREQUESTED, Kind, Notice
 
-SETTLE_S: Final = 0.1
-"""The pause before the table is read a second time after a release, for the packets that were still on their way."""
+FLUSH_S: Final = 3.5
+"""The time in which the kernel's master daemon sends its buffer."""
 LISTEN_PAUSE_S: Final = 0.2
 """The pause after a peer's message was seen. Only its arrival matters here: the kernel's daemon imports it."""
-READ_LIMIT: Final = 64
-"""Datagrams that are examined for a peer's entries at a time."""
 
 
 class _Interface(NamedTuple):
@@ -43,19 +47,23 @@ def _interfaces(task: SyncTask) -> set[_Interface]:
 
 
 class Handover:
-    """Follows the tasks of ``configure``. ``report`` receives the failures that no caller waits for."""
+    """Follows the tasks of ``configure``. ``report`` receives the failures that no caller waits for.
 
-    def __init__(self, report: Callable[[PlaneEvent], None]) -> None:
+    ``update_kernel`` is called when the kernel's sync must change before the next ``configure``.
+    """
+
+    def __init__(self, report: Callable[[PlaneEvent], None], update_kernel: Callable[[], Awaitable[None]]) -> None:
         self._report = report
         self._task: SyncTask | None = None
         self._transitions = Transitions()
         self._background: set[asyncio.Task[None]] = set()
+        self._notices: asyncio.Task[None] | None = None
+        self._interface_index = 0  # to which the sockets are bound
         # Sending.
-        self.table: Sequence[ServiceState] = ()  # as last observed; it has the marks of the connections
-        self._sending = asyncio.Lock()
-        self._sent: set[int] = set()  # the connections sent in this handover
-        self._handover_ends_at = -math.inf
+        self.sender = TableSender(report, update_kernel)
+        self._released_at = -math.inf
         # Receiving.
+        self._request: TableRequest | None = None
         self._filtering = asyncio.Lock()
         self._endpoints = Endpoints()
         self._filters: dict[_Interface, Endpoints | None] = {}  # ``None`` if a previous worker may have left one
@@ -69,21 +77,40 @@ class Handover:
         if task is None:
             for pending in self._background:
                 pending.cancel()
+            self.sender.stop()
             self._transitions = Transitions()
         else:
             if previous is None:
                 self._filters = dict.fromkeys(_interfaces(task))
-            if not self._in_handover or self._transitions.is_takeover(task):
-                self._sent.clear()
-            if self._transitions.update(task, now):
-                self._handover_ends_at = now + HANDOVER_S
-                self._spawn(self._send_after_release(task))
-        if self._listener is not None and (task != previous or self._listener.done()):
-            self._listener.cancel()
-            self._listener = None
-        if task is not None and self._listener is None and self._transitions.is_sole_master:
-            self._listener = self._spawn(self._listen(task))
+            if self._transitions.is_takeover(task):
+                self.sender.take_over(task.masters)
+            if self._transitions.update(task, now) and previous is not None:
+                self._released_at = now
+                self.sender.release(task, previous.masters - task.masters)
+            self._open_sockets(task, has_changed=task != previous)
         await self._update_filters()
+
+    def _open_sockets(self, task: SyncTask, *, has_changed: bool) -> None:
+        index = interface_index(task.interface)
+        listeners = [listener for listener in (self._notices, self._listener) if listener is not None]
+        if not has_changed and index == self._interface_index and not any(listener.done() for listener in listeners):
+            return
+        for listener in listeners:
+            listener.cancel()
+        self._interface_index = index
+        self._notices = self._spawn(table_transfer.listen(task, self._receive_notice))
+        self._listener = self._spawn(self._listen(task)) if self._transitions.is_sole_master else None
+
+    def _receive_notice(self, notice: Notice, source: str) -> None:
+        if self._request is not None:
+            self._request.receive(notice, source)
+        if self._task is None or not self._transitions.is_master:
+            return
+        if notice.kind is Kind.REQUEST and not sync.unsupported_reason(self._task):
+            self.sender.serve(self._task, notice.request)
+        elif notice == Notice(Kind.SENDING, UNREQUESTED):
+            self._transitions.extend_transfer(time.monotonic() + table_transfer.SILENCE_S)
+            self._spawn(self._update_filters())
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work, name="synchronisation: handover")
@@ -94,36 +121,30 @@ class Handover:
     # -- the previous master -----------------------------------------------------------------------------------
 
     @property
-    def _in_handover(self) -> bool:
-        return time.monotonic() < self._handover_ends_at or self._sending.locked()
+    def needs_master_daemon(self) -> bool:
+        """Whether the kernel's buffer may have connections that the peers lack. After a transfer, it has only older states."""
+        return self.sender.has_unsent_release and time.monotonic() < self._released_at + FLUSH_S
 
     async def complete(self) -> int:
         """Send the connections that were not sent in this handover; return their number. Raise ``PlaneError`` on failure."""
-        if self._task is None or not (self._transitions.is_master or self._in_handover):
+        if self._task is None or not (self._transitions.is_master or self.sender.in_handover):
             return 0
-        if not self._in_handover:
-            self._sent.clear()
-        return await self._send(self._task)
-
-    async def _send(self, task: SyncTask) -> int:
-        async with self._sending:
-            try:
-                return await in_thread(sync.send_connections, task, self._sent, self.table)
-            except OSError as error:
-                self._sent.clear()
-                raise PlaneError(f"cannot send all connections on {task.interface}: {error.strerror or error}") from error
-            finally:
-                self._handover_ends_at = time.monotonic() + HANDOVER_S
-
-    async def _send_after_release(self, task: SyncTask) -> None:
-        try:
-            await self._send(task)
-            await asyncio.sleep(SETTLE_S)
-            await self._send(task)
-        except PlaneError as error:  # the interface may be down, which is a common reason to release the VIPs
-            self._report(PlaneEvent(f"connection sync: {error}"))
+        return await self.sender.send_remaining(self._task)
 
     # -- the new master ----------------------------------------------------------------------------------------
+
+    async def receive_table(self) -> None:
+        """Request the tables of the masters, and wait for them. Raise ``PlaneError`` if a master stops sending its table."""
+        request = self._request = TableRequest()
+        try:
+            while self._task is not None and not self._task.masters and request.is_pending:
+                if not request.has_response:
+                    table_transfer.send(self._task, request.notice)
+                await asyncio.sleep(table_transfer.REPEAT_S)
+        finally:
+            self._request = None
+        if request.has_unfinished_transfer:
+            raise PlaneError("the master did not finish sending its connections")
 
     async def protect(self, endpoints: Endpoints) -> None:
         """Set the endpoints whose resets are dropped while the master changes."""
@@ -132,18 +153,12 @@ class Handover:
 
     async def _listen(self, task: SyncTask) -> None:
         """Detect the entries of another master. If the socket fails, so does the kernel's daemon, which is reported."""
-        loop, readable = asyncio.get_running_loop(), asyncio.Event()
         with contextlib.suppress(OSError):
             while True:
                 with contextlib.closing(SyncReceiver(task.interface, task.group, task.port)) as receiver:
-                    loop.add_reader(receiver.fileno(), readable.set)
-                    try:
-                        await readable.wait()
-                    finally:
-                        loop.remove_reader(receiver.fileno())
-                    readable.clear()
-                    messages = [message for message, _ in receiver.receive(READ_LIMIT)]
-                if any(ipvs_sync.decode(message, task.sync_id).entries for message in messages):
+                    messages = await table_transfer.next_messages(receiver)
+                entries = (entry for message, _ in messages for entry in ipvs_sync.decode(message, task.sync_id).entries)
+                if any(entry.seconds != expire_entries.TIMEOUT_S for entry in entries):  # those are this node's own
                     self._transitions.record_peer(time.monotonic())
                     await self._update_filters()
                 await asyncio.sleep(LISTEN_PAUSE_S)

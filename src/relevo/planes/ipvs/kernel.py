@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cache
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol, TypeVar
 
 from relevo.errors import HostError, PlaneError
 from relevo.host.network import kernel_modules
@@ -22,6 +22,8 @@ SYSCTLS: Final = Path("/proc/sys/net/ipv4/vs")
 MODULE: Final = "ip_vs"
 STOP_DAEMON_TIMEOUT_S: Final = 1.0
 """How long ``stop_daemon`` waits for a reply, which the kernel may not send."""
+
+Result = TypeVar("Result")
 
 
 class KernelIpvs:
@@ -97,6 +99,19 @@ class KernelIpvs:
         if reply is None:
             raise Malformed(Fault.MISSING, "answer")
         return reply
+
+
+class WithKernel(Protocol):
+    async def __call__(self, work: Callable[[KernelIpvs], Result]) -> Result:
+        """Run ``work`` in a thread, with the lock of the table. Raise ``PlaneError`` on failure."""
+
+
+def read_sysctl(name: str) -> str | None:
+    """Return the value of an IPVS sysctl; ``None`` if this kernel does not provide it."""
+    try:
+        return (SYSCTLS / name).read_text(encoding="ascii").strip()
+    except OSError:
+        return None
 
 
 def _connect() -> GenericNetlink:

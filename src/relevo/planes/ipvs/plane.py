@@ -18,7 +18,6 @@ from typing import Final, TypeVar
 import msgspec
 
 from relevo.errors import PlaneError
-from relevo.host.background_tasks import in_daemon_thread
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl, TunnelChecksum, TunnelKind, sysctls
 from relevo.model.ended_connections import EndedConnection, EndedServers
 from relevo.model.scheduling import ALGORITHMS
@@ -47,20 +46,22 @@ from relevo.model.service_table import (
 from relevo.planes.capacity import FixedCapacity
 from relevo.planes.ephemeral_ports import EphemeralPorts
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
-from relevo.planes.ipvs import convert, reset_filter, sync
+from relevo.planes.ipvs import convert, listing
+from relevo.planes.ipvs.automatic_sysctls import AutomaticSysctls
 from relevo.planes.ipvs.commands import command_of, precheck, refusal_of
-from relevo.planes.ipvs.end_connections import EntryRemover, clients_by_target
 from relevo.planes.ipvs.groups import Groups
-from relevo.planes.ipvs.handover import Handover
 from relevo.planes.ipvs.handshakes import HandshakeEstimator
-from relevo.planes.ipvs.kernel import PROC, SYSCTLS, KernelIpvs
+from relevo.planes.ipvs.kernel import SYSCTLS, KernelIpvs, read_sysctl
+from relevo.planes.ipvs.kernel_sync import KernelSync
+from relevo.planes.ipvs.nodest_sysctl import NodestSysctl
+from relevo.planes.ipvs.removed_servers import RemovedServers
+from relevo.planes.ipvs.restart import PLACEHOLDERS, Placeholders
 from relevo.planes.ipvs.sysctls import ConfiguredSysctls
 from relevo.planes.ipvs.timeouts import change_timeouts, restore_timeouts
-from relevo.planes.ipvs.trace import trace
+from relevo.planes.ipvs.trace import may_have_entries, trace
 from relevo.planes.no_access_lists import NoAccessLists
 from relevo.planes.run_in_thread import in_thread
 from relevo.wire.ipvs_netlink import Destination, Service
-from relevo.wire.ipvs_proc import read_connections
 from relevo.wire.netlink import Malformed
 
 FALLBACK: Final = "wlc"
@@ -105,17 +106,19 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         self._events: list[PlaneEvent] = []
         self._declared: dict[ServiceKey, ServiceEntry] = {}  # the services as they were applied
         self._servers: dict[ServiceKey, dict[Endpoint, ServerEntry]] = {}  # likewise their servers
-        self._task: SyncTask | None = None
-        self._sync_problem = ""
-        self._handover = Handover(self._queue_event)
+        self._configured: frozenset[ServiceKey] = frozenset()
+        self._automatic_sysctls = AutomaticSysctls(SYSCTLS)
+        self._sync = KernelSync(self._with_kernel, self._automatic_sysctls, self._queue_event)
         self._handshakes = HandshakeEstimator()
         self._groups = Groups(self._read_service, self._write, self._queue_event)
         self._kernel_ports = EphemeralPorts()
         self._floating: frozenset[str] = frozenset()
         self._sysctls = ConfiguredSysctls(SYSCTLS)
-        self._remover = EntryRemover()
-        self._unlisted: dict[ServerKey, ServerEntry] = {}  # ended servers whose connections have not been listed yet
-        self._has_unlisted = asyncio.Event()
+        self._removed = RemovedServers(NodestSysctl(SYSCTLS), self._with_kernel, self._read_table, self._queue_event)
+        self._listing = listing.SharedListing()
+        self._is_large = False
+        self._placeholders = Placeholders()
+        self._before_restart: Sequence[ServiceState] = ()
 
     def capabilities(self) -> Capabilities:
         return ipvs_capabilities()
@@ -125,12 +128,17 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
 
     # -- the table ---------------------------------------------------------------------------------------------
 
+    def set_configured(self, keys: frozenset[ServiceKey]) -> None:
+        self._configured = keys
+
+    def _own(self, table: Iterable[ServiceState]) -> list[ServiceState]:
+        return [state for state in table if state.service.key in self._configured]
+
     async def observe(self) -> list[ServiceState]:
         """Return the kernel's services, including those of other programs, except for unsupported protocols."""
         table = self._handshakes.update(await self._with_kernel(self._observe))
-        if self._task is not None:
-            self._handover.table = table
-            await self._handover.protect(reset_filter.endpoints_of(table, self._floating))
+        foreign = {state.service.key for state in table} - self._configured
+        await self._sync.observe(self._own(table), foreign, self._floating)
         return table
 
     async def failing_servers(self) -> list[ServerKey]:
@@ -140,6 +148,11 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
     def _observe(self, kernel: KernelIpvs) -> list[ServiceState]:
         self._sysctls.renew()
         table = self._groups.observe(self._read_table(kernel))
+        if own := self._own(table):
+            self._placeholders.remove_replaced(kernel, [state.service.key for state in table])
+        table = [state for state in table if state.service.key not in PLACEHOLDERS]
+        self._is_large = listing.is_large(table)
+        self._removed.observe(own, is_large=self._is_large)
         servers = (server.server.endpoint.address for state in table for server in state.servers)
         self._events += self._kernel_ports.exclude_services((state.service.key for state in table), servers)
         return table
@@ -189,16 +202,13 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         """Change the table, in batches of netlink messages. The kernel keeps the connections of every removed server."""
 
         def apply(kernel: KernelIpvs) -> list[Refused]:
-            if ended:
-                self._remover.keep_entries()
-                self._unlisted.update(ended)
-            return self._apply_with_groups(operations)
+            with self._removed.changing(operations, retained, ended):
+                return self._apply_with_groups(operations)
 
         try:
             return await self._with_kernel(apply)
         finally:
-            if self._unlisted:
-                self._has_unlisted.set()
+            self._removed.start_pending_work()
 
     def _apply_with_groups(self, operations: Sequence[Operation]) -> list[Refused]:
         self._groups.release_marks(operations)
@@ -255,7 +265,6 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
                 self._servers.pop(key, None)
             case AddServer(key=key, server=server) | EditServer(key=key, server=server):
                 self._servers.setdefault(key, {})[server.endpoint] = server
-                self._remover.forget((key, server.endpoint))
             case DeleteServer(key=key, endpoint=endpoint):
                 self._servers.get(key, {}).pop(endpoint, None)
 
@@ -265,27 +274,25 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
     # -- connections -------------------------------------------------------------------------------------------
 
     async def connections(self) -> list[Connection]:
-        return await self._with_kernel(lambda kernel: list(_read_connections()))
+        await self._with_kernel(lambda kernel: None)  # the listing exists only after opening the socket has loaded the module
+        return await self._listing.connections()
+
+    def is_listing_slow(self) -> bool:
+        return self._is_large
+
+    def are_counters_frozen(self) -> bool:
+        return read_sysctl("run_estimation") == "0"
 
     async def ended_connections(self) -> list[EndedConnection]:
-        """List the connections without the lock: that can take a minute, and must delay neither the table nor an exit."""
-        await self._has_unlisted.wait()
-        async with self._lock:
-            self._has_unlisted.clear()
-            ended, self._unlisted = self._unlisted, {}
-        clients = await in_daemon_thread(lambda: clients_by_target(_read_connections()))
-
-        def end(kernel: KernelIpvs) -> list[EndedConnection]:
-            return self._remover.end(kernel, ended, clients, self._read_table(kernel), has_unlisted=bool(self._unlisted))
-
-        return await self._with_kernel(end)
+        return await self._removed.ended_connections()
 
     async def trace(self, flow: Flow) -> Trace:
-        return await self._with_kernel(lambda kernel: self._trace(kernel, flow))
+        table = await self._with_kernel(self._read_table)
+        connections = await self.connections() if may_have_entries(flow, table) else []
+        return await in_thread(self._trace, flow, table, connections)
 
-    def _trace(self, kernel: KernelIpvs, flow: Flow) -> Trace:
-        keeps_quiesced = (SYSCTLS / "expire_quiescent_template").read_text(encoding="ascii").strip() == "0"
-        table, connections = self._read_table(kernel), list(_read_connections())
+    def _trace(self, flow: Flow, table: Sequence[ServiceState], connections: Sequence[Connection]) -> Trace:
+        keeps_quiesced = read_sysctl("expire_quiescent_template") == "0"
         result = trace(flow, table, connections, keeps_quiesced=keeps_quiesced)
         mark = self._groups.mark_of(result.service) if result.service is not None else 0
         if not mark or result.by is TraceDecision.CONNECTION:
@@ -304,21 +311,17 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
     # -- synchronisation ---------------------------------------------------------------------------------------
 
     async def synchronise(self, task: SyncTask | None, in_sync: Callable[[bool], None]) -> str:
-        """Make the kernel's sync daemons match the task. Until a task has been set, running daemons are left alone."""
-        if task is not None or self._task is not None:
-            self._task = task
-            await self._handover.configure(task)  # first, because stopping a daemon takes time
-            self._sync_problem = await self._with_kernel(
-                lambda kernel: sync.reconcile_daemons(kernel, task, backup_only=_is_backup_only())
-            )
-        return self._sync_problem
+        return await self._sync.configure(task)
 
     async def complete_sync(self) -> int:
         """Send the connections that the peers may be missing; return their number."""
-        return await self._handover.complete()
+        return await self._sync.handover.complete()
+
+    async def receive_table(self) -> None:
+        await self._sync.handover.receive_table()
 
     async def sync_state(self, *, counted: bool) -> SyncState | None:
-        return await self._with_kernel(lambda kernel: sync.state(kernel, self._task, self._sync_problem, counted=counted))
+        return await self._sync.state(counted=counted and not self._is_large)
 
     # -- settings and shutdown ---------------------------------------------------------------------------------
 
@@ -337,7 +340,13 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
 
     async def set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
         # Through ``_with_kernel``, because the files exist only after opening the socket has loaded the module.
-        return await self._with_kernel(lambda kernel: self._sysctls.set(sysctls))
+        return await self._with_kernel(lambda kernel: self._set_sysctls(sysctls))
+
+    def _set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
+        with self._removed.without_override():
+            errors = self._sysctls.set(sysctls)
+        self._automatic_sysctls.configure([sysctl.name for sysctl in sysctls])
+        return errors
 
     def _queue_event(self, event: PlaneEvent) -> None:
         self._events.append(event)
@@ -355,14 +364,20 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         return {}
 
     async def close(self) -> None:
-        await self._handover.configure(None)
-        self._remover.restore_sysctl()
+        await self._sync.close()
+        await self._removed.close()
         self._close_socket()
 
     def _close_socket(self) -> None:
         if self._kernel is not None:
             self._kernel.close()
             self._kernel = None
+
+    async def prepare_restart(self) -> None:
+        """With connection sync, a peer continues the connections, and this node's copies must not drop their segments."""
+        if self._sync.task is None:
+            self._before_restart = self._own(await self.observe())
+            await self._with_kernel(lambda kernel: self._placeholders.add(kernel, self._before_restart))
 
     async def remove(self, *, keep_connections: bool = False) -> None:
         """Remove our services. Those of other programs stay, and so do the connections in the kernel's table."""
@@ -372,8 +387,13 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         if self._kernel is not None:
             await self._with_kernel(lambda kernel: self._groups.remove())
         await self._with_kernel(restore_timeouts)
+        if self._placeholders.is_added and not self._is_large:
+            await self._removed.expire_closed(self._before_restart)
+        if self._placeholders.is_recorded and not keep_connections:
+            await self._with_kernel(self._placeholders.remove)
         self._kernel_ports.restore()
         await self.close()
+        self._automatic_sysctls.restore()
         self._sysctls.set(())
 
     async def _with_kernel(self, work: Callable[[KernelIpvs], Result]) -> Result:
@@ -390,13 +410,6 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
                 # Start over with a new socket: a reloaded module has another netlink family id (genl_register_family).
                 self._close_socket()
                 raise PlaneError(f"ipvs: {error.strerror or error}") from error
-
-
-def _is_backup_only() -> bool:
-    try:
-        return (SYSCTLS / "backup_only").read_text(encoding="ascii").strip() != "0"
-    except FileNotFoundError:
-        return False
 
 
 def _settings(kernel: KernelIpvs) -> PlaneSettings:
@@ -418,11 +431,3 @@ def _matches(declared: ServiceEntry, present: ServiceEntry, *, may_lack_engine: 
     if declared.persistence_engine != present.persistence_engine and not may_lack_engine:
         return False
     return any(convert.entry_of(convert.service_of(entry), entry.key) == present for entry in entries)
-
-
-def _read_connections() -> Iterable[Connection]:
-    with open(PROC / "ip_vs_conn", encoding="ascii", errors="replace") as file:
-        for line in read_connections(file):
-            connection = convert.connection_of(line)
-            if connection is not None:
-                yield connection

@@ -6,27 +6,33 @@ packets, so ``send_connections`` sends the whole table in the kernel's protocol 
 
 from __future__ import annotations
 
+import socket
 import time
-from collections import Counter
-from collections.abc import Iterable, Iterator
-from ipaddress import ip_address
-from itertools import islice
-from typing import Final
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from relevo.host.sockets.sync_socket import SyncSender
+from relevo.model import ServiceKey
+from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.service_table import ServiceState, SyncRole, SyncState, SyncTask
-from relevo.planes.ipvs.kernel import PROC, KernelIpvs
+from relevo.planes.ipvs import convert
+from relevo.planes.ipvs.kernel import KernelIpvs, read_sysctl
+from relevo.planes.ipvs.listing import Pages
 from relevo.planes.ipvs.marked_connections import MarkedConnections
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
-from relevo.wire.ipvs_proc import ConnectionLine, read_connections, read_origins
+from relevo.wire.ipvs_proc import ConnectionLine, read_connections
 
-BURST_ENTRIES: Final = 640
+BURST_MESSAGES: Final = 16
 BURST_PAUSE_S: Final = 0.005
 """The table is sent in bursts, because the socket buffer of a kernel's backup daemon holds barely a hundred messages."""
 CLOSED_RECENTLY_S: Final = 110
 """An entry in TIME_WAIT that expires in less than this has been closed for ten seconds. The peers have received its close."""
+LAST_PACKET_S: Final = 3.0
+"""The time after a release within which its last packets arrive, including the rounding of the listed timeouts."""
 _FIELDS_TO_STATE: Final = 8
 _NUMBERS: Final = {"TCP": wire.TCP, "UDP": wire.UDP, "SCTP": wire.SCTP}
 _STATES: Final = {
@@ -41,18 +47,19 @@ _INVALID_PORT: Final = 65_535
 _ROLES: Final[dict[int, SyncRole]] = {DaemonState.MASTER: SyncRole.MASTER, DaemonState.BACKUP: SyncRole.BACKUP}
 
 
-def state(kernel: KernelIpvs, task: SyncTask | None, problem: str, *, counted: bool) -> SyncState | None:
-    """Return the state of the kernel's daemons; ``None`` if none runs and none is configured.
+class Services(NamedTuple):
+    """The facts about the table that the listing of its connections omits."""
 
-    With ``counted``, the connections are counted by origin, local or received from a peer. That reads the whole table.
-    """
+    own: Sequence[ServiceState] = ()
+    foreign: Collection[ServiceKey] = ()
+    tcp_timeout_s: float = KERNEL_TIMEOUTS.tcp_s
+
+
+def state(kernel: KernelIpvs, task: SyncTask | None, problem: str) -> SyncState | None:
+    """Return the state of the kernel's daemons; ``None`` if none runs and none is configured."""
     running = sorted(kernel.daemons(), key=lambda daemon: daemon.state)
     if not running and task is None:
         return None
-    origins: dict[str, int] = {}
-    if counted:
-        with open(PROC / "ip_vs_conn_sync", encoding="ascii", errors="replace") as file:
-            origins = {"LOCAL": 0, "SYNC": 0} | Counter(read_origins(file))
     if running:
         interface, sync_id, group, port = running[0].interface, running[0].sync_id, running[0].group, running[0].port
     else:
@@ -64,25 +71,35 @@ def state(kernel: KernelIpvs, task: SyncTask | None, problem: str, *, counted: b
         sync_id=sync_id,
         group=group,
         port=port,
-        local=origins.get("LOCAL"),
-        received=origins.get("SYNC"),
         problem=problem,
     )
 
 
-def reconcile_daemons(kernel: KernelIpvs, task: SyncTask | None, *, backup_only: bool) -> str:
+def is_backup_only() -> bool:
+    return read_sysctl("backup_only") not in (None, "0")
+
+
+def unsupported_reason(task: SyncTask) -> str:
+    if task.peers:
+        return "the kernel's sync daemons send to a multicast group only: remove 'peer'"
+    if task.key_file:
+        return "the kernel's sync daemons cannot authenticate messages: remove lvs_sync_key"
+    return ""
+
+
+def reconcile_daemons(kernel: KernelIpvs, task: SyncTask | None, *, keeps_master: bool) -> str:
     """Start and stop the kernel's daemons so that they match the task; return the error, or an empty string.
 
     A master runs the backup daemon too, for the connections of the previous master. With the sysctl ``backup_only`` it cannot,
-    because that daemon would stop all forwarding.
+    because that daemon would stop all forwarding. With ``keeps_master``, a backup runs the master daemon too.
     """
-    if task is not None and task.peers:
-        return "the kernel's sync daemons send to a multicast group only: remove 'peer'"
-    if task is not None and task.key_file:
-        return "the kernel's sync daemons cannot authenticate messages: remove lvs_sync_key"
+    if task is not None and (reason := unsupported_reason(task)):
+        return reason
     desired = {}
     if task is not None:
-        roles = task.roles if backup_only else task.roles | {SyncRole.BACKUP}
+        roles = task.roles if is_backup_only() else task.roles | {SyncRole.BACKUP}
+        if keeps_master:
+            roles |= {SyncRole.MASTER}
         desired = {number: _daemon(task, number) for number, role in _ROLES.items() if role in roles}
     running = {daemon.state: daemon for daemon in kernel.daemons()}
     # Stop before starting: the kernel has one daemon for each role, and refuses a second with EEXIST (start_sync_thread).
@@ -117,27 +134,42 @@ def _matches(running: Daemon, desired: Daemon) -> bool:
     return all(getattr(running, field) == getattr(desired, field) for field in ("interface", "sync_id", "group", "port", "ttl"))
 
 
-def send_connections(task: SyncTask, sent: set[int], table: Iterable[ServiceState]) -> int:
-    """Send the kernel's connections that a peer can take over; return their number.
+def send_connections(task: SyncTask, pages: Pages, sent: set[int], services: Services, released_at: float) -> int:
+    """Send the listed connections that a peer can take over; return their number.
 
-    Those in ``sent`` are skipped, because a peer may have a newer state by now. The others are added to it.
+    A peer may have a newer state of those in ``sent``, and of those that were updated after ``released_at``, so these are
+    skipped. The others are added to ``sent``.
     """
     count = 0
-    marked = MarkedConnections(table)
-    with (
-        open(PROC / "ip_vs_conn", encoding="ascii", errors="replace") as file,
-        SyncSender(task.interface, task.group, task.port, task.ttl) as sender,
-    ):
-        entries = filter(None, (_sync_entry(line, marked) for line in read_connections(_new_lines(file, sent))))
-        while burst := list(islice(entries, BURST_ENTRIES)):
-            if count:
-                time.sleep(BURST_PAUSE_S)
-            count += len(burst)
-            for message in ipvs_sync.assemble(
-                task.sync_id, map(ipvs_sync.encode, burst), task.max_length or ipvs_sync.MAX_LENGTH
-            ):
-                sender.send(message)
+    marked = MarkedConnections(services.own)
+    foreign = {key.mark or (key.protocol.name, key.endpoint.address, key.endpoint.port) for key in services.foreign}
+
+    def is_wanted(line: ConnectionLine) -> bool:
+        if (convert.mark_of(line) or (line.protocol, line.virtual, line.virtual_port)) in foreign:
+            return False
+        if line.protocol != "TCP" or line.state != "ESTABLISHED":
+            return True
+        idle_s = services.tcp_timeout_s - line.expires_s
+        return not 0 <= idle_s < time.monotonic() - released_at - LAST_PACKET_S
+
+    def messages() -> Iterator[bytes]:
+        nonlocal count
+        for page in pages:  # each is sent at once, because the next may take long
+            lines = filter(is_wanted, read_connections(_new_lines(page, sent)))
+            entries = [ipvs_sync.encode(entry) for line in lines if (entry := _sync_entry(line, marked))]
+            count += len(entries)
+            yield from ipvs_sync.assemble(task.sync_id, entries, task.max_length or ipvs_sync.MAX_LENGTH)
+
+    with SyncSender(task.interface, task.group, task.port, task.ttl) as sender:
+        send_paced(sender, messages())
     return count
+
+
+def send_paced(sender: SyncSender, messages: Iterable[bytes]) -> None:
+    for number, message in enumerate(messages, 1):
+        sender.send(message)
+        if number % BURST_MESSAGES == 0:
+            time.sleep(BURST_PAUSE_S)
 
 
 def _new_lines(lines: Iterable[str], seen: set[int]) -> Iterator[str]:
@@ -152,22 +184,34 @@ def _sync_entry(line: ConnectionLine, marked: MarkedConnections) -> ipvs_sync.En
     """Return the sync entry for a line of /proc/net/ip_vs_conn; ``None`` if no peer would accept it."""
     template = line.client_port == 0  # a persistence template stands for all ports of a client
     states = _TEMPLATE_STATES if template else _STATES.get(line.protocol, {})
-    if line.state not in states or line.server_port == _INVALID_PORT:
+    if line.state not in states or line.server_port == _INVALID_PORT or has_two_families(line):
         return None
     if line.state == "TIME_WAIT" and line.expires_s < CLOSED_RECENTLY_S:  # it could overwrite a peer's newer connection
         return None
     inactive = template or line.state not in ("ESTABLISHED", "SYN_RECV", "SYNACK")
     mark, method = marked.find(line)
-    return ipvs_sync.Entry(
-        protocol=_NUMBERS.get(line.protocol, 0),
-        client=ip_address(line.client).packed,
-        client_port=line.client_port,
-        virtual=ip_address(line.virtual).packed,
-        virtual_port=line.virtual_port,
-        server=ip_address(line.server).packed,
-        server_port=line.server_port,
-        state=states[line.state],
+    return replace(
+        entry_of(line, states[line.state]),
         flags=method | (ipvs_sync.TEMPLATE if template else 0) | (ipvs_sync.INACTIVE if inactive else 0),
         seconds=max(1, line.expires_s) if template else 0,  # 0: the peer uses the timeout of the state (ip_vs_proc_conn)
         mark=mark,
+    )
+
+
+def has_two_families(line: ConnectionLine) -> bool:
+    """Whether a tunnel leads to a server of the other IP version. The protocol cannot express that."""
+    return (":" in line.client) != (":" in line.server)
+
+
+def entry_of(line: ConnectionLine, state_number: int) -> ipvs_sync.Entry:
+    family = socket.AF_INET6 if ":" in line.client else socket.AF_INET
+    return ipvs_sync.Entry(
+        protocol=_NUMBERS.get(line.protocol, 0),
+        client=socket.inet_pton(family, line.client),
+        client_port=line.client_port,
+        virtual=socket.inet_pton(family, line.virtual),
+        virtual_port=line.virtual_port,
+        server=socket.inet_pton(family, line.server),
+        server_port=line.server_port,
+        state=state_number,
     )

@@ -41,6 +41,13 @@ def trace(flow: Flow, services: Sequence[ServiceState], connections: Sequence[Co
     return _schedule(flow, state)
 
 
+def may_have_entries(flow: Flow, services: Sequence[ServiceState]) -> bool:
+    """Whether a connection or a template can determine the result. A flow without a client port has no connection."""
+    state = _service(flow, {state.service.key: state for state in services})
+    is_persistent = state is not None and state.service.persistence_timeout_s > 0
+    return is_persistent or flow.client.port > 0
+
+
 def _schedule(flow: Flow, state: ServiceState) -> Trace:
     """Return the server that the scheduler would pick, or all candidates if its pick cannot be predicted."""
     key = state.service.key

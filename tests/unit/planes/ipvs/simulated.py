@@ -22,7 +22,7 @@ SERVICE, SERVER, DAEMON = 1, 2, 3
 SERVICE_KEY, SERVER_KEY = (1, 2, 3, 4, 5), (1, 2)
 SCHEDULER, ENGINE = 6, 11
 NO_CONNECTIONS = u32(7, 0) + u32(8, 0) + u32(9, 0)
-SCHEDULERS = ("rr", "wrr", "wlc", "sh", "mh", "nq")
+SCHEDULERS = ("rr", "wrr", "wlc", "sh", "mh", "nq", "none")
 CONNECTIONS = """\
 Pro FromIP   FPrt ToIP     TPrt DestIP   DPrt State       Expires PEName PEData
 TCP 0A010002 CEE8 0A010064 0050 0A020001 1F90 ESTABLISHED     899
@@ -139,9 +139,10 @@ def simulate(monkeypatch: pytest.MonkeyPatch, proc: Path) -> SimulatedIpvs:
     """Connect every ``Kernel`` to a simulated one. The directory ``proc`` holds its /proc files."""
     simulated = SimulatedIpvs()
     monkeypatch.setattr(kernel, "GenericNetlink", lambda family, version: simulated)
-    for reader in ("planes.ipvs.plane", "planes.ipvs.sync", "compat.ipvsadm.table_backends"):
+    for reader in ("planes.ipvs.listing", "compat.ipvsadm.table_backends"):
         monkeypatch.setattr(f"relevo.{reader}.PROC", proc)
     monkeypatch.setattr("relevo.planes.ipvs.plane.SYSCTLS", proc)
+    monkeypatch.setattr(kernel, "SYSCTLS", proc)
     return simulated
 
 

@@ -1,13 +1,12 @@
 """The selection of the entries of ended servers. ``tests/conformance/ending.py`` tests it with the kernel."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import Connection, ServerEntry, ServerState, ServiceEntry, ServiceState
 from relevo.planes.ipvs import end_connections
 from relevo.planes.ipvs.end_connections import EntryRemover, clients_by_target
+from relevo.planes.ipvs.nodest_sysctl import NodestSysctl
 
 CLIENT, VIP = Endpoint("198.51.100.7", 40000), Endpoint("192.0.2.80", 80)
 A, B = Endpoint("10.0.0.1", 80), Endpoint("10.0.0.2", 80)
@@ -23,9 +22,10 @@ class Kernel:
     def __init__(self, directory):
         self.sysctl = directory / "expire_nodest_conn"
         self.sysctl.write_text("0")
-        self.release = "5.9.0-1-amd64"
+        self.release = (5, 9)
         self.error = 0
-        self.remover = EntryRemover()
+        self.nodest = NodestSysctl(directory)
+        self.remover = EntryRemover(self.nodest)
 
     def change(self, commands):
         assert self.sysctl.read_text() == "1"
@@ -39,7 +39,7 @@ class Kernel:
             for each, present in (table or {key: []}).items()
         ]
         ended = {(key, server): ServerEntry(endpoint=server, forwarding=forwarding)}
-        self.remover.keep_entries()
+        self.nodest.override(0)
         return self.remover.end(self, ended, clients_by_target(connections), states, has_unlisted=has_unlisted)
 
     def deletes(self, *others, **options):
@@ -50,9 +50,8 @@ class Kernel:
 @pytest.fixture
 def kernel(tmp_path, monkeypatch):
     kernel = Kernel(tmp_path)
-    monkeypatch.setattr(end_connections, "SYSCTLS", tmp_path)
     monkeypatch.setattr(end_connections, "DELETION_S", 0)
-    monkeypatch.setattr(end_connections, "os", SimpleNamespace(uname=lambda: kernel))
+    monkeypatch.setattr(end_connections, "kernel_version", lambda: kernel.release)
     return kernel
 
 
@@ -88,7 +87,7 @@ def test_sysctl_of_the_administrator_is_off_until_all_ended_servers_are_listed(k
 @pytest.mark.parametrize("limitation", ["old kernel", "rejected command", "no sysctl"])
 def test_clients_are_reset_by_the_caller_if_the_kernel_cannot_delete_entries(kernel, limitation):
     if limitation == "old kernel":
-        kernel.release = "5.8.18"
+        kernel.release = (5, 8)
     elif limitation == "rejected command":
         kernel.error = 12
     else:

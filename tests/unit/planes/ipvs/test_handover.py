@@ -7,6 +7,7 @@ import contextlib
 import socket
 import struct
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -15,7 +16,7 @@ from relevo.model import Endpoint
 from relevo.model.service_table import SyncRole, SyncTask
 from relevo.planes import sync_transitions
 from relevo.planes.interface import PlaneEvent
-from relevo.planes.ipvs import reset_filter, sync
+from relevo.planes.ipvs import listing, reset_filter
 from relevo.planes.ipvs.handover import Handover
 from relevo.planes.ipvs.reset_filter import MAX_ENDPOINTS, Endpoints
 from relevo.wire import ipvs_sync
@@ -67,7 +68,7 @@ async def test_resets_are_dropped_on_a_backup_and_until_shortly_after_its_takeov
     )
     events: list[PlaneEvent] = []
 
-    handover = Handover(events.append)
+    handover = Handover(events.append, AsyncMock())
     await handover.configure(backup)
     await handover.protect(Endpoints(frozenset({WEB})))
     assert not arrives(WEB.address, 80, 1, RST)
@@ -79,12 +80,12 @@ async def test_resets_are_dropped_on_a_backup_and_until_shortly_after_its_takeov
 
 
 def test_each_connection_is_sent_once_per_handover(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(sync, "PROC", tmp_path)
+    monkeypatch.setattr(listing, "PROC", tmp_path)
     table = tmp_path / "ip_vs_conn"
     table.write_text(CONNECTIONS)
 
     async def scenario(peer: socket.socket) -> list[int]:
-        loop, handover = asyncio.get_running_loop(), Handover(print)
+        loop, handover = asyncio.get_running_loop(), Handover(print, AsyncMock())
         backup = SyncTask(roles=frozenset({SyncRole.BACKUP}), interface="lo", sync_id=1, group="127.0.0.1", port=8848)
         await handover.configure(replace(backup, masters=frozenset({"W"})))
         await handover.configure(backup)

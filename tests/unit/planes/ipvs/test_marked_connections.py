@@ -25,8 +25,8 @@ def service(mark=0, forwarding=Forwarding.DR, *, server_port=0, port=80, protoco
         pytest.param([service(7, Forwarding.TUN, server_port=80), service(8, server_port=443)], 7, Method.TUNNEL, id="by port"),
         pytest.param([service(7), service(8)], 0, Method.ROUTE, id="two marks"),
         pytest.param([service(7), service(8, Forwarding.TUN)], 0, 0, id="two methods"),
-        pytest.param([service(7), service()], 0, 0, id="address service"),
-        pytest.param([service(7), service(port=0)], 0, 0, id="address service for all ports"),
+        pytest.param([service(7), service(0, Forwarding.TUN, server_port=80)], 0, Method.TUNNEL, id="address service"),
+        pytest.param([service(7), service(port=0)], 0, Method.ROUTE, id="address service for all ports"),
         pytest.param([service(port=443), service(protocol=Protocol.UDP), service(7)], 7, Method.ROUTE, id="other services"),
     ],
 )
@@ -38,3 +38,12 @@ def test_connection_has_the_mark_and_method_that_the_table_determines(table, mar
 def test_template_keeps_its_own_mark():
     template = LINE._replace(protocol="IP", client_port=0, virtual="0.0.0.8", state="ASSURED")
     assert _sync_entry(template, MarkedConnections([service(7), service(8)])).mark == 8
+
+
+def test_translated_port_selects_the_nat_service():
+    table = [service(7, server_port=80), service(8, Forwarding.NAT, server_port=80)]
+    assert MarkedConnections(table).find(LINE._replace(virtual_port=8080)) == (8, Method.MASQUERADE)
+
+
+def test_tunnel_to_the_other_ip_version_is_not_sent():
+    assert _sync_entry(LINE._replace(server="2001:db8::1"), MarkedConnections([])) is None

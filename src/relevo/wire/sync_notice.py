@@ -1,0 +1,48 @@
+"""Notices about the transfer of a whole connection table, between nodes that use the kernel's sync protocol.
+
+A notice is a message of ``ipvs_sync`` with no entries, so kernels and earlier releases ignore the bytes after its header:
+
+    |    0     | sync id  |      size (16)      |
+    |    0     |    1     |          0          |
+    |             "RLV"              |   kind   |
+    |            number of the request          |
+"""
+
+from __future__ import annotations
+
+import enum
+import struct
+from typing import Final, NamedTuple
+
+_MESSAGE: Final = struct.Struct("!xBH7sBI")
+_CONSTANT: Final = b"\x00\x01\x00\x00RLV"
+SIZE: Final = _MESSAGE.size
+UNREQUESTED: Final = 0
+"""The number for a table that a master sends because it releases its VIPs."""
+
+
+class Kind(enum.IntEnum):
+    REQUEST = 1
+    SENDING = 2
+    FINISHED = 3
+
+
+class Notice(NamedTuple):
+    kind: Kind
+    request: int
+
+
+def encode(notice: Notice, sync_id: int) -> bytes:
+    return _MESSAGE.pack(sync_id, SIZE, _CONSTANT, notice.kind, notice.request)
+
+
+def decode(message: bytes, sync_id: int) -> Notice | None:
+    """Return ``None`` for any other message. ``sync_id`` 0 accepts every id."""
+    try:
+        received_id, _, constant, kind, request = _MESSAGE.unpack(message)
+        notice = Notice(Kind(kind), request)
+    except (struct.error, ValueError):
+        return None
+    if constant != _CONSTANT or sync_id not in (0, received_id):
+        return None
+    return notice

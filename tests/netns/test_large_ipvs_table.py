@@ -1,0 +1,61 @@
+"""The ipvs data plane with 120,000 entries, which Linux before 6.14 lists in quadratic time."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from relevo.api import schema
+from relevo.planes.ipvs import kernel
+from tests.netns.master_change.rig import PartitionablePair, Setup
+
+pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+
+ENTRIES = 120_000
+CHANGES = 10
+RATE = 20
+HELD = 40
+STEADY_S = 1.0
+"""The time between two changes, in which connections open that the master has not synced."""
+
+
+@pytest.fixture(scope="module")
+def rig(namespace_refusal):
+    """Node b is master and has the entries. Node a is stopped."""
+    if reason := namespace_refusal or kernel.unavailable_reason():
+        pytest.skip(reason)
+    with contextlib.closing(PartitionablePair(Setup(plane="ipvs", key=False, advert_s=1.0, filler=ENTRIES))) as pair:
+        pair.start()
+        pair.stop_master()
+        pair.fill_table()
+        assert pair.entries("b") >= ENTRIES
+        yield pair
+
+
+def test_listing_does_not_delay_the_removal_of_a_server(rig):
+    undisturbed_s = rig.removal_s("b")
+    delays = []
+    with ThreadPoolExecutor() as pool:
+        listing = pool.submit(rig.request, "b", schema.Connections(limit=1))
+        while not listing.done():
+            delays.append(rig.removal_s("b") - undisturbed_s)
+            time.sleep(0.2)
+    print(f"longest delay of {len(delays)} removals: {max(delays):.2f} s")  # noqa: T201
+    assert listing.result().total >= ENTRIES
+    assert max(delays) <= 0.5
+
+
+def test_preemptions_and_planned_failovers_lose_no_connection(rig):
+    changes = [rig.preempt_by_start, *[rig.preempt_by_priority] * CHANGES, *[rig.fail_over] * CHANGES]
+    with rig.loaded(RATE, HELD) as result:
+        for change in changes:
+            time.sleep(STEADY_S)
+            started = time.monotonic()
+            change()
+            print(f"{change.__name__}: {time.monotonic() - started:.1f} s")  # noqa: T201
+    print(result)  # noqa: T201
+    assert (result.losses, result.held) == ([], HELD), rig.logs()
+    assert min(rig.entries("a"), rig.entries("b")) >= ENTRIES

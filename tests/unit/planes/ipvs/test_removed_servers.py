@@ -1,0 +1,187 @@
+"""The entries of removed and drained servers, and the restart. ``tests/conformance/test_ipvs_entries.py`` uses the kernel."""
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.service_table import (
+    AddServer,
+    AddService,
+    DeleteServer,
+    EditServer,
+    EditService,
+    Flow,
+    ServerEntry,
+    ServiceEntry,
+)
+from relevo.planes.ipvs import end_connections, expire_entries, listing, removed_servers
+from relevo.planes.ipvs.plane import IpvsPlane
+from relevo.wire import ipvs_sync
+from relevo.wire.netlink import u32
+from tests.unit.planes.ipvs import simulated
+
+WEB = ServiceKey(Protocol.TCP, Endpoint("10.1.0.100", 80))
+A, B = (ServerEntry(endpoint=Endpoint(f"10.2.0.{number}", 80)) for number in (1, 2))
+CONNECTIONS = """\
+TCP 0A010002 0001 0A010064 0050 0A020001 0050 ESTABLISHED 899
+TCP 0A010002 0002 0A010064 0050 0A020001 0050 TIME_WAIT 3
+TCP 0A010002 0003 0A010064 0050 0A020001 0050 FIN_WAIT 60
+TCP 0A010002 0004 0A010064 0050 0A020001 0050 TIME_WAIT 2
+TCP 0A010002 0005 0A010064 0050 0A020002 0050 TIME_WAIT 60
+TCP 0A010002 0006 0A010065 0050 0A020001 0050 TIME_WAIT 60
+UDP 0A010002 0007 0A010064 0035 0A020001 0050 UDP 60
+UDP 0A010002 0008 0A010064 0036 0A020001 0050 UDP 60
+"""
+
+
+class Node:
+    """Each server has one active and two inactive connections. ``expired`` has the client ports of the expired entries."""
+
+    def __init__(self, monkeypatch, directory):
+        self.ipvs = simulated.simulate(monkeypatch, directory)
+        self.expired = []
+        self.sysctl = directory / "expire_nodest_conn"
+        self.sysctl.write_text("0")
+        (directory / "ip_vs_conn").write_text(CONNECTIONS)
+        monkeypatch.setattr(simulated, "NO_CONNECTIONS", u32(7, 1) + u32(8, 2) + u32(9, 0))
+        monkeypatch.setattr(expire_entries, "_send", self._receive)
+        monkeypatch.setattr(expire_entries, "IMPORT_S", 0)
+        monkeypatch.setattr(end_connections, "DELETION_S", 0)
+
+    def _receive(self, daemon, encoded):
+        assert self.ipvs.daemons
+        (message,) = ipvs_sync.assemble(0, encoded)
+        for entry in ipvs_sync.decode(message).entries:
+            assert (entry.seconds, entry.flags) == (1, ipvs_sync.INACTIVE)
+            self.expired.append(entry.client_port)
+
+    async def start(self, first=A, persistence_s=0, key=WEB):
+        self.plane = IpvsPlane()
+        self.plane.set_configured(frozenset([key]))
+        service = ServiceEntry(key=key, persistence_timeout_s=persistence_s)
+        await self.apply(AddService(service), AddServer(key, first), AddServer(key, B))
+
+    async def apply(self, *operations, **options):
+        """Return the sysctl after the change and its background work."""
+        assert await self.plane.apply(operations, **options) == []
+        await asyncio.gather(*(task for task in asyncio.all_tasks() if task.get_name() == "closed entries"))
+        await self.plane.observe()
+        return self.sysctl.read_text()
+
+
+@pytest.fixture
+def node(monkeypatch, tmp_path):
+    return Node(monkeypatch, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("key", "forwarding", "persistence_s", "ports"),
+    [
+        (WEB, Forwarding.NAT, 1, [2]),
+        (WEB, Forwarding.DR, 0, [2]),
+        (WEB, Forwarding.DR, 1, [2, 3]),
+        (ServiceKey.of_mark(7, ipv6=False), Forwarding.NAT, 0, [2, 6, 7]),
+    ],
+)
+async def test_closed_entries_of_a_removed_server_expire(node, key, forwarding, persistence_s, ports):
+    await node.start(replace(A, forwarding=forwarding), persistence_s, key)
+    await node.apply(DeleteServer(key, A.endpoint))
+    assert (node.expired, node.ipvs.daemons) == (ports, {})
+
+
+async def test_entries_stay_if_the_server_has_returned_or_a_backup_daemon_would_stop_forwarding(node, tmp_path):
+    await node.start()
+    await node.apply(DeleteServer(WEB, A.endpoint), AddServer(WEB, A))
+    (tmp_path / "backup_only").write_text("1")
+    await node.apply(DeleteServer(WEB, A.endpoint))
+    assert node.expired == []
+
+
+@pytest.mark.parametrize(("version", "limit", "is_slow"), [((6, 13), 5, True), ((6, 13), 6, False), ((6, 14), 5, False)])
+async def test_large_table_is_not_listed_for_closed_entries(node, monkeypatch, version, limit, is_slow):
+    monkeypatch.setattr(listing, "LARGE_IF_QUADRATIC", limit)
+    monkeypatch.setattr(listing, "kernel_version", lambda: version)
+    await node.start()
+    assert node.plane.is_listing_slow() is is_slow
+    await node.apply(DeleteServer(WEB, A.endpoint))
+    assert node.expired == ([] if is_slow else [2])
+
+
+async def test_sysctl_is_set_for_a_drain_with_persistence_unless_a_removed_server_may_resume(node):
+    await node.start(persistence_s=50)
+    assert await node.apply() == "0"
+    assert await node.apply(EditServer(WEB, replace(A, weight=0))) == "1"
+    change, during_change = node.ipvs.change, []
+    node.ipvs.change = lambda commands: during_change.append(node.sysctl.read_text()) or change(commands)
+    assert (await node.apply(DeleteServer(WEB, B.endpoint)), during_change) == ("0", ["0"])
+    assert await node.apply(AddServer(WEB, B)) == "1"
+    assert await node.apply(EditService(ServiceEntry(key=WEB))) == "0"
+
+
+@pytest.fixture
+def listing_may_end(monkeypatch):
+    event, read = asyncio.Event(), listing.read
+
+    async def read_slowly(consume):
+        await event.wait()
+        return await read(consume)
+
+    monkeypatch.setattr(listing, "read", read_slowly)
+    monkeypatch.setattr(listing, "is_large", lambda table: True)
+    monkeypatch.setattr(removed_servers, "SLOW_LISTING_S", 0.001)
+    return event
+
+
+async def test_listing_is_shared_and_delays_neither_a_change_nor_a_trace_without_entries(node, listing_may_end):
+    await node.start()
+    listings = asyncio.gather(node.plane.connections(), node.plane.connections())
+    async with asyncio.timeout(10):
+        await node.apply(DeleteServer(WEB, A.endpoint))
+        await node.plane.trace(Flow(Endpoint("10.1.0.2", 0), WEB.endpoint))
+    listing_may_end.set()
+    first, second = await listings
+    assert first is second
+
+
+@pytest.mark.parametrize(("retained", "value"), [((), "1"), ([(WEB, B.endpoint)], "0")])
+async def test_busy_clients_do_not_wait_for_a_slow_listing_unless_a_server_is_retained(node, listing_may_end, retained, value):
+    await node.start()
+    removals = DeleteServer(WEB, A.endpoint), DeleteServer(WEB, B.endpoint)
+    await node.apply(*removals, retained=frozenset(retained), ended={(WEB, A.endpoint): A})
+    for expected in ("0", value):
+        (pattern,) = await node.plane.ended_connections()
+        assert (pattern.is_pattern, pattern.destination, node.sysctl.read_text()) == (True, A.endpoint, expected)
+    listing_may_end.set()
+    ports = []
+    while not any(ports):
+        ports = [connection.client.port for connection in await node.plane.ended_connections()]
+    assert (ports, node.sysctl.read_text()) == ([1, 3], "0")
+
+
+async def test_placeholder_stays_from_a_stop_until_the_next_daemon_has_its_services(node):
+    for _ in range(2):
+        await node.start()
+        assert len(node.ipvs.services) == 1
+        await node.plane.prepare_restart()
+        await node.plane.observe()
+        await node.plane.remove(keep_connections=True)
+        assert (await IpvsPlane().observe(), len(node.ipvs.services)) == ([], 1)
+    assert node.expired == [2, 5] * 2
+    await node.plane.remove()
+    assert node.ipvs.services == {}
+
+
+async def test_stop_without_established_connections_leaves_no_placeholder(node, monkeypatch):
+    monkeypatch.setattr(simulated, "NO_CONNECTIONS", u32(7, 0) + u32(8, 2) + u32(9, 0))
+    await node.start()
+    await node.plane.prepare_restart()
+    await node.plane.remove(keep_connections=True)
+    assert (node.ipvs.services, node.expired) == ({}, [])
+
+
+@pytest.mark.parametrize(("value", "is_frozen"), [("0\n", True), ("1\n", False)])
+def test_counters_are_frozen_without_run_estimation(node, tmp_path, value, is_frozen):
+    (tmp_path / "run_estimation").write_text(value)
+    assert IpvsPlane().are_counters_frozen() is is_frozen
