@@ -34,7 +34,7 @@ def overridden_servers(
     for virtual in snapshot.balancer.services:
         for real in virtual.servers:
             names = real.endpoint, str(Endpoint(real.address))  # the second form matches a server without a port
-            if not real.sorry and any((virtual.name, name) in named for name in names):
+            if real.accepts_overrides and any((virtual.name, name) in named for name in names):
                 yield virtual, real
 
 

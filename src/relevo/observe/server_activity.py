@@ -117,7 +117,7 @@ def _is_standby(service: ServiceSnapshot, snapshot: Snapshot) -> bool:
 
 def _not_serving_reason(server: ServerSnapshot) -> str:
     """Return why a server is not in service. A failed check counts even while retries keep the server in the table."""
-    if server.standby:
+    if server.is_in_reserve:
         return ""
     for check in server.checks:
         if check.awaited:

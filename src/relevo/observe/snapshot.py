@@ -23,7 +23,7 @@ from relevo.model.endpoint import Endpoint
 from relevo.model.process import process_label
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import FloodProtectionState, Handshakes, SyncState, Traffic
-from relevo.observe.states import ServerStatus, ServiceStatus
+from relevo.observe.states import ServerRole, ServerStatus, ServiceStatus
 
 # -- VRRP and BFD (``observe.vrrp_snapshot``) ------------------------------------------------------------------------------
 
@@ -399,11 +399,38 @@ class ServerSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
         return self.override in ("drain", "maint")
 
     @property
+    def role(self) -> ServerRole:
+        """Views use this instead of the flags from which it is derived, which are the format of the JSON output."""
+        if self.sorry:
+            return ServerRole.SORRY
+        if self.writer:
+            return ServerRole.WRITER
+        if self.backup:
+            return ServerRole.BACKUP
+        if self.standby:
+            return ServerRole.REPLICA
+        return ServerRole.REGULAR
+
+    @property
+    def accepts_overrides(self) -> bool:
+        """Whether ``relevo server`` applies to the server."""
+        return self.role is not ServerRole.SORRY
+
+    @property
+    def is_in_reserve(self) -> bool:
+        """Whether the server receives no connections only because its role does not require that now."""
+        if self.role is ServerRole.SORRY:
+            return not self.gets_connections
+        return self.standby
+
+    @property
     def state(self) -> ServerStatus:
         if self.is_disabled:
             return ServerStatus(self.override.upper())
-        if self.sorry or self.fail_open:
-            return ServerStatus.SORRY if self.sorry else ServerStatus.KEPT
+        if self.role is ServerRole.SORRY:
+            return ServerStatus.SORRY
+        if self.fail_open:
+            return ServerStatus.KEPT
         return ServerStatus.UP if self.up else ServerStatus.DOWN
 
     @property
@@ -502,7 +529,15 @@ class ServiceSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     @property
     def real_servers(self) -> list[ServerSnapshot]:
         """Its servers without the sorry server."""
-        return [server for server in self.servers if not server.sorry]
+        return [server for server in self.servers if server.role is not ServerRole.SORRY]
+
+    @property
+    def backup_servers(self) -> list[ServerSnapshot]:
+        return [server for server in self.servers if server.backup]
+
+    @property
+    def writer(self) -> ServerSnapshot | None:
+        return next((server for server in self.servers if server.role is ServerRole.WRITER), None)
 
     @property
     def failing_servers(self) -> list[ServerSnapshot]:

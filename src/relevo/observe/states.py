@@ -1,4 +1,4 @@
-"""The states of virtual and real servers. ``ServiceSnapshot.state`` and ``ServerSnapshot.state`` derive them for all views."""
+"""The states and roles of virtual and real servers. ``ServiceSnapshot`` and ``ServerSnapshot`` derive them for all views."""
 
 from __future__ import annotations
 
@@ -33,3 +33,16 @@ class ServerStatus(enum.StrEnum):
     """An administrator has taken the server out of service."""
     SORRY = "SORRY"
     """The server is the sorry server."""
+
+
+class ServerRole(enum.Enum):
+    """The purpose of a real server in its pool. The first that applies is its role."""
+
+    SORRY = enum.auto()
+    WRITER = enum.auto()
+    """The one server of a ``single_writer`` service that receives connections. It may be a ``backup_real_server``."""
+    BACKUP = enum.auto()
+    """A ``backup_real_server``, whether or not it is needed now."""
+    REPLICA = enum.auto()
+    """A server of a ``single_writer`` service that works, but is not the writer."""
+    REGULAR = enum.auto()

@@ -173,9 +173,9 @@ def impact_of_removal(virtual: ServiceSnapshot, servers: Sequence[ServerSnapshot
         Sentence("Active connections: {active}.", active=sum(real.active for real in servers)),
         Sentence("Remaining servers: {count} (total weight {weight}).", count=count, weight=weight),
     ]
-    others = (real for real in virtual.servers if id(real) not in selected)
+    backups = (real for real in virtual.backup_servers if id(real) not in selected)
     goes_down = virtual.up and weight < virtual.quorum
-    if goes_down and any(real.backup and real.up and real.declared_weight and not real.is_disabled for real in others):
+    if goes_down and any(real.up and real.declared_weight and not real.is_disabled for real in backups):
         sentences.append(Sentence("The backup servers receive the traffic if no primary server is left."))
     elif goes_down:
         sentences.append(Sentence("That is below the quorum, so {service} will go down.", service=service_label(virtual)))

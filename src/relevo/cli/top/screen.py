@@ -151,7 +151,7 @@ class Screen:
         self._is_typing = key not in ("enter", "escape")
 
     def _open_prompt(self, row: Row, mode: ServerMode) -> None:
-        if row.server.sorry:
+        if not row.server.accepts_overrides:
             self.notice = ("a sorry server cannot be drained or overridden", Style.WARN)
         elif mode is ServerMode.READY and not row.server.override:
             self.notice = (f"nothing to undo: {row.server.endpoint} has no override", Style.WARN)

@@ -15,7 +15,7 @@ from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.certificates import format_date
 from relevo.observe.explain.sentence import Sentence, format_duration, format_milliseconds
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot
-from relevo.observe.states import ServerStatus
+from relevo.observe.states import ServerRole, ServerStatus
 
 
 def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
@@ -58,14 +58,15 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
 
 
 def _role(real: ServerSnapshot) -> Iterator[Sentence]:
-    if real.sorry:
-        yield Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")
-    elif real.writer:
-        yield Sentence("It is the writer, and keeps its sessions until it reports another role or is replaced.")
-    elif real.backup:
-        yield Sentence("It is a backup server, which receives traffic after the primary servers have failed.")
-    elif real.standby:
-        yield Sentence("It is not the writer, so its checks are expected to fail (single_writer).")
+    match real.role:
+        case ServerRole.SORRY:
+            yield Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")
+        case ServerRole.WRITER:
+            yield Sentence("It is the writer, and keeps its sessions until it reports another role or is replaced.")
+        case ServerRole.BACKUP:
+            yield Sentence("It is a backup server, which receives traffic after the primary servers have failed.")
+        case ServerRole.REPLICA:
+            yield Sentence("It is not the writer, so its checks are expected to fail (single_writer).")
 
 
 def _state(real: ServerSnapshot, now: float) -> Sentence:
@@ -119,10 +120,17 @@ def _check(check: CheckSnapshot, now: float) -> Sentence:
 # -- short forms for table rows ------------------------------------------------------------------------------------------
 
 
+def _role_remark(real: ServerSnapshot) -> Reason | None:
+    if real.role is ServerRole.WRITER:
+        return Reason(ReasonKind.IS_WRITER)
+    if real.role is ServerRole.BACKUP and real.gets_connections:
+        return Reason(ReasonKind.IS_BACKUP)
+    return None
+
+
 def remarks(real: ServerSnapshot, now: float) -> list[Reason | str]:
     """Return the remarks for a server's table row: its role, its override, and why it is unused."""
-    role = ReasonKind.IS_WRITER if real.writer else ReasonKind.IS_BACKUP if real.backup and real.gets_connections else None
-    candidates = (role and Reason(role), describe_override(real, now), "" if _is_stopped(real) else real.unused)
+    candidates = (_role_remark(real), describe_override(real, now), "" if _is_stopped(real) else real.unused)
     return [remark for remark in candidates if remark]
 
 

@@ -42,7 +42,7 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
 def _traffic_destination(virtual: ServiceSnapshot) -> Iterator[Sentence]:
     if virtual.awaiting_checks:
         yield Sentence("It accepts no connections until the first health check results are available.")
-    if writer := next((real for real in virtual.servers if real.writer), None):
+    if writer := virtual.writer:
         yield Sentence("Only the writer, {server}, receives connections (single_writer).", server=server_label(writer))
     elif virtual.no_writer:
         yield Sentence("It has no writer: {reason}.", reason=virtual.no_writer)

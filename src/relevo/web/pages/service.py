@@ -15,6 +15,7 @@ from relevo.observe.health import health_of
 from relevo.observe.resolve import resolve
 from relevo.observe.service_names import title
 from relevo.observe.snapshot_filter import event_filter, select
+from relevo.observe.states import ServerRole
 from relevo.web.charts import COLOURS, Chart, Curve, Timeline, named_curves, remainder
 from relevo.web.flow_diagram import flow
 from relevo.web.page_context import Context, NotFound, Page
@@ -90,7 +91,9 @@ async def server(context: Context) -> Page:
             for metric, label in SERVER_CHARTS.items()
         ],
         "lacks_history": timeline.lacks(_series_of([row])),
-        "settings": () if row.of.sorry else (await context.settings(schema.Settings(parent.of.name, endpoint))).blocks,
+        "settings": ()
+        if row.of.role is ServerRole.SORRY
+        else (await context.settings(schema.Settings(parent.of.name, endpoint))).blocks,
         "events": _events(subject, context),
     }
     return Page("server", row.name, values)
