@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 import socket
 import socketserver
 import subprocess
@@ -10,6 +12,8 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
+
+import pytest
 
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
@@ -105,6 +109,8 @@ def backup_dead(testbed: ScenarioRig) -> Iterator[None]:
 @contextmanager
 def plane_cannot_be_rebuilt(cluster: Cluster, director: Host) -> Iterator[None]:
     """Replace the pin directory of the eBPF data plane with a dangling symbolic link."""
+    if tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) < (6, 6):
+        pytest.skip("before Linux 6.6, the programs keep forwarding without their pins")
     pins = registry.pin_directory(cluster.run_dir(director))
 
     def is_replaced() -> bool:

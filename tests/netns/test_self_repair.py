@@ -96,6 +96,25 @@ def test_removed_pins_are_restored_and_the_peer_takes_over_only_if_that_fails(st
     assert (state_of(cluster, master), holders(cluster), is_served(cluster)) == ("BACKUP", [backup], True)
 
 
+@pytest.mark.usefixtures("ebpf")
+def test_inaccessible_pins_are_only_a_warning(start_example, tmp_path):
+    cluster = start_example(files(tmp_path, "ebpf"))
+    master = cluster.topology.directors[0]
+    pins = registry.pin_directory(cluster.run_dir(master))
+    wait_until_settled(cluster)
+    balancer = cluster.worker_pid(master, "balancer")
+
+    def subjects():
+        return [problem.subject for problem in health_of(cluster.snapshot(master)).problems]
+
+    for _ in range(sized(1, 2)):
+        pins.chmod(0)
+        wait_until(lambda: subjects() == ["data plane ebpf (pins)"], LIMIT_S, subjects)
+        assert (holders(cluster), cluster.worker_pid(master, "balancer"), is_served(cluster)) == ([master], balancer, True)
+        pins.chmod(0o700)
+        wait_until(lambda: not subjects(), 2 * LIMIT_S, subjects)
+
+
 @pytest.mark.parametrize(
     ("plane", "role"),
     [

@@ -51,7 +51,7 @@ class Nodes:
 
     def fail(self, *numbers, has_failed=True):
         for number in numbers:
-            names = frozenset(instance.name for instance in self.configurations[number].instances_with_services())
+            names = frozenset(instance.name for instance in self.configurations[number].instances_that_forward())
             self.hosts[number].observe_source(PlaneFailing(names, has_failed))
 
     def recover(self, number):

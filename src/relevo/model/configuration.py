@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Iterator, Mapping
+from ipaddress import ip_address, ip_network
 from typing import Final
 
 import msgspec
@@ -17,7 +18,7 @@ from relevo.model.process import NotifyFifos, Processes, ReloadSettings
 from relevo.model.routes import Route, Rule
 from relevo.model.script import Script
 from relevo.model.secret import WithSecrets
-from relevo.model.services import MarkChain, RealServer, VirtualServer
+from relevo.model.services import Forwarding, MarkChain, RealServer, VirtualServer
 from relevo.model.snmp import Snmp
 from relevo.model.sysctls import Sysctl
 from relevo.model.tls import TlsClient
@@ -261,6 +262,19 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
         instances = tuple(each for each in self.vrrp_instances if any(vip.address in served for vip in each.all_addresses))
         return self.vrrp_instances if not instances and any(key.mark for key in keys) else instances
 
+    def instances_that_forward(self) -> tuple[VrrpInstance, ...]:
+        """Return the instances with services, and those that may have the gateway of NAT servers. They must be on one node."""
+        with_services = self.instances_with_services()
+        if not with_services:
+            return ()
+        servers = (server for service in self.virtual_servers for server in service.real_servers)
+        addresses = {server.endpoint.address for server in servers if server.forwarding is Forwarding.NAT}
+        names = {each.name for each in with_services}
+        for instance in self.vrrp_instances:
+            if instance.name not in names and any(_may_be_gateway(vip, addresses) for vip in instance.all_addresses):
+                names.add(instance.name)
+        return tuple(each for each in self.vrrp_instances if each.name in names)
+
     def members_with(self, instance: str) -> tuple[str, ...]:
         """Return the members of an instance's sync group, or only the instance if it has no group."""
         return next((group.members for group in self.sync_groups if instance in group.members), (instance,))
@@ -294,3 +308,13 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
             for instance in self.vrrp_instances
         )
         return msgspec.structs.replace(self, vrrp_instances=instances)
+
+
+def _may_be_gateway(vip: VirtualAddress, servers: set[str]) -> bool:
+    """Whether a VIP is in the subnet of one of these servers. For a VIP without a prefix, the most common size is assumed."""
+    subnet = ip_network((vip.address, vip.prefix_length), strict=False)
+    if subnet.is_link_local:  # such an address has no other use
+        return any(ip_address(server).version == subnet.version for server in servers)
+    if subnet.num_addresses == 1:
+        subnet = subnet.supernet(new_prefix=24 if subnet.version == 4 else 64)
+    return any(ip_address(server) in subnet for server in servers)

@@ -33,3 +33,22 @@ def test_route_is_formatted_like_ip_route():
 )
 def test_replies_of_dr_and_tun_servers_count_only_if_one_was_seen(forwarding, bytes_out, included):
     assert Traffic(bytes_in=9, bytes_out=bytes_out).includes_replies(forwarding) is included
+
+
+@pytest.mark.parametrize(
+    ("address", "method", "names"),
+    [
+        ("10.1.0.254/16", "NAT", ["W", "G"]),
+        ("10.1.1.254", "NAT", ["W", "G"]),
+        ("169.254.0.1", "NAT", ["W", "G"]),
+        ("fe80::1/64", "NAT", ["W"]),
+        ("10.1.0.254", "NAT", ["W"]),
+        ("10.1.1.254/25", "NAT", ["W"]),
+        ("10.1.1.254/24", "DR", ["W"]),
+    ],
+)
+def test_gateway_of_nat_servers_moves_with_their_service(address, method, names):
+    gateway = f"vrrp_instance G {{\ninterface eth1\nvirtual_router_id 3\nvirtual_ipaddress {{\n{address}\n}}\n}}\n"
+    service = f"virtual_server 192.0.2.3 80 {{\nlb_kind {method}\nreal_server 10.1.1.1 80 {{\n}}\n}}\n"
+    assert [each.name for each in compiled(SECOND + gateway + service).configuration.instances_that_forward()] == names
+    assert compiled(gateway + service).configuration.instances_that_forward() == ()

@@ -4,7 +4,7 @@
 - It does the work that the sandbox forbids: it runs MISC_CHECK commands (``misc_check_runner``), reads keys, certificates and
   prefix lists, resets ended connections (``send_resets``), and loads the programs for a resize of the data plane.
 - It sends requests for other components: data plane calls, and moving traffic away before a planned failover or a stop.
-- It rebuilds a failed data plane, and reports the failure to the VRRP process (``plane_repair``).
+- It rebuilds a failed data plane, and reports the failure to the VRRP process (``fsm.plane_repair``).
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from mmap import mmap
@@ -25,7 +26,6 @@ from relevo.daemon.balancer import ENTRY, ROLES, ipc_messages, worker
 from relevo.daemon.balancer.diagnosis import Diagnostics
 from relevo.daemon.balancer.ipc_messages import PlaneResponse, ReadAccess
 from relevo.daemon.balancer.misc_check_runner import MiscCommands
-from relevo.daemon.balancer.plane_repair import PlaneRepair
 from relevo.daemon.balancer.send_resets import ResetSender
 from relevo.daemon.balancer.writer_store import WriterStore
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
@@ -38,6 +38,7 @@ from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.worker_component import ProcessStarted, WorkerComponent, WorkerGivenUp
 from relevo.errors import ControlError, HostError, NoResponse
+from relevo.fsm import plane_repair
 from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged, WriterChanged
 from relevo.fsm.reporting import Incident, Reportable, Reporter, raise_or_clear
@@ -114,7 +115,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._echo_range = PingGroupRange()
         self._access_files = asyncio.Lock()
         self._resize: asyncio.Task[None] | None = None
-        self._repair = PlaneRepair(self._rebuild_plane, self._broadcast_failure)
+        self._repair = plane_repair.PlaneRepair()
+        self._repair_timer: asyncio.TimerHandle | None = None
         self._unsupported: _UnsupportedFeatures | None = None
 
         # Initial state of the next worker.
@@ -178,7 +180,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             return None
         self._first = False
         if not self.needed:
-            self._repair.record_success()
+            self._update_repair(plane_repair.Symbol.SUCCESS)
         self._broadcast_failure()  # other instances may have virtual servers now
         keys = read_keys(configuration.key_files())
         self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "health check files", file_errors, suggested_command="relevo check"))
@@ -232,7 +234,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             case ProcessStarted(name="proxy"):
                 self.send(ipc_messages.PlaneRestarted())
             case WorkerGivenUp(name="balancer" | "proxy") if self.needed:
-                self._repair.confirm_failure()
+                self._update_repair(plane_repair.Symbol.WORKER_CANNOT_START)
             case SessionChanged(name=name, up=up):
                 self.send(Observation(TrackerKind.BFD, int(up), name))
             case SpeakerReport(error=error):
@@ -286,9 +288,23 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
 
     def _record_reconciliation(self, error: str) -> None:
         if error and self.needed:
-            self._repair.record_failure(error)
+            self._update_repair(plane_repair.Symbol.ERROR, error)
         else:
-            self._repair.record_success()
+            self._update_repair(plane_repair.Symbol.SUCCESS)
+
+    def _update_repair(self, symbol: plane_repair.Symbol, error: str = "") -> None:
+        repair = self._repair
+        before = repair.is_failing, repair.has_failed
+        rebuilds = repair.receive(symbol, time.monotonic(), error)
+        if before != (repair.is_failing, repair.has_failed):
+            self._broadcast_failure()
+        for rebuild in rebuilds:
+            self._rebuild_plane(rebuild.cause)
+        if self._repair_timer is not None:
+            self._repair_timer.cancel()
+        if (due := repair.deadline()) is not None:
+            loop = asyncio.get_running_loop()
+            self._repair_timer = loop.call_later(due - time.monotonic(), self._update_repair, plane_repair.Symbol.GIVE_UP_TIMER)
 
     def _rebuild_plane(self, error: str) -> None:
         """Replace the worker, which sets up a kernel data plane before it drops its privileges. The proxy has a watchdog."""
@@ -296,7 +312,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             self.restart(f"was killed to rebuild the data plane ({error})")
 
     def _broadcast_failure(self) -> None:
-        affected = self.daemon.configuration.instances_with_services() if self._repair.is_failing else ()
+        affected = self.daemon.configuration.instances_that_forward() if self._repair.is_failing else ()
         self.daemon.broadcast(PlaneFailing(frozenset(instance.name for instance in affected), self._repair.has_failed))
 
     async def _prepare_resize(self, sizes: Mapping[str, int]) -> None:

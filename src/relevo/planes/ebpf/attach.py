@@ -87,7 +87,8 @@ class Attacher:
 
     def audit(self, *, after_tc_filters: bool = False) -> list[PlaneEvent]:
         """Attach to new interfaces, restore lost attachments, and clean up after removed interfaces; return the changes."""
-        self._links.mkdir(exist_ok=True)
+        with contextlib.suppress(OSError):  # an interface that needs a new link reports the error
+            self._links.mkdir(exist_ok=True)
         try:
             present = devices()
             if any(device.index not in self._attachments for device in present):
@@ -119,6 +120,12 @@ class Attacher:
             for file in self._links.glob(f"*{STOPPED}-*"):
                 file.unlink(missing_ok=True)
         return events
+
+    def is_attached(self) -> bool:
+        """Whether there are attachments, and none of them has been lost."""
+        known = [device for device in devices() if device.index in self._attachments]
+        attached = [device for device in known if self._attachments[device.index].hooks]
+        return bool(attached) and all(self._is_intact(self._attachments[device.index], device) for device in attached)
 
     def follow_programs(self) -> None:
         """Expect the instance's new programs, which its links already run. The next ``audit`` replaces the tc filters."""
@@ -153,8 +160,9 @@ class Attacher:
         """Clean up after a removed interface, whose index may be reused."""
         if Hook.TC in self._attachments.pop(index).hooks:  # the interface may still exist, as a bridge or bond port
             remove_filter(index)
-        for file in self._links.glob(f"*-{index}"):
-            file.unlink(missing_ok=True)
+        with contextlib.suppress(PermissionError):  # the link of a removed interface has no effect
+            for file in self._links.glob(f"*-{index}"):
+                file.unlink(missing_ok=True)
         self._redirect_targets.delete(_u32(index))
         self._devices.delete(_u32(index))
         self._device_flags.pop(index, None)

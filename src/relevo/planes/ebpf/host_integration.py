@@ -66,17 +66,25 @@ class HostIntegration:
 
     async def refresh(self) -> None:
         """Update the pins, the host's settings, the attachments, and the node addresses that the table uses."""
-        try:
-            if self._instance.restore_pins():
-                self._report([PlaneEvent(f"ebpf: pins in {self._instance.path} were removed; pinned them again", restored=True)])
-        except OSError as error:
-            raise as_plane_error(f"cannot restore the pins in {self._instance.path}", error) from error
+        self._restore_pins()
         await self.configure()  # before attaching: the choice of hooks depends on ``NetfilterProgram.attach_error``
         self._links.subscribe()
         await self._attach()
         if self._addresses_changed:
             self._addresses_changed = False
             await in_thread(self._table.refresh_addresses)
+
+    def _restore_pins(self) -> None:
+        """Raise ``PlaneError`` only if forwarding has stopped. A rebuild would kill the process that still has the maps open."""
+        try:
+            if self._instance.restore_pins():
+                self._report([PlaneEvent(f"ebpf: pins in {self._instance.path} were removed; pinned them again", restored=True)])
+        except OSError as error:
+            failure = f"cannot restore the pins in {self._instance.path}"
+            if not self.attacher.is_attached():
+                raise as_plane_error(failure, error) from error
+            text = f"{failure}: {error.strerror}; forwarding continues, but would not survive a restart of the balancer"
+            self._report([PlaneEvent(text, subject="pins")])
 
     async def configure(self) -> None:
         """Apply the host settings that the table requires, and subscribe to the host's changes."""

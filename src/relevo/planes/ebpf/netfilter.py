@@ -24,6 +24,7 @@ from relevo.host import libc
 from relevo.host.network.inbound_filters import InboundFilters as HostFilters
 from relevo.host.network.netlink import NETFILTER, ROUTE
 from relevo.host.network.netlink_monitor import NetlinkMonitor
+from relevo.host.visibility import is_access_denied
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.layout import SettingFlag
 from relevo.planes.ebpf.loaded_instance import LINKS, Instance
@@ -107,6 +108,8 @@ class NetfilterProgram:
         """Attach the program again if one of its links is gone. Without them, ``FILTERS`` would block every new connection."""
         program, self.attach_error = self._instance.programs[PROGRAM], ""
         if all(_is_attached(pin, program) for pin in self._pins):
+            return []
+        if is_access_denied(str(self._links)):  # the links are probably intact, so the firewall must stay in effect
             return []
         self._defragments = False
         error = attach(self._links, program)

@@ -1,62 +1,42 @@
 """When the supervisor rebuilds a failed data plane, and when it gives up the VIPs."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
-from relevo.daemon.balancer import plane_repair
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.balancer.ipc_messages import ReconcileResult
-from relevo.daemon.balancer.plane_repair import PlaneRepair
 from relevo.daemon.worker_component import WorkerGivenUp
+from relevo.fsm.plane_repair import PlaneRepair, State, Symbol
 from relevo.node.vrrp.inputs import PlaneFailing
 from relevo.planes.registry import Choice
 from tests.sim.writer_cluster import configuration
-from tests.support.waiting import async_wait_until
 from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.virtual_time import elapsed_s, on_virtual_clock
 
 
-@pytest.fixture
-def rig(monkeypatch):
-    rig = SimpleNamespace(now=100.0, rebuilds=[], states=[])
-    monkeypatch.setattr(plane_repair, "time", SimpleNamespace(monotonic=lambda: rig.now))
-    monkeypatch.setattr(plane_repair, "STEP_ASIDE_S", 0.0)
-    rig.repair = PlaneRepair(
-        lambda _: rig.rebuilds.append(rig.now - 100), lambda: rig.states.append((rig.repair.is_failing, rig.repair.has_failed))
-    )
-    return rig
+def test_lasting_failure_is_rebuilt_with_growing_pauses_and_gives_up_the_vips():
+    repair = PlaneRepair()
+    assert [step / 2 for step in range(200) if repair.receive(Symbol.ERROR, step / 2, "no pins")] == [1, 6, 16, 36, 66, 96]
+    assert repair.deadline() == 6
+    repair.receive(Symbol.GIVE_UP_TIMER, 100)
+    assert (repair.has_failed, repair.deadline()) == (True, None)
+    assert repair.receive(Symbol.SUCCESS, 100), "one more rebuild replaces the worker that has no sandbox"
+    repair.receive(Symbol.ERROR, 101)
+    assert (repair.receive(Symbol.SUCCESS, 101), repair.state) == ([], State.WORKING)
 
 
-async def test_lasting_failure_is_rebuilt_with_growing_pauses_and_gives_up_the_vips(rig):
-    for _ in range(200):
-        rig.repair.record_failure("no pins")
-        rig.now += 0.5
-    assert rig.rebuilds == [1, 6, 16, 36, 66, 96]
-    await async_wait_until(lambda: rig.repair.has_failed, 10)
-    rig.repair.record_success()
-    assert rig.states == [(True, False), (True, True), (False, False)]
-    rig.repair.record_success()
-    assert rig.rebuilds[6:] == [100], "one more rebuild replaces the worker that has no sandbox"
+def test_single_failures_are_not_confirmed():
+    repair = PlaneRepair()
+    for now in (0, 60):
+        assert (repair.receive(Symbol.ERROR, now, "timed out"), repair.is_failing, repair.deadline()) == ([], True, None)
+        assert (repair.receive(Symbol.SUCCESS, now + 60), repair.is_failing) == ([], False)
 
 
-async def test_single_failures_are_not_confirmed(rig):
-    for _ in range(2):
-        rig.repair.record_failure("timed out")
-        rig.now += 60
-        await asyncio.sleep(0.001)  # a timer that is due would run now
-        rig.repair.record_success()
-    assert (rig.rebuilds, rig.states) == ([], [(True, False), (False, False)] * 2)
-
-
-async def test_successful_rebuild_keeps_the_vips(rig):
-    for _ in range(2):
-        rig.repair.record_failure("no pins")
-        rig.now += 1
-    rig.repair.record_success()
-    await asyncio.sleep(0.001)
-    assert (rig.rebuilds, rig.states) == ([1], [(True, False), (False, False)])
+def test_successful_rebuild_keeps_the_vips():
+    repair = PlaneRepair()
+    assert [each.cause for now in range(2) for each in repair.receive(Symbol.ERROR, now, "no pins")] == ["no pins"]
+    assert (repair.receive(Symbol.SUCCESS, 2), repair.is_failing, repair.deadline()) == ([], False, None)
 
 
 FAILING, FAILED, WORKS = PlaneFailing(frozenset("V"), False), PlaneFailing(frozenset("V"), True), PlaneFailing(frozenset(), False)
