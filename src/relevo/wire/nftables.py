@@ -47,11 +47,11 @@ def hooks_in_use(replies: Iterable[Message]) -> Iterator[int]:
     for reply in replies:
         if reply.type != _NFT_MSG_NEWCHAIN:
             continue
-        chain = _attributes_of(reply)
+        chain = attributes_of(reply)
         hook_number = attributes(chain.get(_NFTA_CHAIN_HOOK, _EMPTY)).get(_NFTA_HOOK_HOOKNUM)
         if hook_number is None or not _has_effect(chain):  # a chain without a hook is only the target of jumps
             continue
-        family, hook = _family_of(reply), _number(hook_number)
+        family, hook = family_of(reply), read_number(hook_number)
         is_nat = read_text(chain.get(_NFTA_CHAIN_TYPE)) == "nat"
         if (family, hook) in ((_NFPROTO_INET, _NF_INET_INGRESS), (_NFPROTO_NETDEV, _NF_NETDEV_INGRESS)):
             yield PREROUTING
@@ -61,20 +61,20 @@ def hooks_in_use(replies: Iterable[Message]) -> Iterator[int]:
 
 def may_filter_input(chain: Message, *, ipv6: bool) -> bool:
     """Whether incoming packets of an IP version may pass a chain. Any chain without a hook may be the target of a jump."""
-    if _family_of(chain) == (_NFPROTO_IPV4 if ipv6 else _NFPROTO_IPV6):
+    if family_of(chain) == (_NFPROTO_IPV4 if ipv6 else _NFPROTO_IPV6):
         return False
-    return _NFTA_CHAIN_HOOK not in _attributes_of(chain) or not {PREROUTING, INPUT}.isdisjoint(hooks_in_use([chain]))
+    return _NFTA_CHAIN_HOOK not in attributes_of(chain) or not {PREROUTING, INPUT}.isdisjoint(hooks_in_use([chain]))
 
 
 def _has_effect(chain: dict[int, memoryview]) -> bool:
     """Whether a base chain has rules, according to its use count, or has a drop policy."""
-    drops = _NFTA_CHAIN_POLICY in chain and _number(chain[_NFTA_CHAIN_POLICY]) == _NF_DROP
-    return drops or _number(chain.get(_NFTA_CHAIN_USE)) > 0
+    drops = _NFTA_CHAIN_POLICY in chain and read_number(chain[_NFTA_CHAIN_POLICY]) == _NF_DROP
+    return drops or read_number(chain.get(_NFTA_CHAIN_USE)) > 0
 
 
 # -- rules ------------------------------------------------------------------------------------------------------------
 
-_NFTA_RULE_TABLE, _NFTA_RULE_CHAIN, _NFTA_RULE_EXPRESSIONS = 1, 2, 4
+_NFTA_RULE_TABLE, _NFTA_RULE_CHAIN, _NFTA_RULE_EXPRESSIONS, _NFTA_RULE_USERDATA = 1, 2, 4, 7
 _NFTA_EXPR_NAME, _NFTA_EXPR_DATA = 1, 2
 _NFTA_PAYLOAD_BASE, _NFTA_PAYLOAD_OFFSET = 2, 3
 _NFTA_BITWISE_MASK: Final = 4
@@ -101,8 +101,8 @@ class Source(NamedTuple):
 
 def list_rules(chain: Message, sequence: int) -> bytes:
     """Return the request for the rules of a chain. ``chain`` is a reply to ``list_chains``."""
-    names = _attributes_of(chain)
-    body = _NFGENMSG.pack(_family_of(chain))
+    names = attributes_of(chain)
+    body = _NFGENMSG.pack(family_of(chain))
     body += attribute(_NFTA_RULE_TABLE, bytes(names[_NFTA_CHAIN_TABLE]))
     body += attribute(_NFTA_RULE_CHAIN, bytes(names[_NFTA_CHAIN_NAME]))
     return message(_NFT_MSG_GETRULE, LIST, sequence, body)
@@ -117,14 +117,14 @@ def source_of(rule: Message) -> Source | None:
     """
     address_size = 0  # stays 0 unless the source address is loaded
     mask = b""
-    for name, fields in _expressions(rule):
-        if name == "payload" and _number(fields.get(_NFTA_PAYLOAD_BASE)) == _NFT_PAYLOAD_NETWORK_HEADER:
-            address_size = _SOURCE_SIZE_AT_OFFSET.get(_number(fields.get(_NFTA_PAYLOAD_OFFSET)), 0)
+    for name, fields in expressions_of(rule):
+        if name == "payload" and read_number(fields.get(_NFTA_PAYLOAD_BASE)) == _NFT_PAYLOAD_NETWORK_HEADER:
+            address_size = _SOURCE_SIZE_AT_OFFSET.get(read_number(fields.get(_NFTA_PAYLOAD_OFFSET)), 0)
             mask = b""
         elif name == "bitwise":
-            mask = _constant(fields.get(_NFTA_BITWISE_MASK))
-        elif name == "cmp" and address_size and _number(fields.get(_NFTA_CMP_OP)) == _NFT_CMP_EQ:
-            address = _constant(fields.get(_NFTA_CMP_DATA))
+            mask = read_constant(fields.get(_NFTA_BITWISE_MASK))
+        elif name == "cmp" and address_size and read_number(fields.get(_NFTA_CMP_OP)) == _NFT_CMP_EQ:
+            address = read_constant(fields.get(_NFTA_CMP_DATA))
             mask = mask or b"\xff" * len(address)
             return Source(_pad_or_truncate(address, address_size), _pad_or_truncate(mask, address_size))
         else:
@@ -145,29 +145,33 @@ def effect_on(rule: Message, address: bytes, port: int) -> RuleEffect:
     values = {(_NFT_PAYLOAD_NETWORK_HEADER, destination_offset): address, (_NFT_PAYLOAD_TRANSPORT_HEADER, 2): port.to_bytes(2)}
     tests_source = rejects = False
     loaded = b""  # the packet's value for the field that the previous expression has loaded, if it is known
-    for name, fields in _expressions(rule):
-        if name == "cmp" and loaded and _number(fields.get(_NFTA_CMP_OP)) == _NFT_CMP_EQ:
-            constant = _constant(fields.get(_NFTA_CMP_DATA))
+    for name, fields in expressions_of(rule):
+        if name == "cmp" and loaded and read_number(fields.get(_NFTA_CMP_OP)) == _NFT_CMP_EQ:
+            constant = read_constant(fields.get(_NFTA_CMP_DATA))
             if constant[: len(loaded)] != loaded[: len(constant)]:
                 return RuleEffect(tests_source=False, rejects=False)
         loaded = b""
         if name == "payload":
-            base, offset = _number(fields.get(_NFTA_PAYLOAD_BASE)), _number(fields.get(_NFTA_PAYLOAD_OFFSET))
+            base, offset = read_number(fields.get(_NFTA_PAYLOAD_BASE)), read_number(fields.get(_NFTA_PAYLOAD_OFFSET))
             loaded = values.get((base, offset), b"")
             is_address = base == _NFT_PAYLOAD_NETWORK_HEADER and source_offset <= offset < destination_offset
             tests_source |= is_address or base == _NFT_PAYLOAD_LINK_HEADER
-        elif name == "meta" and _number(fields.get(_NFTA_META_KEY)) == _NFT_META_L4PROTO:
+        elif name == "meta" and read_number(fields.get(_NFTA_META_KEY)) == _NFT_META_L4PROTO:
             loaded = bytes([tcp.PROTOCOL])
         elif name == "ct":
-            tests_source |= _number(fields.get(_NFTA_CT_KEY)) in _NFT_CT_SOURCES
+            tests_source |= read_number(fields.get(_NFTA_CT_KEY)) in _NFT_CT_SOURCES
         extension = read_text(fields.get(_NFTA_EXTENSION_NAME)) if name in ("match", "target") else name
         tests_source |= extension in _SELECTIVE_EXTENSIONS
         rejects |= extension.lower() == "reject"
     return RuleEffect(tests_source, rejects)
 
 
-def _expressions(rule: Message) -> Iterator[tuple[str, dict[int, memoryview]]]:
-    for item in repeated_attributes(_attributes_of(rule).get(_NFTA_RULE_EXPRESSIONS, _EMPTY)):
+def comment_of(rule: Message) -> str:
+    return read_text(attributes_of(rule).get(_NFTA_RULE_USERDATA, _EMPTY)[2:])  # after its type and length
+
+
+def expressions_of(rule: Message) -> Iterator[tuple[str, dict[int, memoryview]]]:
+    for item in repeated_attributes(attributes_of(rule).get(_NFTA_RULE_EXPRESSIONS, _EMPTY)):
         expression = attributes(item)
         yield read_text(expression.get(_NFTA_EXPR_NAME)), attributes(expression.get(_NFTA_EXPR_DATA, _EMPTY))
 
@@ -175,19 +179,19 @@ def _expressions(rule: Message) -> Iterator[tuple[str, dict[int, memoryview]]]:
 # -- values -----------------------------------------------------------------------------------------------------------
 
 
-def _family_of(reply: Message) -> int:
+def family_of(reply: Message) -> int:
     return reply.payload[0]
 
 
-def _attributes_of(reply: Message) -> dict[int, memoryview]:
+def attributes_of(reply: Message) -> dict[int, memoryview]:
     return attributes(reply.payload[_NFGENMSG.size :])
 
 
-def _constant(operand: memoryview | None) -> bytes:
+def read_constant(operand: memoryview | None) -> bytes:
     return bytes(attributes(operand or _EMPTY).get(_NFTA_DATA_VALUE, b""))
 
 
-def _number(value: memoryview | None) -> int:
+def read_number(value: memoryview | None) -> int:
     return int.from_bytes(value or b"", "big")
 
 

@@ -36,16 +36,14 @@ from relevo.wire.netlink import (
     nested,
     read_text,
     repeated_attributes,
-    text,
-)
+    text)
+from relevo.wire.nftables_changes import SUBSYSTEM, Change, comment, expression, load_payload, number, table_header
 
 NAME: Final = "relevo_groups"
 """The name of the chain. The table may contain objects of other programs."""
 MAPS: Final = {6: f"{NAME}_tcp", 17: f"{NAME}_udp", 132: f"{NAME}_sctp"}
 """The names of the maps, by IP protocol number."""
 
-_SUBSYSTEM: Final = 10  # NFNL_SUBSYS_NFTABLES
-_BATCH_BEGIN, _BATCH_END = 0x10, 0x11
 _NEWTABLE, _DELTABLE, _NEWCHAIN, _DELCHAIN, _NEWRULE, _GETRULE, _DELRULE = 0, 2, 3, 5, 6, 7, 8
 _NEWSET, _DELSET, _NEWSETELEM, _GETSETELEM, _DELSETELEM = 9, 11, 12, 13, 14
 _NLM_F_NONREC: Final = 0x100
@@ -55,11 +53,10 @@ _NFPROTO_INET, _NFPROTO_IPV4, _NFPROTO_IPV6, _NF_INET_LOCAL_IN = 1, 2, 10, 1
 # Attribute types. The table is attribute 1 of every object.
 _TABLE, _LIST_ELEM, _DATA_VALUE = 1, 1, 1
 _CHAIN_NAME, _CHAIN_HOOK, _CHAIN_TYPE, _HOOK_HOOKNUM, _HOOK_PRIORITY = 3, 4, 7, 1, 2
-_RULE_CHAIN, _RULE_EXPRESSIONS, _EXPR_NAME, _EXPR_DATA = 2, 4, 1, 2
+_RULE_CHAIN, _RULE_EXPRESSIONS = 2, 4
 _SET_NAME, _SET_FLAGS, _SET_KEY_TYPE, _SET_KEY_LEN, _SET_DATA_TYPE, _SET_DATA_LEN, _SET_DESC, _SET_ID = 2, 3, 4, 5, 6, 7, 9, 10
 _SET_USERDATA, _SET_DESC_CONCAT, _SET_FIELD_LEN = 13, 2, 1
 _ELEMENTS, _ELEM_KEY, _ELEM_DATA, _ELEM_USERDATA, _ELEM_KEY_END = 3, 1, 2, 6, 10
-_PAYLOAD_DREG, _PAYLOAD_BASE, _PAYLOAD_OFFSET, _PAYLOAD_LEN = 1, 2, 3, 4
 _META_DREG, _META_KEY, _META_SREG = 1, 2, 3
 _CMP_SREG, _CMP_OP, _CMP_DATA, _CMP_EQ = 1, 2, 3, 0
 _LOOKUP_SET, _LOOKUP_SREG, _LOOKUP_DREG = 1, 2, 3
@@ -94,28 +91,10 @@ class Element(NamedTuple):
     comment: str
 
 
-class Change(NamedTuple):
-    """One message of a transaction."""
-
-    kind: int
-    flags: int
-    body: bytes
-
-
-def transaction(sequence: int, changes: Sequence[Change]) -> bytes:
-    """Return a batch that the kernel applies completely or not at all. Its first reply is an error or the acknowledgement."""
-    header = _NFGENMSG.pack(0, _SUBSYSTEM)
-    parts = [message(_BATCH_BEGIN, REQUEST, sequence, header)]
-    for number, change in enumerate(changes, 1):
-        flags = REQUEST | change.flags | (ACK if number == len(changes) else 0)
-        parts.append(message(_SUBSYSTEM << 8 | change.kind, flags, sequence, change.body))
-    return b"".join((*parts, message(_BATCH_END, REQUEST, sequence, header)))
-
-
 def create(chain: Chain, elements: Sequence[Element]) -> list[Change]:
     """Return the changes that create the maps and the chain, and the table if it is missing."""
     table = _table(chain)
-    hook = nested(_CHAIN_HOOK, _number(_HOOK_HOOKNUM, _NF_INET_LOCAL_IN) + _number(_HOOK_PRIORITY, chain.priority))
+    hook = nested(_CHAIN_HOOK, number(_HOOK_HOOKNUM, _NF_INET_LOCAL_IN) + number(_HOOK_PRIORITY, chain.priority))
     changes = [
         Change(_NEWTABLE, CREATE, table),
         Change(_NEWCHAIN, CREATE, table + text(_CHAIN_NAME, NAME) + hook + text(_CHAIN_TYPE, "filter")),
@@ -158,11 +137,11 @@ def renew_element(table: str, name: str, key: bytes) -> list[Change]:
 
 
 def list_rules(sequence: int, chain: Chain) -> bytes:
-    return message(_SUBSYSTEM << 8 | _GETRULE, LIST, sequence, _table(chain) + text(_RULE_CHAIN, NAME))
+    return message(SUBSYSTEM << 8 | _GETRULE, LIST, sequence, _table(chain) + text(_RULE_CHAIN, NAME))
 
 
 def list_elements(sequence: int, chain: Chain, protocol: int) -> bytes:
-    return message(_SUBSYSTEM << 8 | _GETSETELEM, LIST, sequence, _table(chain) + text(_SET_NAME, MAPS[protocol]))
+    return message(SUBSYSTEM << 8 | _GETSETELEM, LIST, sequence, _table(chain) + text(_SET_NAME, MAPS[protocol]))
 
 
 def read_chains(replies: Iterable[Message]) -> Iterator[Chain]:
@@ -195,21 +174,21 @@ def read_elements(chain: Chain, protocol: int, replies: Iterable[Message]) -> It
 
 
 def _table(chain: Chain) -> bytes:
-    return _NFGENMSG.pack(_NFPROTO_IPV6 if chain.ipv6 else _NFPROTO_IPV4, 0) + text(_TABLE, chain.table)
+    return table_header(chain.table, ipv6=chain.ipv6)
 
 
 def _map(chain: Chain, protocol: int) -> bytes:
     key_type = (_TYPE_IPV6 if chain.ipv6 else _TYPE_IPV4) << _TYPE_BITS | _TYPE_PORT
-    fields = b"".join(nested(_LIST_ELEM, _number(_SET_FIELD_LEN, size)) for size in (chain.address_size, 2))
+    fields = b"".join(nested(_LIST_ELEM, number(_SET_FIELD_LEN, size)) for size in (chain.address_size, 2))
     return b"".join(
         (
             text(_SET_NAME, MAPS[protocol]),
-            _number(_SET_ID, protocol),
-            _number(_SET_FLAGS, _SET_INTERVAL | _SET_MAP | _SET_CONCAT),
-            _number(_SET_KEY_TYPE, key_type),
-            _number(_SET_KEY_LEN, chain.address_size + _PORT.size),
-            _number(_SET_DATA_TYPE, _TYPE_MARK),
-            _number(_SET_DATA_LEN, 4),
+            number(_SET_ID, protocol),
+            number(_SET_FLAGS, _SET_INTERVAL | _SET_MAP | _SET_CONCAT),
+            number(_SET_KEY_TYPE, key_type),
+            number(_SET_KEY_LEN, chain.address_size + _PORT.size),
+            number(_SET_DATA_TYPE, _TYPE_MARK),
+            number(_SET_DATA_LEN, 4),
             nested(_SET_DESC, nested(_SET_DESC_CONCAT, fields)),
             attribute(_SET_USERDATA, _HOST_ORDER_VALUES),
         )
@@ -220,34 +199,22 @@ def _element(chain: Chain, element: Element) -> bytes:
     first = element.first_address.to_bytes(chain.address_size, "big") + _PORT.pack(element.ports[0])
     last = element.last_address.to_bytes(chain.address_size, "big") + _PORT.pack(element.ports[-1])
     values = ((_ELEM_KEY, first), (_ELEM_KEY_END, last), (_ELEM_DATA, element.mark.to_bytes(4, sys.byteorder)))
-    comment = element.comment.encode() + b"\0"
-    user_data = attribute(_ELEM_USERDATA, bytes((0, len(comment))) + comment)  # type, length and value, as nft stores a comment
+    user_data = comment(_ELEM_USERDATA, element.comment)
     return nested(_LIST_ELEM, b"".join(nested(kind, attribute(_DATA_VALUE, value)) for kind, value in values) + user_data)
 
 
 def _rule(chain: Chain, protocol: int) -> bytes:
-    number = nested(_CMP_DATA, attribute(_DATA_VALUE, bytes((protocol,))))
-    lookup = text(_LOOKUP_SET, MAPS[protocol]) + _number(_LOOKUP_SREG, _REGISTER) + _number(_LOOKUP_DREG, _REGISTER)
+    operand = nested(_CMP_DATA, attribute(_DATA_VALUE, bytes((protocol,))))
+    lookup = text(_LOOKUP_SET, MAPS[protocol]) + number(_LOOKUP_SREG, _REGISTER) + number(_LOOKUP_DREG, _REGISTER)
     return b"".join(
         (
-            _expression("meta", _number(_META_KEY, _META_L4PROTO) + _number(_META_DREG, _REGISTER)),
-            _expression("cmp", _number(_CMP_SREG, _REGISTER) + _number(_CMP_OP, _CMP_EQ) + number),
-            _payload(_REGISTER, _NETWORK_HEADER, 24 if chain.ipv6 else 16, chain.address_size),
-            _payload(_REGISTER + chain.address_size // 4, _TRANSPORT_HEADER, 2, 2),
-            _expression("lookup", lookup),
-            _expression("meta", _number(_META_KEY, _META_MARK) + _number(_META_SREG, _REGISTER)),
+            expression("meta", number(_META_KEY, _META_L4PROTO) + number(_META_DREG, _REGISTER)),
+            expression("cmp", number(_CMP_SREG, _REGISTER) + number(_CMP_OP, _CMP_EQ) + operand),
+            load_payload(_REGISTER, _NETWORK_HEADER, 24 if chain.ipv6 else 16, chain.address_size),
+            load_payload(_REGISTER + chain.address_size // 4, _TRANSPORT_HEADER, 2, 2),
+            expression("lookup", lookup),
+            expression("meta", number(_META_KEY, _META_MARK) + number(_META_SREG, _REGISTER)),
         )
     )
 
 
-def _payload(register: int, base: int, offset: int, size: int) -> bytes:
-    fields = ((_PAYLOAD_DREG, register), (_PAYLOAD_BASE, base), (_PAYLOAD_OFFSET, offset), (_PAYLOAD_LEN, size))
-    return _expression("payload", b"".join(_number(*field) for field in fields))
-
-
-def _expression(name: str, fields: bytes) -> bytes:
-    return nested(_LIST_ELEM, text(_EXPR_NAME, name) + nested(_EXPR_DATA, fields))
-
-
-def _number(kind: int, value: int) -> bytes:
-    return attribute(kind, (value & 0xFFFFFFFF).to_bytes(4, "big"))

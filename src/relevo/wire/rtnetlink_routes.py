@@ -84,9 +84,9 @@ class UnknownInterface(Exception):
 # -- requests -----------------------------------------------------------------------------------------------------------
 
 
-def list_routes(sequence: int, *, ipv6: bool) -> bytes:
+def list_routes(sequence: int, *, ipv6: bool, origin: int = PROTOCOL) -> bytes:
     """Return the request that lists our routes. Older kernels ignore the filter, and send all routes."""
-    return message(GET_ROUTE, LIST, sequence, _selector(ipv6=ipv6, protocol=PROTOCOL))
+    return message(GET_ROUTE, LIST, sequence, _selector(ipv6=ipv6, protocol=origin))
 
 
 def list_reject_routes(sequence: int, *, kind: str) -> bytes:
@@ -115,21 +115,21 @@ def _selector(*, ipv6: bool, length: int = 0, protocol: int = 0, kind: int = 0) 
     return _ROUTE.pack(INET6 if ipv6 else INET, length, 0, 0, 0, protocol, 0, kind, 0)
 
 
-def add_route(sequence: int, route: Route, indices: Indices) -> bytes:
+def add_route(sequence: int, route: Route, indices: Indices, origin: int = PROTOCOL) -> bytes:
     """Return the request that adds a route; it fails with EEXIST if the route exists.
 
     An IPv4 route is put before other routes to its destination. An IPv6 route is exclusive (NLM_F_EXCL): the kernel would
     otherwise merge it with a route of the same metric, and send half of the packets to each gateway.
     """
-    return message(NEW_ROUTE, ADD if route.is_ipv6 else ACKED_REQUEST | CREATE, sequence, _route(route, indices, adding=True))
+    return message(NEW_ROUTE, ADD if route.is_ipv6 else ACKED_REQUEST | CREATE, sequence, _route(route, indices, origin, adding=True))
 
 
-def delete_route(sequence: int, route: Route, indices: Indices) -> bytes:
+def delete_route(sequence: int, route: Route, indices: Indices, origin: int = PROTOCOL) -> bytes:
     """Return the request to remove a route; ESRCH if there is none."""
-    return message(DELETE_ROUTE, ACKED_REQUEST, sequence, _route(route, indices, adding=False))
+    return message(DELETE_ROUTE, ACKED_REQUEST, sequence, _route(route, indices, origin, adding=False))
 
 
-def _route(route: Route, indices: Indices, *, adding: bool) -> bytes:
+def _route(route: Route, indices: Indices, origin: int, *, adding: bool) -> bytes:
     """Return the header and attributes of a route. A deletion needs only the attributes that identify the route."""
     network, hops = ip_network(route.destination), route.next_hops
     sources = ip_network(route.source_prefix or "::/0")
@@ -139,7 +139,7 @@ def _route(route: Route, indices: Indices, *, adding: bool) -> bytes:
         sources.prefixlen,
         route.tos,
         route.table if route.table < 256 else 0,  # this field is one byte; RTA_TABLE has the full number
-        PROTOCOL,
+        origin,
         _scope(route) if adding else _SCOPE_NOWHERE,  # in a deletion, "nowhere" matches any scope
         _TYPES[route.kind],
         _RTNH_F_ONLINK if len(hops) == 1 and hops[0].onlink else 0,
@@ -232,7 +232,7 @@ def selected_route(reply: Message, destination: str) -> SelectedRoute:
     return SelectedRoute(read_u32(attrs.get(_RTA_OIF)), next_hop, source, kind == _TYPES["local"])
 
 
-def decode_routes(replies: list[Message], names: Mapping[int, str]) -> Iterator[Route]:
+def decode_routes(replies: list[Message], names: Mapping[int, str], origin: int = PROTOCOL) -> Iterator[Route]:
     """Decode our routes from a dump; ``Malformed`` for an invalid one. ``names`` are the interfaces by index.
 
     A route includes the fields that the kernel has filled in, such as the interface of a gateway.
@@ -241,7 +241,7 @@ def decode_routes(replies: list[Message], names: Mapping[int, str]) -> Iterator[
         if reply.type != NEW_ROUTE:
             continue
         family, length, source_length, tos, table, protocol, scope, kind, flags = unpack(_ROUTE, reply.payload, "route")
-        if protocol != PROTOCOL or family not in (INET, INET6) or kind not in _TYPE_NAMES:
+        if protocol != origin or family not in (INET, INET6) or kind not in _TYPE_NAMES:
             continue  # before parsing the attributes: a kernel that ignores the filter may list a million routes
         attrs = attributes(reply.payload[_ROUTE.size :])
         default = bytes(4 if family == INET else 16)  # the kernel omits the address of a default route

@@ -3,7 +3,7 @@
     RTM_NEWRULE    ip rule add from 10.0.0.0/8 iif eth0 lookup 5 pref 100
                    struct fib_rule_hdr  FRA_SRC=10.0.0.0  FRA_IIFNAME="eth0"  FRA_TABLE=5  FRA_PRIORITY=100  …
 
-Every rule that Relevo adds has the protocol "keepalived", and ``decode_rules`` skips all others. A field of ``Rule`` that is
+A rule has the protocol ``origin``, by default "keepalived", and ``decode_rules`` skips all others. A field of ``Rule`` that is
 exactly one attribute needs only a row in ``_FIELDS``, which serves both directions.
 """
 
@@ -104,17 +104,17 @@ def matches_on_mark(reply: Message) -> bool:
     return _FRA_FWMARK in attributes(reply.payload[_RULE.size :])
 
 
-def add_rule(sequence: int, rule: Rule) -> bytes:
+def add_rule(sequence: int, rule: Rule, origin: int = PROTOCOL) -> bytes:
     """Return the request to add a rule; EEXIST if it exists."""
-    return message(NEW_RULE, ADD, sequence, _rule(rule))
+    return message(NEW_RULE, ADD, sequence, _rule(rule, origin))
 
 
-def delete_rule(sequence: int, rule: Rule) -> bytes:
+def delete_rule(sequence: int, rule: Rule, origin: int = PROTOCOL) -> bytes:
     """Return the request to remove a rule; ENOENT if there is none."""
-    return message(DELETE_RULE, ACKED_REQUEST, sequence, _rule(rule))
+    return message(DELETE_RULE, ACKED_REQUEST, sequence, _rule(rule, origin))
 
 
-def _rule(rule: Rule) -> bytes:
+def _rule(rule: Rule, origin: int) -> bytes:
     destination_length, destination = _prefix(_FRA_DST, rule.destination)
     source_length, source = _prefix(_FRA_SRC, rule.source)
     table = rule.table if rule.action == "table" and not rule.l3mdev else 0  # the kernel rejects a table combined with l3mdev
@@ -127,7 +127,7 @@ def _rule(rule: Rule) -> bytes:
         _ACTIONS[rule.action],
         _FIB_RULE_INVERT if rule.inverted else 0,
     )
-    body = destination + source + u32(_FRA_PRIORITY, rule.priority) + attribute(_FRA_PROTOCOL, bytes([PROTOCOL]))
+    body = destination + source + u32(_FRA_PRIORITY, rule.priority) + attribute(_FRA_PROTOCOL, bytes([origin]))
     if table:
         body += u32(_FRA_TABLE, table)
     if rule.mark is not None:
@@ -147,14 +147,14 @@ def _prefix(kind: int, prefix: str) -> tuple[int, bytes]:
     return network.prefixlen, attribute(kind, network.network_address.packed)
 
 
-def decode_rules(replies: list[Message]) -> Iterator[Rule]:
+def decode_rules(replies: list[Message], origin: int = PROTOCOL) -> Iterator[Rule]:
     """Decode Relevo's rules. Raise ``Malformed`` for an invalid one."""
     for reply in replies:
         if reply.type != NEW_RULE:
             continue
         family, to_length, from_length, tos, table, action, flags = unpack(_RULE, reply.payload, "rule")
         attrs = attributes(reply.payload[_RULE.size :])
-        is_ours = bytes(attrs.get(_FRA_PROTOCOL, b"")) == bytes([PROTOCOL])
+        is_ours = bytes(attrs.get(_FRA_PROTOCOL, b"")) == bytes([origin])
         if not is_ours or action not in _ACTION_NAMES or family not in (INET, INET6):
             continue
         values = {field.name: field.decode(attrs[field.kind]) for field in _FIELDS if field.kind in attrs}

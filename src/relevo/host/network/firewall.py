@@ -31,7 +31,7 @@ from relevo.host.network.netlink import NetlinkSocket
 from relevo.host.processes.resolve_script import DEFAULT_PATH
 from relevo.model.configuration import Firewall
 from relevo.model.services import ServiceKey
-from relevo.wire import nftables_marks
+from relevo.wire import nftables_changes, nftables_marks
 
 TIMEOUT_S: Final = 10.0
 ADDED_TIMEOUT_S: Final = 3
@@ -105,7 +105,7 @@ def drop_at_once(sock: NetlinkSocket, firewall: Firewall, address: str) -> None:
     """Make the installed rules drop the packets of an address for ``ADDED_TIMEOUT_S``. Raise ``OSError`` on failure."""
     name, family = ("ip6_added", socket.AF_INET6) if ":" in address else ("ip_added", socket.AF_INET)
     sock.request(
-        nftables_marks.transaction, nftables_marks.renew_element(firewall.table, name, socket.inet_pton(family, address))
+        nftables_changes.transaction, nftables_marks.renew_element(firewall.table, name, socket.inet_pton(family, address))
     )
 
 

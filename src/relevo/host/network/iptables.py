@@ -1,4 +1,4 @@
-"""Reads the tables of ``iptables-legacy``, which nftables does not list: which exist, and which hooks have rules.
+"""Reads and replaces the tables of ``iptables-legacy``, which nftables does not list.
 
 The kernel returns a table through getsockopt(2), in two steps (linux/netfilter_ipv4/ip_tables.h):
 
@@ -9,131 +9,163 @@ The kernel returns a table through getsockopt(2), in two steps (linux/netfilter_
 from __future__ import annotations
 
 import contextlib
+import errno
+import fcntl
 import os
 import socket
+import struct
+import time
 from collections.abc import Iterator
-from ctypes import CDLL, Structure, byref, c_char, c_uint8, c_uint16, c_uint32, c_uint64, create_string_buffer, sizeof
+from ctypes import CDLL, addressof, byref, c_uint32, create_string_buffer, get_errno
 from pathlib import Path
 from typing import Final
 
 from relevo.wire.nftables import Source
+from relevo.wire.xtables import INVERT_SOURCE, Info, Table
 
-_FAMILIES: Final = {"ip": (socket.AF_INET, socket.IPPROTO_IP), "ip6": (socket.AF_INET6, socket.IPPROTO_IPV6)}
+LOCK_FILE: Final = "/run/xtables.lock"
+LOCK_TIMEOUT_S: Final = 1.0
+"""The wait delays changes of the data plane, and iptables usually holds the lock for milliseconds."""
+_LOCK_POLL_S: Final = 0.01
+
+_PREFIXES: Final = {4: "ip", 6: "ip6"}
+_FAMILIES: Final = {4: (socket.AF_INET, socket.IPPROTO_IP), 6: (socket.AF_INET6, socket.IPPROTO_IPV6)}
 _TABLES: Final = ("filter", "mangle", "nat", "raw")
 _GET_INFO, _GET_ENTRIES = 64, 65
-_HOOKS: Final = 5
-_INVERTED_SOURCE: Final = 8  # IPT_INV_SRCIP
-
-
-class _Info(Structure):
-    """``struct ipt_getinfo``."""
-
-    _fields_ = [
-        ("name", c_char * 32),
-        ("valid_hooks", c_uint32),
-        ("hook_entry", c_uint32 * _HOOKS),
-        ("underflow", c_uint32 * _HOOKS),
-        ("num_entries", c_uint32),
-        ("size", c_uint32),
-    ]
-
-    def rules_at(self, hook: int) -> range:
-        """Return the offset range of the rules of a hook, excluding its policy."""
-        return range(self.hook_entry[hook], self.underflow[hook]) if self.valid_hooks & (1 << hook) else range(0)
-
-
-class _GetEntries(Structure):
-    """``struct ipt_get_entries``; the kernel writes the rules after it."""
-
-    _fields_ = [("name", c_char * 32), ("size", c_uint32), ("entrytable", c_uint64 * 0)]
-
-
-def _rule_structure(address_bytes: int, flag_bytes: int) -> type[Structure]:
-    """Return the beginning of ``struct ipt_entry`` or ``struct ip6t_entry``, which differ in these sizes only."""
-
-    class Rule(Structure):
-        _fields_ = [
-            *((name, c_uint8 * address_bytes) for name in ("src", "dst", "smsk", "dmsk")),
-            ("interfaces", c_char * 64),
-            ("proto", c_uint16),
-            ("flags", c_uint8 * flag_bytes),
-            ("invflags", c_uint8),
-            ("nfcache", c_uint32),
-            ("target_offset", c_uint16),
-            ("next_offset", c_uint16),
-        ]
-
-    return Rule
-
-
-_RULES: Final = {"ip": _rule_structure(address_bytes=4, flag_bytes=1), "ip6": _rule_structure(address_bytes=16, flag_bytes=2)}
+_SET_REPLACE, _SET_ADD_COUNTERS = 64, 65
+_NAME_AND_COUNT: Final = struct.Struct("32sI0Q")  # struct ipt_get_entries and struct xt_counters_info
+_REPLACE: Final = struct.Struct("32s3I5I5IIP0Q")  # struct ipt_replace
+_COUNTERS_SIZE: Final = 16
 
 
 class LegacyIptables:
     """The tables of this network namespace. Only root can open the list of tables, so it is opened early and kept open."""
 
     def __init__(self) -> None:
-        self._lists: dict[str, int] = {}
-        for family in _FAMILIES:
+        self._lists: dict[int, int] = {}
+        for version, prefix in _PREFIXES.items():
             with contextlib.suppress(OSError):  # no such tables yet, or no permission
                 # thread-self, because this thread may be in another network namespace than the process (/proc/self/net).
-                self._lists[family] = os.open(f"/proc/thread-self/net/{family}_tables_names", os.O_RDONLY | os.O_CLOEXEC)
+                self._lists[version] = os.open(f"/proc/thread-self/net/{prefix}_tables_names", os.O_RDONLY | os.O_CLOEXEC)
 
     def present(self) -> bool:
-        return any(map(self._has_tables, _FAMILIES))
+        return any(map(self._has_tables, _PREFIXES))
 
-    def _has_tables(self, family: str) -> bool:
-        if family in self._lists:
-            return bool(self._names(family))
+    def _has_tables(self, version: int) -> bool:
+        if version in self._lists:
+            return bool(self._names(version))
         # Without the list, a loaded module is the best indication, although another namespace may be using it.
-        return any(Path(f"/sys/module/{family}table_{table}").exists() for table in _TABLES)
+        return any(Path(f"/sys/module/{_PREFIXES[version]}table_{table}").exists() for table in _TABLES)
 
     def hooks_in_use(self, table: str) -> set[int]:
-        infos = [_info(family, table) for family in self._families_with(table)]
-        return {hook for info in infos for hook in range(_HOOKS) if info.rules_at(hook)}
+        hooks: set[int] = set()
+        for version in self.versions_with(table):
+            with contextlib.suppress(OSError):  # no permission
+                info = _info(version, table)
+                hooks.update(hook for hook in info.hooks() if info.rules_at(hook))
+        return hooks
 
     def sources(self, table: str, hook: int) -> list[Source | None]:
         """Return the source network that each rule at a hook matches; ``None`` where it cannot be determined."""
-        return [source for family in self._families_with(table) for source in _sources(family, table, hook)]
+        return [source for version in self.versions_with(table) for source in _sources(version, table, hook)]
 
-    def _families_with(self, table: str) -> list[str]:
-        """Return the families that have a table. Querying any other family for it would make the kernel create the table."""
-        return [family for family in self._lists if table in self._names(family)]
+    def versions_with(self, table: str) -> list[int]:
+        """Return the IP versions that have a table. Querying any other version for it would make the kernel create the table."""
+        return [version for version in self._lists if table in self._names(version)]
 
-    def _names(self, family: str) -> list[str]:
+    def _names(self, version: int) -> list[str]:
         # Reading from offset 0 makes the kernel regenerate the list.
-        return os.pread(self._lists[family], 256, 0).decode().split()
+        return os.pread(self._lists[version], 256, 0).decode().split()
 
     def close(self) -> None:
         while self._lists:
             os.close(self._lists.popitem()[1])
 
 
-def _getsockopt(family: str, option: int, request: bytes, extra_bytes: int = 0) -> bytes:
-    """Return the request as filled in by the kernel, followed by ``extra_bytes`` of reply; empty if the call fails."""
-    domain, level = _FAMILIES[family]
+class XtablesLock:
+    """The lock that iptables holds between reading and replacing a table. Only root can open it.
+
+    Without it, the kernel still rejects the replacement of a table whose number of rules has changed meanwhile.
+    """
+
+    def __init__(self) -> None:
+        self._descriptor: int | None = None
+
+    def open(self) -> None:
+        self.close()
+        with contextlib.suppress(OSError):  # /run is read-only
+            self._descriptor = os.open(LOCK_FILE, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+
+    @contextlib.contextmanager
+    def held(self) -> Iterator[None]:
+        if self._descriptor is None:
+            yield
+            return
+        deadline = time.monotonic() + LOCK_TIMEOUT_S
+        while not _try_lock(self._descriptor):
+            if time.monotonic() > deadline:
+                raise OSError(errno.EAGAIN, f"another program holds {LOCK_FILE}")
+            time.sleep(_LOCK_POLL_S)
+        try:
+            yield
+        finally:
+            fcntl.flock(self._descriptor, fcntl.LOCK_UN)
+
+    def close(self) -> None:
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+            self._descriptor = None
+
+
+def read_table(version: int, name: str) -> Table:
+    """Return a table, which the kernel creates if necessary. Raise ``OSError``, with EAGAIN if it changes meanwhile."""
+    info = _info(version, name)
+    reply = _getsockopt(version, _GET_ENTRIES, _NAME_AND_COUNT.pack(info.name, info.size), extra_bytes=info.size)
+    return Table(version, info, reply[_NAME_AND_COUNT.size :])
+
+
+def replace_table(old: Table, new: Table) -> None:
+    """Replace a table atomically, and keep the counters of its entries. Raise ``OSError`` on failure."""
+    info = new.info
+    old_counters = create_string_buffer(old.info.num_entries * _COUNTERS_SIZE)  # the kernel requires room for them
+    layout = (info.valid_hooks, info.num_entries, info.size, *info.hook_entry, *info.underflow)
+    header = _REPLACE.pack(info.name, *layout, old.info.num_entries, addressof(old_counters))
+    counters = b"".join(bytes(entry.header.counters) for _, entry in new.entries())
+    domain, level = _FAMILIES[new.version]
+    with socket.socket(domain, socket.SOCK_DGRAM) as sock:
+        sock.setsockopt(level, _SET_REPLACE, header + new.data)
+        sock.setsockopt(level, _SET_ADD_COUNTERS, _NAME_AND_COUNT.pack(info.name, info.num_entries) + counters)
+
+
+def _try_lock(descriptor: int) -> bool:
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _getsockopt(version: int, option: int, request: bytes, extra_bytes: int = 0) -> bytes:
+    """Return the request as filled in by the kernel, followed by ``extra_bytes`` of reply."""
+    domain, level = _FAMILIES[version]
     reply = create_string_buffer(request, len(request) + extra_bytes)
     with socket.socket(domain, socket.SOCK_DGRAM) as sock:  # Python's own getsockopt cannot pass a request in
-        failed = CDLL(None).getsockopt(sock.fileno(), level, option, reply, byref(c_uint32(len(reply))))
-    return b"" if failed else reply.raw
+        if CDLL(None, use_errno=True).getsockopt(sock.fileno(), level, option, reply, byref(c_uint32(len(reply)))):
+            raise OSError(get_errno(), os.strerror(get_errno()))
+    return reply.raw
 
 
-def _info(family: str, table: str) -> _Info:
-    reply = _getsockopt(family, _GET_INFO, bytes(_Info(name=table.encode())))
-    return _Info.from_buffer_copy(reply) if reply else _Info()
+def _info(version: int, table: str) -> Info:
+    return Info.from_buffer_copy(_getsockopt(version, _GET_INFO, bytes(Info(name=table.encode()))))
 
 
-def _sources(family: str, table: str, hook: int) -> Iterator[Source | None]:
-    info = _info(family, table)
-    offsets = info.rules_at(hook)
-    if not offsets:
+def _sources(version: int, name: str, hook: int) -> Iterator[Source | None]:
+    try:
+        table = read_table(version, name)
+    except PermissionError:
         return
-    reply = _getsockopt(family, _GET_ENTRIES, bytes(_GetEntries(name=info.name, size=info.size)), extra_bytes=info.size)
-    if not reply:  # the table has changed meanwhile
+    except OSError:  # the table has changed meanwhile
         yield None
         return
-    offset = offsets.start
-    while offset in offsets:
-        rule = _RULES[family].from_buffer_copy(reply, sizeof(_GetEntries) + offset)
-        yield None if rule.invflags & _INVERTED_SOURCE else Source(bytes(rule.src), bytes(rule.smsk))
-        offset += rule.next_offset
+    for _, (header, _, _) in table.entries(table.info.rules_at(hook)):
+        yield None if header.invflags & INVERT_SOURCE else Source(bytes(header.src), bytes(header.smsk))

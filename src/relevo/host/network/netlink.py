@@ -14,11 +14,11 @@ import contextlib
 import errno
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Concatenate, Final, ParamSpec
 
 from relevo.errors import HostError
-from relevo.wire import netlink
+from relevo.wire import netlink, nftables_changes
 from relevo.wire.netlink import Message
 
 ROUTE: Final = 0
@@ -145,6 +145,15 @@ def dump_or_empty(protocol: int, encode: Callable[[int], bytes]) -> list[Message
         return request_once(protocol, encode)
     except OSError:
         return []
+
+
+def commit_nftables(changes: Sequence[nftables_changes.Change]) -> None:
+    """Apply changes in one transaction. Raise ``OSError`` on failure."""
+    with contextlib.closing(NetlinkSocket(NETFILTER)) as sock:
+        sequence = sock.next_sequence()
+        batch = nftables_changes.transaction(sequence, changes)
+        sock.allow_size(len(batch))
+        sock.exchange(batch, sequence)
 
 
 def route_socket() -> NetlinkSocket:

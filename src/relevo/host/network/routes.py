@@ -5,10 +5,11 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Callable
+from functools import partial
 
 from relevo.errors import HostError
 from relevo.host.network.netlink import NetlinkError, describe, route_socket
-from relevo.model.routes import Route, Rule
+from relevo.model.routes import PROTOCOL, Route, Rule
 from relevo.node.vrrp.effects import AddRoute, RemoveRoute
 from relevo.node.vrrp.reconcile_routes import is_same
 from relevo.wire import rtnetlink_routes, rtnetlink_rules
@@ -21,19 +22,21 @@ _NOT_FOUND_ERRORS = (errno.ESRCH, errno.ENOENT, errno.ENODEV, errno.EAFNOSUPPORT
 class RouteTable:
     """The routes and rules of the network namespace in which this object was created. Failures raise ``HostError``."""
 
-    def __init__(self) -> None:
+    def __init__(self, origin: int = PROTOCOL) -> None:
+        self._origin = origin  # the routing protocol ID of the entries
         self._socket = route_socket()
         self._socket.filter_dumps()
 
     def listed(self) -> tuple[tuple[Route, ...], tuple[Rule, ...]]:
         """Return the routes and rules that Relevo has installed."""
         names = dict(socket.if_nameindex())
+        list_routes = partial(rtnetlink_routes.list_routes, origin=self._origin)
         own_routes: list[Route] = []
         own_rules: list[Rule] = []
         try:
             for ipv6 in (False, True):
-                own_routes += rtnetlink_routes.decode_routes(self._list(rtnetlink_routes.list_routes, ipv6=ipv6), names)
-                own_rules += rtnetlink_rules.decode_rules(self._list(rtnetlink_rules.list_rules, ipv6=ipv6))
+                own_routes += rtnetlink_routes.decode_routes(self._list(list_routes, ipv6=ipv6), names, self._origin)
+                own_rules += rtnetlink_rules.decode_rules(self._list(rtnetlink_rules.list_rules, ipv6=ipv6), self._origin)
         except (OSError, Malformed) as error:
             raise HostError(f"cannot list routes: {error}") from error
         # Drop duplicates: a kernel without IPv6 may answer the request for IPv6 with the entries of IPv4.
@@ -57,9 +60,9 @@ class RouteTable:
     def _add(self, entry: Route | Rule) -> None:
         try:
             if isinstance(entry, Rule):
-                self._socket.request(rtnetlink_rules.add_rule, entry)
+                self._socket.request(rtnetlink_rules.add_rule, entry, self._origin)
             else:
-                self._socket.request(rtnetlink_routes.add_route, entry, _interface_indices())
+                self._socket.request(rtnetlink_routes.add_route, entry, _interface_indices(), self._origin)
         except rtnetlink_routes.UnknownInterface as error:
             raise _failure("add", entry, f"interface {error} does not exist") from error
         except OSError as error:
@@ -73,9 +76,9 @@ class RouteTable:
     def _remove(self, entry: Route | Rule) -> None:
         try:
             if isinstance(entry, Rule):
-                self._socket.request(rtnetlink_rules.delete_rule, entry)
+                self._socket.request(rtnetlink_rules.delete_rule, entry, self._origin)
             else:
-                self._socket.request(rtnetlink_routes.delete_route, entry, _interface_indices())
+                self._socket.request(rtnetlink_routes.delete_route, entry, _interface_indices(), self._origin)
         except rtnetlink_routes.UnknownInterface:
             pass  # the kernel has removed the route together with its interface
         except OSError as error:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 
-from relevo.host.network.netlink import NETFILTER, NetlinkSocket, request_once
+from relevo.host.network.netlink import NETFILTER, commit_nftables, request_once
 from relevo.wire import nftables, nftables_marks
-from relevo.wire.nftables_marks import Chain, Change, Element
+from relevo.wire.nftables_marks import Chain, Element
 
 Rules = Mapping[Chain, Sequence[Element]]
 
@@ -31,15 +31,9 @@ def are_installed(rules: Rules) -> bool:
 def replace(old: Rules, new: Rules) -> None:
     """Replace the chains in one transaction, so that no packet misses its mark. Raise ``OSError`` on failure."""
     changes = [change for chain in {*old, *new} for change in nftables_marks.delete(chain)]
-    _commit(changes + [change for chain, elements in new.items() for change in nftables_marks.create(chain, elements)])
+    commit_nftables(changes + [change for chain, elements in new.items() for change in nftables_marks.create(chain, elements)])
     for chain in old.keys() - new.keys():
         with contextlib.suppress(OSError):  # the table is still in use
-            _commit([nftables_marks.delete_empty_table(chain)])
+            commit_nftables([nftables_marks.delete_empty_table(chain)])
 
 
-def _commit(changes: Sequence[Change]) -> None:
-    with contextlib.closing(NetlinkSocket(NETFILTER)) as sock:
-        sequence = sock.next_sequence()
-        batch = nftables_marks.transaction(sequence, changes)
-        sock.allow_size(len(batch))
-        sock.exchange(batch, sequence)

@@ -1,0 +1,82 @@
+"""Netlink messages that read and delete entries of the connection tracking table (linux/netfilter/nfnetlink_conntrack.h)."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Iterable, Iterator
+from ipaddress import ip_address
+from typing import Final, NamedTuple
+
+from relevo.model import Endpoint
+from relevo.wire.netlink import ACKED_REQUEST, LIST, Message, attribute, attributes, message, nested
+
+_GET, _DELETE = 0x101, 0x102  # in the subsystem NFNL_SUBSYS_CTNETLINK
+_NFGENMSG: Final = struct.Struct("B3x")
+_TUPLE_ORIG, _TUPLE_REPLY, _STATUS, _STATUS_MASK = 1, 2, 3, 26
+_TUPLE_IP, _TUPLE_PROTO = 1, 2
+_ADDRESSES: Final[dict[int, tuple[int, int]]] = {socket.AF_INET: (1, 2), socket.AF_INET6: (3, 4)}  # source and destination
+_PROTO_NUM, _PROTO_SRC_PORT, _PROTO_DST_PORT = 1, 2, 3
+_SEEN_REPLY, _SOURCE_NAT = 0x2, 0x10
+
+
+class Direction(NamedTuple):
+    """The packets of one direction of a connection, as they arrive at this host."""
+
+    protocol: int
+    source: Endpoint
+    destination: Endpoint
+
+
+class Entry(NamedTuple):
+    original: Direction
+    reply: Direction
+    is_unanswered_without_snat: bool
+
+
+def get_entry(sequence: int, direction: Direction) -> bytes:
+    """Return the request for the entry that has this direction; ENOENT if there is none."""
+    return message(_GET, ACKED_REQUEST, sequence, _encode(direction))
+
+
+def delete_entry(sequence: int, direction: Direction) -> bytes:
+    return message(_DELETE, ACKED_REQUEST, sequence, _encode(direction))
+
+
+def list_unanswered_without_snat(sequence: int) -> bytes:
+    """Return the request for these entries. Linux before 5.15 ignores the filter, and sends all entries."""
+    selection = attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, (_SEEN_REPLY | _SOURCE_NAT).to_bytes(4))
+    return message(_GET, LIST, sequence, _NFGENMSG.pack(socket.AF_UNSPEC) + selection)
+
+
+def read_entries(replies: Iterable[Message]) -> Iterator[Entry]:
+    for reply in replies:
+        family = reply.payload[0]
+        fields = attributes(reply.payload[_NFGENMSG.size :])
+        yield Entry(
+            _decode(family, fields[_TUPLE_ORIG]),
+            _decode(family, fields[_TUPLE_REPLY]),
+            not int.from_bytes(fields[_STATUS]) & (_SEEN_REPLY | _SOURCE_NAT),
+        )
+
+
+def _encode(direction: Direction) -> bytes:
+    family = socket.AF_INET6 if ":" in direction.source.address else socket.AF_INET
+    source, destination = _ADDRESSES[family]
+    addresses = attribute(source, socket.inet_pton(family, direction.source.address))
+    addresses += attribute(destination, socket.inet_pton(family, direction.destination.address))
+    ports = attribute(_PROTO_NUM, bytes([direction.protocol]))
+    ports += attribute(_PROTO_SRC_PORT, direction.source.port.to_bytes(2))
+    ports += attribute(_PROTO_DST_PORT, direction.destination.port.to_bytes(2))
+    return _NFGENMSG.pack(family) + nested(_TUPLE_ORIG, nested(_TUPLE_IP, addresses) + nested(_TUPLE_PROTO, ports))
+
+
+def _decode(family: int, data: memoryview) -> Direction:
+    parts = attributes(data)
+    addresses = attributes(parts[_TUPLE_IP])
+    ports = attributes(parts[_TUPLE_PROTO])
+    source, destination = (
+        Endpoint(str(ip_address(bytes(addresses[address]))), int.from_bytes(ports.get(port, b"")))  # ICMP has no ports
+        for address, port in zip(_ADDRESSES[family], (_PROTO_SRC_PORT, _PROTO_DST_PORT), strict=True)
+    )
+    return Direction(ports[_PROTO_NUM][0], source, destination)

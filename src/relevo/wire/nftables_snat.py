@@ -1,0 +1,132 @@
+"""Netlink messages for an nftables table with source NAT rules (linux/netfilter/nf_tables.h).
+
+The messages create the equivalent of this, for one IP version::
+
+    table ip NAME {
+        chain postrouting {
+            type nat hook postrouting priority srcnat - 1
+            ct state invalid comment "…"
+            oif != "lo" ip daddr != 192.0.2.80 ct protocol tcp ct original ip daddr 192.0.2.80 ct original proto-dst 80
+                masquerade fully-random comment "…"
+        }
+    }
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Sequence
+from ipaddress import ip_address
+from typing import Final
+
+from relevo.wire import nftables
+from relevo.wire.netlink import CREATE, LIST, Message, attribute, message, nested, text
+from relevo.wire.nftables_changes import SUBSYSTEM, Change, comment, expression, load_payload, number, table_header
+from relevo.wire.snat_rule import MAP_ADDRESSES, RANDOM_PORTS, TRACKING_COMMENT, SnatRule, parse_rule
+
+_CHAIN: Final = "postrouting"
+_PRIORITY: Final = 99
+"""Before the host's own source NAT, because only the first matching rule takes effect."""
+
+_NEWTABLE, _DELTABLE, _NEWCHAIN, _NEWRULE, _GETRULE, _DELRULE = 0, 2, 3, 6, 7, 8
+_NLM_F_APPEND: Final = 0x800
+_CHAIN_NAME, _CHAIN_HOOK, _CHAIN_TYPE, _HOOK_HOOKNUM, _HOOK_PRIORITY = 3, 4, 7, 1, 2
+_RULE_CHAIN, _RULE_EXPRESSIONS, _RULE_USERDATA = 2, 4, 7
+_DREG, _KEY, _DATA_VALUE, _IMMEDIATE_DATA, _NUMGEN_MODULUS, _NUMGEN_TYPE, _MASQ_FLAGS = 1, 2, 1, 2, 2, 3, 1
+_CMP_SREG, _CMP_OP, _CMP_DATA = 1, 2, 3
+_NAT_TYPE, _NAT_FAMILY, _NAT_REG_ADDR_MIN, _NAT_FLAGS = 1, 2, 3, 7
+_CT_DIRECTION, _ORIGINAL, _REPLY = 3, 0, 1
+
+_EQUAL, _NOT_EQUAL, _AT_MOST, _AT_LEAST = 0, 1, 3, 5
+_META_MARK, _META_OIF = 3, 5
+_CT_STATE, _CT_PROTOCOL, _CT_PROTO_SRC, _CT_PROTO_DST = 0, 10, 11, 12
+_CT_DST_IP: Final = {4: 20, 6: 22}
+_FAMILY: Final = {4: 2, 6: 10}
+_DESTINATION_OFFSET: Final = {4: 16, 6: 24}
+_REGISTER, _NETWORK_HEADER, _LOOPBACK_INDEX, _STATE_INVALID, _INCREMENTAL, _SNAT = 1, 1, 1, 1, 0, 0
+
+
+def replace(version: int, name: str, rules: Sequence[SnatRule] | None) -> list[Change]:
+    """Return the changes that replace the table, or delete it if ``rules`` is ``None``."""
+    table = table_header(name, ipv6=version == 6)
+    changes = [Change(_NEWTABLE, CREATE, table)]  # deleting a missing table would fail
+    if rules is None:
+        return [*changes, Change(_DELTABLE, 0, table)]
+    hook = nested(_CHAIN_HOOK, number(_HOOK_HOOKNUM, nftables.POSTROUTING) + number(_HOOK_PRIORITY, _PRIORITY))
+    changes.append(Change(_NEWCHAIN, CREATE, table + text(_CHAIN_NAME, _CHAIN) + hook + text(_CHAIN_TYPE, "nat")))
+    chain = table + text(_RULE_CHAIN, _CHAIN)
+    changes.append(Change(_DELRULE, 0, chain))
+    changes.append(_append(chain, _load("ct", _CT_STATE) + _compare(_host_order(_STATE_INVALID)), TRACKING_COMMENT))
+    for rule in rules:
+        changes.append(_append(chain, b"".join(_conditions(version, rule)) + _translation(version, rule.source), rule.comment))
+    return changes
+
+
+def list_rules(sequence: int, version: int, name: str) -> bytes:
+    return message(SUBSYSTEM << 8 | _GETRULE, LIST, sequence, table_header(name, ipv6=version == 6) + text(_RULE_CHAIN, _CHAIN))
+
+
+def read_rules(replies: Sequence[Message]) -> list[SnatRule] | None:
+    """Decode the replies to ``list_rules``; ``None`` if the table is missing or was flushed."""
+    if not replies:
+        return None
+    return [parse_rule(nftables.comment_of(reply), _source_of(reply)) for reply in replies[1:]]
+
+
+def _source_of(rule: Message) -> str:
+    fields = dict(nftables.expressions_of(rule)).get("immediate", {})
+    address = nftables.read_constant(fields.get(_IMMEDIATE_DATA))
+    return str(ip_address(address)) if len(address) in (4, 16) else ""
+
+
+def _append(chain: bytes, expressions: bytes, description: str) -> Change:
+    body = chain + nested(_RULE_EXPRESSIONS, expressions) + comment(_RULE_USERDATA, description)
+    return Change(_NEWRULE, CREATE | _NLM_F_APPEND, body)
+
+
+def _conditions(version: int, rule: SnatRule) -> Iterator[bytes]:
+    yield _load("meta", _META_OIF) + _compare(_host_order(_LOOPBACK_INDEX), _NOT_EQUAL)
+    destination = ip_address(rule.server.address or rule.virtual).packed
+    yield load_payload(_REGISTER, _NETWORK_HEADER, _DESTINATION_OFFSET[version], len(destination))
+    yield _compare(destination, _EQUAL if rule.server.address else _NOT_EQUAL)
+    if rule.mark:
+        yield _load("meta", _META_MARK) + _compare(_host_order(rule.mark))
+    else:
+        yield _load("ct", _CT_DST_IP[version], _ORIGINAL) + _compare(ip_address(rule.virtual).packed)
+        yield _load("ct", _CT_PROTOCOL) + _compare(bytes([rule.protocol]))
+        yield _load("ct", _CT_PROTO_DST, _ORIGINAL) + _compare_ports(rule.ports)
+    if rule.server.port:
+        yield _load("ct", _CT_PROTO_SRC, _REPLY) + _compare(rule.server.port.to_bytes(2))
+    if rule.every > 1:
+        yield expression("numgen", number(_DREG, _REGISTER) + number(_NUMGEN_MODULUS, rule.every) + number(_NUMGEN_TYPE, _INCREMENTAL))
+        yield _compare(_host_order(0))
+
+
+def _translation(version: int, source: str) -> bytes:
+    if not source:
+        return expression("masq", number(_MASQ_FLAGS, RANDOM_PORTS))
+    address = number(_DREG, _REGISTER) + nested(_IMMEDIATE_DATA, attribute(_DATA_VALUE, ip_address(source).packed))
+    nat = number(_NAT_TYPE, _SNAT) + number(_NAT_FAMILY, _FAMILY[version]) + number(_NAT_REG_ADDR_MIN, _REGISTER)
+    return expression("immediate", address) + expression("nat", nat + number(_NAT_FLAGS, MAP_ADDRESSES | RANDOM_PORTS))
+
+
+def _load(name: str, key: int, direction: int | None = None) -> bytes:
+    fields = number(_DREG, _REGISTER) + number(_KEY, key)
+    if direction is not None:
+        fields += attribute(_CT_DIRECTION, bytes([direction]))
+    return expression(name, fields)
+
+
+def _compare(value: bytes, operator: int = _EQUAL) -> bytes:
+    operand = nested(_CMP_DATA, attribute(_DATA_VALUE, value))
+    return expression("cmp", number(_CMP_SREG, _REGISTER) + number(_CMP_OP, operator) + operand)
+
+
+def _compare_ports(ports: range) -> bytes:
+    if len(ports) == 1:  # nft could not load a saved copy of such a range
+        return _compare(ports[0].to_bytes(2))
+    return _compare(ports[0].to_bytes(2), _AT_LEAST) + _compare(ports[-1].to_bytes(2), _AT_MOST)
+
+
+def _host_order(value: int) -> bytes:
+    return value.to_bytes(4, sys.byteorder)

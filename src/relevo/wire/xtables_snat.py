@@ -1,0 +1,104 @@
+"""Source NAT rules as entries of legacy iptables.
+
+They are the first rules of their chain, and the equivalent of this::
+
+    -A POSTROUTING ! -d 192.0.2.80 ! -o lo -m conntrack --ctproto 6 --ctorigdst 192.0.2.80 --ctorigdstport 80
+        -m comment --comment "NAME: …" -j MASQUERADE --random-fully
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator, Sequence
+from ipaddress import ip_address
+from typing import Final
+
+from relevo.wire import xtables
+from relevo.wire.nftables import POSTROUTING
+from relevo.wire.snat_rule import MAP_ADDRESSES, RANDOM_PORTS, TRACKING_COMMENT, SnatRule, parse_rule
+from relevo.wire.xtables import ConntrackMatch, Entry, Extension, Table
+
+_MATCH_STATE, _MATCH_PROTO, _MATCH_ORIGDST, _MATCH_ORIGDST_PORT, _MATCH_REPLSRC_PORT = 0x1, 0x2, 0x8, 0x200, 0x400
+_STATE_INVALID: Final = 1  # such packets do not pass the nat table
+_STATISTIC: Final = struct.Struct("=H2xI16x")  # the mode, and the number of packets to skip
+_MODE_NTH: Final = 1
+_MARK: Final = struct.Struct("=IIx")  # value and mask
+_COMMENT_SIZE: Final = 256
+_RANGE: Final = struct.Struct("=I16s16s4x")  # struct nf_nat_range: flags, first and last address
+_IPV4_RANGES: Final = struct.Struct("=II4s4s4x")  # struct nf_nat_ipv4_multi_range_compat: a count, then the same fields
+
+
+def read_rules(table: Table, name: str) -> list[SnatRule] | None:
+    """Return the rules with this name; ``None`` if the table has no such entry."""
+    entries = [entry for _, entry in _own_entries(table, name)]
+    if not entries:
+        return None
+    return [parse_rule(entry.comment.removeprefix(f"{name}: "), _source_of(entry)) for entry in entries[1:]]
+
+
+def with_rules(table: Table, name: str, rules: Sequence[SnatRule] | None) -> Table:
+    """Return the table with these rules instead of the previous ones of this name. ``None`` leaves no entry."""
+    entries = []
+    if rules is not None:
+        never = Extension("conntrack", 3, bytes(ConntrackMatch(match_flags=_MATCH_STATE, state_mask=_STATE_INVALID)))
+        matches = [never, _comment(name, TRACKING_COMMENT)]
+        entries.append(Entry(xtables.HEADERS[table.version](), matches, xtables.standard_target(xtables.ACCEPT)))
+        entries += (_entry(table.version, name, rule) for rule in rules)
+    return table.edited(POSTROUTING, entries, deleted={offset for offset, _ in _own_entries(table, name)})
+
+
+def _own_entries(table: Table, name: str) -> Iterator[tuple[int, Entry]]:
+    for offset, entry in table.entries(table.info.rules_at(POSTROUTING)):
+        if entry.comment.startswith(f"{name}: "):
+            yield offset, entry
+
+
+def _entry(version: int, name: str, rule: SnatRule) -> Entry:
+    header = xtables.HEADERS[version]()
+    header.outiface[:2] = b"lo"
+    header.outiface_mask[:3] = b"\xff" * 3  # including the terminator
+    header.invflags = xtables.INVERT_OUTPUT
+    header.dst[:] = ip_address(rule.server.address or rule.virtual).packed
+    header.dmsk[:] = b"\xff" * len(header.dmsk)
+    if not rule.server.address:
+        header.invflags |= xtables.INVERT_DESTINATION
+    matches = [_service_match(rule)]
+    if rule.every > 1:
+        matches.append(Extension("statistic", 0, _STATISTIC.pack(_MODE_NTH, rule.every - 1)))
+    return Entry(header, [*matches, _comment(name, rule.comment)], _target(version, rule.source))
+
+
+def _service_match(rule: SnatRule) -> Extension:
+    if rule.mark:
+        return Extension("mark", 1, _MARK.pack(rule.mark, 0xFFFFFFFF))
+    match = ConntrackMatch(l4proto=rule.protocol, origdst_port=rule.ports[0], origdst_port_high=rule.ports[-1])
+    match.match_flags = _MATCH_PROTO | _MATCH_ORIGDST | _MATCH_ORIGDST_PORT
+    address = ip_address(rule.virtual).packed
+    match.origdst_addr[: len(address)] = address
+    match.origdst_mask[: len(address)] = b"\xff" * len(address)
+    if rule.server.port:
+        match.match_flags |= _MATCH_REPLSRC_PORT
+        match.replsrc_port = match.replsrc_port_high = rule.server.port
+    return Extension("conntrack", 3, bytes(match))
+
+
+def _comment(name: str, text: str) -> Extension:
+    return Extension("comment", 0, f"{name}: {text}".encode().ljust(_COMMENT_SIZE, b"\0"))
+
+
+def _target(version: int, source: str) -> Extension:
+    if source:
+        address = ip_address(source).packed
+        if version == 4:  # older releases of iptables cannot print a later revision
+            return Extension("SNAT", 0, _IPV4_RANGES.pack(1, MAP_ADDRESSES | RANDOM_PORTS, address, address))
+        return Extension("SNAT", 1, _RANGE.pack(MAP_ADDRESSES | RANDOM_PORTS, address, address))
+    if version == 4:
+        return Extension("MASQUERADE", 0, _IPV4_RANGES.pack(1, RANDOM_PORTS, b"", b""))
+    return Extension("MASQUERADE", 0, _RANGE.pack(RANDOM_PORTS, b"", b""))
+
+
+def _source_of(entry: Entry) -> str:
+    if entry.target.name != "SNAT":
+        return ""
+    *_, address = (_RANGE if entry.target.revision else _IPV4_RANGES).unpack_from(entry.target.data)
+    return str(ip_address(address[: len(entry.header.dst)]))
