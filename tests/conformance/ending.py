@@ -134,7 +134,7 @@ class EndingSuite:
             assert other.works()
             assert rig.director.apply(AddServer(service.key, service.entry)) == []
 
-    @pytest.mark.parametrize("method", [NAT, DR])
+    @pytest.mark.parametrize("method", [NAT, FULLNAT, DR])
     def test_connections_of_another_removed_server_resume_when_it_returns(self, rig, method):
         rig.use(method)
         service, failed = rig.add_service(), rig.add_service(PORT + 1)

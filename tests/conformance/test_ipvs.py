@@ -36,6 +36,7 @@ from relevo.wire.nftables_marks import Chain
 from tests.blocking_plane import BlockingPlane
 from tests.conformance.ending import EndingSuite
 from tests.conformance.host_setups import Host, HostSuite
+from tests.conformance.ipvs_nat import IpvsNatSuite, new_director
 from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import SelftestSuite, Topology
 from tests.conformance.suite import OptionalFeature, PlaneSuite
@@ -252,7 +253,7 @@ class TestIpvsPlane(PlaneSuite):
 
 @pytest.fixture
 def director(topology: Topology) -> Iterator[BlockingPlane]:
-    director = BlockingPlane(IpvsPlane(), topology)
+    director = new_director(topology)
     yield director
     director._run(director.plane.close)
 
@@ -277,6 +278,10 @@ class TestIpvsEnding(EndingSuite):
         assert [state.service.key for state in rig.director.observe()] == [service.key]
         with rig.topology.inside("director"):
             assert Path("/proc/sys/net/ipv4/vs/expire_nodest_conn").read_text().strip() == value
+
+
+class TestIpvsNat(IpvsNatSuite):
+    """FULLNAT, and clients on a backup."""
 
 
 @pytest.mark.full

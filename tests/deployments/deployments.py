@@ -77,7 +77,7 @@ def dns_hosts(site: Site) -> None:
     for number in (1, 2):
         node = site.add_node(example(f"two-dns-hosts/dns-{number}.conf"), front=site.address(number))
         site.servers.append(Knot(node))
-    use_source_nat(site)
+    site.has_source_nat = True
     site.add_remote_clients("TCP resolvers", DnsOverTcp, 53)
     site.add_remote_clients("UDP resolvers", DnsOverUdp, 53)
     site.sessions = (BUSY, IDLE)
@@ -89,7 +89,7 @@ def api_servers(site: Site) -> None:
         node = site.add_node(example(f"three-nodes/node-{number}.conf"), front=site.address(number))
         site.servers.append(Nginx(node, 8080))
         site.clients.append(Client(f"clients on {node.name}", node, Http, (site.vip, 80)))
-    use_source_nat(site)
+    site.has_source_nat = True
     add_kube_proxy(site)
     site.sessions = (BUSY, SessionKind("reader", Activity.READS, Http.watch))
 
@@ -144,15 +144,6 @@ def database_pair(site: Site, kind: type[Database]) -> None:
     site.servers = [site.writer, kind(site.add_machine("db2", "10.0.0.254", back="10.0.0.2"), site.writer)]
 
 
-def use_source_nat(site: Site) -> None:
-    """IPVS has no FULLNAT, so it gets the settings for hairpin NAT, for all clients."""
-    site.has_source_nat = True
-    if site.plane == "ipvs":
-        site.replace("lb_kind FULLNAT", "lb_kind NAT")
-        site.configure_nodes("sysctl -w net.ipv4.vs.conntrack=1")
-        site.configure_nodes(f"iptables -t nat -A POSTROUTING -o eth0 -d {site.address(0)}/28 -j MASQUERADE")
-
-
 def add_kube_proxy(site: Site) -> None:
     """kube-proxy's rules, and one of its services with a client. It uses IPVS where Relevo does."""
     pod = Nginx(site.add_machine("pod", front=site.address(30)))
@@ -167,6 +158,7 @@ def add_kube_proxy(site: Site) -> None:
     """)
     if site.plane == "ipvs":
         site.configure_nodes(f"""
+            sysctl -w net.ipv4.vs.conntrack=1
             ip link add kube-ipvs0 type bridge
             ip address add 10.96.0.10/32 dev kube-ipvs0
             ipvsadm -A -t 10.96.0.10:80 -s rr

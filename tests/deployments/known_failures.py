@@ -65,15 +65,6 @@ KNOWN_FAILURES: Final = (
         deployments=["dns", "api"],
         any_option=["docker"],
     ),
-    KnownFailure(
-        "IPVS on a backup does not deliver local clients to the local server",
-        [Symptom.NOT_SERVED],
-        ["the site starts"],
-        possible_steps=[*HANDOVERS, *REMOVALS, "the node boots", "a server is drained"],
-        planes=["ipvs"],
-        deployments=["api"],
-        clients=["clients on lb1", "clients on lb2", "clients on lb3"],
-    ),
     KnownFailure("a DNAT rule that takes the clients is not detected", [Symptom.NOT_REPORTED], ["the container exits"]),
     # -- status and repairs ------------------------------------------------------------------------------------------------
     KnownFailure(

@@ -37,7 +37,6 @@ class Kind(enum.StrEnum):
     NO_PORT_RANGES = "no_port_ranges", "a virtual server with more than {limit} ports requires the ebpf data plane"
     NO_SCTP = "no_sctp", "SCTP services require the ipvs data plane"
     NOT_PERSISTENT = "not_persistent", "wildcard-port services require persistence"
-    NO_FORWARDING = "no_forwarding", "the kernel's IPVS does not support forwarding method {detail}"
     NO_TRANSLATION = (
         "no_translation",
         "a server of another IP version requires TUN or FULLNAT; a server on a loopback address requires the proxy data plane",

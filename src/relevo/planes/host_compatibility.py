@@ -29,11 +29,11 @@ def host_limitations(
     if rules.vrfs:
         yield f"clients and servers in VRF {' or '.join(rules.vrfs)} may be unreachable: no data plane supports VRFs"
     if plane == "ipvs":
-        yield from _ipvs_limitations(rules, _nat_versions(configuration))
+        yield from _ipvs_limitations(rules, _versions_with(configuration, Forwarding.NAT, Forwarding.FULLNAT))
         return
     if plane == "ebpf":
         yield from _local_server_limitations(rules, configuration)
-        yield from _bypass_limitations(rules, uses_nat=bool(_nat_versions(configuration)))
+        yield from _bypass_limitations(rules, uses_nat=bool(_versions_with(configuration, Forwarding.NAT)))
     if plane == "proxy" and configuration is None:
         yield "firewall marks, DR and TUN are not supported: the proxy terminates connections"
     if problem:
@@ -44,19 +44,19 @@ def host_limitations(
     yield from _reply_limitations(rules)
 
 
-def _nat_versions(configuration: Configuration | None) -> set[int]:
+def _versions_with(configuration: Configuration | None, *methods: Forwarding) -> set[int]:
     if configuration is None:
         return {4}  # most hosts do not forward IPv6, and do not need to
-    servers = (server for server in configuration.possible_servers() if server.forwarding is Forwarding.NAT)
+    servers = (server for server in configuration.possible_servers() if server.forwarding in methods)
     return {6 if ":" in server.endpoint.address else 4 for server in servers}
 
 
 def _ipvs_limitations(rules: HostNetworkSurvey, nat_versions: set[int]) -> Iterator[str]:
     """IPVS translates replies at the FORWARD hook, which they reach only if forwarding is enabled for their IP version."""
     if 4 in nat_versions and not rules.forwards:
-        yield "net.ipv4.ip_forward is 0: with IPVS, replies from lb_kind NAT servers are dropped"
+        yield "net.ipv4.ip_forward is 0: with IPVS, replies from lb_kind NAT and FULLNAT servers are dropped"
     if 6 in nat_versions and not rules.forwards_ipv6:
-        yield "net.ipv6.conf.all.forwarding is 0: with IPVS, replies from lb_kind NAT servers are dropped"
+        yield "net.ipv6.conf.all.forwarding is 0: with IPVS, replies from lb_kind NAT and FULLNAT servers are dropped"
     if rules.encrypts:
         yield "IPsec policies do not apply to packets that IPVS sends to servers"
 

@@ -107,9 +107,10 @@ def make(name: str, runtime: Path, configuration: Configuration) -> Plane:
 
             return MemoryPlane()
         case "ipvs":
+            from relevo.planes.ipvs.nat_support import NatOwner
             from relevo.planes.ipvs.plane import IpvsPlane
 
-            return IpvsPlane(settings.lvs_timeouts)
+            return IpvsPlane(settings.lvs_timeouts, NatOwner.of(runtime, configuration))
         case "ebpf":
             from relevo.planes.ebpf.map_sizes import sizes_for
             from relevo.planes.ebpf.plane import EbpfPlane

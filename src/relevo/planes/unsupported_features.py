@@ -144,11 +144,8 @@ def _check_forwarding(service: VirtualServer, capabilities: Capabilities) -> Ite
         methods.add(service.sorry_forwarding)
     for kind in sorted(methods - capabilities.forwarding):
         message = f"{name}: {plane} does not support lb_kind {kind.value}"
-        if kind is Forwarding.FULLNAT:  # unsupported by IPVS; the proxy does not support DR and TUN
-            yield UnsupportedFeature("lb_kind", f"{message}: its servers are ignored", "use data_plane auto", rejected=True)
-        else:
-            hint = "servers see this node's address; use proxy_protocol to pass the client's address"
-            yield UnsupportedFeature("lb_kind", f"{message}: it terminates connections", hint)
+        hint = "servers see this node's address; use proxy_protocol to pass the client's address"
+        yield UnsupportedFeature("lb_kind", f"{message}: it terminates connections", hint)
 
 
 def _check_settings(settings: GlobalDefs, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:

@@ -25,10 +25,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from relevo.wire.netlink import (
-    ACK,
     CREATE,
     LIST,
-    REQUEST,
     Message,
     attribute,
     attributes,
@@ -36,7 +34,8 @@ from relevo.wire.netlink import (
     nested,
     read_text,
     repeated_attributes,
-    text)
+    text,
+)
 from relevo.wire.nftables_changes import SUBSYSTEM, Change, comment, expression, load_payload, number, table_header
 
 NAME: Final = "relevo_groups"
@@ -216,5 +215,3 @@ def _rule(chain: Chain, protocol: int) -> bytes:
             expression("meta", number(_META_KEY, _META_MARK) + number(_META_SREG, _REGISTER)),
         )
     )
-
-

@@ -98,7 +98,9 @@ def _conditions(version: int, rule: SnatRule) -> Iterator[bytes]:
     if rule.server.port:
         yield _load("ct", _CT_PROTO_SRC, _REPLY) + _compare(rule.server.port.to_bytes(2))
     if rule.every > 1:
-        yield expression("numgen", number(_DREG, _REGISTER) + number(_NUMGEN_MODULUS, rule.every) + number(_NUMGEN_TYPE, _INCREMENTAL))
+        yield expression(
+            "numgen", number(_DREG, _REGISTER) + number(_NUMGEN_MODULUS, rule.every) + number(_NUMGEN_TYPE, _INCREMENTAL)
+        )
         yield _compare(_host_order(0))
 
 

@@ -121,7 +121,9 @@ def add_route(sequence: int, route: Route, indices: Indices, origin: int = PROTO
     An IPv4 route is put before other routes to its destination. An IPv6 route is exclusive (NLM_F_EXCL): the kernel would
     otherwise merge it with a route of the same metric, and send half of the packets to each gateway.
     """
-    return message(NEW_ROUTE, ADD if route.is_ipv6 else ACKED_REQUEST | CREATE, sequence, _route(route, indices, origin, adding=True))
+    return message(
+        NEW_ROUTE, ADD if route.is_ipv6 else ACKED_REQUEST | CREATE, sequence, _route(route, indices, origin, adding=True)
+    )
 
 
 def delete_route(sequence: int, route: Route, indices: Indices, origin: int = PROTOCOL) -> bytes:

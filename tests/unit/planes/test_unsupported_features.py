@@ -162,10 +162,9 @@ def test_cross_version_loopback_server_selects_proxy_unless_another_service_need
     (feature,) = unsupported_features(with_dr, capabilities_of_ebpf())
     assert feature.rejected
     assert "cannot reach a loopback address" in feature.message
-    feature, _ = unsupported_features(with_dr, registry.capabilities("ipvs"))
+    (feature,) = unsupported_features(with_dr, registry.capabilities("ipvs"))
     assert feature.message.startswith("[2001:db8::1]:tcp:80: data plane 'ipvs' does not translate between IPv4 and IPv6")
 
 
-def test_ipvs_ignores_fullnat_servers():
-    [feature] = unsupported_features(configuration(forwarding=[Forwarding.FULLNAT]), registry.capabilities("ipvs"))
-    assert feature.message == f"{NAME}: data plane 'ipvs' does not support lb_kind FULLNAT: its servers are ignored"
+def test_ipvs_supports_fullnat():
+    assert list(unsupported_features(configuration(forwarding=[Forwarding.FULLNAT]), registry.capabilities("ipvs"))) == []

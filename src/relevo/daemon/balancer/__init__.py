@@ -44,7 +44,7 @@ def _extended_role(
 ROLES: Final = {
     "memory": _ROLE,
     "proxy": _ROLE,
-    "ipvs": _extended_role("IPVS through netlink", privileges.CAP_NET_ADMIN),
+    "ipvs": _extended_role("IPVS through netlink", privileges.CAP_NET_ADMIN, calls=frozenset({"flock"})),
     "ebpf": _extended_role(
         "maps and hooks through bpf(2)",
         privileges.CAP_NET_ADMIN,

@@ -40,6 +40,10 @@ class Sysctl:
             self._originals.set(str(self.path), previous)
             raise
 
+    def keep(self) -> None:
+        """Leave the current value in place, also at shutdown."""
+        self._originals.set(str(self.path), None)
+
     def restore(self) -> None:
         if self.previous is not None:
             with contextlib.suppress(OSError):  # the namespace has been deleted, or is no longer accessible

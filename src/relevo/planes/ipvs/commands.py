@@ -48,9 +48,9 @@ def command_of(operation: Operation) -> tuple[Command, bytes]:
         case DeleteService(key=key):
             return Command.DEL_SERVICE, wire.encode_service_key(convert.identity_of(key))
         case AddServer(key=key, server=server):
-            return Command.NEW_DEST, wire.encode_destination(convert.identity_of(key), convert.destination_of(server))
+            return Command.NEW_DEST, wire.encode_destination(convert.identity_of(key), convert.kernel_destination(server))
         case EditServer(key=key, server=server):
-            return Command.SET_DEST, wire.encode_destination(convert.identity_of(key), convert.destination_of(server))
+            return Command.SET_DEST, wire.encode_destination(convert.identity_of(key), convert.kernel_destination(server))
         case DeleteServer(key=key, endpoint=endpoint):
             return Command.DEL_DEST, wire.encode_destination_key(convert.identity_of(key), endpoint.address, endpoint.port)
 
@@ -73,8 +73,6 @@ def precheck(operation: Operation) -> Refusal | None:
             if not (entry.key.mark or entry.key.endpoint.port or entry.persistence_timeout_s):
                 return Refusal(Kind.NOT_PERSISTENT)
         case AddServer(server=server) | EditServer(server=server):
-            if server.forwarding not in convert.METHODS:
-                return Refusal(Kind.NO_FORWARDING, server.forwarding.value)
             if not 0 <= server.weight <= MAX_WEIGHT:
                 return Refusal(Kind.INVALID_WEIGHT, str(server.weight), MAX_WEIGHT)
             if server.tunnel.kind is TunnelKind.GUE and not server.tunnel.port:

@@ -82,7 +82,7 @@ def service_of(entry: ServiceEntry) -> Service:
 
 
 def destination_of(entry: ServerEntry) -> Destination:
-    """Return the kernel's record of a server; FULLNAT has a number that the kernel does not use."""
+    """Return the record of a server for a listing; FULLNAT has a number that the kernel does not use."""
     tunnel = entry.tunnel
     return Destination(
         address=entry.endpoint.address,
@@ -95,6 +95,13 @@ def destination_of(entry: ServerEntry) -> Destination:
         tunnel_port=tunnel.port,
         tunnel_flags=CHECKSUMS[tunnel.checksum],
     )
+
+
+def kernel_destination(entry: ServerEntry) -> Destination:
+    """Return the record that the kernel gets. FULLNAT is NAT there (``fullnat``)."""
+    if entry.forwarding is Forwarding.FULLNAT:
+        entry = msgspec.structs.replace(entry, forwarding=Forwarding.NAT)
+    return destination_of(entry)
 
 
 def key_of(identity: ServiceId) -> ServiceKey | None:

@@ -124,7 +124,7 @@ def _connection(client: Endpoint, target: Target, entry: ServerEntry, *, is_dele
         client=client,
         virtual=target.virtual,
         source=client,
-        destination=target.server if entry.forwarding is Forwarding.NAT else target.virtual,
+        destination=target.server if entry.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) else target.virtual,
         server=target.server.address,
         forwarding=entry.forwarding,
         tunnel=entry.tunnel,

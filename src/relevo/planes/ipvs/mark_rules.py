@@ -35,5 +35,3 @@ def replace(old: Rules, new: Rules) -> None:
     for chain in old.keys() - new.keys():
         with contextlib.suppress(OSError):  # the table is still in use
             commit_nftables([nftables_marks.delete_empty_table(chain)])
-
-

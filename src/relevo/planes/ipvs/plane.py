@@ -53,6 +53,7 @@ from relevo.planes.ipvs.groups import Groups
 from relevo.planes.ipvs.handshakes import HandshakeEstimator
 from relevo.planes.ipvs.kernel import SYSCTLS, KernelIpvs, read_sysctl
 from relevo.planes.ipvs.kernel_sync import KernelSync
+from relevo.planes.ipvs.nat_support import NatOwner, NatSupport
 from relevo.planes.ipvs.nodest_sysctl import NodestSysctl
 from relevo.planes.ipvs.removed_servers import RemovedServers
 from relevo.planes.ipvs.restart import PLACEHOLDERS, Placeholders
@@ -79,7 +80,7 @@ def ipvs_capabilities() -> Capabilities:
         name="ipvs",
         transports=frozenset(Protocol),
         schedulers=frozenset(ALGORITHMS),
-        forwarding=frozenset((Forwarding.NAT, Forwarding.DR, Forwarding.TUN)),
+        forwarding=frozenset(Forwarding),
         any_port=True,
         marks=True,
         one_packet=True,
@@ -98,7 +99,7 @@ def ipvs_capabilities() -> Capabilities:
 class IpvsPlane(NoAccessLists, FixedCapacity):
     """IPVS of this network namespace. The netlink socket is opened at the first use."""
 
-    def __init__(self, timeouts: PlaneTimeouts | None = None) -> None:
+    def __init__(self, timeouts: PlaneTimeouts | None = None, owner: NatOwner | None = None) -> None:
         self._timeouts = timeouts or PlaneTimeouts()
         self._kernel: KernelIpvs | None = None
         self._lock = asyncio.Lock()  # one request at a time on the socket
@@ -111,6 +112,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         self._sync = KernelSync(self._with_kernel, self._automatic_sysctls, self._queue_event)
         self._handshakes = HandshakeEstimator()
         self._groups = Groups(self._read_service, self._write, self._queue_event)
+        self._nat = NatSupport(owner or NatOwner(), SYSCTLS, self._queue_event)
         self._kernel_ports = EphemeralPorts()
         self._floating: frozenset[str] = frozenset()
         self._sysctls = ConfiguredSysctls(SYSCTLS)
@@ -124,7 +126,8 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         return ipvs_capabilities()
 
     def prepare(self, owner: tuple[int, int]) -> None:
-        """Do nothing: the balancer keeps CAP_NET_ADMIN, which is all that the table needs."""
+        """The balancer keeps CAP_NET_ADMIN, which is all that the table itself needs."""
+        self._nat.prepare()
 
     # -- the table ---------------------------------------------------------------------------------------------
 
@@ -147,7 +150,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
 
     def _observe(self, kernel: KernelIpvs) -> list[ServiceState]:
         self._sysctls.renew()
-        table = self._groups.observe(self._read_table(kernel))
+        table = self._nat.observe(self._groups.observe(self._read_table(kernel)))
         if own := self._own(table):
             self._placeholders.remove_replaced(kernel, [state.service.key for state in table])
         table = [state for state in table if state.service.key not in PLACEHOLDERS]
@@ -202,7 +205,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         """Change the table, in batches of netlink messages. The kernel keeps the connections of every removed server."""
 
         def apply(kernel: KernelIpvs) -> list[Refused]:
-            with self._removed.changing(operations, retained, ended):
+            with self._nat.changing(operations), self._removed.changing(operations, retained, ended):
                 return self._apply_with_groups(operations)
 
         try:
@@ -326,8 +329,9 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
     # -- settings and shutdown ---------------------------------------------------------------------------------
 
     async def set_local(self, local: frozenset[str], floating: frozenset[str]) -> None:
-        """Record the VIPs for connection sync. The kernel serves all packets that reach this node."""
+        """Record the VIPs. The kernel serves all packets that reach this node."""
         self._floating = floating
+        self._nat.elsewhere = floating - local
 
     async def settings(self) -> PlaneSettings:
         return await self._with_kernel(_settings)
@@ -339,6 +343,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         return ""
 
     async def set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
+        self._nat.source_nat.keeps_sysctl = Sysctl("conntrack", (1,)) in sysctls
         # Through ``_with_kernel``, because the files exist only after opening the socket has loaded the module.
         return await self._with_kernel(lambda kernel: self._set_sysctls(sysctls))
 
@@ -366,6 +371,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
     async def close(self) -> None:
         await self._sync.close()
         await self._removed.close()
+        self._nat.source_nat.close()
         self._close_socket()
 
     def _close_socket(self) -> None:
@@ -391,6 +397,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
             await self._removed.expire_closed(self._before_restart)
         if self._placeholders.is_recorded and not keep_connections:
             await self._with_kernel(self._placeholders.remove)
+        await self._with_kernel(lambda kernel: self._nat.remove())
         self._kernel_ports.restore()
         await self.close()
         self._automatic_sysctls.restore()

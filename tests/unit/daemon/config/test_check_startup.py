@@ -133,7 +133,6 @@ def many_servers(count: int) -> str:
         ("ipvs", "", "discover file DIR/servers\nreal_server * 80 {\n}", ""),
         ("ebpf", "", "lb_kind FULLNAT\nreal_server ::1 80 {\n}", "cannot reach a loopback address"),
         ("proxy", "", "lb_kind FULLNAT\nreal_server ::1 80 {\n}", ""),
-        ("ipvs", "", "lb_kind FULLNAT\n" + many_servers(1), "does not support lb_kind FULLNAT"),
         ("proxy", "", "protocol SCTP\n" + many_servers(1), "does not support SCTP"),
         ("proxy", "", "lb_algo lblc\n" + many_servers(1), ""),  # a note: the service works
         ("ipvs", "lvs_sync_daemon lo peer 192.0.2.2", many_servers(1), "cannot send to a peer by unicast"),

@@ -67,10 +67,6 @@ def test_errno_is_translated_per_operation(operation: Operation, error: int, tex
     ("operation", "text"),
     [
         (AddService(ServiceEntry(key=ALL_PORTS)), "wildcard-port services require persistence"),
-        (
-            AddServer(WEB, ServerEntry(endpoint=AT, forwarding=Forwarding.FULLNAT)),
-            "the kernel's IPVS does not support forwarding method FULLNAT",
-        ),
         (EditServer(WEB, ServerEntry(endpoint=AT, weight=65_536)), "weight 65536 is not between 0 and 65535"),
         (
             AddServer(WEB, ServerEntry(endpoint=AT, forwarding=Forwarding.TUN, tunnel=Tunnel(TunnelKind.GUE))),

@@ -1,0 +1,162 @@
+"""FULLNAT for IPVS, which has no such method: the servers use NAT, and a firewall rule replaces the client's address.
+
+The firewall translates only tracked connections, and IPVS tracks them only with ``net.ipv4.vs.conntrack``. Without a FULLNAT
+server, neither a rule nor that sysctl is set.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import socket
+import time
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from relevo.host.network import conntrack
+from relevo.host.network.snat_rules import SnatRules
+from relevo.host.network.sysctl import Sysctl
+from relevo.model import Protocol, ServiceKey
+from relevo.planes.interface import PlaneEvent
+from relevo.planes.ipvs.convert import PROTOCOLS
+from relevo.planes.ipvs.fullnat_rules import matching
+from relevo.wire.snat_rule import SnatRule
+
+RETRY_S: Final = 4.0
+"""The pause after the kernel has rejected rules. Each attempt may run modprobe, and every snapshot would cause one."""
+WARNING_SHARE, FULL_SHARE = 0.9, 0.99
+"""Shares of the connection tracking table. The count of a full table varies, because entries expire continually."""
+KUBERNETES_INTERFACES: Final = frozenset(("kube-ipvs0", "kube-dummy-if"))
+"""kube-proxy and kube-router need the sysctl too, and set it only at their start."""
+
+Rules = Mapping[int, Sequence[SnatRule]]
+"""By IP version. A version with no rules keeps its established connections translated; a missing version does not."""
+
+
+class SourceNat:
+    """The firewall rules with one name, and the sysctl. ``keeps_sysctl`` is set while the configuration has the sysctl too."""
+
+    def __init__(self, name: str, sysctls: Path, report: Callable[[PlaneEvent], None]) -> None:
+        self.keeps_sysctl = False
+        self._firewalls = {version: SnatRules(name, version) for version in (4, 6)}
+        self._sysctl = Sysctl(sysctls / "conntrack")
+        self._report = report
+        self._installed: dict[int, Sequence[SnatRule]] = {}
+        self._uses_sysctl = False
+        self._error = ""
+        self._retry_at = -math.inf
+        self._had_gap = False  # whether connections may have begun without their rule
+
+    def prepare(self, versions: frozenset[int]) -> None:
+        """Do the steps that need root. ``versions`` are those that the configuration needs now."""
+        for version, firewall in self._firewalls.items():
+            firewall.prepare(is_needed=version in versions)
+
+    def tracks_connections(self) -> bool:
+        try:
+            return self._sysctl.read() != "0"
+        except OSError:
+            return False
+
+    def adopt(self) -> Rules:
+        """Return the rules of a previous daemon."""
+        if self.tracks_connections():  # otherwise the query would load the nftables module without need
+            for version, firewall in self._firewalls.items():
+                if (rules := firewall.read()) is not None:
+                    self._installed[version] = rules
+                    self._uses_sysctl = True
+        return self._installed
+
+    def update(self, rules: Rules, *, verify: bool) -> None:
+        """Make the kernel match ``rules``. With ``verify``, also undo external changes, and report the lasting problems."""
+        if not rules or time.monotonic() >= self._retry_at:
+            try:
+                self._install(rules, verify=verify)
+                self._error = ""
+            except OSError as error:
+                self._error = f"{error.filename}: {error.strerror}" if error.filename else error.strerror or str(error)
+                self._retry_at = time.monotonic() + RETRY_S
+                self._had_gap = True
+        if not verify:
+            return
+        if self._error:
+            text = f"cannot update the source NAT for lb_kind FULLNAT ({self._error}): fix that cause, or use data_plane ebpf"
+            self._report(PlaneEvent(text, subject="FULLNAT", affects_traffic=any(rules.values())))
+        elif rules:
+            self._check_table_size()
+
+    def remove(self) -> None:
+        """Remove the rules, and restore the sysctl. Raise ``OSError`` on failure."""
+        self._install({}, verify=False)
+
+    def close(self) -> None:
+        for firewall in self._firewalls.values():
+            firewall.close()
+
+    def _install(self, rules: Rules, *, verify: bool) -> None:
+        """The sysctl is set first and restored last, so that ``adopt`` finds the rules after a crash at any point."""
+        if rules and not self.tracks_connections():
+            self._sysctl.change("1")
+            if self._uses_sysctl:
+                self._report(
+                    PlaneEvent("ipvs: net.ipv4.vs.conntrack was cleared, but FULLNAT needs it: set it again", restored=True)
+                )
+        self._uses_sysctl |= bool(rules)
+        for version in self._firewalls:
+            self._install_version(version, rules.get(version), verify=verify)
+        if rules and self._had_gap:
+            _forget_untranslated(rules)
+        self._had_gap = False
+        if not rules and self._uses_sysctl:
+            self._release_sysctl()
+
+    def _install_version(self, version: int, rules: Sequence[SnatRule] | None, *, verify: bool) -> None:
+        firewall = self._firewalls[version]
+        if rules is None:
+            if version in self._installed:
+                firewall.replace(None)
+                del self._installed[version]
+        elif rules != self._installed.get(version):
+            firewall.replace(rules)
+            self._installed[version] = rules
+        elif verify and firewall.read() != rules:
+            firewall.replace(rules)
+            self._had_gap = True
+            self._report(PlaneEvent("ipvs: another program changed the firewall rules for FULLNAT: restored them", restored=True))
+
+    def _release_sysctl(self) -> None:
+        self._uses_sysctl = False
+        if self.keeps_sysctl:
+            return
+        if KUBERNETES_INTERFACES.isdisjoint(name for _, name in socket.if_nameindex()):
+            self._sysctl.restore()
+        else:
+            self._sysctl.keep()
+
+    def _check_table_size(self) -> None:
+        try:
+            entries, limit = conntrack.usage()
+        except OSError as error:
+            self._report(PlaneEvent(f"cannot read {error.filename}: {error.strerror}", subject="nf_conntrack_max"))
+            return
+        if not limit or entries < WARNING_SHARE * limit:
+            return
+        text = (
+            f"the connection tracking table has {entries} of at most {limit} entries, and the kernel drops new connections "
+            "when it is full: raise net.netfilter.nf_conntrack_max"
+        )
+        self._report(PlaneEvent(text, subject="nf_conntrack_max", affects_traffic=entries >= FULL_SHARE * limit))
+
+
+def _forget_untranslated(rules: Rules) -> None:
+    """Only the first packet of a flow passes the rules, so a flow that missed them would fail for as long as it continues."""
+    protocols = {PROTOCOLS[protocol]: protocol for protocol in Protocol}
+    all_rules = [rule for each in rules.values() for rule in each]
+    with contextlib.suppress(OSError):  # the kernel has no ctnetlink; the entries expire when their clients pause
+        conntrack.delete(
+            original
+            for original, reply, _ in conntrack.unanswered_without_snat()
+            if original.protocol in protocols
+            and matching(all_rules, ServiceKey(protocols[original.protocol], original.destination), reply.source)
+        )

@@ -1,0 +1,187 @@
+"""Keeps the rest of the kernel consistent with the NAT servers in IPVS: ``fullnat`` and ``local_clients``.
+
+Invariant: the rules for a server exist before IPVS can select it, and until IPVS no longer can.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from relevo.errors import HostError, PlaneError
+from relevo.model import Configuration, Endpoint, Forwarding, ServiceKey
+from relevo.model.service_table import (
+    AddServer,
+    AddService,
+    DeleteServer,
+    DeleteService,
+    EditServer,
+    Operation,
+    ServerEntry,
+    ServiceState,
+)
+from relevo.planes.interface import PlaneEvent
+from relevo.planes.ipvs import fullnat_rules
+from relevo.planes.ipvs.fullnat import SourceNat
+from relevo.planes.ipvs.local_clients import LocalClientRoutes
+
+_FIRST_ROUTING_TABLE: Final = 1 << 30
+"""Far above the numbers that administrators and other programs use."""
+
+
+class NatOwner(NamedTuple):
+    """``number`` distinguishes the rules of a daemon from those of other daemons in its network namespace."""
+
+    number: int = 0
+    fullnat_versions: frozenset[int] = frozenset()
+
+    @classmethod
+    def of(cls, runtime: Path, configuration: Configuration) -> NatOwner:
+        versions = {
+            _version(key)
+            for service in configuration.virtual_servers
+            if any(server.forwarding is Forwarding.FULLNAT for server in service.possible_servers)
+            for key in service.keys
+        }
+        return cls(zlib.crc32(bytes(runtime.resolve())) % _FIRST_ROUTING_TABLE, frozenset(versions))
+
+
+class NatSupport:
+    """All calls need the lock of the table. ``elsewhere`` are the VIPs that this node does not have now."""
+
+    def __init__(self, owner: NatOwner, sysctls: Path, report: Callable[[PlaneEvent], None]) -> None:
+        self.elsewhere: frozenset[str] = frozenset()
+        self.source_nat = SourceNat(f"relevo_fullnat_{owner.number:08x}", sysctls, report)
+        self._owner = owner
+        self._report = report
+        self._routes = LocalClientRoutes(_FIRST_ROUTING_TABLE + owner.number, sysctls)
+        self._table: dict[ServiceKey, dict[Endpoint, ServerEntry]] = {}
+        # The sources of each FULLNAT server. A service stays until it is deleted, because it may still have connections.
+        self._sources: dict[ServiceKey, dict[Endpoint, tuple[str, ...]]] = {}
+        self._is_prepared = False
+        self._has_adopted = False
+
+    def prepare(self) -> None:
+        """Do the steps that need root."""
+        if not self._is_prepared:
+            self._is_prepared = True
+            self.source_nat.prepare(self._owner.fullnat_versions)
+
+    def observe(self, table: Sequence[ServiceState]) -> list[ServiceState]:
+        """Undo external changes, and return the table with FULLNAT for the servers that the kernel lists with NAT."""
+        self._adopt(table)
+        observed = [self._with_fullnat(state) for state in table]
+        self._table = {state.service.key: {each.server.endpoint: each.server for each in state.servers} for state in observed}
+        self._update(verify=True)
+        return observed
+
+    @contextlib.contextmanager
+    def changing(self, operations: Sequence[Operation]) -> Iterator[None]:
+        """The block applies the operations to IPVS."""
+        deleted_last = _final_deletions(operations)
+        for operation in operations:
+            if id(operation) not in deleted_last:
+                self._record(operation)
+        self._update(verify=False)
+        yield
+        for operation in deleted_last.values():
+            self._record(operation)
+        if deleted_last:
+            self._update(verify=False)
+
+    def remove(self) -> None:
+        """Remove all rules and routes, including those of a previous daemon. Raise ``OSError`` or ``PlaneError`` on failure."""
+        self._adopt(())
+        self._table.clear()
+        self._sources.clear()
+        self.source_nat.remove()
+        try:
+            self._routes.update({}, (), verify=False)
+        except HostError as error:
+            raise PlaneError(f"ipvs: {error}") from error
+
+    def _adopt(self, table: Sequence[ServiceState]) -> None:
+        if self._has_adopted:
+            return
+        self.prepare()
+        rules = self.source_nat.adopt()
+        self._has_adopted = True
+        for state in table:
+            key = state.service.key
+            for server in (each.server for each in state.servers if each.server.forwarding is Forwarding.NAT):
+                if found := fullnat_rules.matching(rules.get(_version(key), ()), key, server.endpoint):
+                    self._sources.setdefault(key, {})[server.endpoint] = tuple(rule.source for rule in found if rule.source)
+
+    def _with_fullnat(self, state: ServiceState) -> ServiceState:
+        sources = self._sources.get(state.service.key)
+        if not sources:
+            return state
+        servers = []
+        for each in state.servers:
+            server = each.server
+            if server.forwarding is Forwarding.NAT and server.endpoint in sources:
+                server = replace(server, forwarding=Forwarding.FULLNAT, local_addresses=sources[server.endpoint])
+            servers.append(replace(each, server=server))
+        return replace(state, servers=tuple(servers))
+
+    def _record(self, operation: Operation) -> None:
+        match operation:
+            case AddService(service=service):
+                self._table.setdefault(service.key, {})
+            case DeleteService(key=key):
+                self._table.pop(key, None)
+                self._sources.pop(key, None)
+            case AddServer(key=key, server=server) | EditServer(key=key, server=server):
+                self._record_server(key, server)
+            case DeleteServer(key=key, endpoint=endpoint):
+                self._table.get(key, {}).pop(endpoint, None)
+                self._sources.get(key, {}).pop(endpoint, None)
+
+    def _record_server(self, key: ServiceKey, server: ServerEntry) -> None:
+        if key.last_port or key.is_ipv6 != (":" in server.endpoint.address):  # IPVS rejects NAT for it
+            return
+        self._table.setdefault(key, {})[server.endpoint] = server
+        if server.forwarding is Forwarding.FULLNAT:
+            self._sources.setdefault(key, {})[server.endpoint] = server.local_addresses
+        else:
+            self._sources.get(key, {}).pop(server.endpoint, None)
+
+    def _update(self, *, verify: bool) -> None:
+        rules = {
+            version: fullnat_rules.rules_for(
+                (key for key in self._sources if _version(key) == version), self._table, self.elsewhere
+            )
+            for version in set(map(_version, self._sources))
+        }
+        self.source_nat.update(rules, verify=verify)
+        try:
+            self._routes.update(self._table, self.elsewhere, verify=verify)
+        except HostError as error:
+            text = f"clients on this node may not reach its own real server through the VIP: {error}"
+            self._report(PlaneEvent(text, subject="local clients"))
+
+
+def _final_deletions(operations: Sequence[Operation]) -> dict[int, Operation]:
+    """Return the deletions that no later operation undoes, by identity."""
+    added: set[object] = set()
+    final: dict[int, Operation] = {}
+    for operation in reversed(operations):
+        match operation:
+            case AddService(service=service):
+                added.add(service.key)
+            case AddServer(key=key, server=server):
+                added.add((key, server.endpoint))
+            case DeleteService(key=key) if key not in added:
+                final[id(operation)] = operation
+            case DeleteServer(key=key, endpoint=endpoint) if (key, endpoint) not in added:
+                final[id(operation)] = operation
+    return final
+
+
+def _version(key: ServiceKey) -> int:
+    return 6 if key.is_ipv6 else 4

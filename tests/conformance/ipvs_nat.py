@@ -1,0 +1,113 @@
+"""The rules and routes that the ipvs data plane adds for NAT, with packets. The kernel decides between nftables and iptables."""
+
+from __future__ import annotations
+
+import select
+import socket
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.service_table import AddServer, AddService, DeleteService, EditServer, ServiceEntry
+from relevo.planes.ipvs.nat_support import NatOwner
+from relevo.planes.ipvs.plane import IpvsPlane
+from tests.blocking_plane import BlockingPlane
+from tests.conformance.ending import FULLNAT, NAT, EndingRig
+from tests.conformance.selftest import (
+    ADDRESS_FAMILY,
+    CLIENT,
+    DIRECTOR,
+    GATEWAY,
+    PORT,
+    REPLY_S,
+    SERVER,
+    VIRTUAL,
+    Topology,
+)
+from tests.conftest import program
+
+
+def new_director(topology: Topology) -> BlockingPlane:
+    plane = IpvsPlane(owner=NatOwner(1, frozenset((4, 6))))
+    with topology.inside("director"):
+        plane.prepare((0, 0))
+    return BlockingPlane(plane, topology)
+
+
+def sources_of(rig, service, count=1):
+    """Open connections, and return the addresses that the server sees."""
+    sessions = [rig.connect(service) for _ in range(count)]
+    assert all(session.works() for session in sessions)
+    return sorted(session.server.getpeername()[0] for session in sessions)
+
+
+class IpvsNatSuite:
+    """Base class. A subclass provides the fixture ``director``."""
+
+    @pytest.fixture
+    def rig(self, topology, director):
+        with EndingRig(topology, director) as rig:
+            yield rig
+
+    @pytest.mark.parametrize("family", [4, 6])
+    def test_each_server_sees_the_source_that_its_settings_require(self, rig, family):
+        rig.use(FULLNAT, family)
+        service = rig.add_service()
+        established = rig.connect(service)
+        assert sources_of(rig, service) == [DIRECTOR[family]]
+        group = (GATEWAY[family], VIRTUAL[family])
+        rig.director.apply(EditServer(service.key, replace(service.entry, local_addresses=group)))
+        assert sources_of(rig, service, 4) == sorted(2 * group)
+
+        unused = replace(service.entry, endpoint=Endpoint(SERVER[family], 1), weight=0)
+        rig.director.apply(AddServer(service.key, unused), EditServer(service.key, replace(service.entry, forwarding=NAT)))
+        assert sources_of(rig, service) == [CLIENT[family]]
+        rig.director.apply(EditServer(service.key, replace(unused, forwarding=NAT)))
+        assert established.works()
+        rig.director.apply(EditServer(service.key, service.entry))
+        assert sources_of(rig, service) == [DIRECTOR[family]]
+
+    def test_fullnat_works_with_a_firewall_mark(self, rig):
+        rig.use(FULLNAT)
+        service = rig.add_service()
+        rule = f"-t mangle -A PREROUTING -d {VIRTUAL[4]} -j MARK --set-mark 7"
+        rig.topology.hosts["director"].shell(f"{program('iptables-legacy')} -w {rule}")
+        key = ServiceKey.of_mark(7, ipv6=False)
+        rig.director.apply(DeleteService(service.key), AddService(ServiceEntry(key=key)), AddServer(key, service.entry))
+        assert sources_of(rig, service) == [DIRECTOR[4]]
+
+    def test_udp_flow_that_began_during_a_firewall_reload_is_repaired(self, rig):
+        rig.use(FULLNAT)
+        service = rig.add_service()
+        key = replace(service.key, protocol=Protocol.UDP)
+        rig.director.apply(AddService(ServiceEntry(key=key)), AddServer(key, service.entry))
+        hosts = rig.topology.hosts
+        client, server = (
+            rig.enter_context(hosts[name].socket(socket.AF_INET, socket.SOCK_DGRAM)) for name in ("client", "server")
+        )
+        server.bind(("", service.entry.endpoint.port))
+        server.settimeout(REPLY_S)
+        iptables = f"{program('iptables-legacy')} -w -t nat"
+        hosts["director"].shell(f"{program('nft')} flush ruleset; {iptables} -F; {iptables} -A POSTROUTING -o x -j MASQUERADE")
+        for expected in (CLIENT[4], DIRECTOR[4]):
+            client.sendto(b"x", (VIRTUAL[4], PORT))
+            assert server.recvfrom(1)[1][0] == expected
+            rig.director.observe()
+        assert [event.restored for event in rig.director.plane.events()] == [True]
+
+    @pytest.mark.parametrize("family", [4, 6])
+    @pytest.mark.parametrize("method", [NAT, FULLNAT])
+    def test_client_on_a_backup_reaches_the_local_and_the_remote_server(self, rig, method, family):
+        rig.use(method, family)
+        node, vip = rig.topology.hosts["director"], VIRTUAL[family]
+        node.ip(f"address del {vip}/{32 if family == 4 else 128} dev lo", f"route add {vip} via {CLIENT[family]}")
+        rig.director._run(lambda: rig.director.plane.set_local(frozenset(), frozenset([vip])))
+        local, remote = rig.add_service(host="director"), rig.add_service(PORT + 1)
+        rig.director.apply(AddServer(local.key, remote.entry))
+        for _ in range(2):
+            client = rig.enter_context(node.socket(ADDRESS_FAMILY[family]))
+            client.settimeout(REPLY_S)
+            client.connect((vip, PORT))
+        assert all(select.select([each.listener], [], [], REPLY_S)[0] for each in (local, remote))
+        assert rig.director.plane.events() == []

@@ -1,0 +1,112 @@
+"""The source NAT rules in both firewalls of a real kernel. ``tests/conformance`` sends IPVS's packets through them."""
+
+import contextlib
+import errno
+import fcntl
+import os
+
+import pytest
+
+from relevo.host.network import iptables, snat_rules
+from relevo.host.network.netlink import NetlinkError
+from relevo.host.network.snat_rules import SnatRules
+from relevo.model import Endpoint
+from relevo.wire.snat_rule import SnatRule
+from tests.conftest import shell
+
+pytestmark = pytest.mark.usefixtures("lone_host")
+PREFIXES = {4: "10.0.0.", 6: "fd00:1111:2222:3333:4444:5555:6666:777"}
+
+
+def rules_of(version):
+    vip, server, source = (f"{PREFIXES[version]}{number}" for number in (1, 2, 3))
+    return [
+        SnatRule(6, vip, range(80, 81)),
+        SnatRule(17, vip, range(10000, 65536), server=Endpoint(server, 8080), every=2, source=source),
+        SnatRule(mark=7, server=Endpoint(server)),
+    ]
+
+
+def failing(number):
+    def fail(*_):
+        raise NetlinkError(number)
+
+    return fail
+
+
+@pytest.fixture
+def without_nftables(monkeypatch, tmp_path):
+    monkeypatch.setattr(snat_rules, "commit_nftables", failing(errno.EOPNOTSUPP))
+    monkeypatch.setattr(iptables, "LOCK_FILE", str(tmp_path / "lock"))
+    if os.geteuid() != 0:
+        pytest.skip("not root: the tables of legacy iptables cannot be listed")
+
+
+@pytest.mark.parametrize(("version", "ip"), [(4, "ip"), (6, "ip6")])
+def test_nftables_rules_can_be_saved_loaded_read_and_removed(tmp_path, version, ip):
+    firewall, prefix = SnatRules("ours", version), PREFIXES[version]
+    firewall.prepare(is_needed=True)
+    assert firewall.read() is None
+    for rules in ([], rules_of(version)[:1], rules_of(version)):
+        firewall.replace(rules)
+        assert firewall.read() == rules
+    saved = shell("nft -n list ruleset")
+    for text in (
+        f'oif != "lo" {ip} daddr != {prefix}1 ct original {ip} daddr {prefix}1 ct protocol 6 ct original proto-dst 80 masq',
+        f"proto-dst 10000-65535 ct reply proto-src 8080 numgen inc mod 2 0 snat to {prefix}3 fully-random",
+        f"{ip} daddr {prefix}2 meta mark 0x00000007 masquerade fully-random",
+    ):
+        assert text in saved
+    (tmp_path / "saved").write_text(f"flush ruleset\n{shell('nft list ruleset')}")
+    shell(f"nft -f {tmp_path}/saved")
+    assert firewall.read() == rules_of(version)
+    assert SnatRules("other", version).read() is None
+    for _ in range(2):
+        firewall.replace(None)
+    assert shell("nft list ruleset") == ""
+
+
+@pytest.mark.usefixtures("without_nftables")
+@pytest.mark.parametrize(("version", "name"), [(4, "iptables"), (6, "ip6tables")])
+def test_legacy_rules_come_first_and_keep_the_other_rules_jumps_and_counters(version, name):
+    command, prefix = f"{name}-legacy -w -t nat", PREFIXES[version]
+    for rule in ("-N OWN", "-A OUTPUT -j OWN", "-A POSTROUTING -o a", "-A POSTROUTING -c 5 6 -j OWN", "-A OWN -j RETURN"):
+        shell(f"{command} {rule}")
+    before = shell(f"{command} -S -v")
+    firewall = SnatRules("ours", version)
+    for rules in ([], rules_of(version)[:1], rules_of(version)):
+        firewall.replace(rules)
+        assert firewall.read() == rules
+    assert [line for line in shell(f"{command} -S -v").splitlines() if "ours: " not in line] == before.splitlines()
+    _policy, _tracking, plain, shared, marked, *_ = shell(f"{command} -S POSTROUTING").splitlines()
+    assert f"! -d {prefix}1/" in plain and "-j MASQUERADE --random-fully" in plain
+    assert f"! -o lo -m conntrack --ctproto 6 --ctorigdst {prefix}1 --ctorigdstport 80 -m comment" in plain
+    assert "10000:65535 --ctreplsrcport 8080 -m statistic --mode nth --every 2" in shared
+    assert f"--to-source {prefix}3 --random-fully" in shared
+    assert f"POSTROUTING -d {prefix}2/" in marked and "--mark 0x7 " in marked
+    with contextlib.closing(SnatRules("ours", version)) as successor:
+        successor.prepare(is_needed=False)
+        assert successor.read() == rules_of(version)
+        successor.replace(None)
+    assert shell(f"{command} -S -v") == before
+
+
+@pytest.mark.usefixtures("without_nftables")
+def test_legacy_module_is_loaded_only_if_needed_and_the_lock_has_a_time_limit(monkeypatch):
+    loaded = []
+    monkeypatch.setattr(snat_rules.kernel_modules, "load", loaded.append)
+    monkeypatch.setattr(iptables, "LOCK_TIMEOUT_S", 0.02)
+    with contextlib.closing(SnatRules("ours", 4)) as firewall:
+        for is_needed in (False, True):
+            firewall.prepare(is_needed=is_needed)
+            assert loaded == ["iptable_nat"] * is_needed
+        with open(iptables.LOCK_FILE) as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            with pytest.raises(OSError, match="nftables: Operation not supported; module iptable_nat: another program holds"):
+                firewall.replace([])
+
+
+def test_other_errors_of_nftables_cause_no_fallback(monkeypatch):
+    monkeypatch.setattr(snat_rules, "commit_nftables", failing(errno.ENOMEM))
+    with pytest.raises(NetlinkError):
+        SnatRules("ours", 4).replace([])

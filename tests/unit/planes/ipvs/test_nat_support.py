@@ -1,0 +1,261 @@
+"""FULLNAT and local clients, with a simulated IPVS and the firewall and routes of a real kernel."""
+
+import errno
+import socket
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.config import compile_text
+from relevo.host.network import conntrack
+from relevo.host.network.snat_rules import SnatRules
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Sysctl
+from relevo.model.ended_connections import EndedConnection
+from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, ServerEntry, ServiceEntry
+from relevo.planes.ipvs import fullnat, translated_sources
+from relevo.planes.ipvs.end_connections import Target
+from relevo.planes.ipvs.fullnat_rules import MAX_SOURCES, matching, rules_for
+from relevo.planes.ipvs.nat_support import NatOwner
+from relevo.planes.ipvs.plane import IpvsPlane
+from relevo.wire.snat_rule import SnatRule
+from tests.blocking_plane import BlockingPlane
+from tests.conftest import shell
+from tests.unit.planes.ipvs.simulated import simulate
+
+VIP = "10.0.0.9"
+FULLNAT = ServerEntry(endpoint=Endpoint("10.0.0.2", 8080), forwarding=Forwarding.FULLNAT)
+NAT = ServerEntry(endpoint=Endpoint("10.0.0.3", 8080))
+DR = replace(NAT, forwarding=Forwarding.DR)
+LOCAL = ServerEntry(endpoint=Endpoint("10.0.0.1", 8080))
+RULE = SnatRule(6, VIP, range(80, 81))
+
+
+def key_of(port):
+    return ServiceKey(Protocol.TCP, Endpoint(VIP, port))
+
+
+WEB = key_of(80)
+
+
+class Node(BlockingPlane):
+    def __init__(self, number=0):
+        super().__init__(IpvsPlane(owner=NatOwner(number)))
+
+    def serve(self, *servers, key=WEB):
+        assert self.apply(AddService(ServiceEntry(key=key)), *(AddServer(key, server) for server in servers)) == []
+
+    def servers(self):
+        return [each.server for state in self.observe() for each in state.servers]
+
+    def events(self):
+        self.observe()
+        return self.plane.events()
+
+    def set_master(self, is_master, vip=VIP):
+        self._run(lambda: self.plane.set_local(frozenset([vip] * is_master), frozenset([vip])))
+        self.observe()
+
+    def stop(self):
+        self._run(self.plane.remove)
+
+
+@pytest.fixture
+def ipvs(monkeypatch, tmp_path):
+    return simulate(monkeypatch, tmp_path)
+
+
+@pytest.fixture
+def sysctl(tmp_path):
+    (tmp_path / "conntrack").write_text("0\n")
+    return tmp_path / "conntrack"
+
+
+@pytest.fixture
+def node(lone_host, ipvs, sysctl):
+    shell("ip address add 10.0.0.1/24 dev eth0")
+    return Node()
+
+
+def installed():
+    return SnatRules("relevo_fullnat_00000000", 4).read()
+
+
+@pytest.mark.parametrize(
+    ("services", "expected"),
+    [
+        ({WEB: [FULLNAT, DR], key_of(81): [FULLNAT], key_of(82): [NAT]}, [RULE._replace(ports=range(80, 82))]),
+        ({WEB: [FULLNAT, NAT]}, [RULE._replace(server=Endpoint("10.0.0.2"))]),
+        ({WEB: [FULLNAT, replace(NAT, endpoint=Endpoint("10.0.0.2", 1))]}, [RULE._replace(server=FULLNAT.endpoint)]),
+        ({key_of(0): [FULLNAT], WEB: [NAT]}, [RULE._replace(ports=range(80)), RULE._replace(ports=range(81, 65536))]),
+        (
+            {ServiceKey.of_mark(7, ipv6=False): [FULLNAT], ServiceKey.of_mark(8, ipv6=False): []},
+            [SnatRule(mark=7, server=Endpoint("10.0.0.2"))],
+        ),
+        (
+            {WEB: [replace(FULLNAT, local_addresses=("10.0.0.7", VIP, "10.0.0.8"))], replace(WEB, protocol=Protocol.UDP): []},
+            [RULE._replace(every=2, source="10.0.0.7"), RULE._replace(source="10.0.0.8")],
+        ),
+    ],
+)
+def test_rules_cover_exactly_the_fullnat_servers(services, expected):
+    table = {key: {server.endpoint: server for server in servers} for key, servers in services.items()}
+    assert rules_for(table, table, [VIP]) == expected
+    for key, servers in table.items():
+        assert bool(matching(expected, key, FULLNAT.endpoint)) == (FULLNAT.endpoint in servers)
+
+
+def test_large_address_group_has_a_limited_number_of_rules():
+    server = replace(FULLNAT, local_addresses=tuple(f"10.1.0.{number}" for number in range(200)))
+    assert len(rules_for([WEB], {WEB: {server.endpoint: server}}, ())) == MAX_SOURCES
+
+
+def test_owner_depends_on_the_run_directory_and_the_fullnat_services():
+    text = "virtual_server fd00::9 80 {\nlb_kind FULLNAT\nreal_server fd00::2 80 {\n}\n}\n"
+    configuration = compile_text(text + text.replace("fd00::", "10.0.0.").replace("FULL", ""), "test.conf").configuration
+    one, other = (NatOwner.of(Path(name), configuration) for name in ("/run/a", "/run/b"))
+    assert one.number != other.number
+    assert one.fullnat_versions == {6}
+
+
+def test_connection_tracking_is_on_from_the_first_fullnat_server_until_its_service_is_deleted(node, sysctl):
+    for _ in range(2):
+        node.serve(NAT)
+        assert (node.events(), sysctl.read_text(), shell("nft list ruleset")) == ([], "0\n", "")
+        node.apply(DeleteServer(WEB, NAT.endpoint), AddServer(WEB, FULLNAT))
+        assert (installed(), sysctl.read_text(), node.servers()) == ([RULE], "1\n", [FULLNAT])
+        node.apply(EditServer(WEB, plain := replace(FULLNAT, forwarding=Forwarding.NAT)))
+        assert (installed(), node.servers()) == ([], [plain])
+        node.apply(DeleteService(WEB))
+    assert installed() is None
+
+
+def test_rule_exists_whenever_ipvs_has_the_server(node, ipvs, monkeypatch):
+    seen, change = [], ipvs.change
+    monkeypatch.setattr(ipvs, "change", lambda commands: seen.append(installed()) or change(commands))
+    node.serve(FULLNAT)
+    node.apply(DeleteService(WEB), AddService(ServiceEntry(key=WEB)), AddServer(WEB, FULLNAT))
+    node.apply(DeleteServer(WEB, FULLNAT.endpoint), AddServer(WEB, FULLNAT))
+    node.apply(DeleteServer(WEB, FULLNAT.endpoint))
+    assert (seen, installed()) == ([[RULE]] * 4, [])
+
+
+@pytest.mark.parametrize("sources", [(), ("10.0.0.8", "10.0.0.7")])
+def test_next_daemon_adopts_the_rules_and_another_daemon_leaves_them(node, sources):
+    server = replace(FULLNAT, local_addresses=sources)
+    node.serve(server, NAT)
+    before = shell("nft -a list ruleset")
+    assert Node().servers() == [server, NAT]
+    Node(1).stop()
+    assert shell("nft -a list ruleset") == before
+    Node().stop()
+    assert installed() is None
+
+
+def test_weight_set_with_ipvsadm_keeps_the_rule(node):
+    node.serve(FULLNAT)
+    Node(1).apply(EditServer(WEB, replace(FULLNAT, forwarding=Forwarding.NAT, weight=5)))
+    assert (node.servers(), installed()) == ([replace(FULLNAT, weight=5)], [RULE])
+
+
+def test_vip_is_a_source_only_on_the_master(node):
+    node.serve(replace(FULLNAT, local_addresses=(VIP,)))
+    for is_master, source in ((False, ""), (True, VIP)):
+        node.set_master(is_master)
+        assert installed() == [RULE._replace(source=source)]
+
+
+def test_external_changes_are_undone_and_untranslated_flows_are_forgotten(node, sysctl):
+    node.serve(FULLNAT)
+    for command in ("flush ruleset", "add rule relevo_fullnat_00000000 postrouting accept"):
+        for port in (80, 81):
+            with socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:
+                client.connect_ex((VIP, port))
+        shell(f"nft {command}")
+        sysctl.write_text("0\n")
+        assert [event.restored for event in node.events()] == [True, True]
+        assert (installed(), sysctl.read_text(), node.events()) == ([RULE], "1\n", [])
+        assert {entry.original.destination.port for entry in conntrack.unanswered_without_snat()} - {0} == {81}
+
+
+@pytest.mark.parametrize("user", ["lvs_sysctls", "kube-proxy"])
+def test_sysctl_stays_set_for_its_other_users(node, sysctl, user):
+    node.serve(FULLNAT)
+    if user == "kube-proxy":
+        shell("ip link add kube-ipvs0 type bridge")
+    else:
+        node._run(lambda: node.plane.set_sysctls([Sysctl("conntrack", (1,))]))
+    node.apply(DeleteService(WEB))
+    assert sysctl.read_text() == "1\n"
+
+
+@pytest.mark.parametrize(("retry_s", "expected"), [(0, [RULE]), (1000, None)])
+def test_rejected_rules_are_a_critical_problem_until_a_later_attempt_succeeds(node, monkeypatch, retry_s, expected):
+    def reject(*_):
+        raise OSError(errno.ENOENT, "the cause")
+
+    monkeypatch.setattr(fullnat, "RETRY_S", retry_s)
+    with monkeypatch.context() as patch:
+        patch.setattr(SnatRules, "replace", reject)
+        node.serve(FULLNAT)
+        (event,) = node.events()
+    assert event.affects_traffic and "(the cause)" in event.text
+    assert (node.events(), installed()) == ([] if expected else [event], expected)
+
+
+def test_filling_conntrack_table_is_a_warning_and_then_critical(node, monkeypatch, tmp_path):
+    monkeypatch.setattr(conntrack, "SYSCTLS", tmp_path)
+    node.serve(FULLNAT)
+    for count, limit, expected in ((899, 1000, []), (900, 1000, [False]), (990, 1000, [True]), (990, 0, [])):
+        (tmp_path / "nf_conntrack_count").write_text(str(count))
+        (tmp_path / "nf_conntrack_max").write_text(str(limit))
+        assert [event.affects_traffic for event in node.events()] == expected
+
+
+def test_ended_connection_gets_its_translated_source_and_loses_its_entry(node):
+    shell("nft table t { chain c { type nat hook postrouting priority 0; tcp dport 80 snat to 10.0.0.7:777; }; }")
+    with socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
+        sock.connect_ex((VIP, 80))
+        client = Endpoint(*sock.getsockname())
+    clients = {Target(Protocol.TCP, WEB.endpoint, FULLNAT.endpoint): [Endpoint("10.0.0.5", 1), client]}
+    ended = {(WEB, FULLNAT.endpoint): FULLNAT}
+    assert translated_sources.find(clients, {(WEB, NAT.endpoint): NAT}) == {}
+    ends = {"client": client, "virtual": WEB.endpoint, "source": client, "destination": FULLNAT.endpoint}
+    for drops_client in (False, True):
+        connection = EndedConnection(**ends, server="10.0.0.2", forwarding=Forwarding.FULLNAT, drops_client=drops_client)
+        released = translated_sources.release([connection], translated_sources.find(clients, ended))
+        assert released == [replace(connection, source=Endpoint("10.0.0.7", 777))]
+    assert translated_sources.find(clients, ended) == {}
+
+
+@pytest.mark.parametrize(("ip", "vip", "own"), [("ip", VIP, "10.0.0.1"), ("ip -6", "fd00::9", "fd00::1")])
+def test_backup_routes_only_the_port_of_its_local_server_locally(node, ip, vip, own):
+    def route(port=80):
+        return shell(f"{ip} route get {vip} ipproto tcp dport {port}")
+
+    shell("ip address add fd00::1/64 dev eth0 nodad")
+    before = shell(f"{ip} rule")
+    node.set_master(False, vip)
+    node.serve(replace(LOCAL, endpoint=Endpoint(own, 8080)), key=replace(WEB, endpoint=Endpoint(vip, 80)))
+    assert route().startswith("local") and f"src {own} " in route()
+    assert "dev eth0" in route(22)
+    shell(f"{ip} rule del iif lo")
+    assert node.events() == [] and route().startswith("local")
+    node.set_master(True, vip)
+    assert shell(f"{ip} rule") == before
+    node.set_master(False, vip)
+    Node(1).stop()
+    assert route().startswith("local")
+    Node().stop()
+    assert shell(f"{ip} rule") == before and vip not in shell(f"{ip} route show table all")
+
+
+@pytest.mark.parametrize(
+    ("servers", "backup_only"),
+    [([NAT], 0), ([LOCAL, DR], 0), ([LOCAL], 1), ([replace(NAT, endpoint=Endpoint("127.0.0.1", 1))], 0)],
+)
+def test_other_services_get_no_routing_rule(node, tmp_path, servers, backup_only):
+    (tmp_path / "backup_only").write_text(str(backup_only))
+    node.serve(*servers)
+    node.set_master(False)
+    assert VIP not in shell("ip rule")
