@@ -65,7 +65,6 @@ KNOWN_FAILURES: Final = (
         deployments=["dns", "api"],
         any_option=["docker"],
     ),
-    KnownFailure("a DNAT rule that takes the clients is not detected", [Symptom.NOT_REPORTED], ["the container exits"]),
     # -- status and repairs ------------------------------------------------------------------------------------------------
     KnownFailure(
         "one blocked host counts as an outage", [Symptom.FALSE_ALARM], ["a blocked host tries to connect"], planes=["ebpf"]

@@ -40,6 +40,7 @@ from relevo.daemon.connection_log.component import ConnectionLogComponent
 from relevo.daemon.control.component import ControlComponent
 from relevo.daemon.control.event_persistence import EventPersistence
 from relevo.daemon.control.signal_dumps import DumpsComponent
+from relevo.daemon.firewall_monitor import FirewallMonitor
 from relevo.daemon.host_setup import Firewall, LocalIgmpReports, Paths, PidFiles, StartupScripts
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.daemon.plane_cleanup import PlaneCleanup
@@ -66,6 +67,7 @@ COMPONENTS: Final = (
     ComponentSpec("connection log", ConnectionLogComponent),  # stops after the proxy, whose last connections it logs
     proxy.ENTRY,  # the balancer fills the proxy's table, and empties it at the stop
     balancer.ENTRY,  # services stop after the VIPs are released: until a peer has them, clients still come here
+    ComponentSpec("firewall monitor", FirewallMonitor),
     vrrp.ENTRY,
     discovery.ENTRY,
     bgp.ENTRY,  # routes are withdrawn before their services stop

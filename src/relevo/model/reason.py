@@ -216,6 +216,7 @@ class ReasonKind(enum.StrEnum):
     NO_ROUTE_TO_CLIENTS = "no_route_to_clients", "this node has no route to the clients"
     NO_VIP_ON_NODE = "no_vip_on_node", "the VIP is not assigned to this node"
     REVERSE_PATH_FILTER = "reverse_path_filter", "rp_filter drops the clients, because the route to them uses another interface"
+    REPLIES_DROPPED = "replies_dropped", "the firewall of this node drops the replies that it should forward"
     FIREWALL_DROPS = "firewall_drops", "the firewall of this node probably drops the clients"
     CLIENTS_IN_SERVER_SUBNET = (
         "clients_in_server_subnet",

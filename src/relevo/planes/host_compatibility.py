@@ -17,6 +17,7 @@ from collections.abc import Iterator
 
 from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey
 from relevo.model import Configuration, Forwarding
+from relevo.node.vrrp.inputs import is_loopback_address
 
 
 def host_limitations(
@@ -30,6 +31,8 @@ def host_limitations(
         yield f"clients and servers in VRF {' or '.join(rules.vrfs)} may be unreachable: no data plane supports VRFs"
     if plane == "ipvs":
         yield from _ipvs_limitations(rules, _versions_with(configuration, Forwarding.NAT, Forwarding.FULLNAT))
+        if configuration is not None:
+            yield from _ipvs_server_limitations(configuration)
         return
     if plane == "ebpf":
         yield from _local_server_limitations(rules, configuration)
@@ -49,6 +52,22 @@ def _versions_with(configuration: Configuration | None, *methods: Forwarding) ->
         return {4}  # most hosts do not forward IPv6, and do not need to
     servers = (server for server in configuration.possible_servers() if server.forwarding in methods)
     return {6 if ":" in server.endpoint.address else 4 for server in servers}
+
+
+def _ipvs_server_limitations(configuration: Configuration) -> Iterator[str]:
+    methods = {server.forwarding for server in configuration.possible_servers()}
+    if Forwarding.FULLNAT in methods and methods & {Forwarding.DR, Forwarding.TUN}:
+        yield "FULLNAT makes IPVS track DR and TUN connections too: the firewall must accept their packets in the state invalid"
+    for service in configuration.virtual_servers:
+        for server in service.real_servers:
+            is_translated = server.forwarding in (Forwarding.NAT, Forwarding.FULLNAT)
+            if (
+                is_translated
+                and is_loopback_address(server.endpoint.address)
+                and not is_loopback_address(service.endpoint.address)
+            ):
+                yield f"IPVS sends no remote client to {server.endpoint}: use the address of one of the node's interfaces"
+                return
 
 
 def _ipvs_limitations(rules: HostNetworkSurvey, nat_versions: set[int]) -> Iterator[str]:

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from relevo.daemon.component import Daemon
+from relevo.daemon.firewall_monitor import FirewallMonitor
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.model import ServiceKey
 from relevo.model.path_check import PathResult, PathStatus, PathTarget, is_active
@@ -73,4 +74,5 @@ class Diagnostics:
         configuration = self._daemon.configuration
         vips = {key.endpoint.address for service in configuration.virtual_servers for key in service.keys}
         terminates = registry.capabilities(self._daemon.plane.name).terminates
-        return await in_daemon_thread(partial(check_paths, targets, vips, terminates=terminates)) if targets else []
+        results = await in_daemon_thread(partial(check_paths, targets, vips, terminates=terminates)) if targets else []
+        return [self._daemon.find(FirewallMonitor).with_dropped_replies(result) for result in results]

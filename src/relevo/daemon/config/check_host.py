@@ -69,6 +69,7 @@ class HostChecks:
         self.diagnostics += check_prefix_lists(self.model)
         if not self._as_keepalived:
             self.mistakes += check_startup(self.model, self.plane)
+            self._check_firewall()
 
     def run_in_daemon(self) -> None:
         """Run the checks that are safe in the daemon: root parses no regex or prefix list, and a reload must not wait for DNS."""
@@ -261,10 +262,29 @@ class HostChecks:
         if capabilities.sync_keys:
             self._check_sync_key()
 
-    def _check_nat_subnets(self) -> None:
-        """Warn about NAT servers on the same subnet as their VIP, whose replies bypass the director."""
+    def _check_firewall(self) -> None:
+        """Report the host's rules that take a service's packets away. The daemon raises them as problems instead."""
+        if not self.model.virtual_servers or self.model.global_defs.processes.net_namespace:
+            return
+        from relevo.planes import registry
+        from relevo.planes.firewall_conflicts import find_conflicts
+
         try:
-            networks = local_networks()
+            conflicts, unchecked = find_conflicts(self.model, uses_ipvs=registry.is_kernel_table(self.plane))
+        except PermissionError:  # as for all other limitations of the host
+            return
+        except (OSError, HostError) as error:
+            conflicts, unchecked = [], f"cannot read the host's firewall: {error}"
+        for conflict in conflicts:
+            message, path = f"{conflict.key}: {conflict.message}", ("virtual_server", conflict.service.name)
+            self.mistakes.append(ModelDiagnostic(Severity.WARNING, message, conflict.hint, path))
+        if unchecked:
+            self._add(Severity.NOTE, unchecked, "inspect its DNAT and forward rules yourself", "global_defs", "data_plane")
+
+    def _check_nat_subnets(self) -> None:
+        """Warn about remote NAT servers on the same subnet as their VIP, whose replies bypass the director."""
+        try:
+            networks, local = local_networks(), local_addresses()
         except HostError:
             return
         for service in self.model.virtual_servers:
@@ -273,7 +293,7 @@ class HostChecks:
             for server in service.real_servers:
                 address = server.endpoint.address
                 shared = next((network for network in vip_networks if ip_address(address) in network), None)
-                if server.forwarding is not Forwarding.NAT or shared is None:
+                if server.forwarding is not Forwarding.NAT or shared is None or address in local:
                     continue
                 message = (
                     f"{service.label}: {server.endpoint} is on the same subnet as the VIP ({shared}): clients on that subnet "

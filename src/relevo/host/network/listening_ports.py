@@ -10,10 +10,12 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from relevo.model import Endpoint
+from relevo.model import Endpoint, Protocol
 
 _LISTEN: Final = "0A"
 """``TCP_LISTEN`` in the state column."""
+_UNCONNECTED: Final = "07"
+"""The state of a UDP server's socket."""
 
 
 class Listener(NamedTuple):
@@ -35,15 +37,24 @@ def listeners(ports: Collection[int]) -> Iterator[Listener]:
                         yield Listener(endpoint, int(process.name), name.strip(), command_line.split("\0"))
 
 
-def _listening_sockets() -> Iterator[tuple[Endpoint, str]]:
-    """Yield the address and the inode of each listening TCP socket in this thread's network namespace."""
-    for table in ("tcp", "tcp6"):
+def has_listener(protocol: Protocol, endpoint: Endpoint) -> bool:
+    """Whether a socket may accept the clients of an address and port. This is assumed for SCTP."""
+    if protocol is Protocol.SCTP:
+        return True
+    addresses = (endpoint.address, "::", "::" if ":" in endpoint.address else "0.0.0.0")  # noqa: S104 - nothing is bound
+    return any(own.port == endpoint.port and own.address in addresses for own, _ in _listening_sockets(protocol))
+
+
+def _listening_sockets(protocol: Protocol = Protocol.TCP) -> Iterator[tuple[Endpoint, str]]:
+    """Yield the address and the inode of each listening socket in this thread's network namespace."""
+    is_tcp = protocol is Protocol.TCP
+    for table in ("tcp", "tcp6") if is_tcp else ("udp", "udp6"):
         with suppress(OSError), open(f"/proc/thread-self/net/{table}", encoding="ascii") as lines:  # IPv6 may be disabled
             for line in lines:
                 _, local, _, state, *columns = line.split()
-                if state == _LISTEN:
+                if state == (_LISTEN if is_tcp else _UNCONNECTED):
                     address, _, port = local.partition(":")  # the address consists of 32-bit words in host byte order
                     packed = b"".join(struct.pack("=I", int(address[at : at + 8], 16)) for at in range(0, len(address), 8))
                     yield Endpoint(str(ip_address(packed)), int(port, 16)), columns[5]
-                elif state != "st":  # listeners come first, and a busy proxy has a million other lines
+                elif is_tcp and state != "st":  # listeners come first, and a busy proxy has a million other lines
                     break

@@ -1,0 +1,129 @@
+"""Raises a problem for each service whose packets a rule of the host's firewall takes away (``planes.firewall_conflicts``).
+
+Legacy iptables sends no notifications, and the sandboxed balancer cannot read it, so the supervisor polls the rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from relevo.daemon.clock import is_set_within
+from relevo.daemon.component import Component, Daemon
+from relevo.errors import HostError
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
+from relevo.host.background_tasks import in_daemon_thread
+from relevo.model import Configuration, ServiceKey
+from relevo.model.path_check import PathResult, PathStatus, PathTarget, is_active
+from relevo.model.problem_kinds import IncidentKind, Kind, Level
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.service_table import ServerEntry
+from relevo.model.subject import SubjectKind, owners
+from relevo.node.balancer.problem_subjects import subject_of
+from relevo.node.vrrp.effects import LocalAddresses
+from relevo.planes import registry
+from relevo.planes.firewall_conflicts import Conflict, Effect, Search, find_conflicts
+
+INTERVAL_S: Final = 4.0
+MAX_CPU_SHARE: Final = 0.01
+"""With many rules or services, the interval is extended so that the searches take at most this share of a CPU."""
+MAX_PROBES: Final = 16
+"""The DNAT targets that receive a SYN in each round."""
+
+
+class FirewallMonitor(Component):
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._task: asyncio.Task[None] | None = None
+        self._wake = asyncio.Event()
+        self._local: frozenset[str] = frozenset()
+        self._conflicts: Sequence[Conflict] = ()
+        self._raised: frozenset[str] = frozenset()
+        self._has_reported_gap = False
+
+    def start(self) -> None:
+        if self._task is not None:
+            self._wake.set()
+        elif self.daemon.configuration.virtual_servers:
+            self._task = self.daemon.start_task(self._monitor(), "firewall monitor")
+
+    def receive(self, event: object) -> None:
+        if isinstance(event, LocalAddresses):
+            self._local = event.addresses
+
+    async def shutdown(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    def with_dropped_replies(self, result: PathResult) -> PathResult:
+        """Correct the result of a path check, whose reply does not pass the forward chain as those for clients do."""
+        for conflict in self._conflicts:
+            if conflict.effect is Effect.DROPPED and conflict.key == result.service and result.server in conflict.endpoints:
+                return PathResult(result.service, result.server, PathStatus.FAILED, Reason(ReasonKind.REPLIES_DROPPED))
+        return result
+
+    async def _monitor(self) -> None:
+        while True:
+            self._wake.clear()
+            try:
+                cpu_s = await self.check()
+            except PermissionError:  # the proxy data plane runs without CAP_NET_ADMIN
+                return
+            except (OSError, HostError) as error:  # usually the rules or the interfaces have just changed
+                self._report_gap(f"cannot read the host's firewall, retrying: {error}")
+                cpu_s = 0.0
+            await is_set_within(self._wake, max(INTERVAL_S, cpu_s / MAX_CPU_SHARE))
+
+    async def check(self) -> float:
+        """Update the problems; return the CPU seconds of the search."""
+        configuration = self.daemon.configuration
+        search, cpu_s = await in_daemon_thread(partial(_timed_search, configuration, self.daemon.plane.name))
+        self._conflicts = search.conflicts
+        if search.unchecked:
+            self._report_gap(search.unchecked)
+        first = {each.key: each for each in reversed(search.conflicts)}
+        floating = configuration.virtual_addresses()
+        outages = await _outages([each for each in first.values() if is_active(each.key, self._local, floating)])
+        for key, conflict in first.items():
+            subject = subject_of(key)
+            level = Level.CRITICAL if key in outages else Level.WARNING
+            reason = f"{conflict.message}: {conflict.hint}"
+            self.report(RaiseProblem(Kind.FIREWALL_CONFLICT, subject, reason, level, owners=owners(SubjectKind.SERVICE, subject)))
+        self._clear_except(frozenset(map(subject_of, first)))
+        return cpu_s
+
+    def _clear_except(self, subjects: frozenset[str]) -> None:
+        if self._raised - subjects:  # each report causes a snapshot
+            self.report(ClearProblem(Kind.FIREWALL_CONFLICT, keep=subjects))
+        self._raised = subjects
+
+    def _report_gap(self, text: str) -> None:
+        if not self._has_reported_gap:
+            self._has_reported_gap = True
+            self.report(Incident(text, kind=IncidentKind.ADVICE))
+
+
+def _timed_search(configuration: Configuration, plane: str) -> tuple[Search, float]:
+    started = time.thread_time()
+    search = find_conflicts(configuration, uses_ipvs=registry.is_kernel_table(plane))
+    return search, time.thread_time() - started
+
+
+async def _outages(conflicts: Sequence[Conflict]) -> set[ServiceKey]:
+    """Return the services that serve no remote client. Redirected clients are served while their new destination responds."""
+    outages = set()
+    targets: list[PathTarget] = []
+    for conflict in conflicts:
+        if conflict.effect is Effect.REDIRECTED:
+            targets += (PathTarget(conflict.key, ServerEntry(endpoint=each), is_active=True) for each in conflict.endpoints)
+        elif len(conflict.endpoints) == len(conflict.service.real_servers):
+            outages.add(conflict.key)
+    if targets:
+        from relevo.probes.path_check import check_paths  # a healthy node never needs it
+
+        results = await in_daemon_thread(partial(check_paths, targets[:MAX_PROBES], (), terminates=True))
+        outages.update(result.service for result in results if result.status is PathStatus.FAILED)
+    return outages

@@ -1,0 +1,52 @@
+"""Finds the rule of this host's firewalls that redirects or drops a packet. No packet is sent, and nothing is changed."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import functools
+from collections.abc import Callable
+from typing import Final
+
+from relevo.host.network import iptables
+from relevo.host.network.netlink import NETFILTER, request_once
+from relevo.wire.firewall import legacy_rules, nftables_rules
+from relevo.wire.firewall.evaluate import Action, BaseChain, Decision, Packet, deciding_rule
+from relevo.wire.netlink import Message
+from relevo.wire.nftables import FORWARD, PREROUTING
+
+_NO_NFTABLES: Final = frozenset((errno.EPROTONOSUPPORT, errno.EOPNOTSUPP, errno.EINVAL))
+_CHAINS: Final = {Action.DNAT: (PREROUTING, "nat"), Action.DROP: (FORWARD, "filter")}
+"""The hook, and the chain type of nftables, which is also the name of the legacy table."""
+
+
+class HostFirewall:
+    """Reads each rule at most once. Calls raise ``OSError`` without CAP_NET_ADMIN, or if the rules change meanwhile."""
+
+    def __init__(self) -> None:
+        self._chains = functools.cache(_base_chains)
+
+    def has_chains(self, action: Action, version: int) -> bool:
+        return bool(self._chains(version, *_CHAINS[action]))
+
+    def find(self, action: Action, packet: Packet) -> Decision | None:
+        """Return the rule that certainly applies ``DNAT`` to an arriving packet, or ``DROP`` to a forwarded one."""
+        decisions = (deciding_rule(chain, packet, action) for chain in self._chains(packet.version, *_CHAINS[action]))
+        return next(filter(None, decisions), None)
+
+
+def _base_chains(version: int, hook: int, kind: str) -> list[BaseChain]:
+    chains = list(nftables_rules.base_chains(_dump, version, hook, kind))
+    with contextlib.closing(iptables.LegacyIptables()) as legacy:
+        if version in legacy.versions_with(kind):
+            chains.append(legacy_rules.base_chain(iptables.read_table(version, kind), hook))
+    return chains
+
+
+def _dump(encode: Callable[[int], bytes]) -> list[Message]:
+    try:
+        return request_once(NETFILTER, encode)
+    except OSError as error:
+        if error.errno not in _NO_NFTABLES:
+            raise
+    return []

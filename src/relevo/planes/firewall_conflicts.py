@@ -1,0 +1,224 @@
+"""Finds the rules of the host's firewall that take a service's packets away, for ``check`` and the status.
+
+    conflict     data planes   typical cause
+    REDIRECTED   all           a container is published on the service's port, so DNAT takes the clients first
+    DROPPED      ipvs          Docker's FORWARD policy drops the replies of NAT servers
+    UNREACHABLE  ipvs          a local server is a published port without docker-proxy, and IPVS delivers after DNAT
+
+A rule that affects only some clients is assumed to be intended. Services with a firewall mark have no known packets to test.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import functools
+import socket
+import time
+from collections.abc import Iterator
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from relevo.host.network.firewall_verdicts import HostFirewall
+from relevo.host.network.listening_ports import has_listener
+from relevo.host.network.local_addresses import list_addresses
+from relevo.host.network.next_hop import route_to
+from relevo.host.network.sysctl import Sysctl as SysctlFile
+from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Sysctl, VirtualServer
+from relevo.wire.firewall.evaluate import ESTABLISHED, INVALID, NEW, Action, Interface, Packet
+
+TIME_LIMIT_S: Final = 2.0
+"""CPU seconds for one search. Thousands of services and thousands of rules would take minutes."""
+CONNTRACK_SYSCTL: Final = Path("/proc/sys/net/ipv4/vs/conntrack")
+_CLIENTS: Final = {4: "198.19.255.254", 6: "2001:2::fffe"}
+"""Stand for any remote client. No host has these addresses (RFC 2544, RFC 5180)."""
+_PROTOCOLS: Final = {Protocol.TCP: socket.IPPROTO_TCP, Protocol.UDP: socket.IPPROTO_UDP, Protocol.SCTP: socket.IPPROTO_SCTP}
+_TRANSLATING: Final = (Forwarding.NAT, Forwarding.FULLNAT)
+
+
+class Effect(enum.Enum):
+    REDIRECTED = enum.auto()
+    DROPPED = enum.auto()
+    UNREACHABLE = enum.auto()
+
+
+class Conflict(NamedTuple):
+    service: VirtualServer
+    key: ServiceKey
+    effect: Effect
+    endpoints: tuple[Endpoint, ...]
+    """The affected servers or, for ``REDIRECTED``, the new destination if it is known."""
+    message: str
+    hint: str
+
+
+class Search(NamedTuple):
+    conflicts: list[Conflict]
+    unchecked: str = ""
+    """Describes the services for which no time was left."""
+
+
+def find_conflicts(configuration: Configuration, *, uses_ipvs: bool) -> Search:
+    """Raise ``OSError`` or ``HostError`` if the firewall or the addresses cannot be read."""
+    host = _Host(configuration)
+    deadline = time.thread_time() + TIME_LIMIT_S
+    conflicts: list[Conflict] = []
+    for service in configuration.virtual_servers:
+        for key in (key for key in service.keys if not key.mark):
+            if time.thread_time() > deadline:
+                return Search(conflicts, f"the host's firewall has too many rules to test them for {key} and later services")
+            conflicts += host.redirection(service, key)
+            if uses_ipvs:
+                conflicts += host.dropped_replies(service, key)
+                conflicts += host.unreachable_containers(service, key)
+    return Search(conflicts)
+
+
+class _Host:
+    def __init__(self, configuration: Configuration) -> None:
+        self._configuration = configuration
+        self._firewall = HostFirewall()
+        self._addresses = list_addresses()
+        self._local = {each.address for each in self._addresses}
+        self._interface_to = functools.cache(_interface_to)
+        self._client_interfaces = functools.cache(self._find_client_interfaces)
+        self._is_tracked = _tracks_connections(configuration)
+
+    def redirection(self, service: VirtualServer, key: ServiceKey) -> Iterator[Conflict]:
+        is_direct = any(server.forwarding not in _TRANSLATING for server in service.possible_servers)
+        if is_direct and key.endpoint.address not in self._local:
+            return  # a backup that is also a DR server uses such a rule to accept the master's packets
+        found = self._dnat(key.protocol, key.endpoint)
+        if found is None:
+            return
+        rule, target = found
+        if self._leads_to_service(key, target):
+            return
+        yield Conflict(
+            service,
+            key,
+            Effect.REDIRECTED,
+            (target,) if target.address else (),
+            f"{rule} redirects its clients to {_describe(target)} (DNAT) before they are balanced",
+            "exclude the VIP from that rule: publish a container on another port, or only on the node's own address",
+        )
+
+    def dropped_replies(self, service: VirtualServer, key: ServiceKey) -> Iterator[Conflict]:
+        if not self._firewall.has_chains(Action.DROP, _version(key.endpoint.address)):
+            return
+        rules = {server.endpoint: rule for server in service.real_servers if (rule := self._dropping_rule(key, server))}
+        if not rules:
+            return
+        server, rule = next(iter(rules.items()))
+        others = " and other real servers" if len(rules) > 1 else ""
+        program = "ip6tables" if key.is_ipv6 else "iptables"
+        hint = f"accept them in that chain or, with Docker, run {program} -I DOCKER-USER -s {server.address} -j ACCEPT"
+        yield Conflict(service, key, Effect.DROPPED, tuple(rules), f"{rule} drops the replies of {server}{others}", hint)
+
+    def unreachable_containers(self, service: VirtualServer, key: ServiceKey) -> Iterator[Conflict]:
+        for server in service.real_servers:
+            if server.forwarding not in _TRANSLATING or server.endpoint.address not in self._local:
+                continue
+            endpoint = Endpoint(server.endpoint.address, server.endpoint.port or key.endpoint.port)
+            found = self._dnat(key.protocol, endpoint)
+            if found is not None and not has_listener(key.protocol, endpoint):
+                rule, target = found
+                message = f"{rule} redirects {endpoint} to {_describe(target)} (DNAT), but IPVS bypasses it on this node"
+                hint = (
+                    "enable Docker's userland-proxy, use the container's own address as the real server, or use data_plane ebpf"
+                )
+                yield Conflict(service, key, Effect.UNREACHABLE, (server.endpoint,), message, hint)
+
+    def _dnat(self, protocol: Protocol, destination: Endpoint) -> tuple[str, Endpoint] | None:
+        """Return the rule that redirects a new client, and the new destination."""
+        version = _version(destination.address)
+        if not self._firewall.has_chains(Action.DNAT, version):
+            return None
+        interfaces = self._client_interfaces(destination.address)
+        if not interfaces:
+            return None
+        client, address = ip_address(_CLIENTS[version]).packed, ip_address(destination.address).packed
+        packet = Packet(_PROTOCOLS[protocol], client, None, address, destination.port or None, NEW, interfaces[0])
+        decision = self._firewall.find(Action.DNAT, packet)
+        if decision is None:
+            return None
+        target = decision.verdict.target
+        return decision.rule, Endpoint(target.address, target.port or destination.port)
+
+    def _dropping_rule(self, key: ServiceKey, server: RealServer) -> str:
+        """Return the rule that drops a server's first reply on every interface at which clients may be."""
+        if server.forwarding not in _TRANSLATING:
+            return ""
+        interface = self._interface_to(server.endpoint.address)
+        if interface is None:
+            return ""
+        untracked_state = NEW if key.protocol is Protocol.UDP else INVALID  # the firewall has no record of the request
+        reply = Packet(
+            protocol=_PROTOCOLS[key.protocol],
+            source=ip_address(server.endpoint.address).packed,
+            source_port=server.endpoint.port or key.endpoint.port or None,
+            destination=None,
+            destination_port=None,
+            state=ESTABLISHED if self._is_tracked else untracked_state,
+            input=interface,
+            has_source_nat=server.forwarding is Forwarding.FULLNAT,
+        )
+        rule = ""
+        for output in self._client_interfaces(key.endpoint.address):
+            decision = self._firewall.find(Action.DROP, reply._replace(output=output))
+            if decision is None:
+                return ""
+            rule = rule or decision.rule
+        return rule
+
+    def _find_client_interfaces(self, vip: str) -> list[Interface]:
+        """Return the interfaces at which remote clients may be, the most likely one first."""
+        address = ip_address(vip)
+        if address.is_loopback:
+            return []
+        near = [each for each in self._addresses if address in ip_network((each.address, each.prefix_length), strict=False)]
+        near.sort(key=lambda each: each.address != vip)
+        interfaces = [_interface(each.index) for each in near]
+        interfaces += filter(None, [self._interface_to(_CLIENTS[address.version])])
+        return [interface for interface in dict.fromkeys(interfaces) if interface.name != "lo"]
+
+    def _leads_to_service(self, key: ServiceKey, target: Endpoint) -> bool:
+        """Whether the clients are balanced at their new destination."""
+        if target == Endpoint("", key.endpoint.port):  # the rule changes the address, to an unknown one
+            return False
+        destination = key.protocol, target.address or key.endpoint.address
+        keys = (other for service in self._configuration.virtual_servers for other in service.keys)
+        return any((other.protocol, other.endpoint.address) == destination and target.port in other.ports for other in keys)
+
+
+def _tracks_connections(configuration: Configuration) -> bool:
+    """Whether IPVS tracks connections now, or will with this configuration."""
+    if Sysctl("conntrack", (1,)) in configuration.global_defs.lvs_sysctls:
+        return True
+    if any(server.forwarding is Forwarding.FULLNAT for server in configuration.possible_servers()):
+        return True
+    with contextlib.suppress(OSError):
+        return SysctlFile(CONNTRACK_SYSCTL).read() != "0"
+    return False
+
+
+def _interface_to(address: str) -> Interface | None:
+    """Return the interface that leads to another host."""
+    try:
+        route = route_to(address)
+    except OSError:
+        return None
+    return None if route.is_local else _interface(route.link)
+
+
+def _interface(index: int) -> Interface:
+    return Interface(index, socket.if_indextoname(index))
+
+
+def _version(address: str) -> int:
+    return 6 if ":" in address else 4
+
+
+def _describe(target: Endpoint) -> str:
+    return str(target) if target.address else f"port {target.port}"

@@ -1,0 +1,247 @@
+"""The rules that take a service's packets away, as the real nft, iptables-nft and iptables-legacy write them."""
+
+import os
+import socket
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+
+from relevo.config import compile_text
+from relevo.daemon.config.check_host import HostChecks
+from relevo.daemon.firewall_monitor import FirewallMonitor
+from relevo.fsm.reporting import ClearProblem
+from relevo.model import Endpoint
+from relevo.model.path_check import PathResult, PathStatus
+from relevo.model.problem_kinds import Kind, Level
+from relevo.node.vrrp.effects import LocalAddresses
+from relevo.planes import firewall_conflicts
+from relevo.planes.firewall_conflicts import Effect, find_conflicts
+from relevo.probes import path_check
+from tests.conftest import program, shell
+
+DNAT = "-j DNAT --to-destination 172.17.0.2:8000"
+DOCKER = "-A PREROUTING -m addrtype --dst-type LOCAL -j OWN; -A OWN -i docker0 -j RETURN; -A OWN ! -i docker0"
+DOCKER_FORWARD = (
+    "-P FORWARD DROP; -A FORWARD -j OWN; -A FORWARD -o docker0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT;"
+    "-A FORWARD -i docker0 ! -o docker0 -j ACCEPT"
+)
+IPTABLES_DNAT = {
+    f"{DOCKER} -p tcp --dport 80 {DNAT}": "rule 2 of chain OWN",
+    f"{DOCKER} -p tcp --dport 81 {DNAT}": "",
+    f"{DOCKER} -p udp --dport 80 {DNAT}": "",
+    f"{DOCKER} -d 10.0.0.1 -p tcp --dport 80 {DNAT}": "",
+    f"{DOCKER} ! -d 10.0.0.9 {DNAT}": "",
+    f"{DOCKER} -s 10.5.0.0/20 {DNAT}": "",
+    f"{DOCKER} ! -s 10.5.0.0/20 -p tcp ! --dport 1:79 {DNAT}": "to 172.17.0.2:8000",
+    f"{DOCKER} -p tcp -m multiport --dports 22,70:90 {DNAT}": "rule 2",
+    f"{DOCKER} -p tcp -m multiport ! --dports 22,80 {DNAT}": "",
+    f"{DOCKER} -p tcp --sport 5 {DNAT}": "",
+    f"{DOCKER} -m addrtype --src-type LOCAL {DNAT}": "",
+    f"{DOCKER} -p tcp -j DNAT --to-destination 10.0.0.9:80": "",
+    f"-A OWN {DNAT}": "",
+    "-A PREROUTING; -A PREROUTING -i eth+ -p tcp -j REDIRECT --to-ports 3128": "to port 3128",
+    f"-A PREROUTING -g OWN; -A PREROUTING {DNAT}": "",
+    f"-A PREROUTING -m mark --mark 1 -j ACCEPT; -A PREROUTING {DNAT}": "",
+    # kube-proxy, with a cluster IP and with the VIP as an external IP.
+    f"-A PREROUTING -m comment --comment x -j OWN; -A OWN -d 10.96.0.1 {DNAT}": "",
+    "-A PREROUTING -d 10.0.0.9 -m comment --comment x -j OWN; -A OWN -j MARK --or-mark 0x4000;"
+    f"-A OWN -m statistic --mode random --probability 0.5 {DNAT}; -A OWN {DNAT}": "rule 3 of chain OWN",
+}
+IPTABLES_FORWARD = {
+    DOCKER_FORWARD: "the policy of chain FORWARD",
+    f"{DOCKER_FORWARD}; -A OWN -s 10.1.0.0/24 -j ACCEPT": "",
+    f"{DOCKER_FORWARD}; -A OWN -i eth1 -o eth0 -p tcp --sport 8080 -j ACCEPT": "",
+    f"{DOCKER_FORWARD}; -A OWN -d 10.7.0.0/16 -j ACCEPT": "",
+    f"{DOCKER_FORWARD}; -A OWN -m state --state ESTABLISHED -j ACCEPT": "",
+    f"{DOCKER_FORWARD}; -A OWN -m conntrack --ctstate SNAT -j ACCEPT": "",
+    "-A FORWARD -m conntrack --ctstate INVALID -j DROP": "",
+    "-A FORWARD -m conntrack --ctorigsrc 10.7.0.1 -j DROP": "",
+    "-A FORWARD -p tcp --tcp-flags ALL NONE -j DROP; -A FORWARD -f -j DROP": "",
+    "-A FORWARD -j OWN; -A FORWARD -m conntrack ! --ctstate NEW -j REJECT": "rule 2 of chain FORWARD",
+}
+NFT_DNAT = {
+    "fib daddr type local iif eth0 tcp dport { 80, 443 } counter jump own": "rule 1 of chain own in table inet t (handle",
+    "tcp dport { 79, 81 } jump own": "",
+    "tcp dport != { 79, 81 } ip protocol tcp goto own": "to 172.17.0.2:80 ",
+    "tcp dport { 1-5, 70-80 } ip daddr 10.0.0.8/29 jump own": "chain own",
+    "tcp dport { 70-79, 81-90 } jump own": "",
+    "tcp dport != 70-80 jump own": "",
+    "tcp sport { 1, 2 } jump own": "",
+    "limit rate 1/second jump own": "",
+    "ip6 daddr != ::1 jump own": "",
+    "ip daddr . meta l4proto . th dport vmap { 10.96.0.1 . tcp . 80 : goto own }": "",
+    "ip daddr . meta l4proto . th dport vmap { 10.0.0.9 . tcp . 80 : goto own }": "chain own",
+    "dnat ip to tcp dport map { 80 : 172.17.0.5 }": "to 172.17.0.5:80 ",
+    "tcp dport 80 redirect to 3128": "to port 3128",
+    "tcp dport 80 redirect": "to port 80",
+}
+NFT_FORWARD = {
+    "oifname docker0 accept": "the policy of chain base in table inet t drops the replies of 10.1.0.2:8080",
+    "ct state established,related accept": "",
+    "ct state vmap { established : accept, invalid : drop }": "",
+    "meta mark vmap { 1 : accept }": "",
+    "ip saddr . tcp sport { 10.1.0.0/24 . 8000-9000 } accept": "",
+    "iifname vmap { eth7 : drop, * : accept }": "",
+    "ct state invalid drop; oif eth0 reject": "rule 2 of chain base",
+}
+
+
+@pytest.fixture(autouse=True)
+def addresses(lone_host):
+    for address in ("10.0.0.1/24 dev eth0", "10.1.0.1/24 dev eth1", "fd00::1/64 dev eth0 nodad"):
+        shell(f"ip address add {address}")
+
+
+@pytest.fixture(params=["nft", "legacy"])
+def iptables(request):
+    """Return a function that replaces a table."""
+    if request.param == "legacy" and os.geteuid() != 0:
+        pytest.skip("not root: the tables of legacy iptables cannot be listed")
+
+    def restore(table, rules, name="iptables"):
+        policy = [":FORWARD ACCEPT [0:0]"] * (table == "filter")
+        lines = [f"*{table}", *policy, ":OWN - [0:0]", *map(str.strip, rules.split(";")), "COMMIT", ""]
+        subprocess.run([program(f"{name}-{request.param}-restore"), "-w"], input="\n".join(lines), text=True, check=True)
+
+    return restore
+
+
+def nft_dnat(rules):
+    own = "chain own { dnat ip to 172.17.0.2; }"
+    shell(f"nft flush ruleset; table inet t {{ {own}; chain base {{ type nat hook prerouting priority 0; {rules}; }}; }}")
+
+
+def nft_forward(rules, flags=""):
+    chain = f"chain base {{ type filter hook forward priority 0; policy drop; {rules}; }}"
+    shell(f"nft flush ruleset; table inet t {{ {flags} {chain}; }}")
+
+
+def configured(kind="FULLNAT", servers=("10.1.0.2",), vip="10.0.0.9", protocol="TCP", head=""):
+    real = "".join(f"real_server {server} 8080 {{\n}}\n" for server in servers)
+    return compile_text(f"{head}\nvirtual_server {vip} 80 {{\nprotocol {protocol}\nlb_kind {kind}\n{real}}}\n", "a").configuration
+
+
+def effects(configuration, uses_ipvs=True):
+    return [conflict.effect for conflict in find_conflicts(configuration, uses_ipvs=uses_ipvs).conflicts]
+
+
+def assert_messages(install, cases, **settings):
+    configuration = configured(**settings)
+    for rules, expected in cases.items():
+        install(rules)
+        messages = [conflict.message for conflict in find_conflicts(configuration, uses_ipvs=True).conflicts]
+        assert [expected in message for message in messages] == [True] * bool(expected), (rules, messages)
+
+
+def test_iptables_rule_is_named_only_if_it_redirects_all_clients(iptables):
+    with_protocol = {
+        rules.replace(DNAT, DNAT if "-p " in rules else f"-p tcp {DNAT}"): text for rules, text in IPTABLES_DNAT.items()
+    }
+    assert_messages(lambda rules: iptables("nat", rules), with_protocol)
+
+
+def test_ip6tables_rule_for_udp_is_named(iptables):
+    rule = f"{DOCKER} -d fd00::8/126 -p udp -j DNAT --to-destination [fd01::2]:53 --dport"
+    cases = {f"{rule} 80": "to [fd01::2]:53", f"{rule} 81": ""}
+    assert_messages(lambda rules: iptables("nat", rules, "ip6tables"), cases, vip="fd00::9", servers=["fd00::2"], protocol="UDP")
+
+
+def test_iptables_rule_is_named_only_if_it_drops_all_replies(iptables):
+    assert_messages(lambda rules: iptables("filter", rules), IPTABLES_FORWARD)
+
+
+def test_nftables_rules_are_evaluated_with_their_sets_and_maps():
+    assert_messages(nft_dnat, NFT_DNAT)
+    assert_messages(nft_forward, NFT_FORWARD)
+    assert_messages(lambda rules: nft_forward(rules, "flags dormant;"), {"drop": ""})
+
+
+def test_forward_chain_affects_only_remote_nat_servers_on_ipvs(monkeypatch, tmp_path):
+    monkeypatch.setattr(firewall_conflicts, "CONNTRACK_SYSCTL", tmp_path / "conntrack")
+    nft_forward("ct state != invalid accept")
+    assert effects(configured("NAT")) == [Effect.DROPPED]
+    assert effects(configured("NAT"), uses_ipvs=False) == []
+    assert (
+        effects(configured("DR")) == effects(configured("NAT", ["10.1.0.1"])) == effects(configured("NAT", protocol="UDP")) == []
+    )
+    assert effects(configured("NAT", head="global_defs {\nlvs_sysctls {\nconntrack 1\n}\n}")) == []
+    (tmp_path / "conntrack").write_text("1")
+    assert effects(configured("NAT")) == []
+
+
+def test_replies_that_pass_on_the_default_route_are_no_conflict():
+    nft_forward("oif eth1 accept")
+    shell("ip route add default via 10.1.0.254")
+    assert effects(configured()) == []
+
+
+def test_redirect_for_direct_routing_is_a_conflict_only_with_the_vip():
+    nft_dnat("redirect")
+    assert effects(configured("DR")) == effects(configured(vip="127.0.0.9")) == []
+    shell("ip address add 10.0.0.9/32 dev eth0")
+    assert effects(configured("DR"), uses_ipvs=False) == [Effect.REDIRECTED]
+
+
+@pytest.mark.parametrize(("protocol", "kind"), [("TCP", socket.SOCK_STREAM), ("UDP", socket.SOCK_DGRAM)])
+def test_published_port_of_a_local_server_needs_a_listener_on_ipvs(protocol, kind):
+    nft_dnat("th dport 8080 jump own")
+    configuration = configured(servers=["10.0.0.1", "10.0.0.2"], protocol=protocol)
+    assert effects(configuration, uses_ipvs=False) == []
+    for address, port, is_reached in (("", 8080, True), ("10.0.0.1", 8080, True), ("10.1.0.1", 8080, False), ("", 8081, False)):
+        with socket.socket(type=kind) as proxy:
+            proxy.bind((address, port))
+            if kind == socket.SOCK_STREAM:
+                proxy.listen()
+            assert effects(configuration) == ([] if is_reached else [Effect.UNREACHABLE])
+
+
+def test_check_names_the_rule_or_the_services_that_it_has_skipped(monkeypatch):
+    def messages():
+        checks = HostChecks(configured(head="global_defs {\ndata_plane proxy\n}"), ())
+        checks.run()
+        return "\n".join(each.message for each in (*checks.diagnostics, *checks.mistakes))
+
+    nft_dnat("jump own")
+    assert "TCP 10.0.0.9:80: rule 1 of chain own" in messages()
+    monkeypatch.setattr(firewall_conflicts, "TIME_LIMIT_S", -1)
+    assert "too many rules to test them for TCP 10.0.0.9:80" in messages()
+
+
+def test_check_warns_only_about_a_remote_nat_server_in_the_subnet_of_the_vip():
+    checks = HostChecks(configured("NAT", ["10.0.0.1", "10.0.0.2"]), ())
+    checks._check_nat_subnets()
+    assert [each.path[-1] for each in checks.diagnostics] == ["10.0.0.2"]
+
+
+async def test_problem_is_critical_only_on_a_master_that_serves_no_client(monkeypatch):
+    instance = "vrrp_instance A {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n10.0.0.9\n}\n}"
+    configuration = configured(servers=["10.1.0.2", "10.1.0.3"], head=instance)
+    (key,) = configuration.virtual_servers[0].keys
+    reports = []
+    daemon = SimpleNamespace(
+        configuration=configuration, plane=SimpleNamespace(name="ipvs"), report=lambda r, _: reports.append(r)
+    )
+    monitor = FirewallMonitor(daemon)
+
+    async def level():
+        await monitor.check()
+        return reports.pop().level
+
+    nft_forward("drop")
+    assert await level() is Level.WARNING
+    monitor.receive(LocalAddresses(frozenset(["10.0.0.9"]), frozenset()))
+    assert await level() is Level.CRITICAL
+    nft_forward("ip saddr 10.1.0.2 accept")
+    assert await level() is Level.WARNING
+    paths = [PathResult(key, Endpoint(f"10.1.0.{number}", 8080), PathStatus.VERIFIED, None) for number in (2, 3)]
+    assert [monitor.with_dropped_replies(path).status for path in paths] == [PathStatus.VERIFIED, PathStatus.FAILED]
+
+    nft_dnat("jump own")
+    assert await level() is Level.CRITICAL  # there is no route to the container
+    monkeypatch.setattr(path_check, "check_paths", lambda *_, **__: paths)
+    assert await level() is Level.WARNING
+    shell("nft flush ruleset")
+    for _ in range(2):
+        await monitor.check()
+    assert reports == [ClearProblem(Kind.FIREWALL_CONFLICT)]
