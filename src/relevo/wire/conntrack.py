@@ -17,7 +17,10 @@ _TUPLE_ORIG, _TUPLE_REPLY, _STATUS, _STATUS_MASK = 1, 2, 3, 26
 _TUPLE_IP, _TUPLE_PROTO = 1, 2
 _ADDRESSES: Final[dict[int, tuple[int, int]]] = {socket.AF_INET: (1, 2), socket.AF_INET6: (3, 4)}  # source and destination
 _PROTO_NUM, _PROTO_SRC_PORT, _PROTO_DST_PORT = 1, 2, 3
-_SEEN_REPLY, _SOURCE_NAT = 0x2, 0x10
+_PROTOINFO, _PROTOINFO_TCP, _TCP_STATE = 4, 1, 1
+_CLOSED_STATES: Final = (7, 8)  # TIME_WAIT and CLOSE
+SEEN_REPLY, SOURCE_NAT = 0x2, 0x10
+"""Bits of an entry's status."""
 
 
 class Direction(NamedTuple):
@@ -31,33 +34,30 @@ class Direction(NamedTuple):
 class Entry(NamedTuple):
     original: Direction
     reply: Direction
-    is_unanswered_without_snat: bool
-
-
-def get_entry(sequence: int, direction: Direction) -> bytes:
-    """Return the request for the entry that has this direction; ENOENT if there is none."""
-    return message(_GET, ACKED_REQUEST, sequence, _encode(direction))
 
 
 def delete_entry(sequence: int, direction: Direction) -> bytes:
     return message(_DELETE, ACKED_REQUEST, sequence, _encode(direction))
 
 
-def list_unanswered_without_snat(sequence: int) -> bytes:
-    """Return the request for these entries. Linux before 5.15 ignores the filter, and sends all entries."""
-    selection = attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, (_SEEN_REPLY | _SOURCE_NAT).to_bytes(4))
+def list_entries(sequence: int, status: int, mask: int) -> bytes:
+    """Return the request for the entries with a status. Linux before 5.15 ignores the filter, and sends all entries."""
+    selection = attribute(_STATUS, status.to_bytes(4)) + attribute(_STATUS_MASK, mask.to_bytes(4))
     return message(_GET, LIST, sequence, _NFGENMSG.pack(socket.AF_UNSPEC) + selection)
 
 
-def read_entries(replies: Iterable[Message]) -> Iterator[Entry]:
+def read_open_entries(replies: Iterable[Message], status: int, mask: int) -> Iterator[Entry]:
+    """Decode the replies to ``list_entries``, except for closed TCP connections."""
     for reply in replies:
         family = reply.payload[0]
         fields = attributes(reply.payload[_NFGENMSG.size :])
-        yield Entry(
-            _decode(family, fields[_TUPLE_ORIG]),
-            _decode(family, fields[_TUPLE_REPLY]),
-            not int.from_bytes(fields[_STATUS]) & (_SEEN_REPLY | _SOURCE_NAT),
-        )
+        if int.from_bytes(fields[_STATUS]) & mask == status and not _is_closed(fields):
+            yield Entry(_decode(family, fields[_TUPLE_ORIG]), _decode(family, fields[_TUPLE_REPLY]))
+
+
+def _is_closed(fields: dict[int, memoryview]) -> bool:
+    tcp = attributes(fields.get(_PROTOINFO, memoryview(b""))).get(_PROTOINFO_TCP)
+    return tcp is not None and attributes(tcp)[_TCP_STATE][0] in _CLOSED_STATES
 
 
 def _encode(direction: Direction) -> bytes:

@@ -29,7 +29,12 @@ from relevo.wire.ipvs_proc import ConnectionLine
 PROTOCOLS: Final = {Protocol.TCP: wire.TCP, Protocol.UDP: wire.UDP, Protocol.SCTP: wire.SCTP}
 FULLNAT: Final = 5
 """DPVS's number for FULLNAT; the kernel has none. ``relevo-ipvsadm`` also uses these records for other data planes."""
-METHODS: Final = {Forwarding.NAT: Method.MASQUERADE, Forwarding.DR: Method.ROUTE, Forwarding.TUN: Method.TUNNEL}
+METHODS: Final = {
+    Forwarding.NAT: Method.MASQUERADE,
+    Forwarding.DR: Method.ROUTE,
+    Forwarding.TUN: Method.TUNNEL,
+    Forwarding.FULLNAT: Method.MASQUERADE,
+}
 TUNNELS: Final = {TunnelKind.IPIP: TunnelType.IPIP, TunnelKind.GUE: TunnelType.GUE, TunnelKind.GRE: TunnelType.GRE}
 CHECKSUMS: Final = {
     TunnelChecksum.NONE: 0,
@@ -52,7 +57,7 @@ FLAGS: Final = {
 _PROTOCOL_OF: Final = {number: protocol for protocol, number in PROTOCOLS.items()}
 _FORWARDING_OF: Final[dict[int, Forwarding]] = {
     Method.LOCAL: Forwarding.NAT,  # set by another program: the kernel never assigns this method itself
-    **{int(method): forwarding for forwarding, method in METHODS.items()},
+    **{int(method): forwarding for forwarding, method in METHODS.items() if forwarding is not Forwarding.FULLNAT},
 }
 _TUNNEL_OF: Final[dict[int, TunnelKind]] = {number: kind for kind, number in TUNNELS.items()}
 _CHECKSUM_OF: Final = {number: checksum for checksum, number in CHECKSUMS.items()}
@@ -87,7 +92,7 @@ def destination_of(entry: ServerEntry) -> Destination:
     return Destination(
         address=entry.endpoint.address,
         port=entry.endpoint.port,
-        method=METHODS.get(entry.forwarding, FULLNAT),
+        method=FULLNAT if entry.forwarding is Forwarding.FULLNAT else METHODS[entry.forwarding],
         weight=entry.weight,
         upper_threshold=entry.upper_threshold,
         lower_threshold=entry.lower_threshold,

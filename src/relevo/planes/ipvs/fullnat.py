@@ -10,11 +10,12 @@ import contextlib
 import math
 import socket
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from relevo.host.network import conntrack
+from relevo.host.network.original_settings import OriginalSettings
 from relevo.host.network.snat_rules import SnatRules
 from relevo.host.network.sysctl import Sysctl
 from relevo.model import Protocol, ServiceKey
@@ -29,6 +30,8 @@ WARNING_SHARE, FULL_SHARE = 0.9, 0.99
 """Shares of the connection tracking table. The count of a full table varies, because entries expire continually."""
 KUBERNETES_INTERFACES: Final = frozenset(("kube-ipvs0", "kube-dummy-if"))
 """kube-proxy and kube-router need the sysctl too, and set it only at their start."""
+_RECORDED: Final = "FULLNAT rules"
+"""This entry of the record exists while rules may exist. They can remain for a restart, but the sysctl does not."""
 
 Rules = Mapping[int, Sequence[SnatRule]]
 """By IP version. A version with no rules keeps its established connections translated; a missing version does not."""
@@ -41,6 +44,7 @@ class SourceNat:
         self.keeps_sysctl = False
         self._firewalls = {version: SnatRules(name, version) for version in (4, 6)}
         self._sysctl = Sysctl(sysctls / "conntrack")
+        self._record = OriginalSettings()
         self._report = report
         self._installed: dict[int, Sequence[SnatRule]] = {}
         self._uses_sysctl = False
@@ -53,7 +57,7 @@ class SourceNat:
         for version, firewall in self._firewalls.items():
             firewall.prepare(is_needed=version in versions)
 
-    def tracks_connections(self) -> bool:
+    def _tracks_connections(self) -> bool:
         try:
             return self._sysctl.read() != "0"
         except OSError:
@@ -61,11 +65,11 @@ class SourceNat:
 
     def adopt(self) -> Rules:
         """Return the rules of a previous daemon."""
-        if self.tracks_connections():  # otherwise the query would load the nftables module without need
+        if self._tracks_connections() or self._record.get(_RECORDED):  # the query may load the nftables module
             for version, firewall in self._firewalls.items():
                 if (rules := firewall.read()) is not None:
                     self._installed[version] = rules
-                    self._uses_sysctl = True
+                    self._uses_sysctl = self._tracks_connections()
         return self._installed
 
     def update(self, rules: Rules, *, verify: bool) -> None:
@@ -86,17 +90,20 @@ class SourceNat:
         elif rules:
             self._check_table_size()
 
-    def remove(self) -> None:
-        """Remove the rules, and restore the sysctl. Raise ``OSError`` on failure."""
-        self._install({}, verify=False)
+    def remove(self, kept: Collection[int]) -> None:
+        """Stop translating, except for the established connections of the IP versions ``kept``. Raise ``OSError`` on failure."""
+        self._install({version: [] for version in kept}, verify=False)
+        self._release_sysctl()
 
     def close(self) -> None:
         for firewall in self._firewalls.values():
             firewall.close()
 
     def _install(self, rules: Rules, *, verify: bool) -> None:
-        """The sysctl is set first and restored last, so that ``adopt`` finds the rules after a crash at any point."""
-        if rules and not self.tracks_connections():
+        """The record is written first and deleted last, so that ``adopt`` finds the rules after a crash at any point."""
+        if rules:
+            self._record.set(_RECORDED, "installed")
+        if rules and not self._tracks_connections():
             self._sysctl.change("1")
             if self._uses_sysctl:
                 self._report(
@@ -108,8 +115,9 @@ class SourceNat:
         if rules and self._had_gap:
             _forget_untranslated(rules)
         self._had_gap = False
-        if not rules and self._uses_sysctl:
+        if not rules:
             self._release_sysctl()
+            self._record.set(_RECORDED, None)
 
     def _install_version(self, version: int, rules: Sequence[SnatRule] | None, *, verify: bool) -> None:
         firewall = self._firewalls[version]
@@ -126,8 +134,8 @@ class SourceNat:
             self._report(PlaneEvent("ipvs: another program changed the firewall rules for FULLNAT: restored them", restored=True))
 
     def _release_sysctl(self) -> None:
-        self._uses_sysctl = False
-        if self.keeps_sysctl:
+        was_used, self._uses_sysctl = self._uses_sysctl, False
+        if self.keeps_sysctl or not was_used:
             return
         if KUBERNETES_INTERFACES.isdisjoint(name for _, name in socket.if_nameindex()):
             self._sysctl.restore()
@@ -156,7 +164,7 @@ def _forget_untranslated(rules: Rules) -> None:
     with contextlib.suppress(OSError):  # the kernel has no ctnetlink; the entries expire when their clients pause
         conntrack.delete(
             original
-            for original, reply, _ in conntrack.unanswered_without_snat()
+            for original, reply in conntrack.unanswered_without_snat()
             if original.protocol in protocols
             and matching(all_rules, ServiceKey(protocols[original.protocol], original.destination), reply.source)
         )

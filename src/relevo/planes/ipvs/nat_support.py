@@ -63,6 +63,8 @@ class NatSupport:
         self._table: dict[ServiceKey, dict[Endpoint, ServerEntry]] = {}
         # The sources of each FULLNAT server. A service stays until it is deleted, because it may still have connections.
         self._sources: dict[ServiceKey, dict[Endpoint, tuple[str, ...]]] = {}
+        # The IP versions whose connections stay translated during a restart, from the stop until a FULLNAT server returns.
+        self._restarting: set[int] = set()
         self._is_prepared = False
         self._has_adopted = False
 
@@ -94,12 +96,18 @@ class NatSupport:
         if deleted_last:
             self._update(verify=False)
 
-    def remove(self) -> None:
+    def prepare_restart(self) -> None:
+        """Call this before the services are deleted."""
+        self._restarting |= set(map(_version, self._sources))
+
+    def remove(self, *, keep_connections: bool) -> None:
         """Remove all rules and routes, including those of a previous daemon. Raise ``OSError`` or ``PlaneError`` on failure."""
         self._adopt(())
         self._table.clear()
         self._sources.clear()
-        self.source_nat.remove()
+        if not keep_connections:
+            self._restarting.clear()
+        self.source_nat.remove(self._restarting)
         try:
             self._routes.update({}, (), verify=False)
         except HostError as error:
@@ -111,11 +119,13 @@ class NatSupport:
         self.prepare()
         rules = self.source_nat.adopt()
         self._has_adopted = True
+        self._restarting = rules.keys() & self._owner.fullnat_versions
         for state in table:
             key = state.service.key
             for server in (each.server for each in state.servers if each.server.forwarding is Forwarding.NAT):
                 if found := fullnat_rules.matching(rules.get(_version(key), ()), key, server.endpoint):
                     self._sources.setdefault(key, {})[server.endpoint] = tuple(rule.source for rule in found if rule.source)
+        self._restarting -= set(map(_version, self._sources))
 
     def _with_fullnat(self, state: ServiceState) -> ServiceState:
         sources = self._sources.get(state.service.key)
@@ -148,6 +158,7 @@ class NatSupport:
         self._table.setdefault(key, {})[server.endpoint] = server
         if server.forwarding is Forwarding.FULLNAT:
             self._sources.setdefault(key, {})[server.endpoint] = server.local_addresses
+            self._restarting.discard(_version(key))
         else:
             self._sources.get(key, {}).pop(server.endpoint, None)
 
@@ -156,7 +167,7 @@ class NatSupport:
             version: fullnat_rules.rules_for(
                 (key for key in self._sources if _version(key) == version), self._table, self.elsewhere
             )
-            for version in set(map(_version, self._sources))
+            for version in self._restarting.union(map(_version, self._sources))
         }
         self.source_nat.update(rules, verify=verify)
         try:

@@ -384,6 +384,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         if self._sync.task is None:
             self._before_restart = self._own(await self.observe())
             await self._with_kernel(lambda kernel: self._placeholders.add(kernel, self._before_restart))
+            await self._with_kernel(lambda kernel: self._nat.prepare_restart())
 
     async def remove(self, *, keep_connections: bool = False) -> None:
         """Remove our services. Those of other programs stay, and so do the connections in the kernel's table."""
@@ -397,7 +398,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
             await self._removed.expire_closed(self._before_restart)
         if self._placeholders.is_recorded and not keep_connections:
             await self._with_kernel(self._placeholders.remove)
-        await self._with_kernel(lambda kernel: self._nat.remove())
+        await self._with_kernel(lambda kernel: self._nat.remove(keep_connections=self._placeholders.is_added))
         self._kernel_ports.restore()
         await self.close()
         self._automatic_sysctls.restore()

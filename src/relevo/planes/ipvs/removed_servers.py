@@ -18,6 +18,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import Final
 
 from relevo.errors import PlaneError
+from relevo.host.background_tasks import in_daemon_thread
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.ended_connections import EndedConnection, EndedServers
@@ -27,6 +28,7 @@ from relevo.planes.ipvs import expire_entries, listing
 from relevo.planes.ipvs.end_connections import EntryRemover, Target, clients_by_target, possible_owners, unlisted_connections
 from relevo.planes.ipvs.kernel import KernelIpvs, WithKernel
 from relevo.planes.ipvs.nodest_sysctl import NodestSysctl
+from relevo.planes.ipvs.translated_sources import TranslatedSources
 
 SLOW_LISTING_S: Final = 0.25
 """After twice this time, busy clients of an ended server no longer wait for the listing."""
@@ -180,8 +182,10 @@ class RemovedServers:
 
         await self._with_kernel(begin)
         try:
+            sources = await in_daemon_thread(lambda: TranslatedSources(self._in_listing))
             clients = await listing.read(lambda pages: clients_by_target(listing.connections_of(pages)))
-            return await self._with_kernel(end)
+            connections = await self._with_kernel(end)
+            return await in_daemon_thread(lambda: sources.complete(connections, clients))
         finally:
             await self._with_kernel(finish)
 

@@ -4,43 +4,58 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from relevo.host.network import conntrack
-from relevo.model import Endpoint, Forwarding, Protocol
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.ended_connections import EndedConnection, EndedServers
 from relevo.planes.ipvs.end_connections import Target
+from relevo.planes.ipvs.kernel import read_sysctl
 from relevo.wire.conntrack import Direction
 
-Sources = Mapping[Direction, Endpoint]
 
+class TranslatedSources:
+    """Create this before the listing of IPVS: its entries may expire during a slow listing, and the tracked ones with them.
 
-def find(clients: Mapping[Target, Sequence[Endpoint]], ended: EndedServers) -> Sources:
-    """Return the sources that differ from their client. Call this before IPVS deletes its entries, and theirs with them.
-
-    This includes NAT servers, because the host may have its own rule for source NAT.
+    NAT servers are included, because the host may have its own rule for source NAT. All calls block.
     """
-    addresses = {entry.endpoint.address for entry in ended.values() if entry.forwarding in (Forwarding.NAT, Forwarding.FULLNAT)}
-    directions = (
-        Direction(socket.IPPROTO_TCP, client, target.virtual)
-        for target in clients
-        if target.protocol is Protocol.TCP and target.server.address in addresses
-        for client in clients[target]
-    )
-    try:
-        entries = conntrack.find(directions)
-    except OSError:  # the kernel has no ctnetlink; the sender of the resets reports the servers that do not respond
-        return {}
-    return {original: reply.destination for original, reply, _ in entries if reply.destination != original.source}
 
+    def __init__(self, ended: EndedServers) -> None:
+        self._ended = ended
+        self._replies: dict[Direction, Direction] = {}  # by the client's direction
+        is_translated = any(entry.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) for entry in ended.values())
+        if is_translated and read_sysctl("conntrack") == "1":
+            # Without ctnetlink in the kernel, the sender of the resets reports the servers that do not respond.
+            with contextlib.suppress(OSError):
+                self._replies = dict(each for each in conntrack.open_with_snat() if each.original.protocol == socket.IPPROTO_TCP)
 
-def release(connections: Sequence[EndedConnection], sources: Sources) -> list[EndedConnection]:
-    """Return the connections with their sources, and delete their entries: the kernel would give a reset another port."""
-    by_direction = {Direction(socket.IPPROTO_TCP, each.client, each.virtual): each for each in connections}
-    remaining = [direction for direction, each in by_direction.items() if each.drops_client and direction in sources]
-    if remaining:
-        with contextlib.suppress(OSError):  # as in ``find``
-            conntrack.delete(remaining)
-    return [replace(each, source=sources.get(direction, each.source)) for direction, each in by_direction.items()]
+    def complete(self, connections: list[EndedConnection], listed: Mapping[Target, Sequence[Endpoint]]) -> list[EndedConnection]:
+        """Return the connections with their sources, and those that have expired before they could be ``listed``."""
+        if not self._replies:
+            return connections
+        completed = list(self._expired(listed))
+        remaining = []
+        for connection in connections:
+            direction = Direction(socket.IPPROTO_TCP, connection.client, connection.virtual)
+            reply = self._replies.get(direction)
+            completed.append(connection if reply is None else replace(connection, source=reply.destination))
+            if reply is not None and connection.drops_client:
+                remaining.append(direction)
+        conntrack.delete(remaining)  # the kernel would give a reset another source port, because its own is in use
+        return completed
+
+    def _expired(self, listed: Mapping[Target, Sequence[Endpoint]]) -> Iterator[EndedConnection]:
+        present = {(client, target) for target, clients in listed.items() for client in clients}
+        for (_, client, virtual), (_, server, source) in self._replies.items():
+            entry = self._ended.get((ServiceKey(Protocol.TCP, virtual), server))
+            if entry is not None and (client, Target(Protocol.TCP, virtual, server)) not in present:
+                yield EndedConnection(
+                    client=client,
+                    virtual=virtual,
+                    source=source,
+                    destination=server,
+                    server=server.address,
+                    forwarding=entry.forwarding,
+                )

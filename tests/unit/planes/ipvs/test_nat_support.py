@@ -8,16 +8,17 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.config import compile_text
-from relevo.host.network import conntrack
+from relevo.host.network import conntrack, original_settings
 from relevo.host.network.snat_rules import SnatRules
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Sysctl
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, ServerEntry, ServiceEntry
-from relevo.planes.ipvs import fullnat, translated_sources
+from relevo.planes.ipvs import fullnat
 from relevo.planes.ipvs.end_connections import Target
 from relevo.planes.ipvs.fullnat_rules import MAX_SOURCES, matching, rules_for
-from relevo.planes.ipvs.nat_support import NatOwner
+from relevo.planes.ipvs.nat_support import NatOwner, NatSupport
 from relevo.planes.ipvs.plane import IpvsPlane
+from relevo.planes.ipvs.translated_sources import TranslatedSources
 from relevo.wire.snat_rule import SnatRule
 from tests.blocking_plane import BlockingPlane
 from tests.conftest import shell
@@ -152,6 +153,31 @@ def test_next_daemon_adopts_the_rules_and_another_daemon_leaves_them(node, sourc
     assert installed() is None
 
 
+def test_tracking_rule_stays_from_a_stop_for_a_restart_until_the_next_daemon_has_its_servers(node, sysctl, tmp_path, request):
+    def change(nat, operation):
+        with nat.changing([operation]):
+            pass
+
+    original_settings.open_record(tmp_path / "record")
+    request.addfinalizer(original_settings.close_record)
+    for is_restarted in (True, False):
+        old, new = (NatSupport(NatOwner(0, frozenset([4])), tmp_path, pytest.fail) for _ in range(2))
+        old.observe([])
+        change(old, AddServer(WEB, FULLNAT))
+        old.prepare_restart()
+        change(old, DeleteService(WEB))
+        old.remove(keep_connections=True)
+        assert (installed(), sysctl.read_text()) == ([], "0\n")
+        if is_restarted:
+            new.observe([])
+            assert installed() == []
+            change(new, AddServer(WEB, FULLNAT))
+            change(new, DeleteService(WEB))
+        else:
+            new.remove(keep_connections=False)
+        assert installed() is None and not original_settings.has_changes(tmp_path / "record")
+
+
 def test_weight_set_with_ipvsadm_keeps_the_rule(node):
     node.serve(FULLNAT)
     Node(1).apply(EditServer(WEB, replace(FULLNAT, forwarding=Forwarding.NAT, weight=5)))
@@ -212,20 +238,25 @@ def test_filling_conntrack_table_is_a_warning_and_then_critical(node, monkeypatc
         assert [event.affects_traffic for event in node.events()] == expected
 
 
-def test_ended_connection_gets_its_translated_source_and_loses_its_entry(node):
+def test_ended_connection_gets_its_translated_source_and_loses_its_entry(node, sysctl):
     shell("nft table t { chain c { type nat hook postrouting priority 0; tcp dport 80 snat to 10.0.0.7:777; }; }")
     with socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
         sock.connect_ex((VIP, 80))
         client = Endpoint(*sock.getsockname())
-    clients = {Target(Protocol.TCP, WEB.endpoint, FULLNAT.endpoint): [Endpoint("10.0.0.5", 1), client]}
-    ended = {(WEB, FULLNAT.endpoint): FULLNAT}
-    assert translated_sources.find(clients, {(WEB, NAT.endpoint): NAT}) == {}
-    ends = {"client": client, "virtual": WEB.endpoint, "source": client, "destination": FULLNAT.endpoint}
-    for drops_client in (False, True):
-        connection = EndedConnection(**ends, server="10.0.0.2", forwarding=Forwarding.FULLNAT, drops_client=drops_client)
-        released = translated_sources.release([connection], translated_sources.find(clients, ended))
-        assert released == [replace(connection, source=Endpoint("10.0.0.7", 777))]
-    assert translated_sources.find(clients, ended) == {}
+    ended = {(WEB, WEB.endpoint): FULLNAT}  # without IPVS, the destination is unchanged
+    listed = {Target(Protocol.TCP, WEB.endpoint, WEB.endpoint): [client]}
+    ends = {"client": client, "virtual": WEB.endpoint, "source": client, "destination": WEB.endpoint}
+    plain = EndedConnection(**ends, server=VIP, forwarding=Forwarding.FULLNAT)
+    translated, other = replace(plain, source=Endpoint("10.0.0.7", 777)), replace(plain, client=Endpoint("10.0.0.5", 1))
+    assert TranslatedSources(ended).complete([plain], listed) == [plain]
+    sysctl.write_text("1")
+    assert TranslatedSources(ended).complete([plain, other], listed) == [translated, other]
+    assert TranslatedSources(ended).complete([], {}) == [translated]
+    assert TranslatedSources({(WEB, NAT.endpoint): NAT}).complete([], {}) == []
+    sources = TranslatedSources(ended)
+    for _ in range(2):
+        sources.complete([replace(plain, drops_client=True)], listed)
+    assert conntrack.open_with_snat() == []
 
 
 @pytest.mark.parametrize(("ip", "vip", "own"), [("ip", VIP, "10.0.0.1"), ("ip -6", "fd00::9", "fd00::1")])
