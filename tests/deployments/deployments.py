@@ -13,13 +13,15 @@ from typing import Final
 from relevo.config.tools.generate_peer_config import generate_peer
 from tests.databases.servers import PASSWORD, USER
 from tests.deployments.clients import Activity, Client, SessionKind
+from tests.deployments.machine import Machine
 from tests.deployments.options import authenticated_sync
 from tests.deployments.protocols import DnsOverTcp, DnsOverUdp, Http, Resp, Smtp, Sql
-from tests.deployments.servers import Database, Haproxy, Knot, MailServer, Nginx, Postgres, Redis
+from tests.deployments.servers import Container, Database, Haproxy, Knot, MailServer, Nginx, Postgres, Redis
 from tests.deployments.site import Site
 from tests.processes import write_script
 
 ROOT: Final = Path(__file__).parents[2]
+NODES_AS_SERVERS: Final = "docs/guides/nodes-as-servers.md"
 BUSY: Final = SessionKind("busy session", Activity.REQUESTS)
 IDLE: Final = SessionKind("idle session", Activity.IDLE)
 DOWNLOAD: Final = SessionKind("download", Activity.DOWNLOADS, Http.download)
@@ -74,6 +76,7 @@ def two_node_nat(site: Site) -> None:
 
 
 def dns_hosts(site: Site) -> None:
+    assert documented(NODES_AS_SERVERS, "DNS_CHECK") in example("two-dns-hosts/dns-1.conf")
     for number in (1, 2):
         node = site.add_node(example(f"two-dns-hosts/dns-{number}.conf"), front=site.address(number))
         site.servers.append(Knot(node))
@@ -83,13 +86,28 @@ def dns_hosts(site: Site) -> None:
     site.sessions = (BUSY, IDLE)
 
 
-def api_servers(site: Site) -> None:
-    site.add_remote_clients("remote clients", Http, 80)
-    for number in (1, 2, 3):
-        node = site.add_node(example(f"three-nodes/node-{number}.conf"), front=site.address(number))
-        site.servers.append(Nginx(node, 8080))
-        site.clients.append(Client(f"clients on {node.name}", node, Http, (site.vip, 80)))
+def add_serving_nodes(site: Site, check: str, port: int) -> list[Machine]:
+    """Add a node for each real server of the guide's example with this check, and clients on all of them."""
+    text = documented(NODES_AS_SERVERS, "vrrp_instance") + documented(NODES_AS_SERVERS, check)
     site.has_source_nat = True
+    site.add_remote_clients("remote clients", Http, port)
+    for index, address in enumerate(re.findall(r"real_server (\S+)", text)):
+        node = site.add_node(text.replace("priority 150", f"priority {150 - 50 * index}"), front=address)
+        site.clients.append(Client(f"clients on {node.name}", node, Http, (site.vip, port)))
+    return [node.machine for node in site.nodes]
+
+
+def containers(site: Site) -> None:
+    """The option ``docker`` adds the guide's rule for ``DOCKER-USER``."""
+    published, port = map(int, re.search(r"-p (\d+):(\d+)", documented(NODES_AS_SERVERS, "docker run")).groups())
+    site.servers += (Container(site.network, node, published, port) for node in add_serving_nodes(site, "HTTP_GET", 80))
+    site.sessions = (BUSY, IDLE)
+
+
+def api_servers(site: Site) -> None:
+    """nginx without TLS stands for the API server."""
+    site.servers += (Nginx(node, 6443) for node in add_serving_nodes(site, "SSL_GET", 8443))
+    site.replace("SSL_GET { url { path /readyz }", "HTTP_GET { url { path / }")
     add_kube_proxy(site)
     site.sessions = (BUSY, SessionKind("reader", Activity.READS, Http.watch))
 
@@ -199,6 +217,7 @@ class Deployment:
     planes: tuple[str, ...] = ("ipvs", "ebpf", "proxy")
     options: tuple[str, ...] = ()
     """The options that the site always has."""
+    is_full_only: bool = False
 
 
 DEPLOYMENTS: Final = {
@@ -206,8 +225,9 @@ DEPLOYMENTS: Final = {
     "fwmark": Deployment(web_farm_with_mark, "192.0.2.80", ("nginx",), POOL_EVENTS, ("ipvs", "ebpf"), options=("sync",)),
     "nat": Deployment(two_node_nat, "192.168.6.240", ("nginx",), POOL_EVENTS, options=("persistence",)),
     "dns": Deployment(dns_hosts, "192.0.2.53", ("knotd",), POOL_EVENTS),
-    "api": Deployment(api_servers, "192.168.6.240", ("nginx",), POOL_EVENTS, options=("heartbeats", "docker")),
+    "api": Deployment(api_servers, "192.0.2.80", ("nginx",), POOL_EVENTS, options=("heartbeats", "docker")),
     "postgres": Deployment(postgres, "192.0.2.80", ("pg_ctlcluster",), DATABASE_EVENTS, options=("heartbeats",)),
     "redis": Deployment(redis, "192.0.2.80", ("redis-server",), DATABASE_EVENTS, options=("heartbeats",)),
     "haproxy": Deployment(haproxy_pair, "192.0.2.80", ("nginx", "haproxy", "curl"), (*NODE_EVENTS, "tracker_failure"), ("none",)),
+    "containers": Deployment(containers, "192.0.2.80", ("nginx", "haproxy"), POOL_EVENTS, options=("docker",), is_full_only=True),
 }

@@ -8,8 +8,10 @@ import socket
 import struct
 import threading
 import time
+from pathlib import Path
 from typing import Final
 
+from relevo.daemon.balancer.worker import RECONCILE_INTERVAL_S
 from relevo.wire.tcp import ACK, SYN
 from tests.deployments import events
 from tests.deployments.machine import mac_address
@@ -86,6 +88,27 @@ def published_port(site: Site, observer: Observer) -> None:
         site.configure_nodes(f"iptables -t nat -A PREROUTING {rule}")
     with observer.step("the container exits", can_serve=False):
         container.kill()
+
+
+def forward_policy(site: Site, observer: Observer) -> None:
+    with observer.step("Docker sets the FORWARD policy", can_serve=False, may_end=site.all_servers):
+        site.configure_nodes("iptables -P FORWARD DROP")
+    status = site.master().daemon.command("status").stdout
+    assert "the policy of chain FORWARD" in status and "their default route" not in status, status
+
+
+def firewall_reload(site: Site, observer: Observer) -> None:
+    with observer.step("a firewall reload flushes the rules", detection_s=RECONCILE_INTERVAL_S, may_end=site.all_servers):
+        site.master().machine.shell("nft flush ruleset; iptables -t nat -F")
+
+
+def full_conntrack_table(site: Site, observer: Observer) -> None:
+    """The limit applies to the whole kernel, so this needs a user-mode kernel."""
+    assert site.plane == "ipvs"
+    master = site.master()
+    with observer.step("the conntrack table is full", can_serve=False, may_end=site.all_servers):
+        Path("/proc/sys/net/netfilter/nf_conntrack_max").write_text("2")
+    assert "nf_conntrack_max" in master.daemon.command("status").stdout
 
 
 def blocked_stranger(site: Site, observer: Observer) -> None:

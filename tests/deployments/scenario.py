@@ -50,6 +50,7 @@ def generate(seed: int, *, full: bool) -> list[Scenario]:
         rng = Random(f"{plane} {seed}")
         shuffled = rng.sample(list(OPTIONS), len(OPTIONS))
         names = [name for name, deployment in DEPLOYMENTS.items() if plane in deployment.planes]
+        names = [name for name in names if full or not DEPLOYMENTS[name].is_full_only]
         used: list[str] = []
         for number, name in enumerate(names):
             omitted = shuffled[number % 3 :: 3]
@@ -82,6 +83,9 @@ FAULT_SCENARIOS: Final = (
     *_with_fault("nat", "lost_route"),
     *_with_fault("nat", "proxy_header_expected"),
     *_with_fault("nat", "published_port"),
+    *_with_fault("nat", "forward_policy", planes=("ipvs",)),
+    *_with_fault("dns", "firewall_reload", planes=("ipvs",)),
+    *_with_fault("dns", "full_conntrack_table", planes=("ipvs",)),
     *_with_fault("dns", "lost_udp_replies", planes=("ipvs", "proxy")),
     *_with_fault("dns", "host_off_with_udp_check", planes=("ipvs", "proxy")),
     *_with_fault("nat", "blocked_stranger"),

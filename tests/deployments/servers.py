@@ -13,7 +13,7 @@ from typing import Final
 from tests.databases import servers as databases
 from tests.deployments.machine import Machine
 from tests.support.daemon import LIMIT_S
-from tests.support.network import kill_group
+from tests.support.network import Host, Network, kill_group
 from tests.support.waiting import wait_until
 
 ESTABLISHED: Final = "01"
@@ -31,10 +31,15 @@ class Server:
         machine.programs.append(self)
         self.start()
 
+    @property
+    def host(self) -> Host:
+        """The network namespace of the program."""
+        return self.machine.host
+
     def start(self) -> None:
         log = self.directory / "log"
         with log.open("a") as output:
-            self._process = self.machine.host.start(self._command(), cwd=self.directory, stdout=output, stderr=output)
+            self._process = self.host.start(self._command(), cwd=self.directory, stdout=output, stderr=output)
 
         def listens() -> bool:
             assert self._process.poll() is None, log.read_text()
@@ -51,7 +56,7 @@ class Server:
 
     def peer_ports(self, state: str = ESTABLISHED) -> set[int]:
         """Return the remote ports of the server's sockets."""
-        with self.machine.host.inside():
+        with self.host.inside():
             rows = [line.split() for line in Path("/proc/thread-self/net/tcp").read_text().splitlines()]
         return {int(row[2][-4:], 16) for row in rows if row[1].endswith(f":{self.port:04X}") and row[3] == state}
 
@@ -102,6 +107,56 @@ class Nginx(Server):
                 }}
             }}"""
         return ["nginx", "-e", "stderr", "-c", self._write("nginx.conf", text)]
+
+
+class Container(Nginx):
+    """nginx in its own network namespace, behind Docker's rules for a published port. HAProxy stands for docker-proxy."""
+
+    ADDRESS: Final = "172.18.0.2"
+
+    def __init__(self, network: Network, machine: Machine, published: int, port: int) -> None:
+        self._network = network
+        self._published = published
+        self._hosts: dict[int, Host] = {}  # by the boot of the machine
+        rule = f"-m addrtype --dst-type LOCAL -p tcp --dport {published} -j DNAT --to-destination {self.ADDRESS}:{port}"
+        machine.configure(f"""
+            ip link add br-web up type bridge
+            ip address add 172.18.0.1/16 dev br-web
+            iptables -t nat -A PREROUTING ! -i br-web {rule}
+            iptables -t nat -A OUTPUT {rule}
+            iptables -t nat -A POSTROUTING -s 172.18.0.0/16 ! -o br-web -j MASQUERADE
+            iptables -A FORWARD -d {self.ADDRESS} -p tcp --dport {port} -j ACCEPT
+            iptables -A FORWARD -i br-web -j ACCEPT
+        """)
+        super().__init__(machine, port)
+
+    @property
+    def host(self) -> Host:
+        return self._hosts[self.machine.boots]
+
+    def start(self) -> None:
+        if self.machine.boots not in self._hosts:
+            self._hosts[self.machine.boots] = self._network.add_host(f"{self.machine.name}-web-{self.machine.boots}")
+            self.machine.host.add_veth("veth0", self.host, "eth0")
+            self.machine.host.ip("link set veth0 master br-web")
+            self.host.ip(f"address add {self.ADDRESS}/16 dev eth0", "route add default via 172.18.0.1")
+        self._proxy = DockerProxy(self.machine, self._published, f"{self.ADDRESS}:{self.port}")
+        self.machine.programs.remove(self._proxy)  # it starts and ends with the container
+        super().start()
+
+    def kill(self) -> None:
+        self._proxy.kill()
+        super().kill()
+
+
+class DockerProxy(Server):
+    def __init__(self, machine: Machine, port: int, target: str) -> None:
+        self._target = target
+        super().__init__(machine, port)
+
+    def _command(self) -> list[str]:
+        lines = ["global", "maxconn 200", "listen proxy", f"bind :{self.port}", f"server container {self._target}", ""]
+        return ["haproxy", "-db", "-f", self._write("haproxy.cfg", "\n".join(lines))]
 
 
 class Haproxy(Server):
