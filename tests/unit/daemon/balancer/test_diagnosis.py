@@ -9,6 +9,7 @@ import pytest
 from relevo.api import schema
 from relevo.cli.path_check import describe
 from relevo.daemon.balancer.component import BalancerComponent
+from relevo.daemon.firewall_monitor import FirewallMonitor
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.path_check import ClientSample, PathResult, PathStatus, PathTarget
 from relevo.model.reason import Reason, ReasonKind
@@ -39,6 +40,7 @@ def balancer(tmp_path, monkeypatch):
     daemon = FakeDaemon(tmp_path)
     daemon.configuration = configuration()
     daemon.plane = Choice("proxy", "")
+    monkeypatch.setattr(daemon, "find", {FirewallMonitor: FirewallMonitor(daemon)}.get)
     return BalancerComponent(daemon)
 
 
