@@ -175,7 +175,7 @@ class ScenarioRunner:
         self._plane, self._links, self._scenario = plane, links, scenario
         self.version = version = scenario.version
         forwarding = scenario.forwarding
-        if forwarding not in plane.capabilities().forwarding:
+        if forwarding is Forwarding.FULLNAT and self.is_reference:  # the reference is IPVS itself, without Relevo's rules
             forwarding = Forwarding.NAT
         self._server_version = 10 - version if scenario.mixed_versions and not self.is_reference else version
         vip = address(version, 2, 1) if scenario.own_address else address(version, 1, 240)
