@@ -111,6 +111,14 @@ def full_conntrack_table(site: Site, observer: Observer) -> None:
     assert "nf_conntrack_max" in master.daemon.command("status").stdout
 
 
+def maintenance_with_local_sessions(site: Site, observer: Observer) -> None:
+    """The sessions belong to programs on the master, on a backup, and on the backup whose server enters maintenance."""
+    for node in site.nodes:
+        observer.close_sessions()
+        observer.open_sessions(next(client for client in site.clients if client.machine is node.machine))
+        events.maintenance(site, observer)
+
+
 def blocked_stranger(site: Site, observer: Observer) -> None:
     """The clients use only their open connections, while a host that the servers' firewalls block tries to connect."""
     with observer.step("only open connections are in use", observe_s=STATUS_LIMIT_S):

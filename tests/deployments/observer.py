@@ -165,9 +165,9 @@ class Observer:
 
     # -- established connections ---------------------------------------------------------------------------------------
 
-    def open_sessions(self) -> None:
+    def open_sessions(self, client: Client | None = None) -> None:
         """Complete the sessions, so that every server has one of each kind. Those from earlier events continue."""
-        client = self._site.clients[0]
+        client = client or self._site.clients[0]
         missing = {server.address: list(self._site.sessions) for server in self._site.serving}
         for session in self._sessions:
             missing[session.connection.server].remove(session.kind)

@@ -84,6 +84,7 @@ FAULT_SCENARIOS: Final = (
     *_with_fault("nat", "proxy_header_expected"),
     *_with_fault("nat", "published_port"),
     *_with_fault("nat", "forward_policy", planes=("ipvs",)),
+    *_with_fault("api", "maintenance_with_local_sessions"),
     *_with_fault("dns", "firewall_reload", planes=("ipvs",)),
     *_with_fault("dns", "full_conntrack_table", planes=("ipvs",)),
     *_with_fault("dns", "lost_udp_replies", planes=("ipvs", "proxy")),

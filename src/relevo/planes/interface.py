@@ -182,6 +182,9 @@ class KernelTable(Protocol):
     async def prepare_restart(self) -> None:
         """Protect the open connections from the removal of their services, before ``remove`` with ``keep_connections``."""
 
+    async def end_local_clients(self, ended: EndedServers) -> list[EndedConnection]:
+        """End the connections that this node's own clients have with removed servers, and return them for the resets."""
+
     def is_listing_slow(self) -> bool:
         """Whether ``connections`` would take seconds, as of the last ``observe``."""
 

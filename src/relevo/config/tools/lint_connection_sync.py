@@ -46,7 +46,7 @@ def _reasons(configuration: Configuration, plane: str, instance: VrrpInstance) -
         yield message, hint
     if lost := next((service for service in fullnat if not daemon.key_file or not _sources_move(service, configuration)), None):
         message = f"{lost.name}: FULLNAT connections are lost when the master changes"
-        yield message, "to keep them, set lvs_sync_key, and use a local_address_group with only VIPs that move with the service"
+        yield message, "use data_plane ebpf, lvs_sync_key, and a local_address_group with only VIPs that move with the service"
     if plane == "ipvs" and Sysctl("backup_only", (1,)) in configuration.global_defs.lvs_sysctls:
         message = "with backup_only, a master cannot receive connections: those that open during a failover are reset"
         yield message, "remove backup_only from lvs_sysctls, or use data_plane ebpf"

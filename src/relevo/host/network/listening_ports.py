@@ -1,4 +1,4 @@
-"""Finds the processes that listen on TCP ports, as ``ss -ltp`` does (proc_net(5), proc_pid_fd(5))."""
+"""Finds the sockets of this host, and the processes that listen on TCP ports, as ``ss`` does (proc_net(5), proc_pid_fd(5))."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from typing import Final, NamedTuple
 
 from relevo.model import Endpoint, Protocol
 
+_IPV4_MAPPED: Final = bytes(10) + b"\xff\xff"
 _LISTEN: Final = "0A"
 """``TCP_LISTEN`` in the state column."""
+_ESTABLISHED: Final = "01"
 _UNCONNECTED: Final = "07"
 """The state of a UDP server's socket."""
 
@@ -45,6 +47,24 @@ def has_listener(protocol: Protocol, endpoint: Endpoint) -> bool:
     return any(own.port == endpoint.port and own.address in addresses for own, _ in _listening_sockets(protocol))
 
 
+def open_tcp_connections(peers: Collection[Endpoint]) -> set[tuple[Endpoint, Endpoint]]:
+    """Return the local and the remote end of each established connection to one of these peers."""
+    connections = set()
+    for table in ("tcp", "tcp6"):
+        with suppress(FileNotFoundError), open(f"/proc/thread-self/net/{table}", encoding="ascii") as lines:  # without IPv6
+            for line in lines:
+                _, local, remote, state, *_ = line.split()
+                if state == _ESTABLISHED and (peer := _endpoint(remote)) in peers:
+                    connections.add((_endpoint(local), peer))
+    return connections
+
+
+def _endpoint(column: str) -> Endpoint:
+    words, _, port = column.partition(":")  # the address consists of 32-bit words in host byte order
+    packed = b"".join(struct.pack("=I", int(words[at : at + 8], 16)) for at in range(0, len(words), 8))
+    return Endpoint(str(ip_address(packed.removeprefix(_IPV4_MAPPED))), int(port, 16))
+
+
 def _listening_sockets(protocol: Protocol = Protocol.TCP) -> Iterator[tuple[Endpoint, str]]:
     """Yield the address and the inode of each listening socket in this thread's network namespace."""
     is_tcp = protocol is Protocol.TCP
@@ -53,8 +73,6 @@ def _listening_sockets(protocol: Protocol = Protocol.TCP) -> Iterator[tuple[Endp
             for line in lines:
                 _, local, _, state, *columns = line.split()
                 if state == (_LISTEN if is_tcp else _UNCONNECTED):
-                    address, _, port = local.partition(":")  # the address consists of 32-bit words in host byte order
-                    packed = b"".join(struct.pack("=I", int(address[at : at + 8], 16)) for at in range(0, len(address), 8))
-                    yield Endpoint(str(ip_address(packed)), int(port, 16)), columns[5]
+                    yield _endpoint(local), columns[5]
                 elif is_tcp and state != "st":  # listeners come first, and a busy proxy has a million other lines
                     break

@@ -6,7 +6,8 @@ The connections of a server end if it has no entry in the table, they are not re
 - Its service has ``single_writer``, a backup server or a database check.
 
 keepalived has none of these features, so a file that it accepts never qualifies by a failed check. Only the node that has the
-VIP ends connections: those of a backup node are copies, which the master may still be forwarding.
+VIP ends connections: those of a backup node are copies, which the master may still be forwarding. The exception
+is the backup's own clients, which IPVS balances there.
 """
 
 from __future__ import annotations

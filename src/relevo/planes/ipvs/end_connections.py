@@ -89,7 +89,7 @@ class EntryRemover:
         if may_delete and not has_unlisted:
             is_deleted = _delete_entries(kernel, self._sysctl)
         return [
-            _connection(client, target, entry, is_deleted=is_deleted)
+            ended_connection(client, target, entry, is_deleted=is_deleted)
             for target, entry in found.items()
             for client in clients[target]
         ]
@@ -98,7 +98,7 @@ class EntryRemover:
 def unlisted_connections(ended: EndedServers) -> list[EndedConnection]:
     """Return a pattern for each server whose service has an address and a port."""
     return [
-        _connection(ANY_CLIENT, Target(key.protocol, key.endpoint, server), entry, is_deleted=True)
+        ended_connection(ANY_CLIENT, Target(key.protocol, key.endpoint, server), entry, is_deleted=True)
         for (key, server), entry in ended.items()
         if key.endpoint.port
     ]
@@ -119,7 +119,7 @@ def possible_owners(target: Target, services: Collection[ServiceKey], marks: Seq
         yield key, Endpoint(target.server.address, 0)
 
 
-def _connection(client: Endpoint, target: Target, entry: ServerEntry, *, is_deleted: bool) -> EndedConnection:
+def ended_connection(client: Endpoint, target: Target, entry: ServerEntry, *, is_deleted: bool) -> EndedConnection:
     return EndedConnection(
         client=client,
         virtual=target.virtual,

@@ -49,6 +49,7 @@ from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.ipvs import convert, listing
 from relevo.planes.ipvs.automatic_sysctls import AutomaticSysctls
 from relevo.planes.ipvs.commands import command_of, precheck, refusal_of
+from relevo.planes.ipvs.end_local_clients import end_local_clients
 from relevo.planes.ipvs.groups import Groups
 from relevo.planes.ipvs.handshakes import HandshakeEstimator
 from relevo.planes.ipvs.kernel import SYSCTLS, KernelIpvs, read_sysctl
@@ -288,6 +289,9 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
 
     async def ended_connections(self) -> list[EndedConnection]:
         return await self._removed.ended_connections()
+
+    async def end_local_clients(self, ended: EndedServers) -> list[EndedConnection]:
+        return await end_local_clients(ended, self._with_kernel, self._read_table)
 
     async def trace(self, flow: Flow) -> Trace:
         table = await self._with_kernel(self._read_table)

@@ -35,16 +35,13 @@ class TranslatedSources:
         """Return the connections with their sources, and those that have expired before they could be ``listed``."""
         if not self._replies:
             return connections
-        completed = list(self._expired(listed))
-        remaining = []
-        for connection in connections:
-            direction = Direction(socket.IPPROTO_TCP, connection.client, connection.virtual)
-            reply = self._replies.get(direction)
-            completed.append(connection if reply is None else replace(connection, source=reply.destination))
-            if reply is not None and connection.drops_client:
-                remaining.append(direction)
+        remaining = {_direction(each) for each in connections if each.drops_client} & self._replies.keys()
         conntrack.delete(remaining)  # the kernel would give a reset another source port, because its own is in use
-        return completed
+        return [*map(self.with_source, connections), *self._expired(listed)]
+
+    def with_source(self, connection: EndedConnection) -> EndedConnection:
+        reply = self._replies.get(_direction(connection))
+        return connection if reply is None else replace(connection, source=reply.destination)
 
     def _expired(self, listed: Mapping[Target, Sequence[Endpoint]]) -> Iterator[EndedConnection]:
         present = {(client, target) for target, clients in listed.items() for client in clients}
@@ -59,3 +56,7 @@ class TranslatedSources:
                     server=server.address,
                     forwarding=entry.forwarding,
                 )
+
+
+def _direction(connection: EndedConnection) -> Direction:
+    return Direction(socket.IPPROTO_TCP, connection.client, connection.virtual)

@@ -372,6 +372,20 @@ async def test_unapplied_change_is_not_mistaken_for_an_external_one(monkeypatch:
     assert await table.change() == {"10.0.0.1": 2}
 
 
+@pytest.mark.parametrize("is_master", [False, True])
+async def test_only_a_backup_ends_its_local_clients_separately(monkeypatch: pytest.MonkeyPatch, is_master: bool) -> None:
+    monkeypatch.setattr("relevo.daemon.balancer.worker.is_active", lambda *_: is_master)
+    table, end = SharedTable(), AsyncMock(return_value=[])
+    await table.configure(1)
+    table.worker._kernel_table = Mock(end_local_clients=end)
+    override = ServerOverride(service=SERVICE.name, server=str(table.SERVER), mode=ServerMode.MAINT)
+    table.worker.balancer.receive(UseOverrides((override,)), 0.0)
+    for _ in range(2):
+        await table.change()
+        await asyncio.gather(*table.worker._tasks)
+        assert [list(call.args[0]) for call in end.call_args_list] == ([] if is_master else [[(table.KEY, table.SERVER)]])
+
+
 @on_virtual_clock
 async def test_server_in_maintenance_is_ended_once_even_if_it_has_no_entry() -> None:
     table = SharedTable()

@@ -1,6 +1,7 @@
 """The entries of removed and drained servers, and the restart. ``tests/conformance/test_ipvs_entries.py`` uses the kernel."""
 
 import asyncio
+import socket
 
 import pytest
 from msgspec.structs import replace
@@ -89,6 +90,22 @@ async def test_closed_entries_of_a_removed_server_expire(node, key, forwarding, 
     await node.start(replace(A, forwarding=forwarding), persistence_s, key)
     await node.apply(DeleteServer(key, A.endpoint))
     assert (node.expired, node.ipvs.daemons) == (ports, {})
+
+
+async def test_backup_ends_only_the_connections_of_its_own_sockets_to_a_removed_server(node, monkeypatch, tmp_path):
+    monkeypatch.setattr("relevo.planes.ipvs.end_local_clients.EXPIRY_S", 0)
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as client:
+        key, port = replace(WEB, endpoint=Endpoint(*listener.getsockname())), client.getsockname()[1]
+        rest = f"{port:04X} 7F000001 {key.endpoint.port:04X} 0A020001 0050 ESTABLISHED 899\n"
+        (tmp_path / "ip_vs_conn").write_text(f"TCP 7F000001 {rest}TCP 0A010002 {rest}")
+        await node.start(key=key)
+        assert await node.plane.end_local_clients({(key, A.endpoint): A}) == []
+        await node.apply(DeleteServer(key, A.endpoint))
+        assert await node.plane.end_local_clients({(key, B.endpoint): B}) == []
+        (ended,) = await node.plane.end_local_clients({(key, A.endpoint): A})
+    assert (ended.client, ended.drops_client, node.expired) == (Endpoint("127.0.0.1", port), False, [port])
+    (tmp_path / "ip_vs_conn").unlink()
+    assert await node.plane.end_local_clients({(key, A.endpoint): A}) == []
 
 
 async def test_entries_stay_if_the_server_has_returned_or_a_backup_daemon_would_stop_forwarding(node, tmp_path):
