@@ -135,9 +135,11 @@ class Handover:
 
     async def receive_table(self) -> None:
         """Request the tables of the masters, and wait for them. Raise ``PlaneError`` if a master stops sending its table."""
+        if self._task is not None and self._task.masters:  # only this process has restarted, or there is no other master
+            return
         request = self._request = TableRequest()
         try:
-            while self._task is not None and not self._task.masters and request.is_pending:
+            while self._task is not None and request.is_pending:
                 if not request.has_response:
                     table_transfer.send(self._task, request.notice)
                 await asyncio.sleep(table_transfer.REPEAT_S)

@@ -159,6 +159,7 @@ class RemovedServers:
         if not self._listing.done():
             return await self._with_kernel(self._continue_slow_listing)
         finished, self._listing = self._listing, None
+        self.start_pending_work()
         return finished.result()
 
     def _continue_slow_listing(self, _: KernelIpvs) -> list[EndedConnection]:
@@ -192,12 +193,14 @@ class RemovedServers:
     # -- closed entries ----------------------------------------------------------------------------------------
 
     async def _expire_pending(self) -> None:
+        """Ended servers go first, because the deletion of their entries would make this listing outdated."""
+
         def take(_: KernelIpvs) -> Mapping[ServerKey, Collection[str]]:
             taken, self._closed_states = self._closed_states, {}
             return taken
 
         try:
-            while self._closed_states:
+            while self._closed_states and not self._has_ended_servers:
                 await self._expire(await self._with_kernel(take))
         except (PlaneError, OSError) as error:
             text = f"cannot expire the closed connections of a removed server, so clients cannot reuse their ports yet: {error}"
@@ -214,6 +217,8 @@ class RemovedServers:
         candidates = await listing.read(lambda pages: _inactive_entries(pages, {server.address for _, server in closed_states}))
 
         def expire(kernel: KernelIpvs) -> None:
+            if self._sysctl.is_set_by_administrator:  # the kernel is deleting the entries, and a message would create them again
+                return
             table = self._read_table(kernel)
             present = {(state.service.key, each.server.endpoint) for state in table for each in state.servers}
             services = {state.service.key for state in table} | {key for key, _ in closed_states}

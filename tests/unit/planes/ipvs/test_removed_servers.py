@@ -116,6 +116,18 @@ async def test_entries_stay_if_the_server_has_returned_or_a_backup_daemon_would_
     assert node.expired == []
 
 
+async def test_entries_are_not_sent_while_the_kernel_may_be_deleting_them(node):
+    await node.start()
+    await node.apply(DeleteServer(WEB, A.endpoint), ended={(WEB, A.endpoint): A})
+    assert node.expired == []
+    while (await node.plane.ended_connections())[0].is_pattern:
+        pass
+    await node.apply()
+    node.sysctl.write_text("1")
+    await node.apply(DeleteServer(WEB, B.endpoint))
+    assert node.expired == [2]
+
+
 @pytest.mark.parametrize(("version", "limit", "is_slow"), [((6, 13), 5, True), ((6, 13), 6, False), ((6, 14), 5, False)])
 async def test_large_table_is_not_listed_for_closed_entries(node, monkeypatch, version, limit, is_slow):
     monkeypatch.setattr(listing, "LARGE_IF_QUADRATIC", limit)
