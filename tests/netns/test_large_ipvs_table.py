@@ -24,24 +24,23 @@ STEADY_S = 1.0
 
 @pytest.fixture(scope="module")
 def rig(namespace_refusal):
-    """Node b is master and has the entries. Node a is stopped."""
+    """Node a is master, and only it has the entries."""
     if reason := namespace_refusal or kernel.unavailable_reason():
         pytest.skip(reason)
     with contextlib.closing(PartitionablePair(Setup(plane="ipvs", key=False, advert_s=1.0, filler=ENTRIES))) as pair:
         pair.start()
-        pair.stop_master()
         pair.fill_table()
-        assert pair.entries("b") >= ENTRIES
+        assert pair.entries("a") >= ENTRIES
         yield pair
 
 
 def test_listing_does_not_delay_the_removal_of_a_server(rig):
-    undisturbed_s = rig.removal_s("b")
+    undisturbed_s = rig.removal_s("a")
     delays = []
     with ThreadPoolExecutor() as pool:
-        listing = pool.submit(rig.request, "b", schema.Connections(limit=1))
+        listing = pool.submit(rig.request, "a", schema.Connections(limit=1))
         while not listing.done():
-            delays.append(rig.removal_s("b") - undisturbed_s)
+            delays.append(rig.removal_s("a") - undisturbed_s)
             time.sleep(0.2)
     print(f"longest delay of {len(delays)} removals: {max(delays):.2f} s")  # noqa: T201
     assert listing.result().total >= ENTRIES
@@ -49,13 +48,13 @@ def test_listing_does_not_delay_the_removal_of_a_server(rig):
 
 
 def test_preemptions_and_planned_failovers_lose_no_connection(rig):
-    changes = [rig.preempt_by_start, *[rig.preempt_by_priority] * CHANGES, *[rig.fail_over] * CHANGES]
+    changes = [*[rig.fail_over] * CHANGES, *[rig.preempt_by_priority] * (CHANGES - 1), rig.preempt_by_boot]
     with rig.loaded(RATE, HELD) as result:
         for change in changes:
             time.sleep(STEADY_S)
             started = time.monotonic()
             change()
             print(f"{change.__name__}: {time.monotonic() - started:.1f} s")  # noqa: T201
-    print(result)  # noqa: T201
+    print(result, "entries:", rig.entries("a"))  # noqa: T201
     assert (result.losses, result.held) == ([], HELD), rig.logs()
-    assert min(rig.entries("a"), rig.entries("b")) >= ENTRIES
+    assert rig.entries("a") > 0.9 * ENTRIES, "the listing omits only as many entries as expire meanwhile"

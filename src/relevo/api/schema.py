@@ -149,7 +149,7 @@ class Stopping(Done, frozen=True):
     """Response to ``Stop``."""
 
     delay_s: float = 0.0
-    """Maximum time that the configuration adds to the shutdown, by ``drain_time`` and ``shutdown_script_timeout``."""
+    """Maximum time that the configuration adds to the shutdown, by ``drain_time``, sync and ``shutdown_script_timeout``."""
 
 
 class Stop(_Request[Stopping], frozen=True, tag="stop"):

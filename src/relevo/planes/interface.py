@@ -176,6 +176,9 @@ class KernelTable(Protocol):
     def set_configured(self, keys: frozenset[ServiceKey]) -> None:
         """Set the services of the configuration, before each ``observe`` of a round. All others are foreign."""
 
+    async def needs_sync_before_failover(self) -> bool:
+        """Return False if ``complete_sync`` would be slow, and the peers have confirmed that they have the connections."""
+
     async def receive_table(self) -> None:
         """Wait until the masters have sent their connections to a node that has just started. ``PlaneError`` on failure."""
 

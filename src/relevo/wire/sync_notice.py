@@ -25,6 +25,9 @@ class Kind(enum.IntEnum):
     REQUEST = 1
     SENDING = 2
     FINISHED = 3
+    QUERY = 4
+    HAS_TABLE = 5
+    LACKS_TABLE = 6
 
 
 class Notice(NamedTuple):

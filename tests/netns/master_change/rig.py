@@ -266,6 +266,14 @@ class PartitionablePair:
         self.start_daemon("a")
         self._await_master("a")
 
+    def preempt_by_boot(self) -> None:
+        """Restart node ``a``, which is backup, with an empty IPVS table."""
+        host = self._network.hosts["a"]
+        host.set_sysctls({"ipv4/vs/expire_nodest_conn": 1})
+        self.stop_daemon("a")
+        host.set_sysctls({"ipv4/vs/expire_nodest_conn": 0})
+        self.preempt_by_start()
+
     def preempt_by_priority(self) -> None:
         """Change the priority of node ``a``, so that the current backup preempts."""
         backup = "b" if self.has_vip("a") else "a"

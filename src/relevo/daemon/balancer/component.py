@@ -441,8 +441,9 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             return
         if self.daemon.stopping and self.listing_delay_s:
             systemd.notify(f"EXTEND_TIMEOUT_USEC={round((self.listing_delay_s + STOP_S) * 1e6)}")
+        request = ipc_messages.CompleteSync(self.daemon.stopping)
         try:
-            total = (await self.call(ipc_messages.CompleteSync(), self.listing_delay_s or FULL_SYNC_TIMEOUT_S)).total
+            total = (await self.call(request, self.listing_delay_s or FULL_SYNC_TIMEOUT_S)).total
         except ControlError as error:
             self.report(Incident(f"connection sync is incomplete: {error}", kind=IncidentKind.CONTINUED))
         else:

@@ -183,6 +183,8 @@ class ResizePrepared(msgspec.Struct, frozen=True, tag=True):
 class CompleteSync(msgspec.Struct, frozen=True, tag_field="command", tag="completesync"):
     """Sync every connection to the peers now."""
 
+    is_stopping: bool = True
+
 
 class CheckEnded(msgspec.Struct, frozen=True, tag=True):
     """Response to ``RunCheck``. ``status`` is the exit status, -1 if the command was killed, or ``None`` if it cannot run."""

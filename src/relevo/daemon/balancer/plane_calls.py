@@ -19,7 +19,7 @@ from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import Flow, Operation
 from relevo.node.balancer.ipvsadm_changes import ManualChanges
 from relevo.planes.errors import Refusal
-from relevo.planes.interface import LogSource, Plane
+from relevo.planes.interface import KernelTable, LogSource, Plane
 from relevo.planes.unsupported_features import check_manual_change
 
 
@@ -47,9 +47,16 @@ async def execute(call: PlaneCall, plane: Plane, manual: ManualChanges, report: 
             case Sync():
                 return PlaneResponse(number, sync=await plane.sync_state(counted=True))
             case CompleteSync():
-                return PlaneResponse(number, total=await plane.complete_sync())
+                return PlaneResponse(number, total=await _complete_sync(request, plane))
     except (PlaneError, ValueError, OSError) as error:
         return PlaneResponse(number, error=str(error))
+
+
+async def _complete_sync(request: CompleteSync, plane: Plane) -> int:
+    """After a planned failover the node sends its table in any case, but after a stop it cannot."""
+    if isinstance(plane, KernelTable) and not request.is_stopping and not await plane.needs_sync_before_failover():
+        return 0
+    return await plane.complete_sync()
 
 
 async def _connections(request: Connections, plane: Plane) -> ConnectionList:

@@ -31,6 +31,8 @@ from relevo.wire.sync_notice import UNREQUESTED, Kind, Notice
 
 FLUSH_S: Final = 3.5
 """The time in which the kernel's master daemon sends its buffer."""
+RECENT_SHARE: Final = 0.5
+"""A transfer is recent for this share of the TCP timeout. Later, the copies of connections with little traffic may expire."""
 LISTEN_PAUSE_S: Final = 0.2
 """The pause after a peer's message was seen. Only its arrival matters here: the kernel's daemon imports it."""
 
@@ -62,7 +64,9 @@ class Handover:
         # Sending.
         self.sender = TableSender(report, update_kernel)
         self._released_at = -math.inf
+        self._responses: set[Kind] = set()  # to the last query
         # Receiving.
+        self._received_at = -math.inf
         self._request: TableRequest | None = None
         self._filtering = asyncio.Lock()
         self._endpoints = Endpoints()
@@ -104,13 +108,27 @@ class Handover:
     def _receive_notice(self, notice: Notice, source: str) -> None:
         if self._request is not None:
             self._request.receive(notice, source)
-        if self._task is None or not self._transitions.is_master:
+        task, is_master = self._task, self._transitions.is_master
+        if task is None or sync.unsupported_reason(task):
             return
-        if notice.kind is Kind.REQUEST and not sync.unsupported_reason(self._task):
-            self.sender.serve(self._task, notice.request)
-        elif notice == Notice(Kind.SENDING, UNREQUESTED):
-            self._transitions.extend_transfer(time.monotonic() + table_transfer.SILENCE_S)
-            self._spawn(self._update_filters())
+        match notice.kind:
+            case Kind.REQUEST if is_master:
+                self.sender.serve(task, notice.request)
+            case Kind.SENDING if is_master and notice.request == UNREQUESTED:
+                self._transitions.extend_transfer(time.monotonic() + table_transfer.SILENCE_S)
+                self._spawn(self._update_filters())
+            case Kind.FINISHED:
+                self._received_at = time.monotonic()
+            case Kind.QUERY:
+                table_transfer.send(task, Notice(Kind.HAS_TABLE if self._has_recent_table else Kind.LACKS_TABLE, UNREQUESTED))
+            case Kind.HAS_TABLE | Kind.LACKS_TABLE:
+                self._responses.add(notice.kind)
+
+    @property
+    def _has_recent_table(self) -> bool:
+        """Whether this node has recently sent or received a whole table. The kernel has synchronised all later connections."""
+        age_s = time.monotonic() - max(self._received_at, self.sender.finished_at)
+        return self._request is None and age_s < RECENT_SHARE * self.sender.services.tcp_timeout_s
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work, name="synchronisation: handover")
@@ -124,6 +142,15 @@ class Handover:
     def needs_master_daemon(self) -> bool:
         """Whether the kernel's buffer may have connections that the peers lack. After a transfer, it has only older states."""
         return self.sender.has_unsent_release and time.monotonic() < self._released_at + FLUSH_S
+
+    async def peers_have_table(self) -> bool:
+        """Whether a peer confirms that it has the established connections, and none denies it."""
+        if self._task is None or not sync.sends_every_connection():
+            return False
+        self._responses.clear()
+        table_transfer.send(self._task, Notice(Kind.QUERY, UNREQUESTED))
+        await asyncio.sleep(table_transfer.RESPONSE_S)
+        return self._responses == {Kind.HAS_TABLE}
 
     async def complete(self) -> int:
         """Send the connections that were not sent in this handover; return their number. Raise ``PlaneError`` on failure."""

@@ -324,6 +324,9 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         """Send the connections that the peers may be missing; return their number."""
         return await self._sync.handover.complete()
 
+    async def needs_sync_before_failover(self) -> bool:
+        return not self._is_large or not await self._sync.handover.peers_have_table()
+
     async def receive_table(self) -> None:
         await self._sync.handover.receive_table()
 

@@ -79,6 +79,14 @@ def is_backup_only() -> bool:
     return read_sysctl("backup_only") not in (None, "0")
 
 
+def sends_every_connection() -> bool:
+    """Whether the kernel sends each TCP connection when its handshake ends, which is at the client's second packet."""
+    match (read_sysctl("sync_threshold") or "").split():
+        case ["2", _] | ["0", "1"]:
+            return read_sysctl("sync_persist_mode") != "1"
+    return False
+
+
 def unsupported_reason(task: SyncTask) -> str:
     if task.peers:
         return "the kernel's sync daemons send to a multicast group only: remove 'peer'"

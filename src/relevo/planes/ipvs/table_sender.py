@@ -27,6 +27,7 @@ class TableSender:
     def __init__(self, report: Callable[[PlaneEvent], None], update_kernel: Callable[[], Awaitable[None]]) -> None:
         self.services = sync.Services()
         self.has_unsent_release = False
+        self.finished_at = -math.inf
         self._report = report
         self._update_kernel = update_kernel
         self._sending = asyncio.Lock()
@@ -104,8 +105,6 @@ class TableSender:
             await self._transfer(task, request, set(), math.inf)
         except PlaneError as error:
             self._report(PlaneEvent(f"connection sync: {error}"))
-        else:
-            table_transfer.send(task, Notice(Kind.FINISHED, request))
 
     async def _transfer(self, task: SyncTask, request: int, sent: set[int], released_at: float) -> int:
         def send(pages: listing.Pages) -> int:
@@ -116,13 +115,17 @@ class TableSender:
             while True:
                 await asyncio.wait([transfer], timeout=table_transfer.REPEAT_S)
                 if transfer.done():
-                    return transfer.result()
+                    break
                 table_transfer.send(task, Notice(Kind.SENDING, request))
                 if transfer not in self._slow_transfers:
                     self._slow_transfers.add(transfer)
                     await self._update_kernel()
+            count = transfer.result()
         except OSError as error:
             raise PlaneError(f"cannot send all connections on {task.interface}: {error.strerror or error}") from error
         finally:
             transfer.cancel()
             self._slow_transfers.discard(transfer)
+        self.finished_at = time.monotonic()
+        table_transfer.send(task, Notice(Kind.FINISHED, request))
+        return count

@@ -1,9 +1,10 @@
 """Requests and announces transfers of the whole connection table (``wire.sync_notice``).
 
 The kernel's protocol shows neither that a node lacks the table nor that a transfer has ended. A node that starts therefore sends
-REQUEST until a master responds. The master repeats SENDING during its transfer, and then sends FINISHED.
+REQUEST until a master responds. The master repeats SENDING during its transfer, and then sends FINISHED. Before a planned
+failover, a master with a large table sends QUERY, and each peer responds with HAS_TABLE or LACKS_TABLE.
 
-Notices are not authenticated, so they only start a limited number of transfers or extend a limited wait. If a socket fails, so
+Notices are not authenticated, so the transfers and the waits that they cause are limited. If a socket fails, so
 does the kernel's daemon, which is reported.
 """
 
@@ -68,7 +69,7 @@ class TableRequest:
         self._notice_due: dict[str, float] = {}  # by the address of a master that is sending
 
     def receive(self, notice: Notice, source: str) -> None:
-        if notice.request != self.notice.request or notice.kind is Kind.REQUEST:
+        if notice.request != self.notice.request or notice.kind not in (Kind.SENDING, Kind.FINISHED):
             return
         self.has_response = True
         if notice.kind is Kind.SENDING:

@@ -79,26 +79,33 @@ async def test_resets_are_dropped_on_a_backup_and_until_shortly_after_its_takeov
     assert events == []
 
 
+async def receive_entries(peer: socket.socket) -> int:
+    """Return the number of entries in the next message that is not a notice."""
+    while True:
+        if entries := ipvs_sync.decode(await asyncio.get_running_loop().sock_recv(peer, 2000), 1).entries:
+            return len(entries)
+
+
 def test_each_connection_is_sent_once_per_handover(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(listing, "PROC", tmp_path)
     table = tmp_path / "ip_vs_conn"
     table.write_text(CONNECTIONS)
 
     async def scenario(peer: socket.socket) -> list[int]:
-        loop, handover = asyncio.get_running_loop(), Handover(print, AsyncMock())
+        handover = Handover(print, AsyncMock())
         backup = SyncTask(roles=frozenset({SyncRole.BACKUP}), interface="lo", sync_id=1, group="127.0.0.1", port=8848)
         await handover.configure(replace(backup, masters=frozenset({"W"})))
         await handover.configure(backup)
         async with asyncio.timeout(10):
-            first = await loop.sock_recv(peer, 2000)
+            first = await receive_entries(peer)
             table.write_text(CONNECTIONS + "TCP 0A010002 0001 0A010064 0050 0A020001 1F90 SYN_RECV 60\n")
             await handover.complete()
-            second = await loop.sock_recv(peer, 2000)
+            second = await receive_entries(peer)
             await handover.configure(replace(backup, masters=frozenset({"W"})))  # the peer restarts, and then preempts
             await handover.configure(backup)
-            third = await loop.sock_recv(peer, 2000)
+            third = await receive_entries(peer)
         await handover.configure(None)
-        return [len(ipvs_sync.decode(message, 1).entries) for message in (first, second, third)]
+        return [first, second, third]
 
     with socket.socket(type=socket.SOCK_DGRAM) as peer:
         peer.bind(("127.0.0.1", 8848))

@@ -208,7 +208,9 @@ def test_complete_sync_sends_transferable_connections_from_master() -> None:
         for roles, count in (({SyncRole.BACKUP}, 0), ({SyncRole.MASTER}, 6), ({SyncRole.MASTER}, 0)):  # none is sent twice
             asyncio.run(plane.synchronise(replace(task, roles=frozenset(roles)), print))
             assert asyncio.run(plane.complete_sync()) == count
-        entries = ipvs_sync.decode(peer.recv(2000), 51).entries
+        entries = []
+        while not entries:  # a notice has none
+            entries = ipvs_sync.decode(peer.recv(2000), 51).entries
     template = ipvs_sync.TEMPLATE | ipvs_sync.INACTIVE
     assert [(entry.client_port, entry.state, entry.flags, entry.seconds, entry.mark) for entry in entries] == [
         (52968, 1, 0, 0, 0),

@@ -7,8 +7,9 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from relevo.daemon.balancer import connection_sync
+from relevo.daemon.balancer import connection_sync, plane_calls
 from relevo.daemon.balancer.connection_sync import SyncControl
+from relevo.daemon.balancer.ipc_messages import CompleteSync
 from relevo.errors import PlaneError
 from relevo.fsm.reporting import Incident
 from relevo.model import Endpoint, Protocol, ServiceKey, Sysctl
@@ -82,6 +83,43 @@ async def test_starting_node_waits_for_the_table_while_the_kernel_sends_busy_con
     assert host.sysctls() == list(DEFAULTS.values())
 
 
+@pytest.mark.parametrize(
+    ("responses", "threshold", "is_stopping", "is_sent"),
+    [
+        ([Kind.HAS_TABLE], 2, False, False),
+        ([Kind.HAS_TABLE], 2, True, True),
+        ([Kind.HAS_TABLE], 3, False, True),
+        ([Kind.HAS_TABLE, Kind.LACKS_TABLE], 2, False, True),
+        ([], 2, False, True),
+    ],
+)
+async def test_large_table_is_sent_unless_the_peers_have_it(host, monkeypatch, responses, threshold, is_stopping, is_sent):
+    def respond(task, query):
+        for kind in responses:
+            plane._sync.handover._receive_notice(Notice(kind, query.request), "peer")
+
+    monkeypatch.setattr(listing, "is_large", lambda table: True)
+    monkeypatch.setattr(table_transfer, "RESPONSE_S", 0)
+    monkeypatch.setattr(table_transfer, "send", respond)
+    plane = await start(MASTER, Sysctl("sync_threshold", (threshold, 50)))
+    await plane.observe()
+    plane.complete_sync = AsyncMock()
+    await plane_calls._complete_sync(CompleteSync(is_stopping), plane)
+    assert plane.complete_sync.called is is_sent
+
+
+async def test_node_confirms_only_a_recent_table(host, monkeypatch):
+    responses = []
+    monkeypatch.setattr(table_transfer, "send", lambda task, notice: responses.append(notice.kind))
+    backup = Handover(print, AsyncMock())
+    await backup.configure(BACKUP)
+    for kind in (Kind.QUERY, Kind.FINISHED, Kind.QUERY):
+        backup._receive_notice(Notice(kind, 0), "peer")
+    backup.sender.services = sync.Services(tcp_timeout_s=0)
+    backup._receive_notice(Notice(Kind.QUERY, 0), "peer")
+    assert responses == [Kind.LACKS_TABLE, Kind.HAS_TABLE, Kind.LACKS_TABLE]
+
+
 async def test_sysctls_of_the_host_and_of_the_configuration_are_kept(host):
     (host.directory / "conn_reuse_mode").write_text("0")
     await start(MASTER, Sysctl("sync_threshold", (3, 50)))
@@ -150,5 +188,5 @@ def test_notice_is_a_valid_sync_message_without_entries():
     message = sync_notice.encode(notice, 51)
     assert ipvs_sync.decode(message, 51) == ([], [])
     assert [sync_notice.decode(message, sync_id) for sync_id in (51, 0, 52)] == [notice, notice, None]
-    for other in (message[:-1], message.replace(b"RLV", b"XYZ"), message.replace(b"V\x03", b"V\x04")):
+    for other in (message[:-1], message.replace(b"RLV", b"XYZ"), message.replace(b"V\x03", b"V\x07")):
         assert sync_notice.decode(other, 51) is None
