@@ -45,12 +45,31 @@ def test_only_segments_of_known_connections_are_dropped(director, stop, family, 
     peer, port = (CLIENT, CLIENT_PORT) if forwarding is Forwarding.NAT else (LOCAL, local_port(director.connection()))
     director.run(datagram(family))
     stop(NOW + 1)
-    requests = [syn(family, flags="A"), syn(family, CLIENT_PORT + 1, flags="A"), syn(family), datagram(family)]
-    assert [director.run(packet)[0] for packet in requests] == [SHOT, PASS, PASS, PASS]
+    requests = [syn(family, flags="A"), syn(family, CLIENT_PORT + 1, flags="A"), datagram(family)]
+    assert [director.run(packet)[0] for packet in requests] == [SHOT, PASS, PASS]
     replies = [
         from_server(ip(SERVER[family], peer[family]) / TCP(sport=SERVER_PORT, dport=each, flags="A")) for each in (port, 9)
     ]
     assert [director.run(packet, director.inside)[0] for packet in replies] == [SHOT, PASS]
+
+
+@pytest.mark.parametrize("forwarding", [Forwarding.NAT, Forwarding.FULLNAT])
+@pytest.mark.parametrize("end", ["reset before the stop", "SYN", "SYN-ACK"])
+def test_new_connection_with_the_ports_of_an_entry_passes(director, stop, forwarding, end):
+    director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=forwarding))
+    director.run(syn())
+    peer, port = (CLIENT, CLIENT_PORT) if forwarding is Forwarding.NAT else (LOCAL, local_port(director.connection()))
+
+    def reply(flags):
+        segment = ip(SERVER[4], peer[4]) / TCP(sport=SERVER_PORT, dport=port, flags=flags)
+        return director.run(from_server(segment), director.inside)[0]
+
+    reply("R" if end == "reset before the stop" else "A")
+    stop(NOW + 1)
+    if end != "reset before the stop":
+        assert reply("A") == SHOT
+        assert (director.run(syn())[0] if end == "SYN" else reply("SA")) == PASS
+    assert (director.run(syn(flags="A"))[0], reply("A")) == (PASS, PASS)
 
 
 @pytest.mark.parametrize(("deadline", "verdict", "remaining"), [(7, SHOT, 7), (NOW, PASS, 0), (0, PASS, 0)])
