@@ -9,6 +9,7 @@ Write access to the directory gives control over the daemon, so a directory that
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import pwd
@@ -36,7 +37,32 @@ _locked: Final[list[int]] = []
 
 def runtime_directory(run_dir: str | None) -> Path:
     """Return the run directory, private to this user; create it if it does not exist."""
-    return private_directory(_runtime_path(_configured_run_dir(run_dir)))
+    path = _runtime_path(_configured_run_dir(run_dir))
+    if path == DEFAULT_RUN_DIR and os.geteuid() == 0:
+        with contextlib.suppress(OSError):  # it does not exist, or ``private_directory`` rejects it
+            _take_over(path)
+    return private_directory(path)
+
+
+def _take_over(path: Path) -> None:
+    """Give root the directory of a stopped service that ran as another user. Only its undo records are kept."""
+    status = path.lstat()
+    if not stat.S_ISDIR(status.st_mode) or status.st_uid == 0 or is_locked(path):
+        return
+    import shutil  # imported lazily, because every command loads this module
+
+    from relevo.host.files.undo_record import PREFIX
+
+    os.chown(path, 0, 0)  # first, so that the previous owner cannot add anything
+    for entry in path.iterdir():
+        status = entry.lstat()
+        is_plain_file = stat.S_ISREG(status.st_mode) and status.st_nlink == 1
+        if is_plain_file and entry.name.startswith(PREFIX):
+            os.chown(entry, 0, 0)
+        elif stat.S_ISDIR(status.st_mode):
+            shutil.rmtree(entry)
+        else:
+            entry.unlink()
 
 
 def private_directory(path: Path) -> Path:
@@ -98,7 +124,7 @@ def is_locked(path: Path) -> bool:
     """Whether a daemon holds the exclusive lock on a directory."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    except OSError:  # systemd removes the directory when the daemon exits
+    except OSError:  # a service manager may remove the directory when the daemon exits
         return False
     try:
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
