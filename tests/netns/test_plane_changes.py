@@ -19,8 +19,8 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddService, ServiceEntry
 from relevo.planes import ebpf, ipvs, registry
 from relevo.planes.ebpf.attach import filter_priorities
+from relevo.planes.ipvs.commands import command_of
 from relevo.planes.ipvs.kernel import KernelIpvs
-from relevo.planes.ipvs.plane import command_of
 from tests.support.clients import repeating
 from tests.support.daemon import LIMIT_S, Daemon, count_servers_in_plane
 from tests.support.network import FORWARDING, Network
@@ -181,3 +181,19 @@ def test_stop_removes_the_data_plane_of_a_hung_balancer(site: Site, plane: str) 
     os.kill(balancer, signal.SIGSTOP)
     site.end("stop")
     site.assert_restored()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+def test_stop_removes_programs_whose_pins_another_mount_hides(site: Site, is_rebuilt: bool) -> None:
+    site.start("ebpf")
+    site.node.run("mount", "-t", "bpf", "bpf", "/sys/fs/bpf")  # ``Daemon`` has given this process its own mount namespace
+    try:
+        if is_rebuilt:
+            links = registry.pin_directory(site.daemon.run_dir) / "links"
+            wait_until(lambda: any(links.glob("*")), LIMIT_S, site.daemon.log)
+            assert site.request(80) != "refused"
+        site.end("stop")
+        site.assert_restored()
+    finally:
+        site.node.run("umount", "--lazy", "/sys/fs/bpf")

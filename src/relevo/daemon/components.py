@@ -44,6 +44,7 @@ from relevo.daemon.firewall_monitor import FirewallMonitor
 from relevo.daemon.host_setup import Firewall, LocalIgmpReports, Paths, PidFiles, StartupScripts
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.daemon.plane_cleanup import PlaneCleanup
+from relevo.daemon.protection_problems import ProtectionProblems
 from relevo.daemon.publish_problems import ProblemsComponent
 from relevo.daemon.sandbox import Role, supervisor_capabilities
 from relevo.daemon.trackers.component import TrackersComponent
@@ -60,6 +61,7 @@ COMPONENTS: Final = (
     ComponentSpec("data plane cleanup", PlaneCleanup),  # before all that change sysctls or the data plane
     ComponentSpec("membership reports", LocalIgmpReports),
     ComponentSpec("firewall", Firewall),  # its rules must stay until their VIPs are removed
+    ComponentSpec("protection", ProtectionProblems),
     ComponentSpec("trackers", TrackersComponent),  # the balancer and VRRP processes start with its values
     dbus.ENTRY,  # stops after the VRRP process, whose last states it signals
     snmp.ENTRY,  # stops after the VRRP and balancer processes, whose last traps it sends

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from relevo.daemon.balancer.ipc_messages import PlaneReleased
 from relevo.daemon.component import Component, Daemon
@@ -21,9 +21,13 @@ from relevo.host.network import original_settings, sysctl
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.process import PlaneAtStop
+from relevo.node.vrrp.inputs import PlaneReady
 from relevo.planes import ipvs_record, leftovers, registry
 from relevo.planes.ipvs_record import IpvsRecord
 from relevo.severity import Severity
+
+if TYPE_CHECKING:
+    from relevo.planes.ebpf.hidden_pins import PinDirectory
 
 _HINT: Final = "it may still intercept clients: stop the daemon, and run relevo stop as root"
 
@@ -35,6 +39,7 @@ class PlaneCleanup(Component):
         self._has_lost_records = False
         self._plane = ""  # the data plane that this daemon has used last
         self._is_released = False
+        self._pins: PinDirectory | None = None
 
     async def open(self) -> None:
         """Restore the sysctls of a killed supervisor. The components set those again that they need."""
@@ -50,7 +55,7 @@ class PlaneCleanup(Component):
     async def remove_previous(self, configuration: Configuration) -> None:
         """Call this after the data plane has been selected and loaded, and before its worker starts."""
         selected = self.daemon.plane.name if configuration.virtual_servers else ""
-        for plane in leftovers.KERNEL_PLANES:
+        for plane in registry.KERNEL_PLANES:
             problem = ""
             try:
                 if plane != selected:
@@ -81,6 +86,11 @@ class PlaneCleanup(Component):
         if not configuration.virtual_servers:
             return
         self._plane = self.daemon.plane.name
+        if registry.needs_loading(self._plane) and self._pins is None:
+            from relevo.planes.ebpf.hidden_pins import PinDirectory
+
+            self._pins = PinDirectory(registry.pin_directory(self._runtime))
+            self._pins.follow()
         if registry.is_kernel_table(self._plane):
             try:
                 ipvs_record.write(self._runtime, ipvs_record.read(self._runtime) | _record_of(configuration))
@@ -91,6 +101,8 @@ class PlaneCleanup(Component):
         match event:
             case ProcessStarted(name="balancer"):
                 self._is_released = False
+            case PlaneReady() if self._pins is not None:
+                self._pins.follow()
             case PlaneReleased():
                 self._is_released = True
                 if self.daemon.stopping or not self.daemon.configuration.virtual_servers:
@@ -98,7 +110,9 @@ class PlaneCleanup(Component):
 
     async def shutdown(self) -> None:
         original_settings.close_record()
-        if self._is_released or self.daemon.at_stop is PlaneAtStop.KEEP or self._plane not in leftovers.KERNEL_PLANES:
+        if self._pins is not None:
+            self._pins.release()
+        if self._is_released or self.daemon.at_stop is PlaneAtStop.KEEP or self._plane not in registry.KERNEL_PLANES:
             return
         keep = self.daemon.at_stop is PlaneAtStop.KEEP_CONNECTIONS
         try:

@@ -17,7 +17,7 @@ from relevo.fsm.reporting import Incident, Reporter, raise_or_clear
 from relevo.host.processes.fork import fork_connected, kill_and_reap
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind, Kind
-from relevo.planes import registry
+from relevo.planes import registry, selection
 from relevo.planes.interface import Plane
 from relevo.severity import Severity
 
@@ -40,7 +40,7 @@ class PlaneSelector:
 
         Raise ``PlaneError`` if the system rejects the data plane that the configuration specifies.
         """
-        choice = registry.choose(configuration)
+        choice = selection.choose(configuration)
         if not configuration.virtual_servers:  # nothing is loaded
             return choice
         refused = {}
@@ -48,7 +48,7 @@ class PlaneSelector:
             plane = registry.make(choice.name, self._runtime, configuration)
             if reason := await try_load(plane, sandbox.identity(ROLES[choice.name])):
                 refused = {choice.name: reason}
-                choice = registry.choose(configuration, refused)
+                choice = selection.choose(configuration, refused)
         self.refused = refused
         self._report(Log(f"data plane: {choice.name} ({choice.reason})", Severity.NOTICE))
         reason = choice.reason if refused else ""

@@ -30,7 +30,7 @@ from relevo.lab.namespaces import (
 from relevo.lab.topology import CLIENTS, PORT_SHIFT, Host, Link, Topology, prepare_packet_forwarding
 from relevo.model import Endpoint
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
-from relevo.planes import registry
+from relevo.planes import registry, selection
 
 VRRP_PORT = 3112
 """UDP port for adverts on the loopback backend."""
@@ -212,7 +212,7 @@ class NamespaceBackend(Backend):
         clients is therefore a VIP, as in LVS-NAT.
         """
         configurations = [director.configuration for director in topology.directors if director.configuration is not None]
-        if not all(registry.needs_process(registry.choose(configuration).name) for configuration in configurations):
+        if not all(registry.needs_process(selection.choose(configuration).name) for configuration in configurations):
             prepare_packet_forwarding(topology)  # a proxy opens its own connections, so the servers need no setup
         for host in topology.hosts():
             with self._namespaces.inside(host.name), netlink() as ip:

@@ -87,6 +87,10 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """Whether one-packet scheduling (``ops``) is supported."""
     persistence_engines: bool = False
     """Whether a persistent session can be identified by the contents of its packets (``persistence_engine``)."""
+    ftp_helper: bool = False
+    """Whether the data connections of FTP work with NAT."""
+    proxy_protocol: bool = False
+    """Whether it can send a PROXY protocol header to the servers."""
     tunnels: frozenset[TunnelKind]
     tunnel_checksums: frozenset[TunnelChecksum] = frozenset((TunnelChecksum.NONE,))
     connection_sync: bool

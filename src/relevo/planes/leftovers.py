@@ -26,8 +26,7 @@ from relevo.planes import ipvs_record, registry
 from relevo.planes.ephemeral_ports import EphemeralPorts
 from relevo.planes.ipvs_record import IpvsRecord
 
-KERNEL_PLANES: Final = ("ebpf", "ipvs")
-OWNERS: Final = (*KERNEL_PLANES, original_settings.SUPERVISOR)
+OWNERS: Final = (*registry.KERNEL_PLANES, original_settings.SUPERVISOR)
 IPVS_TABLE: Final = Path("/proc/thread-self/net/ip_vs")
 
 

@@ -1,32 +1,25 @@
-"""The registry of data planes: selects one for a configuration, and creates it by name.
+"""The registry of data planes: creates one by name, and describes it. ``selection`` selects one for a configuration.
 
-No other module depends on the name of a data plane. Each is imported on demand, so a daemon loads only its own.
-
-``data_plane auto`` selects the first that applies:
-
-    proxy   the configuration needs a proxy feature, such as the PROXY protocol
-    ipvs    the kernel supports it, and the configuration uses neither FULLNAT nor a very large port range
-    ebpf    the kernel accepts its programs
-    proxy   always available, because it needs no privileges
+Each data plane is imported on demand, so a daemon loads only its own.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from ipaddress import ip_address
+from collections.abc import Sequence
 from pathlib import Path
-from types import MappingProxyType
+from typing import Final
 
 import msgspec
 
-from relevo.errors import PlaneError
 from relevo.host.network.inspect_firewall_and_routing import survey_host_network
-from relevo.model import Configuration, Forwarding
-from relevo.model.port_ranges import MAX_EXPANDED_PORTS, expand_ranges
+from relevo.model import Configuration
+from relevo.model.port_ranges import expand_ranges
 from relevo.planes import host_compatibility
 from relevo.planes.interface import Capabilities, Plane
 from relevo.planes.unsupported_features import unsupported_features
+
+KERNEL_PLANES: Final = ("ipvs", "ebpf")
 
 
 class Choice(msgspec.Struct, frozen=True):
@@ -34,56 +27,11 @@ class Choice(msgspec.Struct, frozen=True):
 
     name: str
     reason: str
+    instead_of: str = ""
+    """The default that ``auto`` has replaced, because it does not support the whole configuration."""
 
 
-def choose(configuration: Configuration, load_errors: Mapping[str, str] = MappingProxyType({})) -> Choice:
-    """Select the data plane for a configuration. Raises ``PlaneError`` if the configured one is unavailable.
-
-    ``load_errors`` maps the data planes that failed to load to their errors.
-    """
-    named = configuration.global_defs.plane
-    if named != "auto":
-        if reason := load_errors.get(named) or _unavailable_reason(named):
-            raise PlaneError(f"data_plane {named}: {reason}", hint="use data_plane auto")
-        return Choice(named, "as configured")
-    # Check the configuration first: that is cheap, whereas probing a data plane may load a kernel module.
-    if needs_proxy := _proxy_required_reason(configuration):
-        return Choice("proxy", f"auto: {needs_proxy}")
-    no_ipvs = _ipvs_unsuitable_reason(configuration) or _unavailable_reason("ipvs")
-    if not no_ipvs:
-        return Choice("ipvs", "auto: the kernel supports IPVS")
-    no_ebpf = load_errors.get("ebpf") or _unavailable_reason("ebpf")
-    if not no_ebpf:
-        return Choice("ebpf", f"auto: {no_ipvs}")
-    return Choice("proxy", f"auto: {no_ipvs}; ebpf is unavailable: {no_ebpf}")
-
-
-def _proxy_required_reason(configuration: Configuration) -> str:
-    """Return why these services require the proxy; empty if a packet-forwarding data plane can serve them."""
-    services = configuration.virtual_servers
-    if services and all(ip_address(service.endpoint.address).is_loopback for service in services):
-        return "every virtual server has a loopback address"
-    if any(server.proxy_protocol for server in configuration.possible_servers()):
-        return "the PROXY protocol requires a proxy"
-    crossing = (server.endpoint for service in services if service.translates_versions for server in service.real_servers)
-    if any(ip_address(server.address).is_loopback for server in crossing):
-        # Unless other services would then lose DR, SCTP or firewall marks. In that case this server is rejected and logged.
-        lost = {feature.keyword for feature in unsupported_features(configuration, capabilities("proxy"))}
-        if not lost & {"lb_kind", "protocol", "virtual_server"}:
-            return "a server on a loopback address with a different IP version from its clients requires a proxy"
-    return ""
-
-
-def _ipvs_unsuitable_reason(configuration: Configuration) -> str:
-    """Return why the kernel's IPVS cannot serve these services; empty when it can."""
-    if any(server.forwarding is Forwarding.FULLNAT for server in configuration.possible_servers()):
-        return "ipvs does not support lb_kind FULLNAT"
-    if any(service.port_count > MAX_EXPANDED_PORTS for service in configuration.virtual_servers if service.has_ranges):
-        return f"ipvs does not support more than {MAX_EXPANDED_PORTS} ports per virtual server"
-    return ""
-
-
-def _unavailable_reason(name: str) -> str:
+def unavailable_reason(name: str) -> str:
     """Return why a data plane is unavailable on this host; empty if it is available."""
     match name:
         case "ipvs":
@@ -170,13 +118,18 @@ def needs_loading(name: str) -> bool:
     return name == "ebpf"
 
 
+def no_firewall_reason(name: str) -> str:
+    """Return why a data plane cannot pass clients through the firewall on this kernel; empty if it can."""
+    if name != "ebpf":
+        return ""
+    from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
+
+    return netfilter_unavailable_reason()
+
+
 def host_limitations(name: str, configuration: Configuration | None = None) -> list[str]:
     """Return the limitations of a data plane on this host, for ``configuration`` or, without one, for any."""
-    problem = ""
-    if name == "ebpf":
-        from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
-
-        problem = netfilter_unavailable_reason()
+    problem = no_firewall_reason(name)
     return list(host_compatibility.host_limitations(name, survey_host_network(), configuration, problem))
 
 

@@ -31,6 +31,15 @@ class UnsupportedFeature(msgspec.Struct, frozen=True):
     hint: str
     rejected: bool = False
     """Whether the data plane rejects a service, a server or connection sync, which the daemon reports as a problem."""
+    is_protection: bool = False
+    """Whether the feature restricts clients. The daemon then reports a problem too."""
+    as_in_keepalived: bool = False
+    """Whether keepalived with IPVS has a limitation here too. It is then no reason to select another data plane."""
+
+    @property
+    def name(self) -> str:
+        """The current spelling of the keyword."""
+        return "syn_challenge" if self.keyword == "syn_proof" else self.keyword
 
 
 def unsupported_features(configuration: Configuration, capabilities: Capabilities) -> list[UnsupportedFeature]:
@@ -83,6 +92,9 @@ def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterat
     if service.persistence_engine and not capabilities.persistence_engines:
         message = f"{name}: {plane} does not support persistence_engine: persistence is based on the client's address"
         yield UnsupportedFeature("persistence_engine", message, "use data_plane ipvs")
+    if not capabilities.proxy_protocol and any(server.proxy_protocol for server in service.possible_servers):
+        message = f"{name}: {plane} does not support proxy_protocol: the servers receive no header with a client's connection"
+        yield UnsupportedFeature("proxy_protocol", message, "use data_plane proxy")
     if service.persistence_group is not None and service.port_count > 1:
         yield from _check_group(service, capabilities)
     if not capabilities.flood_protection:
@@ -95,7 +107,9 @@ def _check_group(service: VirtualServer, capabilities: Capabilities) -> Iterator
     if capabilities.groups_by_mark:
         if service.persistence_timeout_s and service.translates_ports:
             message = f"{subject} cannot translate ports with nftables_ipvs: each address and port has its own persistence"
-            yield UnsupportedFeature("nftables_ipvs", message, "omit the ports of the servers, or use data_plane ebpf")
+            yield UnsupportedFeature(
+                "nftables_ipvs", message, "omit the ports of the servers, or use data_plane ebpf", as_in_keepalived=True
+            )
     elif len(service.keys) > 1 and any(server.upper_threshold for server in service.possible_servers):
         message = f"{subject} applies uthreshold to each member of the group; keepalived applies it to the whole group"
         yield UnsupportedFeature("nftables_ipvs", message, "use data_plane ipvs")
@@ -105,13 +119,18 @@ def _check_flood_protection(service: VirtualServer, plane: str) -> Iterator[Unsu
     if service.flood_protection.syn_proof is not None:
         message = f"{service.label}: {plane} does not support SYN flood protection: syn_challenge has no effect"
         yield UnsupportedFeature(
-            "syn_proof", message, "use data_plane ebpf, or enable net.ipv4.tcp_syncookies where TCP is terminated"
+            "syn_proof",
+            message,
+            "use data_plane ebpf, or enable net.ipv4.tcp_syncookies where TCP is terminated",
+            is_protection=True,
         )
     limits = service.flood_protection
     for keyword, limit in (("src_conn_rate", limits.src_conn_rate), ("src_conn_cur", limits.src_conn_cur)):
         if limit:
             message = f"{service.label}: {plane} does not support per-source limits: {keyword} has no effect"
-            yield UnsupportedFeature(keyword, message, "use data_plane ebpf, or set the limits in the host's firewall")
+            yield UnsupportedFeature(
+                keyword, message, "use data_plane ebpf, or set the limits in the host's firewall", is_protection=True
+            )
 
 
 def _check_one_packet(service: VirtualServer, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:
@@ -122,7 +141,7 @@ def _check_one_packet(service: VirtualServer, capabilities: Capabilities) -> Ite
         message = (
             f"{service.label}: with ops, replies keep the real server's source address: there is no connection entry for NAT"
         )
-        yield UnsupportedFeature("ops", message, "use lb_kind DR or TUN, or remove ops")
+        yield UnsupportedFeature("ops", message, "use lb_kind DR or TUN, or remove ops", as_in_keepalived=True)
 
 
 def _check_forwarding(service: VirtualServer, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:
@@ -156,11 +175,13 @@ def _check_settings(settings: GlobalDefs, capabilities: Capabilities) -> Iterato
             yield UnsupportedFeature("lvs_sysctls", f"{plane} does not support the setting '{sysctl.name}'", hint)
     if capabilities.groups_by_mark and settings.mark_chain is not None and settings.mark_chain.priority >= IPVS_PRIORITY:
         message = f"{plane} receives packets before nftables_ipvs has marked them: each address and port has its own persistence"
-        yield UnsupportedFeature("nftables_ipvs_priority", message, f"use a priority below {IPVS_PRIORITY}")
+        yield UnsupportedFeature(
+            "nftables_ipvs_priority", message, f"use a priority below {IPVS_PRIORITY}", as_in_keepalived=True
+        )
     for keyword, file in (("deny_file", settings.deny_file), ("allow_file", settings.allow_file)):
         if file and not capabilities.flood_protection:
             message = f"{plane} does not support deny and allow lists: {keyword} has no effect"
-            yield UnsupportedFeature(keyword, message, "use the host's firewall instead")
+            yield UnsupportedFeature(keyword, message, "use data_plane ebpf, or the host's firewall", is_protection=True)
     if settings.connection_log is not None and not capabilities.connection_log:
         message = f"{plane} does not report the end of a connection: connection_log has no effect"
         yield UnsupportedFeature("connection_log", message, "use data_plane ebpf or proxy")

@@ -34,6 +34,7 @@ def user_space_capabilities(name: str) -> Capabilities:
         connection_log=name == "proxy",
         timeouts=DEFAULT_TIMEOUTS,
         terminates=True,
+        proxy_protocol=True,
     )
 
 

@@ -59,6 +59,13 @@ def hooks_in_use(replies: Iterable[Message]) -> Iterator[int]:
             yield hook
 
 
+def describe_chain(chain: Message) -> tuple[str, str, str]:
+    """Return the table, the name and the type of a chain."""
+    fields = _attributes_of(chain)
+    table, name, kind = (read_text(fields.get(number)) for number in (_NFTA_CHAIN_TABLE, _NFTA_CHAIN_NAME, _NFTA_CHAIN_TYPE))
+    return table, name, kind
+
+
 def may_filter_input(chain: Message, *, ipv6: bool) -> bool:
     """Whether incoming packets of an IP version may pass a chain. Any chain without a hook may be the target of a jump."""
     if family_of(chain) == (_NFPROTO_IPV4 if ipv6 else _NFPROTO_IPV6):

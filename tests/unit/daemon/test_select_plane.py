@@ -8,7 +8,7 @@ import pytest
 from relevo.daemon.select_plane import PlaneSelector, try_load
 from relevo.errors import PlaneError
 from relevo.model import Configuration, Endpoint, GlobalDefs, Protocol, VirtualServer
-from relevo.planes import registry
+from relevo.planes import registry, selection
 from tests.unit.fake_reporter import FakeReporter
 
 SERVED = Configuration(virtual_servers=(VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP),))
@@ -42,7 +42,7 @@ def test_loading_a_plane_returns_why_it_failed(prepare, reason):
 @pytest.fixture
 def lines(monkeypatch):
     """The log of a system without IPVS, on which eBPF appears available until it is loaded."""
-    monkeypatch.setattr(registry, "_unavailable_reason", lambda name: "no ipvs" if name == "ipvs" else "")
+    monkeypatch.setattr(registry, "unavailable_reason", lambda name: "no ipvs" if name == "ipvs" else "")
     monkeypatch.setattr(registry, "make", lambda *_: FakePlane(refuse))
     return FakeReporter()
 
@@ -55,7 +55,7 @@ def test_proxy_is_selected_and_logged_if_the_kernel_rejects_ebpf(tmp_path, lines
     reason = "auto: no ipvs; ebpf is unavailable: tc.bpf.o: rejected; relevo_tc: invalid func unknown#255"
     assert lines[0] == f"data plane: proxy ({reason})"
     assert lines.problems == [f"data plane proxy is degraded: {reason}"]
-    assert registry.choose(SERVED, selector.refused).name == "proxy", "a reload must not select another data plane"
+    assert selection.choose(SERVED, selector.refused).name == "proxy", "a reload must not select another data plane"
 
 
 def test_explicitly_configured_plane_has_no_fallback(tmp_path, lines):

@@ -14,7 +14,7 @@ from relevo.model import (
     TunnelKind,
     VirtualServer,
 )
-from relevo.planes import registry
+from relevo.planes import registry, selection
 from relevo.planes.ebpf.requirements import capabilities_of_ebpf
 from relevo.planes.interface import Capabilities
 from relevo.planes.unsupported_features import unsupported_features
@@ -135,8 +135,10 @@ def test_discovered_server_template_is_checked_before_discovery():
 def test_plane_selection_considers_discovered_servers():
     proxied = RealServer(endpoint=Endpoint("10.0.0.1", 80), proxy_protocol=1)
     translated = RealServer(endpoint=Endpoint("10.0.0.1", 80), forwarding=Forwarding.FULLNAT)
-    assert registry._proxy_required_reason(configuration(discovered=proxied)) == "the PROXY protocol requires a proxy"
-    assert registry._ipvs_unsuitable_reason(configuration(discovered=translated)) == "ipvs does not support lb_kind FULLNAT"
+    assert selection._proxy_required_reason(configuration(discovered=proxied)) == "the PROXY protocol requires a proxy"
+    assert (
+        selection._ipvs_unsuitable_reason(configuration(discovered=translated)) == "ipvs is not the default for lb_kind FULLNAT"
+    )
 
 
 def test_access_lists_require_the_ebpf_plane():
@@ -156,9 +158,9 @@ def test_cross_version_loopback_server_selects_proxy_unless_another_service_need
         real_servers=(RealServer(endpoint=Endpoint("127.0.0.1", 80), forwarding=Forwarding.FULLNAT),),
     )
     alone = Configuration(virtual_servers=(front,))
-    assert (registry.choose(alone).name, unsupported_features(alone, PLANE)) == ("proxy", [])
+    assert (selection.choose(alone).name, unsupported_features(alone, PLANE)) == ("proxy", [])
     with_dr = Configuration(virtual_servers=(front, *configuration(forwarding=(Forwarding.DR,)).virtual_servers))
-    assert registry._proxy_required_reason(with_dr) == ""
+    assert selection._proxy_required_reason(with_dr) == ""
     (feature,) = unsupported_features(with_dr, capabilities_of_ebpf())
     assert feature.rejected
     assert "cannot reach a loopback address" in feature.message

@@ -75,7 +75,6 @@ from relevo.node.vrrp.inputs import Observation, PlaneFailing, PlaneReady, Synce
 from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.planes import registry
-from relevo.planes.leftovers import KERNEL_PLANES
 from relevo.severity import Severity
 
 FULL_SYNC_TIMEOUT_S: Final = 20.0
@@ -156,7 +155,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         # Create the data plane before the fork: importing it in the worker during an upgrade would mix two releases.
         data_plane = registry.make(plane.name, self.daemon.options.runtime, configuration)
         start = ipc_messages.Start(self._adapted(configuration), plane.reason, state, self._check_files.files)
-        if plane.name in KERNEL_PLANES:
+        if plane.name in registry.KERNEL_PLANES:
             start = replace(start, settings_record=original_settings.record_path(self.daemon.options.runtime, plane.name))
         return partial(worker.serve, start, data_plane, self.recording)
 

@@ -229,15 +229,23 @@ class HostChecks:
 
     def _check_data_plane(self) -> None:
         """Report features that the data plane does not support. Importing the data planes takes as long as all other checks."""
-        from relevo.planes import registry
+        from relevo.planes import registry, selection
         from relevo.planes.unsupported_features import unsupported_features
 
         try:
-            plane = registry.choose(self.model)
+            plane = selection.choose(self.model)
         except PlaneError as error:
             self._add(Severity.FATAL, str(error), error.hint, "global_defs", "data_plane")
             return
         self.plane, capabilities = plane.name, registry.capabilities(plane.name)
+        if plane.instead_of and self.model.virtual_servers:
+            text = (
+                f"the data plane changes from {plane.instead_of}, which Relevo 0.2.0 selected, to {plane.name} ({plane.reason})"
+            )
+            hint = (
+                f"restart one node at a time; set data_plane {plane.name} to confirm, or {plane.instead_of} to prevent the change"
+            )
+            self._add(Severity.NOTE, text, hint, "global_defs", "data_plane")
         names = {service.label: service.name for service in self.model.virtual_servers}
         # For another user, ``auto`` may select a different data plane than for the daemon.
         warns = not self._as_keepalived and (self.model.global_defs.plane != "auto" or os.geteuid() == 0)

@@ -20,7 +20,7 @@ from relevo.host.files.path_security import open_file, remove_file
 from relevo.host.processes.fork import kill_and_reap
 from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind
-from relevo.planes import registry
+from relevo.planes import selection
 from relevo.wire.ipc_framing import MAX_BODY
 
 _CREATE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
@@ -41,13 +41,17 @@ async def read_candidate(
         return LoadResult(diagnostics=loaded.diagnostics, error=f"{loaded.truncated}: the file may still be being written")
     configuration = apply_options(loaded.configuration, options)
     try:
-        chosen = registry.choose(configuration, refused).name
+        chosen = selection.choose(configuration, refused).name
     except PlaneError as error:
         return LoadResult(diagnostics=loaded.diagnostics, error=str(error))
     rejection = _restart_required(current, configuration)
     # Connections live in the current data plane. A file that stops the balancer needs none, whichever `auto` would choose.
     if chosen != plane and current.virtual_servers and configuration.virtual_servers:
-        rejection = f"the data plane cannot change from {plane} to {chosen} while running; restart instead"
+        if selection.can_reload(plane, current, configuration, refused):
+            note = f"the daemon stays on data plane {plane}; with this file, its next start selects {chosen}"
+            loaded = msgspec.structs.replace(loaded, diagnostics=(*loaded.diagnostics, note))
+        else:
+            rejection = f"the data plane cannot change from {plane} to {chosen} while running; restart instead"
     return msgspec.structs.replace(loaded, configuration=configuration, error=rejection)
 
 

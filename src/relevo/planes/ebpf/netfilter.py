@@ -70,6 +70,10 @@ class NetfilterProgram:
             self._attach()
         if self.attach_error:
             self._set_flags(check_firewall=False, marks=False)
+            # The supervisor reports a kernel that is known to lack the hook.
+            if not events and not netfilter_unavailable_reason() and await self._has_firewall():
+                text = f"new connections bypass the firewall: {self.attach_error}; set data_plane ipvs and restart"
+                events.append(PlaneEvent(text, subject="firewall"))
             return events
         self._reinjector = self._reinjector or Reinjector(self._instance)
         for changes in self._changes:

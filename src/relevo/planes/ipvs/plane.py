@@ -86,6 +86,7 @@ def ipvs_capabilities() -> Capabilities:
         marks=True,
         one_packet=True,
         persistence_engines=True,
+        ftp_helper=True,
         tunnels=frozenset(TunnelKind),
         tunnel_checksums=frozenset(TunnelChecksum),
         connection_sync=True,

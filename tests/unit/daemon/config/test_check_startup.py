@@ -142,7 +142,7 @@ def many_servers(count: int) -> str:
 def test_what_the_data_plane_would_reject_is_a_warning(
     public: Path, monkeypatch: pytest.MonkeyPatch, plane: str, settings: str, service: str, expected: str
 ) -> None:
-    monkeypatch.setattr(registry, "_unavailable_reason", lambda _: "")
+    monkeypatch.setattr(registry, "unavailable_reason", lambda _: "")
     (public / "servers").write_text(addresses(MAX_SERVERS + 1))
     (public / "servers").chmod(0o644)
     protocol = "" if "protocol" in service else "protocol TCP"

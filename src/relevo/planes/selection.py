@@ -1,0 +1,134 @@
+"""Selects the data plane for a configuration. ``data_plane auto`` decides in two steps.
+
+1. The default is the first of these that applies. This order never changes, so that an upgrade moves no file that works:
+
+       proxy   the configuration needs a proxy, as for the PROXY protocol
+       ipvs    the kernel supports it, and the configuration uses neither FULLNAT nor a very large port range
+       ebpf    the kernel accepts its programs
+       proxy   always available, because it needs no privileges
+
+2. If the capabilities of the default lack a configured feature, a kernel data plane that supports all features replaces it,
+   unless it would lose something on this host, such as the firewall. The proxy replaces none: it hides the client's address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from ipaddress import ip_address
+from types import MappingProxyType
+from typing import Final
+
+from msgspec.structs import replace
+
+from relevo.errors import PlaneError
+from relevo.host.network.inspect_firewall_and_routing import survey_host_network
+from relevo.model import Configuration, Forwarding, Sysctl
+from relevo.model.port_ranges import MAX_EXPANDED_PORTS
+from relevo.planes import registry
+from relevo.planes.host_compatibility import host_limitations
+from relevo.planes.registry import Choice
+from relevo.planes.unenforced_protection import firewall_bypass_reason
+from relevo.planes.unsupported_features import unsupported_features
+
+FTP_PORT: Final = 21
+SECURE_TCP_UNDER_PRESSURE: Final = frozenset(Sysctl("secure_tcp", (mode,)) for mode in (1, 2))
+
+LoadErrors = Mapping[str, str]
+"""The data planes that have failed to load, with their errors."""
+
+
+def choose(configuration: Configuration, load_errors: LoadErrors = MappingProxyType({})) -> Choice:
+    """Select the data plane for a configuration. Raises ``PlaneError`` if the configured one is unavailable."""
+    default = _default(configuration, load_errors)
+    if configuration.global_defs.plane != "auto" or _proxy_required_reason(configuration):
+        return default
+    missing = unsupported_features(configuration, registry.capabilities(default.name))
+    needed = next((feature for feature in missing if not feature.as_in_keepalived), None)
+    if needed is None:
+        return default
+    reasons = [default.reason]
+    for name in registry.KERNEL_PLANES:
+        if name == default.name:
+            continue
+        if not set(missing).issuperset(unsupported_features(configuration, registry.capabilities(name))):
+            continue  # a limitation of all data planes has the same message for each
+        loss = load_errors.get(name) or registry.unavailable_reason(name) or _loss_on_this_host(default.name, name, configuration)
+        if not loss:
+            return Choice(name, f"auto: {default.name} does not support the configured {needed.name}", instead_of=default.name)
+        if loss not in default.reason:
+            reasons.append(f"{name} supports the configured {needed.name}, but {loss}")
+    return Choice(default.name, "; ".join(reasons))
+
+
+def can_reload(running: str, current: Configuration, new: Configuration, load_errors: LoadErrors) -> bool:
+    """Whether a daemon can stay on its data plane although a start with ``new`` would select another.
+
+    That is so if only the second step makes the difference, as when ``deny_file`` is added or removed.
+    """
+    if new.global_defs.plane != "auto":
+        return False
+    return _default(new, load_errors).name in (running, _default(current, load_errors).name)
+
+
+def _default(configuration: Configuration, load_errors: LoadErrors) -> Choice:
+    named = configuration.global_defs.plane
+    if named != "auto":
+        if reason := load_errors.get(named) or registry.unavailable_reason(named):
+            raise PlaneError(f"data_plane {named}: {reason}", hint="use data_plane auto")
+        return Choice(named, "as configured")
+    # Check the configuration first: that is cheap, whereas probing a data plane may load a kernel module.
+    if needs_proxy := _proxy_required_reason(configuration):
+        return Choice("proxy", f"auto: {needs_proxy}")
+    no_ipvs = _ipvs_unsuitable_reason(configuration) or registry.unavailable_reason("ipvs")
+    if not no_ipvs:
+        return Choice("ipvs", "auto: the kernel supports IPVS")
+    no_ebpf = load_errors.get("ebpf") or registry.unavailable_reason("ebpf")
+    if not no_ebpf:
+        return Choice("ebpf", f"auto: {no_ipvs}")
+    return Choice("proxy", f"auto: {no_ipvs}; ebpf is unavailable: {no_ebpf}")
+
+
+def _proxy_required_reason(configuration: Configuration) -> str:
+    """Return why these services require the proxy; empty if a packet-forwarding data plane can serve them."""
+    services = configuration.virtual_servers
+    if services and all(ip_address(service.endpoint.address).is_loopback for service in services):
+        return "every virtual server has a loopback address"
+    if any(server.proxy_protocol for server in configuration.possible_servers()):
+        return "the PROXY protocol requires a proxy"
+    crossing = (server.endpoint for service in services if service.translates_versions for server in service.real_servers)
+    if any(ip_address(server.address).is_loopback for server in crossing):
+        # Unless other services would then lose DR, SCTP or firewall marks. In that case this server is rejected and logged.
+        lost = {feature.keyword for feature in unsupported_features(configuration, registry.capabilities("proxy"))}
+        if not lost & {"lb_kind", "protocol", "virtual_server"}:
+            return "a server on a loopback address with a different IP version from its clients requires a proxy"
+    return ""
+
+
+def _ipvs_unsuitable_reason(configuration: Configuration) -> str:
+    """Return why the kernel's IPVS is not the default for these services; empty if it is."""
+    if any(server.forwarding is Forwarding.FULLNAT for server in configuration.possible_servers()):
+        return "ipvs is not the default for lb_kind FULLNAT"
+    if any(service.port_count > MAX_EXPANDED_PORTS for service in configuration.virtual_servers if service.has_ranges):
+        return f"ipvs does not support more than {MAX_EXPANDED_PORTS} ports per virtual server"
+    return ""
+
+
+def _loss_on_this_host(default: str, other: str, configuration: Configuration) -> str:
+    """Return something that works with the data plane ``default`` but not with ``other``; empty if there is nothing."""
+    if reason := firewall_bypass_reason(other, configuration):
+        return f"it would bypass the host's firewall: {reason}"
+    nat_services = [
+        service
+        for service in configuration.virtual_servers
+        if any(server.forwarding is Forwarding.NAT for server in service.possible_servers)
+    ]
+    has_ftp = any(key.endpoint.port == FTP_PORT for service in nat_services for key in service.keys)
+    if has_ftp and registry.capabilities(default).ftp_helper:
+        return "it has no FTP helper for lb_kind NAT"
+    if other == "ebpf" and not SECURE_TCP_UNDER_PRESSURE.isdisjoint(configuration.global_defs.lvs_sysctls):
+        return "it does not support secure_tcp 1 and 2"
+    survey = survey_host_network()
+    if not nat_services:  # these rules matter only if the kernel forwards the replies of the servers
+        survey = replace(survey, filters_forwarded=False, routes_by_mark=False)
+    known = set(host_limitations(default, survey, configuration))
+    return next((text for text in host_limitations(other, survey, configuration) if text not in known), "")

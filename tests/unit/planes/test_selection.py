@@ -1,0 +1,149 @@
+"""``data_plane auto`` selects a data plane that enforces the whole file, and the daemon reports one that does not."""
+
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+
+from relevo.config import compile_text
+from relevo.daemon.protection_problems import ProtectionProblems
+from relevo.host.network.input_firewall import has_input_rules
+from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey
+from relevo.planes import registry, selection, unenforced_protection
+from relevo.planes.ebpf import requirements
+from tests.conftest import program
+from tests.unit.daemon.fake_daemon import FakeDaemon
+from tests.unit.in_process_daemon import relevo
+
+DENY = "deny_file /dev/null"
+
+
+def text_of(settings="", service="", port=80):
+    block = f"protocol TCP\nlb_kind NAT\n{service}\nreal_server 10.0.0.1 {port} {{\n}}"
+    return f"global_defs {{\n{settings}\n}}\nvirtual_server 192.0.2.1 {port} {{\n{block}\n}}\n"
+
+
+def file(*parts):
+    return compile_text(text_of(*parts), "file").configuration
+
+
+@pytest.fixture(autouse=True)
+def host(monkeypatch):
+    """A host with a recent kernel, all data planes and no rules."""
+    host = SimpleNamespace(unavailable={}, no_netfilter="", has_rules=False, survey=HostNetworkSurvey())
+    monkeypatch.setattr(registry, "unavailable_reason", lambda name: host.unavailable.get(name, ""))
+    monkeypatch.setattr(requirements, "netfilter_unavailable_reason", lambda: host.no_netfilter)
+    monkeypatch.setattr(unenforced_protection, "has_input_rules", lambda own_table: host.has_rules)
+    monkeypatch.setattr(selection, "survey_host_network", lambda: host.survey)
+    return host
+
+
+@pytest.mark.parametrize(
+    ("parts", "name", "instead_of"),
+    [
+        ((), "ipvs", ""),
+        (("", "lb_kind FULLNAT"), "ebpf", ""),
+        (("", "protocol UDP\nops"), "ipvs", ""),
+        (("nftables_ipvs\nnftables_ipvs_priority 100",), "ipvs", ""),
+        ((DENY,), "ebpf", "ipvs"),
+        ((DENY, "protocol UDP\nops"), "ebpf", "ipvs"),
+        ((DENY, "lb_kind DR", 21), "ebpf", "ipvs"),
+        (("", "src_conn_cur 5"), "ebpf", "ipvs"),
+        (("connection_log /var/log/connections",), "ebpf", "ipvs"),
+        (("lvs_sync_daemon lo peer 192.0.2.2",), "ebpf", "ipvs"),
+        ((DENY, "protocol SCTP"), "ipvs", ""),
+        ((DENY, "lb_algo lblc"), "ipvs", ""),
+        ((DENY, "", 21), "ipvs", ""),
+        ((DENY + "\nlvs_sysctls {\nsecure_tcp 1\n}",), "ipvs", ""),
+        ((DENY, "proxy_protocol v2"), "proxy", ""),
+        ((DENY + "\ndata_plane ipvs",), "ipvs", ""),
+    ],
+)
+def test_default_is_replaced_only_by_a_data_plane_that_supports_everything(parts, name, instead_of):
+    choice = selection.choose(file(*parts))
+    assert (choice.name, choice.instead_of) == (name, instead_of)
+
+
+@pytest.mark.parametrize(
+    ("facts", "service", "loss"),
+    [
+        ({"no_netfilter": "old"}, "", ""),
+        ({"has_rules": True}, "", ""),
+        ({"no_netfilter": "old", "has_rules": True}, "", "it would bypass the host's firewall: old"),
+        ({"unavailable": {"ebpf": "no libbpf"}}, "", "no libbpf"),
+        ({"survey": HostNetworkSurvey(translates_sources=True)}, "", "MASQUERADE"),
+        ({"survey": HostNetworkSurvey(filters_forwarded=True)}, "", "forward hook"),
+        ({"survey": HostNetworkSurvey(filters_forwarded=True, routes_by_mark=True, vrfs=("red",))}, "lb_kind DR", ""),
+    ],
+)
+def test_default_stays_if_the_host_would_lose_a_feature(host, facts, service, loss):
+    vars(host).update(facts)
+    choice = selection.choose(file(DENY, service))
+    assert choice.name == ("ipvs" if loss else "ebpf")
+    assert loss in choice.reason
+
+
+def test_default_is_used_if_the_kernel_rejects_the_programs():
+    reason = "auto: the kernel supports IPVS; ebpf supports the configured deny_file, but it was rejected"
+    assert selection.choose(file(DENY), {"ebpf": "it was rejected"}) == registry.Choice("ipvs", reason)
+
+
+@pytest.mark.parametrize(
+    ("running", "current", "new", "is_accepted"),
+    [
+        ("ipvs", (), (DENY,), True),
+        ("ipvs", ("data_plane ipvs",), (DENY,), True),
+        ("ebpf", (DENY,), (), True),
+        ("ebpf", (DENY,), ("data_plane ipvs",), False),
+        ("ebpf", ("", "lb_kind FULLNAT"), (), False),
+        ("ipvs", (), ("", "proxy_protocol v2"), False),
+    ],
+)
+def test_reload_is_accepted_while_the_default_is_unchanged(running, current, new, is_accepted):
+    assert selection.can_reload(running, file(*current), file(*new), {}) == is_accepted
+
+
+@pytest.mark.parametrize(("settings", "is_noted"), [(DENY, True), (DENY + "\ndata_plane ebpf", False)])
+def test_check_notes_that_an_upgrade_changes_the_data_plane(tmp_path, settings, is_noted):
+    (tmp_path / "file").write_text(text_of(settings))
+    result = relevo("check", tmp_path / "file")
+    assert ("the data plane changes from ipvs" in result.out + result.err) == is_noted
+
+
+def problems_of(daemon):
+    return {problem.subject: str(problem.reason) for problem in daemon.problems.active()}
+
+
+def test_unenforced_keywords_are_problems_until_they_are_removed(tmp_path):
+    daemon = FakeDaemon(tmp_path)
+    daemon.plane = registry.Choice("ipvs", "")
+    component = ProtectionProblems(daemon)
+    component.configure(file(DENY + "\nconnection_log /var/log/connections", "syn_challenge\nsrc_conn_cur 5"))
+    assert problems_of(daemon).keys() == {"deny_file", "syn_challenge", "src_conn_cur"}
+    assert "set data_plane ebpf" in problems_of(daemon)["deny_file"]
+    component.configure(file())
+    assert problems_of(daemon) == {}
+
+
+async def test_bypassed_firewall_is_a_problem_while_it_has_rules(tmp_path, host):
+    daemon = FakeDaemon(tmp_path)
+    daemon.plane, daemon.configuration, host.no_netfilter = registry.Choice("ebpf", ""), file(), "old"
+    component = ProtectionProblems(daemon)
+    for host.has_rules in (False, True, False):
+        await component.snapshot()
+        assert ("set data_plane ipvs" in problems_of(daemon).get("host firewall", "")) == host.has_rules
+
+
+@pytest.mark.usefixtures("lone_host")
+def test_only_filter_rules_of_other_programs_are_a_firewall():
+    for table, chain, hook, counts in (
+        ("own", "a", "filter hook input", False),
+        ("relevo_x", "a", "filter hook input", False),
+        ("host", "relevo_groups", "filter hook prerouting", False),
+        ("host", "a", "nat hook prerouting", False),
+        ("host", "b", "filter hook forward", False),
+        ("host", "c", "filter hook input", True),
+    ):
+        rules = f"table ip {table} {{ chain {chain} {{ type {hook} priority 0; tcp dport 9 drop; }}; }}"
+        subprocess.run([program("nft"), rules], check=True)
+        assert has_input_rules("own") == counts, rules
