@@ -1,6 +1,6 @@
 """The netfilter program is attached again if another program detaches it. Without it, new connections are not checked."""
 
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -55,8 +55,14 @@ async def test_lost_link_is_a_problem_until_it_is_restored(kernel, program, erro
     assert await update() == ([], True)
 
 
-async def test_failed_first_attachment_is_repeated_for_all_links(kernel, program):
+@pytest.mark.parametrize(("known_cause", "has_firewall", "problems"), [("", True, 1), ("", False, 0), ("old kernel", True, 0)])
+async def test_failed_first_attachment_is_repeated_for_all_links(
+    kernel, program, monkeypatch, known_cause, has_firewall, problems
+):
+    monkeypatch.setattr(netfilter, "netfilter_unavailable_reason", lambda: known_cause)
+    monkeypatch.setattr(program, "_has_firewall", AsyncMock(return_value=has_firewall))
+    bypass = PlaneEvent("new connections bypass the firewall: no memory; set data_plane ipvs and restart", subject="firewall")
     kernel.accepted, kernel.error = {"filters2"}, "no memory"
-    assert (await program.update(marks=True, ipv6=False), program.attach_error) == ([], "no memory")
+    assert (await program.update(marks=True, ipv6=False), program.attach_error) == ([bypass] * problems, "no memory")
     kernel.accepted, kernel.error = LINKS, ""
     assert (await program.update(marks=True, ipv6=False), kernel.attached) == ([], LINKS)
