@@ -15,12 +15,15 @@ from typing import Final
 
 import pytest
 
+from relevo.host.network.iptables import LegacyIptables
+from relevo.host.network.netlink import NETFILTER, dump_or_empty
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddService, ServiceEntry
 from relevo.planes import ebpf, ipvs, registry
 from relevo.planes.ebpf.attach import filter_priorities
 from relevo.planes.ipvs.commands import command_of
 from relevo.planes.ipvs.kernel import KernelIpvs
+from relevo.wire import nftables
 from tests.support.clients import repeating
 from tests.support.daemon import LIMIT_S, Daemon, count_servers_in_plane
 from tests.support.network import FORWARDING, Network
@@ -34,7 +37,7 @@ FIRST_PORT: Final = 40_000
 """An ephemeral port, which the data planes reserve in a sysctl."""
 ALL_SIX: Final = ("ipvs", "ebpf", "proxy", "ipvs", "proxy", "ebpf", "ipvs")
 SYSCTLS: Final = ("ipv4/vs/*", "ipv[46]/conf/lo/*", "ipv4/ip_local_*", "ipv4/tcp_tw_reuse", "ipv4/igmp_link_*")
-SETTINGS: Final = "disable_local_igmp\nlvs_sync_daemon inside id 7\nlvs_timeouts tcp 77\nlvs_sysctls {\nsloppy_tcp 1\n}"
+SETTINGS: Final = "disable_local_igmp\nlvs_timeouts tcp 77\nlvs_sysctls {\nsloppy_tcp 1\n}"
 
 
 class Site:
@@ -50,6 +53,7 @@ class Site:
         self._client.ip("address add 192.0.2.2/24 dev eth0")
         self._server.ip(f"address add {SERVER}/24 dev eth0", "route add default via 10.0.0.1")
         self.daemon = Daemon(self.node, directory)
+        self.settings = f"{SETTINGS}\nlvs_sync_daemon inside id 7"
         self._port = FIRST_PORT
         if not ipvs.unavailable_reason():
             with self.node.inside(), contextlib.closing(KernelIpvs()) as kernel:
@@ -61,9 +65,9 @@ class Site:
         self._listen(self._port)
         services = (
             f"virtual_server {VIP} {port} {{\nprotocol TCP\nlb_kind {kind}\nreal_server {SERVER} {self._port} {{\n}}\n}}\n"
-            for port, kind in ((80, "NAT"), (self._port, "NAT"))
+            for port, kind in ((80, "NAT"), (self._port, "FULLNAT"))
         )
-        self.daemon.file.write_text(f"global_defs {{\ndata_plane {plane}\n{SETTINGS}\n}}\n{''.join(services)}")
+        self.daemon.file.write_text(f"global_defs {{\ndata_plane {plane}\n{self.settings}\n}}\n{''.join(services)}")
         self.daemon.start()
 
     def start(self, plane: str) -> None:
@@ -87,13 +91,14 @@ class Site:
         wait_until(lambda: self.request(80) == "refused", LIMIT_S, "the kernel has released the unpinned links")
 
     def request(self, port: int) -> str:
-        with self._client.socket() as sock:
-            sock.settimeout(LIMIT_S)
-            try:
-                sock.connect((VIP, port))
-                return sock.recv(10).decode()
-            except ConnectionError:
-                return "refused"
+        """Return the server's greeting. The connection stays open, so that a stop has something to keep."""
+        sock = self._network.enter_context(self._client.socket())
+        sock.settimeout(LIMIT_S)
+        try:
+            sock.connect((VIP, port))
+            return sock.recv(10).decode()
+        except ConnectionError:
+            return "refused"
 
     def _listen(self, port: int) -> None:
         with self._server.inside():
@@ -101,7 +106,8 @@ class Site:
         listener.settimeout(0.2)
 
         def respond() -> None:
-            with contextlib.suppress(TimeoutError), listener.accept()[0] as connection:
+            with contextlib.suppress(TimeoutError):
+                connection = self._network.enter_context(listener.accept()[0])
                 connection.sendall(str(port).encode())
 
         self._network.enter_context(repeating(respond))
@@ -113,6 +119,9 @@ class Site:
                 with contextlib.suppress(OSError):  # stable_secret is unreadable until it is set
                     state[str(file)] = file.read_text()
             state |= {name: filter_priorities(index) for index, name in socket.if_nameindex()}
+            state["nftables"] = list(map(nftables.describe_chain, dump_or_empty(NETFILTER, nftables.list_chains)))
+            with contextlib.closing(LegacyIptables()) as legacy:
+                state["iptables"] = legacy.hooks_in_use("nat")
             if not ipvs.unavailable_reason():
                 with contextlib.closing(KernelIpvs()) as kernel:
                     state["ipvs"] = [service.identity for service in kernel.services()], kernel.daemons(), kernel.timeouts()
@@ -132,6 +141,8 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
 @pytest.mark.full
 @pytest.mark.parametrize("way", ["stop", "SIGTERM", "stop --keep-plane", "SIGKILL"])
 def test_all_six_changes_between_ipvs_ebpf_and_proxy(site: Site, way: str) -> None:
+    if way == "SIGTERM":  # only without connection sync does ipvs leave a service for the restart
+        site.settings = SETTINGS
     for plane in ALL_SIX:
         site.start(plane)
         site.end(way)
@@ -197,3 +208,28 @@ def test_stop_removes_programs_whose_pins_another_mount_hides(site: Site, is_reb
         site.assert_restored()
     finally:
         site.node.run("umount", "--lazy", "/sys/fs/bpf")
+
+
+@pytest.mark.full
+def test_daemon_with_another_run_directory_leaves_ipvs_alone(site: Site, tmp_path: Path) -> None:
+    site.start("ipvs")
+    state = site.kernel_state()
+    other = Daemon(site.node, tmp_path / "other")
+    service = f"virtual_server {VIP} 81 {{\nprotocol TCP\nlb_kind FULLNAT\nreal_server {SERVER} 81 {{\n}}\n}}\n"
+    for plane in ("ipvs", "proxy"):
+        other.file.write_text(f"global_defs {{\ndata_plane {plane}\n}}\n{service}")
+        other.start()
+        wait_until(lambda: count_servers_in_plane(other.run_dir), LIMIT_S, other.log, interval_s=0.2)
+        other.kill()
+    assert other.command("stop").returncode == 0
+    assert site.kernel_state() == state
+
+
+@pytest.mark.full
+def test_protection_that_a_reload_adds_on_ipvs_is_a_problem(site: Site) -> None:
+    site.start("ipvs")
+    text = site.daemon.file.read_text().replace("data_plane ipvs", "").replace("FULLNAT", "NAT\nsrc_conn_cur 9")
+    site.daemon.file.write_text(text)
+    result = site.daemon.command("reload")
+    assert result.returncode == 0, result.stderr
+    assert "src_conn_cur is not in effect" in site.daemon.command("status").stdout

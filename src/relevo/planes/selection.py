@@ -20,11 +20,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.errors import PlaneError
+from relevo.errors import HostError, PlaneError
 from relevo.host.network.inspect_firewall_and_routing import survey_host_network
 from relevo.model import Configuration, Forwarding, Sysctl
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.planes import registry
+from relevo.planes.firewall_conflicts import Effect, find_conflicts
 from relevo.planes.host_compatibility import host_limitations
 from relevo.planes.registry import Choice
 from relevo.planes.unenforced_protection import firewall_bypass_reason
@@ -117,6 +118,8 @@ def _loss_on_this_host(default: str, other: str, configuration: Configuration) -
     """Return something that works with the data plane ``default`` but not with ``other``; empty if there is nothing."""
     if reason := firewall_bypass_reason(other, configuration):
         return f"it would bypass the host's firewall: {reason}"
+    if registry.is_kernel_table(other) and (conflict := _conflict_with_ipvs(configuration)):
+        return conflict
     nat_services = [
         service
         for service in configuration.virtual_servers
@@ -132,3 +135,12 @@ def _loss_on_this_host(default: str, other: str, configuration: Configuration) -
         survey = replace(survey, filters_forwarded=False, routes_by_mark=False)
     known = set(host_limitations(default, survey, configuration))
     return next((text for text in host_limitations(other, survey, configuration) if text not in known), "")
+
+
+def _conflict_with_ipvs(configuration: Configuration) -> str:
+    """Return a rule of the host's firewall that breaks a service only on IPVS, such as Docker's FORWARD policy."""
+    try:
+        search = find_conflicts(configuration, uses_ipvs=True)
+    except (HostError, OSError) as error:
+        return f"the host's firewall cannot be read: {error}"
+    return next((each.message for each in search.conflicts if each.effect is not Effect.REDIRECTED), search.unchecked)

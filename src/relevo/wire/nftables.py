@@ -61,7 +61,7 @@ def hooks_in_use(replies: Iterable[Message]) -> Iterator[int]:
 
 def describe_chain(chain: Message) -> tuple[str, str, str]:
     """Return the table, the name and the type of a chain."""
-    fields = _attributes_of(chain)
+    fields = attributes_of(chain)
     table, name, kind = (read_text(fields.get(number)) for number in (_NFTA_CHAIN_TABLE, _NFTA_CHAIN_NAME, _NFTA_CHAIN_TYPE))
     return table, name, kind
 

@@ -8,9 +8,10 @@ import pytest
 from relevo.config import compile_text
 from relevo.daemon.protection_problems import ProtectionProblems
 from relevo.host.network.input_firewall import has_input_rules
-from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey
+from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey, survey_host_network
 from relevo.planes import registry, selection, unenforced_protection
 from relevo.planes.ebpf import requirements
+from relevo.planes.firewall_conflicts import Effect, Search
 from tests.conftest import program
 from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.in_process_daemon import relevo
@@ -30,11 +31,12 @@ def file(*parts):
 @pytest.fixture(autouse=True)
 def host(monkeypatch):
     """A host with a recent kernel, all data planes and no rules."""
-    host = SimpleNamespace(unavailable={}, no_netfilter="", has_rules=False, survey=HostNetworkSurvey())
+    host = SimpleNamespace(unavailable={}, no_netfilter="", has_rules=False, conflicts=[], survey=HostNetworkSurvey())
     monkeypatch.setattr(registry, "unavailable_reason", lambda name: host.unavailable.get(name, ""))
     monkeypatch.setattr(requirements, "netfilter_unavailable_reason", lambda: host.no_netfilter)
     monkeypatch.setattr(unenforced_protection, "has_input_rules", lambda own_table: host.has_rules)
     monkeypatch.setattr(selection, "survey_host_network", lambda: host.survey)
+    monkeypatch.setattr(selection, "find_conflicts", lambda _, uses_ipvs: Search(host.conflicts if uses_ipvs else []))
     return host
 
 
@@ -43,6 +45,7 @@ def host(monkeypatch):
     [
         ((), "ipvs", ""),
         (("", "lb_kind FULLNAT"), "ebpf", ""),
+        (("", "lb_kind FULLNAT\nlb_algo lblc"), "ipvs", "ebpf"),
         (("", "protocol UDP\nops"), "ipvs", ""),
         (("nftables_ipvs\nnftables_ipvs_priority 100",), "ipvs", ""),
         ((DENY,), "ebpf", "ipvs"),
@@ -81,6 +84,12 @@ def test_default_stays_if_the_host_would_lose_a_feature(host, facts, service, lo
     choice = selection.choose(file(DENY, service))
     assert choice.name == ("ipvs" if loss else "ebpf")
     assert loss in choice.reason
+
+
+@pytest.mark.parametrize(("effect", "name"), [(Effect.DROPPED, "ebpf"), (Effect.REDIRECTED, "ipvs")])
+def test_ipvs_is_not_selected_if_the_firewall_would_drop_its_replies(host, effect, name):
+    host.conflicts.append(SimpleNamespace(effect=effect, message="a rule"))
+    assert selection.choose(file("", "lb_kind FULLNAT\nlb_algo lblc")).name == name
 
 
 def test_default_is_used_if_the_kernel_rejects_the_programs():
@@ -139,6 +148,7 @@ def test_only_filter_rules_of_other_programs_are_a_firewall():
     for table, chain, hook, counts in (
         ("own", "a", "filter hook input", False),
         ("relevo_x", "a", "filter hook input", False),
+        ("relevo_x", "b", "nat hook postrouting", False),
         ("host", "relevo_groups", "filter hook prerouting", False),
         ("host", "a", "nat hook prerouting", False),
         ("host", "b", "filter hook forward", False),
@@ -147,3 +157,4 @@ def test_only_filter_rules_of_other_programs_are_a_firewall():
         rules = f"table ip {table} {{ chain {chain} {{ type {hook} priority 0; tcp dport 9 drop; }}; }}"
         subprocess.run([program("nft"), rules], check=True)
         assert has_input_rules("own") == counts, rules
+    assert not survey_host_network().translates_sources

@@ -18,6 +18,7 @@ from typing import Final
 
 import msgspec
 
+from relevo.host.network.input_firewall import is_own_chain
 from relevo.host.network.iptables import LegacyIptables
 from relevo.host.network.netlink import NETFILTER, ROUTE, XFRM, dump_or_empty
 from relevo.model import Endpoint
@@ -123,7 +124,7 @@ def _survey_firewall() -> tuple[set[int], list[Source | None]]:
     hooks = set(nftables.hooks_in_use(chains))
     nat_sources: list[Source | None] = []
     for chain in chains:
-        if nftables.POSTROUTING in nftables.hooks_in_use([chain]):
+        if nftables.POSTROUTING in nftables.hooks_in_use([chain]) and not is_own_chain(chain):
             nat_sources += map(nftables.source_of, dump_or_empty(NETFILTER, partial(nftables.list_rules, chain)))
     with contextlib.closing(LegacyIptables()) as legacy:  # nftables does not list the rules of legacy iptables
         hooks |= legacy.hooks_in_use("filter") | legacy.hooks_in_use("mangle")
