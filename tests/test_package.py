@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.planes.ebpf.object_paths import PROGRAMS
+from relevo.planes.ebpf.object_paths import ALL_OBJECTS
 from relevo.planes.proxy.object_paths import ARCHITECTURES
 from tests.scale import sized
 
@@ -25,7 +25,7 @@ SOURCE = ("MANIFEST.in", "README.md", "CHANGELOG.md", "LICENSE", "pyproject.toml
 IGNORED = shutil.ignore_patterns("__pycache__", "*.egg-info", "objects")
 EPOCH = "1700000000"
 NO_ISOLATION = ("--no-isolation", "--skip-dependency-check")
-OBJECTS = {f"relevo/planes/ebpf/objects/{program}.bpf.o" for program in PROGRAMS}
+OBJECTS = {f"relevo/planes/ebpf/objects/{program}.bpf.o" for program in ALL_OBJECTS}
 RELAYS = {f"relevo/planes/proxy/objects/relay-{machine}.elf" for machine in ARCHITECTURES}
 
 INSTALL_RUN_AND_PURGE = r"""

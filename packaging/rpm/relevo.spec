@@ -33,7 +33,7 @@ Requires:       (%(echo %{pythons} | sed 's/ / or /g'))
 Requires:       glibc >= 2.28, libgcc, libseccomp, pcre2
 Requires:       coreutils, findutils, systemd
 Requires(post,preun,postun): coreutils, findutils, systemd
-# RHEL 8 has an older libbpf, and only the ebpf data plane needs it.
+# RHEL 8 has an older libbpf, and only the eBPF programs need it.
 Recommends:     libbpf.so.1()(64bit)
 Recommends:     nftables
 %include %{_topdir}/bundled

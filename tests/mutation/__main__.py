@@ -85,7 +85,7 @@ def build_commands(path):
     if path.samefile(proxy.SOURCE):
         target = proxy.object_file(platform.machine())
         return {target: [[*command, "-w"] for command in proxy._commands(platform.machine(), target)]}
-    targets = {name: ebpf.object_file(name) for name in ebpf.PROGRAMS if includes(ebpf.source_file(name), path)}
+    targets = {name: ebpf.object_file(name) for name in ebpf.ALL_OBJECTS if includes(ebpf.source_file(name), path)}
     return {target: [[*command, "-w"] for command in ebpf._commands(name, target)] for name, target in targets.items()}
 
 

@@ -19,6 +19,12 @@ def test_misbehaving_servers_get_the_same_check_status_as_with_keepalived_except
     assert "skipped" not in ran.output, ran.output[-6000:]
 
 
+@pytest.mark.uml("sh", "-c", 'modprobe -a ipv6 ip_vs && exec "$@"', "sh", *PYTEST, "tests/netns/test_ipvs_handshakes.py")
+def test_ipvs_observes_handshakes_with_every_forwarding_method(ran: CommandResult) -> None:
+    assert ran.status == 0, ran.output[-6000:]
+    assert "does not support IPVS" not in ran.output, "nothing was tested"
+
+
 @pytest.mark.full
 @pytest.mark.uml(
     *PYTEST,
@@ -45,7 +51,7 @@ def test_ipvs_tables_match_keepalived_after_every_event_of_many_scenarios(ran: C
     "env", "PLANE=ipvs", f"PY={sys.executable}", f"RELEVO={Path(sys.executable).with_name('relevo')}",
     "bash", "tests/cases/passive-checks.sh",
 )  # fmt: skip
-def test_passive_checks_work_with_the_counters_of_ipvs(ran: CommandResult) -> None:
+def test_passive_checks_and_their_problems_work_on_ipvs(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
 
 

@@ -25,6 +25,7 @@ from relevo.model.path_check import PathStatus
 from relevo.planes import ebpf, ipvs
 from relevo.planes.ebpf.load_or_adopt import try_load
 from relevo.planes.ebpf.select_interfaces import describe_interfaces
+from relevo.planes.ipvs import frozen_counters, handshakes
 from relevo.planes.proxy import native_relay
 from relevo.planes.proxy.engine import connection_limit
 from relevo.planes.registry import host_limitations
@@ -59,6 +60,7 @@ def doctor(as_json: bool, load: bool, run_dir: str | None) -> None:
     results = [
         CheckResult("system", ok=True, found=f"Linux {platform.release()} on {platform.machine()}, {os.cpu_count()} CPUs"),
         ipvs_plane,
+        *(_ipvs_counters() if ipvs_plane.ok else ()),
         ebpf_plane,
         _proxy(),
         *_unsupported_features(),
@@ -80,6 +82,14 @@ def doctor(as_json: bool, load: bool, run_dir: str | None) -> None:
 def _ipvs() -> CheckResult:
     blocker = ipvs.unavailable_reason()
     return CheckResult("plane ipvs", not blocker, blocker or "IPVS is available in the kernel")
+
+
+def _ipvs_counters() -> list[CheckResult]:
+    missing = "; ".join(handshakes.limitations())
+    results = [CheckResult("ipvs handshakes", not missing, missing or "observed with eBPF, for passive health checks")]
+    if frozen_counters.are_frozen():
+        results.append(CheckResult("ipvs counters", ok=False, found=frozen_counters.PROBLEM.text))
+    return results
 
 
 def _ebpf(load: bool) -> CheckResult:

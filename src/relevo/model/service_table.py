@@ -182,7 +182,7 @@ class Traffic(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Handshakes(msgspec.Struct, frozen=True, gc=False):
-    """Results of the TCP handshakes with a real server. The ipvs data plane estimates them from its traffic counters."""
+    """Results of the TCP handshakes with a real server."""
 
     succeeded: int = 0
     """Handshakes to which the server responded."""
@@ -200,6 +200,22 @@ class Handshakes(msgspec.Struct, frozen=True, gc=False):
         """Return the increase since an ``earlier`` reading; all of the counts if they were reset in between."""
         increase = tuple(map(operator.sub, astuple(self), astuple(earlier)))
         return self if min(increase) < 0 else Handshakes(*increase)
+
+
+class ClientHandshakes(msgspec.Struct, frozen=True, gc=False):
+    """The TCP handshakes of a service's clients, whatever their server. A retransmitted SYN is not counted again."""
+
+    arrived: int = 0
+    """SYNs that have reached the node, including those that its firewall has then dropped."""
+    forwarded: int = 0
+    """SYNs that were passed to a server."""
+    completed: int = 0
+    """Handshakes that the client has continued, which shows that it has received the reply."""
+
+    def since(self, earlier: ClientHandshakes) -> ClientHandshakes:
+        """Return the increase since an ``earlier`` reading; all of the counts if they were reset in between."""
+        increase = tuple(map(operator.sub, astuple(self), astuple(earlier)))
+        return self if min(increase) < 0 else ClientHandshakes(*increase)
 
 
 class ServerState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -274,6 +290,10 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Why the service cannot accept connections; empty if it can."""
     flood_protection: FloodProtectionState | None = msgspec.field(default=None, name="shield")
     """State of SYN flood protection and per-source limits; ``None`` if they are not configured."""
+    clients: ClientHandshakes | None = None
+    """TCP handshakes of the service's clients; ``None`` if the data plane does not count them."""
+    counters_frozen: bool = False
+    """Whether the kernel has stopped updating the traffic counters of the service and its servers."""
 
     @property
     def cannot_listen(self) -> bool:

@@ -90,9 +90,13 @@ class ActivityReader:
             for service, server in (*self._active, *checked)
             if (reason := _not_serving_reason(server))
         )
+        in_use = sum(server.established for _, server in self._active) + awaiting_fin
+        unconfirmed = sum(counts.values()) - awaiting_fin + half_open + unscanned
+        if self._snapshot.balancer.counters_frozen:  # only its expiry then shows that an entry is unused
+            in_use, unconfirmed = in_use + unconfirmed, 0
         return ServerActivity(
-            open=sum(server.established for _, server in self._active) + awaiting_fin,
-            unconfirmed=sum(counts.values()) - awaiting_fin + half_open + unscanned + copies,
+            open=in_use,
+            unconfirmed=unconfirmed + copies,
             traffic=sum(real.packets_in + real.packets_out + real.bytes_in + real.bytes_out for _, real in servers),
             accepting=next((_label(service, real) for service, real in servers if real.gets_connections), ""),
             not_serving=next(not_serving, "") if servers else "the server is no longer configured",

@@ -649,6 +649,8 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Why the data plane cannot be updated; empty if it works."""
     connection_log: ConnectionLogSnapshot | None = None
     """State of the connection log, if one is in effect."""
+    counters_frozen: bool = False
+    """Whether the kernel has stopped updating the traffic counters (``net.ipv4.vs.run_estimation`` is 0)."""
     plane_attachments: tuple[str, ...] = ()
     """Attachment points of the data plane (interfaces and hooks), as text."""
     plane_notes: tuple[str, ...] = ()

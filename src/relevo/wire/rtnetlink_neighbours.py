@@ -25,6 +25,7 @@ _NDMSG: Final = struct.Struct("=B3xiHBx")  # family, link, state, flags
 
 
 def list_entries(sequence: int, link: int, *, ipv6: bool) -> bytes:
+    """Return the request for the entries of a link, or of all links if it is 0."""
     header = _NDMSG.pack(INET6 if ipv6 else INET, 0, NONE, 0)
     return message(_RTM_GETNEIGH, LIST, sequence, header + u32(_NDA_IFINDEX, link))
 
@@ -45,6 +46,12 @@ def mac_address(replies: Iterable[Message]) -> bytes:
     """Return the MAC address in the reply to ``get_entry``. The kernel omits it from an incomplete or failed entry."""
     entries = (attributes(reply.payload[_NDMSG.size :]) for reply in replies if reply.type == _RTM_NEWNEIGH)
     return next((bytes(entry[_NDA_LLADDR]) for entry in entries if _NDA_LLADDR in entry), b"")
+
+
+def mac_addresses(replies: Iterable[Message]) -> dict[bytes, bytes]:
+    """Return the MAC addresses in the replies to ``list_entries``, by packed IP address."""
+    entries = (attributes(reply.payload[_NDMSG.size :]) for reply in replies if reply.type == _RTM_NEWNEIGH)
+    return {bytes(entry[_NDA_DST]): bytes(entry[_NDA_LLADDR]) for entry in entries if _NDA_LLADDR in entry}
 
 
 def _state_of(reply: Message) -> int:

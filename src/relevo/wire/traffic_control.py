@@ -5,12 +5,14 @@ The rtnetlink(7) requests correspond to these tc(8) commands:
     tc qdisc add dev eth0 clsact                           add_clsact
     tc filter replace dev eth0 ingress bpf da …            replace_filter
     tc filter replace dev eth0 egress bpf da bytecode …    replace_classic_filter
+    tc filter add dev eth0 egress handle … bpf da …        add_observer
 """
 
 from __future__ import annotations
 
 import struct
 import sys
+from collections.abc import Iterable
 from typing import Final
 
 from relevo.wire.netlink import (
@@ -24,6 +26,7 @@ from relevo.wire.netlink import (
     attributes,
     message,
     nested,
+    read_text,
     read_u32,
     text,
     u32,
@@ -31,6 +34,8 @@ from relevo.wire.netlink import (
 )
 
 NEW_QDISC: Final = 36
+DELETE_QDISC: Final = 37
+GET_QDISC: Final = 38
 NEW_FILTER: Final = 44
 DELETE_FILTER: Final = 45
 GET_FILTER: Final = 46
@@ -44,12 +49,15 @@ _ALL_PROTOCOLS: Final = int.from_bytes(b"\x00\x03", sys.byteorder)
 """ETH_P_ALL, in network order."""
 PRIORITY: Final = 0x7265
 """Priority of our filter, by which Relevo recognises its own: "re" in ASCII. Filters with lower numbers run before it."""
+OBSERVER_PRIORITY: Final = PRIORITY + 0x10
+"""Priority of our filters that only read packets."""
 _HANDLE: Final = 1
 """The handle of our filter within its priority. It is fixed, so that a new filter replaces the old one."""
 
 _TCA_KIND, _TCA_OPTIONS = 1, 2
 _TCA_BPF_CLASSID, _TCA_BPF_FD, _TCA_BPF_NAME, _TCA_BPF_FLAGS, _TCA_BPF_ID = 3, 6, 7, 8, 11
 _TCA_BPF_OPS_LEN, _TCA_BPF_OPS = 4, 5
+_TCA_BPF_FLAGS_GEN, _SKIP_HARDWARE = 9, 1
 _INSTRUCTION_BYTES: Final = 8
 _DIRECT_ACTION: Final = 1
 """The program's return value is the action for the packet, not a class id."""
@@ -61,6 +69,33 @@ _HEAD = struct.Struct("=BxxxiIII")
 def add_clsact(sequence: int, index: int) -> bytes:
     """Return the request for a ``clsact`` qdisc on an interface; it fails with EEXIST if there is one."""
     return message(NEW_QDISC, ADD, sequence, _HEAD.pack(0, index, _CLSACT, _CLSACT_PARENT, 0) + text(_TCA_KIND, "clsact"))
+
+
+def delete_clsact(sequence: int, index: int) -> bytes:
+    body = _HEAD.pack(0, index, _CLSACT, _CLSACT_PARENT, 0) + text(_TCA_KIND, "clsact")
+    return message(DELETE_QDISC, ACKED_REQUEST, sequence, body)
+
+
+def list_qdiscs(sequence: int) -> bytes:
+    return message(GET_QDISC, LIST, sequence, _HEAD.pack(0, 0, 0, 0, 0))
+
+
+def interfaces_with(qdisc: str, replies: Iterable[Message]) -> set[int]:
+    """Return the interfaces that have this type of qdisc in the replies to ``list_qdiscs``."""
+    matching = (reply for reply in replies if read_text(attributes(reply.payload[_HEAD.size :]).get(_TCA_KIND)) == qdisc)
+    return {unpack(_HEAD, reply.payload, "qdisc")[1] for reply in matching}
+
+
+def add_observer(sequence: int, index: int, hook: int, program: int, handle: int) -> bytes:
+    """Return the request that attaches the BPF program with the descriptor ``program`` at ``OBSERVER_PRIORITY``."""
+    options = u32(_TCA_BPF_FD, program) + text(_TCA_BPF_NAME, "relevo") + u32(_TCA_BPF_FLAGS, _DIRECT_ACTION)
+    options += u32(_TCA_BPF_FLAGS_GEN, _SKIP_HARDWARE)
+    body = _head(index, OBSERVER_PRIORITY, handle, hook) + text(_TCA_KIND, "bpf") + nested(_TCA_OPTIONS, options)
+    return message(NEW_FILTER, ADD, sequence, body)
+
+
+def delete_observer(sequence: int, index: int, hook: int, handle: int) -> bytes:
+    return message(DELETE_FILTER, ACKED_REQUEST, sequence, _head(index, OBSERVER_PRIORITY, handle, hook) + text(_TCA_KIND, "bpf"))
 
 
 def replace_filter(sequence: int, index: int, priority: int, program: int, name: str) -> bytes:
@@ -83,9 +118,8 @@ def delete_filters(sequence: int, index: int, priority: int, hook: int = INGRESS
     return message(DELETE_FILTER, ACKED_REQUEST, sequence, _head(index, priority, 0, hook) + text(_TCA_KIND, "bpf"))
 
 
-def list_filters(sequence: int, index: int) -> bytes:
-    """Return the request for the filters of incoming packets."""
-    return message(GET_FILTER, LIST, sequence, _HEAD.pack(0, index, 0, INGRESS, 0))
+def list_filters(sequence: int, index: int, hook: int = INGRESS) -> bytes:
+    return message(GET_FILTER, LIST, sequence, _HEAD.pack(0, index, 0, hook, 0))
 
 
 def priority_of(reply: Message) -> int:

@@ -242,6 +242,10 @@ def test_activity_has_every_counter_and_searches_only_the_entries_of_the_server(
         )
     label = "10.0.0.1:0 of TCP 192.0.2.80:400-500: it is set to drain"
     assert reader.activity(counts) == ServerActivity(open=1, unconfirmed=7, traffic=43_210, not_serving=label)
+    shown = node(*services)
+    frozen = replace(shown, balancer=replace(shown.balancer, counters_frozen=True))
+    activity = ActivityReader(frozen, [ServerOverride(NAME, "10.0.0.1:0", ServerMode.DRAIN)]).activity(counts)
+    assert (activity.open, activity.unconfirmed) == (8, 0)
     assert str(RemainingCapacity("web", 1, 1, 1, False)).endswith("; 1 connection is still open")
 
 

@@ -3,14 +3,27 @@
 from __future__ import annotations
 
 import contextlib
+import socket
+from collections.abc import Collection
 from typing import Final
 
-from relevo.host.network.netlink import ROUTE, NetlinkSocket
+from relevo.host.network.netlink import ROUTE, NetlinkSocket, request_once
 from relevo.wire import rtnetlink_neighbours, rtnetlink_routes
 from relevo.wire.netlink import Malformed
 
 MAX_LISTED: Final = 16
 """Maximum number of neighbours that ``probe_candidates`` returns. Only a few are probed, but some may be peer nodes."""
+
+
+def mac_addresses(addresses: Collection[str]) -> dict[str, bytes]:
+    """Return the MAC addresses that the kernel has for these neighbours, on any link."""
+    found: dict[str, bytes] = {}
+    for ipv6 in {":" in address for address in addresses}:
+        family = socket.AF_INET6 if ipv6 else socket.AF_INET
+        with contextlib.suppress(OSError, Malformed):
+            entries = rtnetlink_neighbours.mac_addresses(request_once(ROUTE, rtnetlink_neighbours.list_entries, 0, ipv6=ipv6))
+            found |= {socket.inet_ntop(family, packed): mac for packed, mac in entries.items()}
+    return {address: found[address] for address in addresses if address in found}
 
 
 class NeighbourTable:

@@ -22,7 +22,7 @@ from relevo.model import Forwarding
 from relevo.model.path_check import TIMEOUT_CAUSES, ClientSample, PathResult, PathStatus
 from relevo.model.problem_kinds import Level
 from relevo.model.reason import ReasonKind
-from relevo.model.service_table import Handshakes, ServiceState
+from relevo.model.service_table import ClientHandshakes, Handshakes, ServiceState
 from relevo.node.balancer.inputs import CountersRead, Diagnosed
 from relevo.node.balancer.traffic_problems import MIN_HANDSHAKES, mostly_fail
 
@@ -60,8 +60,10 @@ class _Interval(NamedTuple):
     handshakes: Handshakes | None
     succeeded: int
     """At most this many clients have connected."""
-    counts_half_open: bool
-    has_only_syns: bool
+    has_only_syns: bool = False
+    """Whether the packets have the size of SYNs. This is used only beside a count of half-open connections."""
+    has_other_traffic: bool = False
+    """Whether there are more packets than the failing handshakes explain."""
 
     @classmethod
     def between(cls, earlier: ServiceState | None, state: ServiceState) -> _Interval:
@@ -69,19 +71,36 @@ class _Interval(NamedTuple):
         before = {server.server.endpoint: server for server in earlier.servers}
         pairs = [(server, before.get(server.server.endpoint)) for server in state.servers]
         handshakes = [new.handshakes.since((old and old.handshakes) or _NONE) for new, old in pairs if new.handshakes]
+        total = sum(handshakes, _NONE) if len(handshakes) == len(pairs) else None
+        if state.clients is not None:
+            if state.clients.arrived:
+                return cls._of_clients(state.clients.since(earlier.clients or ClientHandshakes()), total, earlier, state)
+            total = None  # the clients may use an interface that is not observed
         half_open = [new.half_open - ((old and old.half_open) or 0) for new, old in pairs if new.half_open is not None]
         connections = max(0, state.traffic.connections - earlier.traffic.connections)
         packets, size = state.traffic.packets_in - earlier.traffic.packets_in, state.traffic.bytes_in - earlier.traffic.bytes_in
         smallest, largest = SYN_BYTES[state.service.key.is_ipv6]
         has_only_syns = 0 < packets <= MAX_SYNS * connections and smallest * packets <= size <= largest * packets
-        total = sum(handshakes, _NONE) if len(handshakes) == len(pairs) else None
         succeeded = connections if total is None else total.succeeded
         # NAT counts a success at the server's reply, even if that never reaches the client.
         if packets > 0 and all(server.server.forwarding in _TRANSLATING for server in state.servers):
             succeeded = min(succeeded, max(0, state.traffic.packets_out - earlier.traffic.packets_out))
             if 0 < sum(half_open) <= connections:
                 succeeded = min(succeeded, connections - sum(half_open))
-        return cls(connections, total, succeeded, bool(half_open), has_only_syns)
+        return cls(connections, total, succeeded, has_only_syns=has_only_syns and bool(half_open))
+
+    @classmethod
+    def _of_clients(
+        cls, new: ClientHandshakes, total: Handshakes | None, earlier: ServiceState, state: ServiceState
+    ) -> _Interval:
+        """Use the observed handshakes. The traffic counters of IPVS are up to two seconds older, so they only supplement them."""
+        connections = new.forwarded
+        if new.arrived and not new.forwarded:  # IPVS also counts the SYNs that it could not send
+            connections = max(0, state.traffic.connections - earlier.traffic.connections)
+        answered = connections if total is None else total.succeeded + total.refused
+        has_requests = state.traffic.packets_in - earlier.traffic.packets_in > MAX_SYNS * connections
+        has_replies = state.traffic.packets_out - earlier.traffic.packets_out > MAX_SYNS * answered
+        return cls(connections, total, new.completed, has_other_traffic=has_requests or has_replies)
 
 
 class _Failures(msgspec.Struct):
@@ -92,6 +111,8 @@ class _Failures(msgspec.Struct):
     handshakes: Handshakes = _NONE
     is_estimate: bool = False
     """Whether only the size of their packets suggests that they have failed."""
+    has_other_traffic: bool = False
+    """Whether established connections carried data when the latest of them began."""
 
 
 class ServiceEvidence(msgspec.Struct, gc=False):
@@ -118,7 +139,7 @@ class ServiceEvidence(msgspec.Struct, gc=False):
     @classmethod
     def starting_at(cls, state: ServiceState) -> ServiceEvidence:
         has_served = any(server.handshakes and server.handshakes.succeeded for server in state.servers)
-        return cls(has_served=has_served, _state=state if state.traffic.connections else None)
+        return cls(has_served=has_served, _state=state if _has_had_clients(state) else None)
 
     @property
     def needs_diagnosis(self) -> bool:
@@ -146,12 +167,13 @@ class ServiceEvidence(msgspec.Struct, gc=False):
 
     def update(self, state: ServiceState, now: float) -> None:
         """Record a reading of the counters."""
-        if self._state is None and not state.traffic.connections and not state.refused and self.verdict is None:
+        if self._state is None and not _has_had_clients(state) and not state.refused and self.verdict is None:
             return
         earlier, self._state = self._state, state
         if state.refused != (earlier.refused if earlier else {}):
             self._refused_at = now
-        if (earlier and earlier.traffic) != state.traffic or self._failures is not None:
+        has_changed = earlier is None or (earlier.traffic, earlier.clients) != (state.traffic, state.clients)
+        if has_changed or self._failures is not None:
             self._count(_Interval.between(earlier, state), now)
         if self.diagnosed_at <= self._served_at < now and self._was_steady(now):
             self._is_suspect = True  # the clients of a busy service have just stopped succeeding, or arriving
@@ -161,7 +183,7 @@ class ServiceEvidence(msgspec.Struct, gc=False):
     def _count(self, new: _Interval, now: float) -> None:
         succeeded = new.succeeded
         # The half-open connections stop growing when the first ones expire, so an outage then continues by this estimate.
-        is_estimate = bool(succeeded) and new.has_only_syns and (not new.counts_half_open or self.verdict is not None)
+        is_estimate = bool(succeeded) and new.has_only_syns and self.verdict is not None
         if succeeded and not is_estimate:
             was_flooded, self._is_flooded = self._is_flooded, new.handshakes is not None and new.handshakes.failed > succeeded
             if self.verdict is not None and self.verdict.by_path_check:
@@ -176,6 +198,7 @@ class ServiceEvidence(msgspec.Struct, gc=False):
         if new.connections:
             self._failures = self._failures or _Failures(now)
             self._failures.last_at, self._failures.is_estimate, self._is_suspect = now, is_estimate, True
+            self._failures.has_other_traffic = new.has_other_traffic
         if self._failures is not None:
             self._failures.connections += new.connections
             self._failures.handshakes += new.handshakes or _NONE
@@ -205,12 +228,20 @@ class ServiceEvidence(msgspec.Struct, gc=False):
             protection = state.flood_protection
             is_restricted = read.denies_clients or bool(protection and (protection.up or protection.limited_sources))
             verdict = self._of_dropped_clients(sample, now, is_restricted=is_restricted)
-        if verdict is not None:
+        if verdict is not None and not self._is_ban(sample, statuses):
             self.verdict, self._verdict_at = verdict, now
         elif self.verdict is not None and (
             self.verdict.by_path_check or (sample and sample.addresses and not sample.are_failing)
         ):
             self.reset()
+
+    def _is_ban(self, sample: ClientSample | None, statuses: set[PathStatus]) -> bool:
+        """Whether the servers may only be rejecting a few addresses, while they serve others on established connections."""
+        if self._failures is None or not self._failures.has_other_traffic:
+            return False
+        if self._check_passes and PathStatus.FAILED in statuses:
+            return False
+        return sample is None or (sample.fault is None and sample.addresses < FEW_ADDRESSES)
 
     def _by_path_check(self, paths: Sequence[PathResult], sample: ClientSample | None, now: float) -> Verdict | None:
         """Return the verdict for a check that has failed with all servers, unless they may only be dropping the check."""
@@ -277,6 +308,10 @@ class ServiceEvidence(msgspec.Struct, gc=False):
 
     def _was_steady(self, now: float) -> bool:
         return now - self._steady_at <= STEADY_S
+
+
+def _has_had_clients(state: ServiceState) -> bool:
+    return bool(state.traffic.connections or (state.clients and state.clients.arrived))
 
 
 def _most_common_cause(paths: Sequence[PathResult]) -> ReasonKind:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.planes.build_objects import Target, build
-from relevo.planes.ebpf.object_paths import PROGRAMS, SOURCES, object_file, source_file
+from relevo.planes.ebpf.object_paths import ALL_OBJECTS, SOURCES, object_file, source_file
 from relevo.planes.ebpf.stack_depth import Chain, call_chains, stack_bytes
 
 MAX_STACK_BYTES: Final = 448
@@ -91,7 +91,7 @@ def _describe(chain: Chain) -> str:
 
 def main() -> int:
     sources = tuple(SOURCES.iterdir())
-    return build(Target(object_file(program), sources, partial(_commands, program), check_stack) for program in PROGRAMS)
+    return build(Target(object_file(program), sources, partial(_commands, program), check_stack) for program in ALL_OBJECTS)
 
 
 if __name__ == "__main__":

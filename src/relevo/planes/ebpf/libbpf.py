@@ -63,7 +63,7 @@ def library() -> ctypes.CDLL:
     try:
         libbpf = ctypes.CDLL("libbpf.so.1", use_errno=True)
     except OSError as error:
-        raise PlaneError("the ebpf data plane requires libbpf.so.1", hint="Debian: apt-get install libbpf1") from error
+        raise PlaneError("eBPF programs require libbpf.so.1", hint="Debian: apt-get install libbpf1") from error
     for name, (result, arguments) in _SIGNATURES.items():
         function = getattr(libbpf, name)
         function.restype, function.argtypes = result, arguments

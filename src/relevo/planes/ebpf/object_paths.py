@@ -11,6 +11,9 @@ OBJECTS: Final = HERE / "objects"
 REQUIRED: Final = ("control", "tc", "xdp", "bare")
 PROGRAMS: Final = (*REQUIRED, "filters")
 """Kernels before Linux 6.4 reject ``filters``; the data plane then runs without it."""
+IPVS_HANDSHAKES: Final = "ipvs_handshakes"
+"""The object that observes handshakes for the ipvs data plane."""
+ALL_OBJECTS: Final = (*PROGRAMS, IPVS_HANDSHAKES)
 _SOURCE_NAMES: Final = {"bare": "l3_device", "filters": "netfilter"}
 """The source files that are not named after their program, whose name is also that of its pin."""
 

@@ -1,90 +1,183 @@
-"""Infers the results of TCP handshakes from the traffic counters of IPVS, which does not count them.
+"""Observes how the TCP handshakes of clients end, which IPVS does not count, with eBPF programs that only read packets.
 
-IPVS sees a server's replies only with NAT. If such a server was given new connections between two readings, then:
-
-    it has sent nothing                  all of these handshakes have failed
-    it has sent only resets              it has refused all of them
-    it has sent anything else            they are counted as succeeded
-
-A reset is recognised by its size: it has no TCP options, whereas a SYN-ACK has at least one. Any other packet of the server hides
-the failures of that interval, so they are a lower bound. The kernel updates its counters every two seconds.
+The observation is optional, so its failures never affect the table. What it cannot count is ``None``, and the log and the status
+give the cause.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
-from typing import Final, NamedTuple
+import contextlib
+import math
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
+from relevo.errors import HostError, PlaneError
+from relevo.host.network.local_addresses import local_addresses
+from relevo.host.network.neighbour_table import mac_addresses
 from relevo.model import Forwarding, Protocol
-from relevo.model.scheduling import ANY_HASH, Trait, has_trait
-from relevo.model.service_table import Handshakes, ServerKey, ServerState, ServiceEntry, ServiceState, Traffic
+from relevo.model.service_table import ServerKey, ServiceState
+from relevo.planes.interface import PlaneEvent
+from relevo.planes.ipvs import handshake_filters
+from relevo.planes.ipvs.handshake_filters import Filters
+from relevo.planes.ipvs.handshake_keys import Addresses, Keys, Table
+from relevo.planes.ipvs.handshake_maps import HandshakeMaps
+from relevo.planes.run_in_thread import in_thread
+from relevo.wire.netlink import Malformed
 
-RESET_BYTES: Final = {False: 40, True: 60}
-"""The size of an IP packet with a TCP header without options, by whether it is IPv6."""
-MIN_CONNECTIONS: Final = 2
-"""New connections that are needed for a result. The counters may be read between a single SYN and its reply."""
+REFRESH_S: Final = 4.0
+"""Minimum time between two inspections of the host while the table is unchanged. Every snapshot reads the table."""
+_ERRORS: Final = (PlaneError, HostError, Malformed, OSError)
 
 
-class _Reading(NamedTuple):
-    traffic: Traffic
-    handshakes: Handshakes
+class HandshakeObserver:
+    """Adds the handshake counters to the table. ``load`` needs CAP_BPF, and all other methods only CAP_NET_ADMIN."""
 
+    def __init__(self, report: Callable[[PlaneEvent], None]) -> None:
+        self.notes: tuple[str, ...] = ()
+        """What is not observed, and why."""
+        self._report = report
+        self._observation: _Observation | None = None
+        self._load_error = ""
+        self._lock = threading.Lock()
 
-class HandshakeEstimator:
-    """Compares each reading of the table with the previous one."""
+    def load(self) -> None:
+        try:
+            handshake_filters.remove_abandoned()
+            self._observation = _Observation(self._report)
+        except _ERRORS as error:
+            self._load_error = _cause(error)
 
-    def __init__(self) -> None:
-        self._readings: dict[ServerKey, _Reading] = {}
-        self._failing: dict[ServerKey, None] = {}
-        self._has_failing = asyncio.Event()
+    def update(self, table: Sequence[ServiceState], floating: frozenset[str]) -> list[ServiceState]:
+        """Observe the TCP services of ``table`` from now on, and return it with their counters. This blocks."""
+        entries = [(state.service, [each.server for each in state.servers]) for state in table if _is_tcp(state)]
+        if self._observation is None:
+            self._set_notes([_note(self._load_error)] if entries and self._load_error else [])
+            return list(table)
+        with self._lock:
+            try:
+                self._set_notes(self._observation.update(entries, floating))
+            except _ERRORS as error:
+                self._set_notes([f"cannot update the observation of handshakes: {_cause(error)}"])
+            return [self._observation.with_counters(state) if _is_tcp(state) else state for state in table]
 
-    def update(self, table: Iterable[ServiceState]) -> list[ServiceState]:
-        """Return the table with the handshakes of its NAT servers."""
-        previous, self._readings = self._readings, {}
-        return [
-            replace(state, servers=tuple(self._update_server(state.service, server, previous) for server in state.servers))
-            if state.service.key.protocol is Protocol.TCP
-            else state
-            for state in table
-        ]
-
-    def _update_server(self, service: ServiceEntry, server: ServerState, previous: dict[ServerKey, _Reading]) -> ServerState:
-        if server.server.forwarding is not Forwarding.NAT:
-            return server
-        key = service.key
-        name = (key, server.server.endpoint)
-        reading = previous.get(name) or _Reading(server.traffic, Handshakes())
-        before, now, counted = reading.traffic, server.traffic, reading.handshakes
-        new = now.connections - before.connections
-        packets, size = now.packets_out - before.packets_out, now.bytes_out - before.bytes_out
-        if new <= 0 or packets < 0:  # ``ipvsadm -Z`` makes the counters decrease
-            reading = _Reading(now, counted)
-        elif size > packets * RESET_BYTES[key.is_ipv6]:
-            reading = _Reading(now, replace(counted, succeeded=counted.succeeded + new))
-        elif new >= MIN_CONNECTIONS:
-            refused = min(packets, new)
-            confirmed = counted.confirmed + _confirmed(service, new - refused, refused)
-            counted = Handshakes(counted.succeeded, counted.failed + new - refused, counted.refused + refused, confirmed)
-            reading = _Reading(now, counted)
-            self._failing[name] = None
-            self._has_failing.set()
-        self._readings[name] = reading
-        return replace(server, handshakes=reading.handshakes)
+    def _set_notes(self, notes: Sequence[str]) -> None:
+        for note in notes:
+            if note not in self.notes:
+                self._report(PlaneEvent(f"ipvs: {note}"))
+        self.notes = tuple(notes)
 
     async def failing_servers(self) -> list[ServerKey]:
-        """Wait until ``update`` has found servers whose handshakes are unsuccessful, and return them."""
-        await self._has_failing.wait()
-        self._has_failing.clear()
-        failing, self._failing = self._failing, {}
-        return list(failing)
+        """Wait for notifications from the programs, and return their servers. Without the programs, wait forever."""
+        observation = self._observation
+        if observation is None:
+            return await asyncio.Future[list[ServerKey]]()
+        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(observation.maps.ring.descriptor, readable.set)
+        try:
+            await readable.wait()
+        finally:
+            loop.remove_reader(observation.maps.ring.descriptor)
+        return await in_thread(self._notified_servers, observation)
+
+    def _notified_servers(self, observation: _Observation) -> list[ServerKey]:
+        with self._lock:
+            return observation.notified_servers()
+
+    def close(self) -> None:
+        """Unload the programs. A filter that cannot be removed only counts, and ``IpvsPlane.remove`` reports it."""
+        with self._lock:
+            if self._observation is None:
+                return
+            self._observation.close()
+            self._observation = None
+        with contextlib.suppress(*_ERRORS):
+            handshake_filters.remove_abandoned()
 
 
-def _confirmed(service: ServiceEntry, failed: int, refused: int) -> int:
-    """Return the failures that neither a port scan nor forged SYNs can concentrate on one server."""
-    if not service.key.endpoint.port:
-        return 0
-    follows_source = has_trait(service.scheduler, ANY_HASH | Trait.DESTINATION_CACHE) or service.persistence_timeout_s
-    return refused if follows_source else failed + refused
+class _Observation:
+    """Keeps the records and the filters of the loaded programs in line with the table and the host."""
+
+    def __init__(self, report: Callable[[PlaneEvent], None]) -> None:
+        self.maps = HandshakeMaps()
+        self._filters = Filters(self.maps.programs)
+        self._report = report
+        self._table: Table = []
+        self._addresses = Addresses()
+        self._keys = Keys(self._table, self._addresses)
+        self._without_room = 0
+        self._refreshed_at = -math.inf
+
+    def update(self, table: Table, floating: frozenset[str]) -> list[str]:
+        """Return what is not observed, and why."""
+        now = time.monotonic()
+        self.maps.expire()
+        if table != self._table or now - self._refreshed_at >= REFRESH_S:
+            self._set_keys(table, Addresses(frozenset(local_addresses()), floating, self._macs(table)))
+            for name in self._filters.update(handshake_filters.select_interfaces() if table else ()):
+                self._report(PlaneEvent(f"ipvs: restored the tc filters that observe handshakes on {name}", restored=True))
+            self._refreshed_at = now
+        notes = [_note(cause, f" on {name}") for name, cause in self._filters.failures.items()]
+        if self._without_room:
+            notes.append(_note(f"the limit is {self.maps.capacity}", f" for {self._without_room} services and servers"))
+        return notes
+
+    def _macs(self, table: Table) -> Mapping[str, bytes]:
+        """Return the MAC addresses of the DR servers. A server keeps its last one, and its counters, when its entry expires."""
+        direct = {server.endpoint.address for _, servers in table for server in servers if server.forwarding is Forwarding.DR}
+        known = {**self._addresses.macs, **mac_addresses(direct)}
+        return {address: known[address] for address in direct & known.keys()}
+
+    def _set_keys(self, table: Table, addresses: Addresses) -> None:
+        if (table, addresses) != (self._table, self._addresses) or self._without_room:
+            self._keys = Keys(table, addresses)
+            self._without_room = self.maps.set_keys(self._keys.all)
+            self._table, self._addresses = table, addresses
+
+    def with_counters(self, state: ServiceState) -> ServiceState:
+        if not self._filters.attached:
+            return state
+        key = state.service.key
+        servers = tuple(
+            replace(server, handshakes=self.maps.of_server(self._keys.servers.get((key, server.server.endpoint), 0)))
+            for server in state.servers
+        )
+        return replace(state, servers=servers, clients=self.maps.of_service(self._keys.services.get(key, 0)))
+
+    def notified_servers(self) -> list[ServerKey]:
+        notified = [self._keys.all[key] for key in self.maps.notified_keys() if key in self._keys.all]
+        if not all(notified):  # a service has sent a SYN to an unknown MAC address
+            self._set_keys(self._table, self._addresses._replace(macs=self._macs(self._table)))
+        return [server for servers in notified for server in servers]
+
+    def close(self) -> None:
+        self._filters.close()
+        self.maps.close()
+
+
+def limitations() -> list[str]:
+    """Return what a daemon with the privileges of this process could not observe, and why. This changes nothing."""
+    try:
+        HandshakeMaps().close()
+        blocked = handshake_filters.interfaces_with("ingress")
+        links = handshake_filters.select_interfaces()
+    except _ERRORS as error:
+        return [_note(_cause(error))]
+    return [_note(handshake_filters.INGRESS_QDISC, f" on {link.name}") for link in links if link.index in blocked]
+
+
+def _is_tcp(state: ServiceState) -> bool:
+    return state.service.key.protocol is Protocol.TCP
+
+
+def _note(cause: str, scope: str = "") -> str:
+    return f"no passive checks or handshake counters{scope}: {cause}"
+
+
+def _cause(error: Exception) -> str:
+    """Return the first line of an error. The others are the verifier's log."""
+    return str(error).partition("\n")[0]

@@ -46,12 +46,12 @@ from relevo.model.service_table import (
 from relevo.planes.capacity import FixedCapacity
 from relevo.planes.ephemeral_ports import EphemeralPorts
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
-from relevo.planes.ipvs import convert, listing
+from relevo.planes.ipvs import convert, frozen_counters, handshake_filters, listing
 from relevo.planes.ipvs.automatic_sysctls import AutomaticSysctls
 from relevo.planes.ipvs.commands import command_of, precheck, refusal_of
 from relevo.planes.ipvs.end_local_clients import end_local_clients
 from relevo.planes.ipvs.groups import Groups
-from relevo.planes.ipvs.handshakes import HandshakeEstimator
+from relevo.planes.ipvs.handshakes import HandshakeObserver
 from relevo.planes.ipvs.kernel import SYSCTLS, KernelIpvs, read_sysctl
 from relevo.planes.ipvs.kernel_sync import KernelSync
 from relevo.planes.ipvs.nat_support import NatOwner, NatSupport
@@ -112,7 +112,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         self._configured: frozenset[ServiceKey] = frozenset()
         self._automatic_sysctls = AutomaticSysctls(SYSCTLS)
         self._sync = KernelSync(self._with_kernel, self._automatic_sysctls, self._queue_event)
-        self._handshakes = HandshakeEstimator()
+        self._handshakes = HandshakeObserver(self._queue_event)
         self._groups = Groups(self._read_service, self._write, self._queue_event)
         self._nat = NatSupport(owner or NatOwner(), SYSCTLS, self._queue_event)
         self._kernel_ports = EphemeralPorts()
@@ -130,6 +130,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
     def prepare(self, owner: tuple[int, int]) -> None:
         """The balancer keeps CAP_NET_ADMIN, which is all that the table itself needs."""
         self._nat.prepare()
+        self._handshakes.load()
 
     # -- the table ---------------------------------------------------------------------------------------------
 
@@ -141,13 +142,12 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
 
     async def observe(self) -> list[ServiceState]:
         """Return the kernel's services, including those of other programs, except for unsupported protocols."""
-        table = self._handshakes.update(await self._with_kernel(self._observe))
+        table = await self._with_kernel(self._observe)
         foreign = {state.service.key for state in table} - self._configured
         await self._sync.observe(self._own(table), foreign, self._floating)
         return table
 
     async def failing_servers(self) -> list[ServerKey]:
-        """Wait until ``observe`` finds such servers: the kernel sends no notifications."""
         return await self._handshakes.failing_servers()
 
     def _observe(self, kernel: KernelIpvs) -> list[ServiceState]:
@@ -160,7 +160,11 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         self._removed.observe(own, is_large=self._is_large)
         servers = (server.server.endpoint.address for state in table for server in state.servers)
         self._events += self._kernel_ports.exclude_services((state.service.key for state in table), servers)
-        return table
+        if frozen_counters.are_frozen():
+            self._events.append(frozen_counters.PROBLEM)
+            table = [msgspec.structs.replace(state, counters_frozen=True) for state in table]
+        counted = {state.service.key: state for state in self._handshakes.update(self._own(table), self._floating)}
+        return [counted.get(state.service.key, state) for state in table]
 
     def _read_table(self, kernel: KernelIpvs) -> list[ServiceState]:
         keyed = ((convert.key_of(service.identity), service) for service in kernel.services())
@@ -369,8 +373,8 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         return events
 
     def attachments(self) -> tuple[str, ...]:
-        """Return nothing: IPVS works on every interface."""
-        return ()
+        """Return where handshakes are not observed. IPVS itself works on every interface."""
+        return self._handshakes.notes
 
     def drop_counters(self) -> dict[str, int]:
         """Return nothing: the kernel has no such counters."""
@@ -381,6 +385,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         await self._removed.close()
         self._nat.source_nat.close()
         self._close_socket()
+        self._handshakes.close()
 
     def _close_socket(self) -> None:
         if self._kernel is not None:
@@ -411,6 +416,10 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         await self.close()
         self._automatic_sysctls.restore()
         self._sysctls.set(())
+        try:
+            handshake_filters.remove_abandoned()
+        except OSError as error:
+            raise PlaneError(f"ipvs: cannot remove the tc filters that observe handshakes: {error.strerror}") from error
 
     async def _with_kernel(self, work: Callable[[KernelIpvs], Result]) -> Result:
         """Run ``work`` in a thread, because ten thousand servers take 0.1 s; turn its errors into ``PlaneError``."""

@@ -9,6 +9,7 @@ from relevo.model.problem_kinds import Level
 from relevo.model.reason import Reason
 from relevo.model.reason import ReasonKind as Cause
 from relevo.model.service_table import (
+    ClientHandshakes,
     FloodProtectionState,
     Handshakes,
     LimitedSource,
@@ -77,9 +78,11 @@ def quiet(*arguments, **options):
 
 
 @pytest.mark.parametrize(("key", "sizes"), [(KEY, range(57, 65)), (OTHER, range(77, 85))])
-def test_connections_with_few_packets_of_the_size_of_a_syn_are_no_successes(key, sizes):
+def test_connections_with_few_packets_of_the_size_of_a_syn_do_not_end_an_outage(key, sizes):
     def is_suspect(packets, size):
-        return Service(key=key, handshakes=False).read(served=2, packets=packets, size=size).evidence.needs_path_check
+        service = Service(key=key, half_open=0)
+        service.evidence.verdict = Verdict(Cause.REPLIES_LOST, WARNING)
+        return service.read(served=2, packets=packets, size=size).evidence.needs_path_check
 
     assert [size for size in range(50, 90) if is_suspect(4, size)] == list(sizes)
     assert [packets for packets in range(20) if is_suspect(packets, sizes[0])] == list(range(1, 17))
@@ -236,10 +239,50 @@ def test_proxy_needs_no_sample_for_a_critical_verdict():
 
 def test_estimate_from_packet_sizes_continues_a_critical_verdict_but_does_not_begin_one():
     syns = {"served": 3, "packets": 3, "size": 60}
-    assert Service().read(**syns).diagnose(PASSES, sample=FAILING).level is WARNING
+    assert Service(half_open=0).read(**syns).diagnose(PASSES, sample=FAILING) is None
+    service = Service().read(failed=3)
+    assert service.diagnose(PASSES, sample=FAILING)
+    assert service.read(**syns).evidence.verdict is None
     service = Service(half_open=0).read(failed=3)
     service.diagnose(PASSES, sample=FAILING)
     assert service.read(**syns).diagnose(PASSES, sample=FAILING) == Verdict(Cause.REPLIES_LOST, CRITICAL)
+
+
+@pytest.mark.parametrize(
+    ("clients", "connections", "expected"),
+    [
+        pytest.param((8, 7, 3), 0, (False, True), id="failing before IPVS counts them"),
+        pytest.param((8, 4, 3), 3, (False, True), id="IPVS cannot send them"),
+        pytest.param((8, 4, 3), 0, (False, False), id="dropped by the firewall"),
+        pytest.param((5, 4, 3), 3, (False, False), id="IPVS counts earlier ones"),
+        pytest.param((8, 7, 4), 3, (True, False), id="one completes"),
+        pytest.param((1, 1, 1), 0, (True, False), id="counters were reset"),
+        pytest.param((0, 0, 0), 3, (True, False), id="none was ever observed"),
+    ],
+)
+def test_observed_clients_take_precedence_over_the_traffic_counters(clients, connections, expected):
+    service = Service()
+    service.state = replace(service.state, clients=ClientHandshakes(5, 4, 3), traffic=Traffic())
+    service.evidence = evidence = ServiceEvidence.starting_at(service.state)
+    service.read(forged=connections, clients=ClientHandshakes(*clients))
+    assert (evidence.has_served, evidence.needs_path_check) == expected
+
+
+@pytest.mark.parametrize(
+    ("traffic", "paths", "sample", "is_outage"),
+    [
+        ({"packets": 24}, [PASSES], FAILING, True),
+        ({"packets": 25}, [PASSES], replace(FAILING, addresses=2), False),
+        ({"replies": 1}, [FAILS], None, False),
+        ({"replies": 8, "served": 1}, [PASSES], FAILING, True),
+        ({"replies": 1}, [PASSES], replace(FAILING, addresses=3), True),
+        ({"replies": 1}, [PASSES], replace(FAILING, fault=Cause.NO_ROUTE_TO_CLIENTS), True),
+        ({"replies": 1}, [PASSES, FAILS], FAILING, True),
+    ],
+)
+def test_few_failing_addresses_beside_established_traffic_are_no_outage(traffic, paths, sample, is_outage):
+    service = Service().read(failed=3, clients=ClientHandshakes(3, 3), **traffic)
+    assert bool(service.diagnose(*paths, sample=sample)) is is_outage
 
 
 @pytest.mark.parametrize(("addresses", "level"), [(2, None), (3, WARNING), (9, WARNING), (10, CRITICAL)])

@@ -8,7 +8,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, VirtualAddr
 from relevo.model.path_check import ClientSample, PathResult, PathStatus
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import Handshakes, Traffic
+from relevo.model.service_table import ClientHandshakes, Handshakes, Traffic
 from relevo.node.balancer.effects import ReconcileTable, StartDiagnosis
 from relevo.node.balancer.inputs import CountersRead, Diagnosed
 from relevo.node.balancer.outages import OutageMonitor
@@ -71,6 +71,9 @@ class Node(Scenario):
             for state, (handshakes, half_open) in zip(table.servers, counted, strict=False)
         )
         state = replace(table, servers=servers, traffic=self.traffic)
+        if self.is_ipvs:
+            begun = self.traffic.connections
+            state = replace(state, clients=ClientHandshakes(begun, begun, begun - self.half_open))
         effects = self.host.recorder.receive(
             CountersRead((state,), denies_clients=self.denies, discarded=self.discarded), self.host.now
         )
@@ -167,7 +170,7 @@ def test_steady_service_whose_replies_stop_reaching_the_clients_stays_critical()
     assert node.run(1, served=20).problem is None
 
 
-def test_direct_routing_without_handshake_counters_is_suspected_by_its_packet_sizes():
+def test_direct_routing_without_counters_per_server_is_suspected_by_the_handshakes_of_its_clients():
     node = Node(FAILS, FAILING, forwarding=Forwarding.DR, is_ipvs=True).run(3, served=20)
     assert not node.diagnoses
     assert node.run(1, failing=20).problem == NO_RETURN_ROUTE

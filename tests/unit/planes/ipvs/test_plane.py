@@ -26,7 +26,7 @@ from relevo.model.service_table import (
     SyncTask,
     TraceDecision,
 )
-from relevo.planes.ipvs import convert
+from relevo.planes.ipvs import convert, frozen_counters
 from relevo.planes.ipvs.plane import IpvsPlane
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Command, Counters, Destination
@@ -48,6 +48,17 @@ def table(plane: IpvsPlane, *operations: Operation) -> dict[ServiceEntry, list[S
     """Apply operations and return the observed table."""
     assert asyncio.run(plane.apply(operations)) == []
     return {state.service: [server.server for server in state.servers] for state in asyncio.run(plane.observe())}
+
+
+@pytest.mark.parametrize(("value", "is_frozen"), [(None, False), ("1", False), ("0", True)])
+def test_counters_are_frozen_while_the_estimator_is_off(monkeypatch, tmp_path, value, is_frozen):
+    monkeypatch.setattr(frozen_counters, "SYSCTLS", tmp_path)
+    if value:
+        (tmp_path / "run_estimation").write_text(f"{value}\n")
+    plane = IpvsPlane()
+    table(plane, AddService(ServiceEntry(key=WEB)))
+    assert asyncio.run(plane.observe())[0].counters_frozen is is_frozen
+    assert (frozen_counters.PROBLEM in plane.events()) is is_frozen
 
 
 @pytest.mark.parametrize(

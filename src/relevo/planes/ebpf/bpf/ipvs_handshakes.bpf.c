@@ -1,0 +1,565 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Counts the results of the TCP handshakes that the kernel's IPVS forwards. These tc programs never change or drop a packet.
+ * They belong to the ipvs data plane; planes/ipvs/handshake_maps.py has the other side of the maps.
+ *
+ *     ingress   the client's SYN                starts a handshake, and identifies the service
+ *     egress    the same sequence number        identifies the server: by address (NAT), outer address (TUN) or MAC address (DR)
+ *     egress    SYN-ACK, reset or ICMP error    the server has accepted or refused; not visible with DR and TUN
+ *     ingress   the client's next segment       completes the handshake
+ *
+ * All maps are arrays, so the daemon needs no bpf(2) after loading. There are no locks: a collision or a race loses or repeats
+ * the result of one handshake.
+ */
+#include "kernel.h"
+
+#define HANDSHAKE_BITS 14
+#define BUCKET_BITS 13
+#define RECORDS 32768
+#define MAX_CHAIN 24 /* the mean length is 4 when all records are in use */
+#define TIMEOUT_MS 3000
+#define RETRANSMISSION_MS 875 /* slightly less than TCP's first timeout (RFC 6298 §2.1) */
+#define LATE_RETRANSMISSION_MS 1250
+#define NOTIFICATION_INTERVAL_MS 1000
+#define MAX_FIRST_WINDOW 65535
+#define GOLDEN_RATIO 0x9e3779b97f4a7c15ULL
+
+enum { SYN = 0x02, RST = 0x04, ACK = 0x10 };
+enum { ICMP_UNREACHABLE = 3, ICMP_FRAGMENTATION_NEEDED = 4, ICMPV6_UNREACHABLE = 1, ICMP_LENGTH = 8 };
+enum { FRAGMENT_OFFSET = 0x1fff, GRE_HAS_CHECKSUM = 0x80, GUE_MAX_WORDS = 0x1f };
+/* The last part of a key that has no port. */
+enum { KEY_MARK_IPV4 = 0x10000, KEY_MARK_IPV6, KEY_MAC, KEY_TUNNEL, KEY_LOCAL };
+
+static __u64 (*coarse_time_ns)(void) = (void *)BPF_FUNC_ktime_get_coarse_ns;
+
+/* The counters of a service or a server. The daemon links the records of a bucket. Record 0 stands for none. */
+struct record {
+	__u64 key;
+	__u32 next;
+	__u32 notified_at;
+	__u32 waiting_since; /* the first SYN since the server's last success, or 0 */
+	union {
+		struct {
+			__u64 arrived, forwarded, completed;
+		};
+		struct {
+			__u64 succeeded, failed, refused, confirmed;
+		};
+	};
+};
+
+struct handshake {
+	__u32 flow; /* 0 once the handshake is complete or refused */
+	__u32 sequence;
+	__u32 virtual; /* the low half of the key of the VIP and port */
+	__u32 begun_at;
+	__u16 service, server;
+	__u8 is_waiting; /* the server's result is not counted yet; the daemon clears this after TIMEOUT_MS */
+	__u8 is_forwarded;
+	__u8 is_port_known; /* a handshake has completed on this port, so this one is no port scan */
+	__u8 is_client_known; /* the client has completed a handshake or retransmitted as TCP does, so it is not forged */
+};
+
+#define ARRAY(name, value_type, entries)                                                                              \
+	struct {                                                                                                      \
+		NUMBER(type, BPF_MAP_TYPE_ARRAY);                                                                     \
+		NUMBER(map_flags, BPF_F_MMAPABLE);                                                                    \
+		NUMBER(max_entries, entries);                                                                         \
+		TYPE(key, __u32);                                                                                     \
+		TYPE(value, value_type);                                                                              \
+	} name SEC(".maps")
+
+ARRAY(records, struct record, RECORDS);
+ARRAY(buckets, __u64, 1 << BUCKET_BITS); /* the first record of each chain */
+ARRAY(handshakes, struct handshake, 1 << HANDSHAKE_BITS); /* by flow */
+ARRAY(flows, __u64, 1 << BUCKET_BITS); /* by the sequence number of the SYN, which no forwarding method changes */
+ARRAY(known, __u64, 1 << BUCKET_BITS); /* the clients and ports of completed handshakes */
+
+/* The numbers of servers that may have failed, and of services that have an unidentified server. */
+struct {
+	NUMBER(type, BPF_MAP_TYPE_RINGBUF);
+	NUMBER(max_entries, 1 << 16);
+} notifications SEC(".maps");
+
+/* An IP header and the start of its payload. An IPv6 address is reduced to 64 bits. */
+struct datagram {
+	__u64 source, destination;
+	__u32 protocol, payload_offset, is_ipv6;
+	const union payload {
+		struct {
+			__be16 source_port, destination_port;
+			__be32 sequence, acknowledged;
+			__u8 length, flags;
+		} tcp;
+		struct {
+			__u8 type, code;
+		} icmp;
+		struct {
+			__u8 flags, version;
+			__be16 ethertype;
+		} gre;
+		struct {
+			struct udphdr udp;
+			__u8 words, protocol;
+			__be16 flags;
+		} gue;
+	} *payload;
+};
+
+/* The ends of a connection, as the client sees them. */
+struct ends {
+	__u64 client, virtual;
+	__be16 client_port, virtual_port;
+};
+
+/* -- keys and lookups ----------------------------------------------------------------------------------------------- */
+
+INLINE __u64 mix(__u64 value)
+{
+	value = (value ^ value >> 32) * GOLDEN_RATIO;
+	return value ^ value >> 32;
+}
+
+INLINE __u64 key_of(__u64 service_key, __u64 address, __u32 port)
+{
+	return mix(mix(service_key + address) + port);
+}
+
+INLINE __u64 reduce_ipv6(__u64 first, __u64 second)
+{
+	return be64(first) * GOLDEN_RATIO + be64(second);
+}
+
+/* The port is added last, so that neighbouring ports of one client never collide. The highest bit keeps the result from being 0. */
+INLINE __u32 flow_of(struct ends ends)
+{
+	__u32 hash = (ends.client * GOLDEN_RATIO + ends.virtual + ends.virtual_port) * GOLDEN_RATIO >> 32;
+
+	return (hash + be16(ends.client_port)) | 1U << 31;
+}
+
+INLINE void *slot_at(void *array, __u32 hash, int bits)
+{
+	__u32 index = hash & ((1 << bits) - 1);
+
+	return bpf_map_lookup_elem(array, &index);
+}
+
+INLINE struct record *record_at(__u32 number)
+{
+	return number ? bpf_map_lookup_elem(&records, &number) : 0;
+}
+
+GLOBAL int find_record(__u64 key)
+{
+	__u64 *first = slot_at(&buckets, key, BUCKET_BITS);
+	__u32 number = first ? *first : 0;
+
+	for (int step = 0; step < MAX_CHAIN; step++) {
+		struct record *record = record_at(number);
+
+		if (!record)
+			break;
+		if (record->key == key)
+			return number;
+		number = record->next;
+	}
+	return 0;
+}
+
+/* Returns the record of an address and port, or else that of the address with port 0. */
+INLINE __u32 find_endpoint(__u64 service_key, __u64 address, __u32 port)
+{
+	return find_record(key_of(service_key, address, port)) ?: find_record(key_of(service_key, address, 0));
+}
+
+INLINE struct handshake *find_handshake(__u32 flow)
+{
+	struct handshake *h = slot_at(&handshakes, flow, HANDSHAKE_BITS);
+
+	return h && h->flow == flow ? h : 0;
+}
+
+INLINE int is_known(__u32 hash)
+{
+	__u64 *slot = slot_at(&known, hash, BUCKET_BITS);
+
+	return slot && *slot == hash;
+}
+
+INLINE void mark_known(__u32 hash)
+{
+	__u64 *slot = slot_at(&known, hash, BUCKET_BITS);
+
+	if (slot && *slot != hash) /* an unchanged cache line stays shared */
+		*slot = hash;
+}
+
+/* -- counting ------------------------------------------------------------------------------------------------------- */
+
+#define COUNT(counter) __sync_fetch_and_add(&(counter), 1)
+
+INLINE __u32 now_ms(void)
+{
+	return coarse_time_ns() / 1000000;
+}
+
+/* If the ring is full, a later packet repeats the notification. */
+INLINE void notify(struct record *record, __u32 number)
+{
+	__u32 now = now_ms();
+
+	if (now - record->notified_at < NOTIFICATION_INTERVAL_MS)
+		return;
+	record->notified_at = now;
+	bpf_ringbuf_output(&notifications, &number, sizeof(number), 0);
+}
+
+/* Returns the server for which a result is to be counted: at most once for each handshake. */
+INLINE struct record *stop_waiting(struct handshake *h)
+{
+	if (!h->is_waiting)
+		return 0;
+	h->is_waiting = 0;
+	return record_at(h->server);
+}
+
+INLINE void count_success(struct handshake *h)
+{
+	struct record *server = stop_waiting(h);
+
+	if (!server)
+		return;
+	COUNT(server->succeeded);
+	server->waiting_since = 0;
+}
+
+INLINE void count_refusal(struct handshake *h)
+{
+	struct record *server = stop_waiting(h);
+
+	h->flow = 0;
+	if (!server)
+		return;
+	COUNT(server->refused);
+	if (h->is_port_known)
+		COUNT(server->confirmed);
+	notify(server, h->server);
+}
+
+INLINE void count_timeout(struct handshake *h)
+{
+	struct record *server = stop_waiting(h);
+
+	if (!server)
+		return;
+	COUNT(server->failed);
+	if (h->is_port_known && h->is_client_known)
+		COUNT(server->confirmed);
+}
+
+INLINE void assign_service(struct handshake *h, __u32 number)
+{
+	struct record *service = record_at(number);
+
+	if (!service)
+		return;
+	h->service = number;
+	COUNT(service->arrived);
+}
+
+INLINE void assign_server(struct handshake *h, struct record *service, __u32 number)
+{
+	COUNT(service->forwarded);
+	h->server = number;
+	h->is_forwarded = 1;
+	h->is_waiting = number != 0;
+}
+
+/* -- the steps of a handshake. Each may run twice for a packet that passes stacked interfaces. ------------------------- */
+
+/* Whether `number` is a sequence number shortly after the client's SYN, which may carry data. */
+INLINE int follows_syn(const struct handshake *h, __u32 number)
+{
+	return number - h->sequence - 1 <= MAX_FIRST_WINDOW;
+}
+
+/* A SYN without a service also starts a handshake, because the firewall has not set its mark yet. */
+GLOBAL int on_client_syn(__u32 flow, __u32 sequence, __u64 client, __u64 virtual, __u32 port)
+{
+	struct handshake *h = slot_at(&handshakes, flow, HANDSHAKE_BITS);
+	__u64 *by_sequence = slot_at(&flows, mix(sequence), BUCKET_BITS);
+	__u32 now = now_ms(), age;
+
+	if (!h || !by_sequence)
+		return 0;
+	*by_sequence = flow;
+	age = now - h->begun_at;
+	if (h->flow == flow && h->sequence == sequence) {
+		if (age >= RETRANSMISSION_MS && age <= LATE_RETRANSMISSION_MS)
+			h->is_client_known = 1;
+		return 0;
+	}
+	if (age >= TIMEOUT_MS) /* the result of a younger handshake in this slot stays unknown */
+		count_timeout(h);
+	*h = (struct handshake){.flow = flow, .sequence = sequence, .virtual = key_of(0, virtual, port), .begun_at = now};
+	h->is_port_known = is_known(h->virtual);
+	h->is_client_known = is_known(mix(client));
+	assign_service(h, find_endpoint(0, virtual, port));
+	return 0;
+}
+
+/* A reset also shows that the client has received a SYN-ACK: that is how a half-open health check ends. */
+GLOBAL int on_client_continues(__u32 flow, __u32 sequence, __u64 client)
+{
+	struct handshake *h = find_handshake(flow);
+	struct record *service;
+
+	if (!h || !follows_syn(h, sequence))
+		return 0;
+	h->flow = 0;
+	service = record_at(h->service);
+	if (!service)
+		return 0;
+	COUNT(service->completed);
+	count_success(h);
+	mark_known(h->virtual);
+	mark_known(mix(client));
+	return 0;
+}
+
+/* Handles a SYN that leaves for `address` and `port`, in a frame for `mac`. `mark_key` is 0 without a firewall mark. */
+GLOBAL int on_forwarded_syn(__u32 sequence, __u64 mark_key, __u64 address, __u32 port, __u64 mac)
+{
+	__u64 *flow = slot_at(&flows, mix(sequence), BUCKET_BITS);
+	struct handshake *h = flow && *flow ? find_handshake(*flow) : 0;
+	struct record *service, *server;
+
+	if (!h || h->sequence != sequence)
+		return 0;
+	if (!h->is_forwarded) {
+		if (mark_key) /* IPVS also prefers the service of a mark */
+			assign_service(h, find_record(mark_key));
+		service = record_at(h->service);
+		if (!service)
+			return 0;
+		if ((__u32)key_of(0, address, port) == h->virtual)
+			assign_server(h, service, find_record(key_of(service->key, mac, KEY_MAC)));
+		else
+			assign_server(h, service, find_endpoint(service->key, address, port));
+		if (!h->server)
+			notify(service, h->service);
+	}
+	server = record_at(h->server);
+	if (!server || !h->is_waiting)
+		return 0;
+	if (!server->waiting_since)
+		server->waiting_since = now_ms();
+	else if (now_ms() - server->waiting_since >= RETRANSMISSION_MS)
+		notify(server, h->server);
+	return 0;
+}
+
+/* The SYN for a server on this node never leaves, so a reply that `is_local` identifies that server. */
+GLOBAL int on_reply(__u32 flow, __u32 acknowledged, __u32 is_refusal, __u32 is_local)
+{
+	struct handshake *h = find_handshake(flow);
+	struct record *service = h ? record_at(h->service) : 0;
+
+	if (!service || !follows_syn(h, acknowledged))
+		return 0;
+	if (is_local && !h->is_forwarded) {
+		__u32 server = find_record(key_of(service->key, 0, KEY_LOCAL));
+
+		if (server)
+			assign_server(h, service, server);
+	}
+	if (is_refusal)
+		count_refusal(h);
+	else
+		count_success(h);
+	return 0;
+}
+
+/* -- packets -------------------------------------------------------------------------------------------------------- */
+
+/* Returns `size` bytes of the packet. They are copied to `buffer` only if the driver has left them outside the linear data. */
+INLINE const void *bytes_at(struct __sk_buff *skb, __u64 offset, __u32 size, void *buffer)
+{
+	const void *start = (void *)(long)skb->data + offset;
+
+	if (likely(start + size <= (void *)(long)skb->data_end))
+		return start;
+	return bpf_skb_load_bytes(skb, offset, buffer, size) ? 0 : buffer;
+}
+
+/* Reads the IP header at `offset`, and returns whether there is one. `buffer` has the size of an IPv6 header. */
+INLINE int parse(struct __sk_buff *skb, __u32 offset, __u32 ethertype, struct datagram *d, void *buffer)
+{
+	if (ethertype == be16(ETH_P_IP)) {
+		const struct iphdr *ip = bytes_at(skb, offset, sizeof(*ip), buffer);
+
+		if (!ip || ip->frag_off & be16(FRAGMENT_OFFSET))
+			return 0;
+		*d = (struct datagram){be32(ip->saddr), be32(ip->daddr), ip->protocol, offset + ip->ihl * 4, 0, 0};
+	} else if (ethertype == be16(ETH_P_IPV6)) {
+		const struct ipv6hdr *ip = bytes_at(skb, offset, sizeof(*ip), buffer);
+		const __u64 *halves;
+
+		if (!ip)
+			return 0;
+		halves = (const __u64 *)&ip->saddr;
+		*d = (struct datagram){reduce_ipv6(halves[0], halves[1]), reduce_ipv6(halves[2], halves[3]), ip->nexthdr,
+				       offset + sizeof(*ip), 1, 0};
+	} else {
+		return 0;
+	}
+	d->payload = bytes_at(skb, d->payload_offset, sizeof(*d->payload), buffer);
+	return d->payload != 0;
+}
+
+INLINE __u32 ethertype_of(__u32 protocol)
+{
+	if (protocol == IPPROTO_IPIP)
+		return be16(ETH_P_IP);
+	return protocol == IPPROTO_IPV6 ? be16(ETH_P_IPV6) : 0;
+}
+
+/* Replaces `d` with the datagram inside it, and returns whether it has one of the tunnel types of IPVS. */
+INLINE int parse_tunnel(struct __sk_buff *skb, struct datagram *d, void *buffer)
+{
+	__u32 offset = d->payload_offset, ethertype = ethertype_of(d->protocol);
+
+	if (d->protocol == IPPROTO_GRE) {
+		ethertype = d->payload->gre.ethertype;
+		offset += d->payload->gre.flags & GRE_HAS_CHECKSUM ? 8 : 4;
+	} else if (d->protocol == IPPROTO_UDP) {
+		ethertype = ethertype_of(d->payload->gue.protocol);
+		offset += sizeof(d->payload->gue) + (d->payload->gue.words & GUE_MAX_WORDS) * 4;
+	}
+	return parse(skb, offset, ethertype, d, buffer);
+}
+
+INLINE int is_unreachable_error(const struct datagram *d)
+{
+	if (d->protocol == IPPROTO_ICMPV6)
+		return d->payload->icmp.type == ICMPV6_UNREACHABLE;
+	if (d->protocol != IPPROTO_ICMP)
+		return 0;
+	return d->payload->icmp.type == ICMP_UNREACHABLE && d->payload->icmp.code != ICMP_FRAGMENTATION_NEEDED;
+}
+
+INLINE struct ends ends_of_request(const struct datagram *d)
+{
+	return (struct ends){d->source, d->destination, d->payload->tcp.source_port, d->payload->tcp.destination_port};
+}
+
+INLINE struct ends ends_of_reply(const struct datagram *d)
+{
+	return (struct ends){d->destination, d->source, d->payload->tcp.destination_port, d->payload->tcp.source_port};
+}
+
+INLINE void on_client_segment(struct ends ends, __u32 flags, __u32 sequence)
+{
+	__u32 flow = flow_of(ends);
+
+	if (unlikely(flags == SYN))
+		on_client_syn(flow, sequence, ends.client, ends.virtual, be16(ends.virtual_port));
+	else if (unlikely(find_handshake(flow)))
+		on_client_continues(flow, sequence, ends.client);
+}
+
+INLINE __u64 join_words(__u32 first, __u32 second)
+{
+	return (__u64)second << 32 | first;
+}
+
+/* The segments of a client on this node pass no ingress hook, and IPVS has translated them. Their socket still has the VIP. */
+INLINE void on_local_segment(struct __sk_buff *skb, const struct datagram *d, __u32 flags, __u32 sequence)
+{
+	const volatile struct bpf_sock *socket = skb->sk;
+	struct ends ends = ends_of_request(d);
+
+	if (!socket)
+		return;
+	ends.virtual_port = socket->dst_port;
+	if (d->is_ipv6)
+		ends.virtual = reduce_ipv6(join_words(socket->dst_ip6[0], socket->dst_ip6[1]),
+					   join_words(socket->dst_ip6[2], socket->dst_ip6[3]));
+	else
+		ends.virtual = be32(socket->dst_ip4);
+	on_client_segment(ends, flags, sequence);
+}
+
+/* Handles a TCP segment that leaves this node for `address` and `port`. */
+INLINE void on_outgoing_segment(struct __sk_buff *skb, const struct datagram *d, __u64 address, __u32 port)
+{
+	__u32 flags = d->payload->tcp.flags & (SYN | RST | ACK), is_local = !skb->ingress_ifindex, sequence;
+	__u64 mac = 0, mark_key = 0;
+
+	if (likely(flags == ACK && !is_local))
+		return;
+	sequence = be32(d->payload->tcp.sequence);
+	if (flags == (SYN | ACK) || flags == (RST | ACK))
+		on_reply(flow_of(ends_of_reply(d)), be32(d->payload->tcp.acknowledged), flags & RST, is_local);
+	if (is_local)
+		on_local_segment(skb, d, flags, sequence);
+	if (flags != SYN)
+		return;
+	if (skb->mark)
+		mark_key = key_of(0, skb->mark, d->is_ipv6 ? KEY_MARK_IPV6 : KEY_MARK_IPV4);
+	bpf_skb_load_bytes(skb, 0, &mac, ETH_ALEN); /* without an Ethernet header, these bytes match no server */
+	on_forwarded_syn(sequence, mark_key, address, port, mac);
+}
+
+INLINE int observe_ingress(struct __sk_buff *skb, __u32 offset)
+{
+	__u64 buffer[sizeof(struct ipv6hdr) / 8];
+	struct datagram d;
+
+	if (parse(skb, offset, skb->protocol, &d, buffer) && d.protocol == IPPROTO_TCP)
+		on_client_segment(ends_of_request(&d), d.payload->tcp.flags & (SYN | RST | ACK), be32(d.payload->tcp.sequence));
+	return TC_ACT_UNSPEC;
+}
+
+INLINE int observe_egress(struct __sk_buff *skb, __u32 offset)
+{
+	__u64 buffer[sizeof(struct ipv6hdr) / 8], destination;
+	struct datagram d;
+
+	if (!parse(skb, offset, skb->protocol, &d, buffer))
+		return TC_ACT_UNSPEC;
+	destination = d.destination;
+	if (likely(d.protocol == IPPROTO_TCP)) {
+		on_outgoing_segment(skb, &d, destination, be16(d.payload->tcp.destination_port));
+	} else if (is_unreachable_error(&d)) {
+		if (parse(skb, d.payload_offset + ICMP_LENGTH, skb->protocol, &d, buffer) && d.protocol == IPPROTO_TCP)
+			on_reply(flow_of(ends_of_request(&d)), be32(d.payload->tcp.sequence) + 1, 1, 0);
+	} else if (parse_tunnel(skb, &d, buffer) && d.protocol == IPPROTO_TCP) {
+		on_outgoing_segment(skb, &d, destination, KEY_TUNNEL);
+	}
+	return TC_ACT_UNSPEC;
+}
+
+SEC("tc") int relevo_in(struct __sk_buff *skb)
+{
+	return observe_ingress(skb, ETH_HLEN);
+}
+
+SEC("tc") int relevo_out(struct __sk_buff *skb)
+{
+	return observe_egress(skb, ETH_HLEN);
+}
+
+/* For interfaces without an Ethernet header. */
+SEC("tc") int relevo_in_l3(struct __sk_buff *skb)
+{
+	return observe_ingress(skb, 0);
+}
+
+SEC("tc") int relevo_out_l3(struct __sk_buff *skb)
+{
+	return observe_egress(skb, 0);
+}
+
+char license_string[] SEC("license") = "Dual BSD/GPL";

@@ -1,0 +1,167 @@
+"""Loads ``ipvs_handshakes.bpf.c``, and accesses its maps as shared memory, which needs no privileges after loading."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections import Counter
+from collections.abc import Collection, Iterator
+from ctypes import Structure, c_uint8, c_uint16, c_uint32, c_uint64, sizeof
+from typing import Final, NamedTuple
+
+from relevo.errors import PlaneError
+from relevo.host.processes import privileges
+from relevo.model.service_table import ClientHandshakes, Handshakes
+from relevo.planes.ebpf.libbpf import Object
+from relevo.planes.ebpf.mmap_array import MmapArray
+from relevo.planes.ebpf.object_paths import IPVS_HANDSHAKES, object_file
+from relevo.planes.ebpf.requirements import MISSING_CAPABILITIES
+from relevo.planes.ebpf.ring_buffer import RingBuffer
+from relevo.planes.ebpf.syscall import Map, program_id
+
+TIMEOUT_MS: Final = 3000
+"""A handshake without a result has failed after this time. The programs have the same constant."""
+_NOTIFICATION_SIZE: Final = 4
+
+
+class Record(Structure):
+    _fields_ = (
+        ("key", c_uint64),
+        ("next", c_uint32),
+        ("notified_at", c_uint32),
+        ("waiting_since", c_uint32),
+        ("counters", c_uint64 * 4),
+    )
+
+
+class Handshake(Structure):
+    _fields_ = (
+        ("flow", c_uint32),
+        ("sequence", c_uint32),
+        ("virtual", c_uint32),
+        ("begun_at", c_uint32),
+        ("service", c_uint16),
+        ("server", c_uint16),
+        ("is_waiting", c_uint8),
+        ("is_forwarded", c_uint8),
+        ("is_port_known", c_uint8),
+        ("is_client_known", c_uint8),
+    )
+
+
+class _Bucket(Structure):
+    _fields_ = (("next", c_uint64),)
+
+
+class Program(NamedTuple):
+    descriptor: int
+    id: int
+
+
+class HandshakeMaps:
+    """The loaded programs, and a record of counters for each key (``handshake_keys``). ``PlaneError`` if loading fails."""
+
+    def __init__(self) -> None:
+        if not privileges.can_load_bpf():
+            raise PlaneError(MISSING_CAPABILITIES)
+        with contextlib.closing(Object(object_file(IPVS_HANDSHAKES))) as loaded:
+            loaded.load()
+            self.programs = {name: Program(each, program_id(each)) for name, each in loaded.program_descriptors().items()}
+            self.maps = {name: Map(descriptor) for name, descriptor in loaded.map_descriptors().items()}
+        self.capacity = self.maps["records"].max_entries - 1
+        self.ring = RingBuffer(self.maps["notifications"], _NOTIFICATION_SIZE)
+        self._records = MmapArray(self.maps["records"], Record)
+        self._buckets = MmapArray(self.maps["buckets"], _Bucket)
+        self._numbers: dict[int, int] = {}  # by key
+        self._highest = 0
+        # A number is reused only when no handshake waits for it, so that a new server never gets the failures of another.
+        self._released: set[int] = set()
+        self._free: set[int] = set()
+        # The results of ``expire``, by number. This process cannot add to the shared counters atomically.
+        self._failed: Counter[int] = Counter()
+        self._confirmed: Counter[int] = Counter()
+
+    def close(self) -> None:
+        self.ring.close()
+        for each in self.maps.values():
+            each.close()
+        for program in self.programs.values():
+            os.close(program.descriptor)
+
+    # -- records -----------------------------------------------------------------------------------------------
+
+    def set_keys(self, keys: Collection[int]) -> int:
+        """Keep records for exactly these keys; return the number of keys for which there is no room."""
+        for key in self._numbers.keys() - keys:
+            self._unlink(key)
+        for key in keys:
+            if key not in self._numbers and (number := self._allocate()):
+                self._link(key, number)
+        return len(keys) - len(self._numbers)
+
+    def _allocate(self) -> int:
+        if self._free:
+            return self._free.pop()
+        if self._highest == self.capacity:
+            return 0
+        self._highest += 1
+        return self._highest
+
+    def _bucket(self, key: int) -> _Bucket:
+        return self._buckets[key % self.maps["buckets"].max_entries]
+
+    def _link(self, key: int, number: int) -> None:
+        record, bucket = self._records[number], self._bucket(key)
+        memoryview(record).cast("B")[:] = bytes(Record(key, bucket.next))
+        del self._failed[number], self._confirmed[number]
+        bucket.next = self._numbers[key] = number  # last, because the programs can now find the record
+
+    def _unlink(self, key: int) -> None:
+        number = self._numbers.pop(key)
+        previous: _Bucket | Record = self._bucket(key)
+        while previous.next != number:
+            previous = self._records[previous.next]
+        previous.next = self._records[number].next
+        self._released.add(number)
+
+    def of_service(self, key: int) -> ClientHandshakes | None:
+        number = self._numbers.get(key)
+        return None if number is None else ClientHandshakes(*self._records[number].counters[:3])
+
+    def of_server(self, key: int) -> Handshakes | None:
+        number = self._numbers.get(key)
+        if number is None:
+            return None
+        succeeded, failed, refused, confirmed = self._records[number].counters
+        return Handshakes(succeeded, failed + self._failed.get(number, 0), refused, confirmed + self._confirmed.get(number, 0))
+
+    def notified_keys(self) -> list[int]:
+        """Remove the pending notifications, and return the keys of their records."""
+        numbers = dict.fromkeys(int.from_bytes(record, "little") for record in self.ring.read(self.ring.capacity))
+        return [self._records[number].key for number in numbers]
+
+    # -- timeouts ----------------------------------------------------------------------------------------------
+
+    def expire(self) -> None:
+        """Count the handshakes that have timed out. The programs count only those whose slot they need."""
+        awaited = set()
+        for handshake in self.waiting():
+            begun_at = handshake.begun_at  # before the clock is read, so that the age cannot be negative
+            if (time.monotonic_ns() // 1_000_000 - begun_at) % 2**32 < TIMEOUT_MS:
+                awaited.add(handshake.server)
+                continue
+            handshake.is_waiting = False
+            self._failed[handshake.server] += 1
+            if handshake.is_port_known and handshake.is_client_known:
+                self._confirmed[handshake.server] += 1
+        self._free |= self._released - awaited
+        self._released &= awaited
+
+    def waiting(self) -> Iterator[Handshake]:
+        """Yield the handshakes without a result. The table is mapped only meanwhile, because it adds to the memory usage."""
+        memory, size = self.maps["handshakes"].mapped(), sizeof(Handshake)
+        flags = memory[Handshake.is_waiting.offset :: size]
+        slot = -1
+        while (slot := flags.find(1, slot + 1)) >= 0:
+            yield Handshake.from_buffer(memory, slot * size)

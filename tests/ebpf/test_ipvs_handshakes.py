@@ -1,0 +1,315 @@
+"""The programs that observe handshakes for the ipvs data plane, with the packets that IPVS would receive and send."""
+
+import asyncio
+import struct
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+from scapy.layers.inet import ICMP, TCP, UDP, IPOption_NOP
+from scapy.layers.inet6 import ICMPv6DestUnreach, ICMPv6PacketTooBig
+from scapy.layers.l2 import GRE, Ether
+
+from relevo.host.network.inspect_firewall_and_routing import survey_host_network
+from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.service_table import ClientHandshakes, Handshakes, ServerState, ServiceEntry, ServiceState
+from relevo.planes.ebpf import libbpf, syscall
+from relevo.planes.ipvs import handshake_filters, handshake_maps, handshakes
+from relevo.planes.ipvs.handshakes import HandshakeObserver
+from tests.conftest import program
+from tests.ebpf.packets import CLIENT, LOCAL, SECOND, SERVER, SERVER_MAC, VIRTUAL, families, ip, server
+
+TC_ACT_UNSPEC = 2**32 - 1
+OTHER_MAC = "02:00:00:00:02:0c"
+NOTHING = Handshakes()
+NOW_NS = 2_001_000_000
+
+
+def run(name, *commands):
+    return subprocess.run(
+        [program(name), "-b", "-"], input="\n".join(commands), text=True, capture_output=True, check=True
+    ).stdout
+
+
+def service(*servers, family=4, port=80, mark=0, protocol=Protocol.TCP, **fields):
+    key = ServiceKey.of_mark(mark, ipv6=family == 6) if mark else ServiceKey(protocol, Endpoint(VIRTUAL[family], port))
+    return ServiceState(service=ServiceEntry(key=key, **fields), servers=tuple(ServerState(server=each) for each in servers))
+
+
+class Node:
+    """An observer, and the packets of the latest connection."""
+
+    def __init__(self):
+        self.events, self.table, self.client_port = [], [], 40_000
+        self.observer = HandshakeObserver(self.events.append)
+        self.observer.load()
+        self.maps = self.observer._observation.maps
+
+    def use(self, *table):
+        self.table = table
+        return self.read()
+
+    def read(self):
+        return self.observer.update(self.table, frozenset(VIRTUAL.values()))
+
+    def counters(self):
+        return [each.handshakes for state in self.read() for each in state.servers]
+
+    def notified(self):
+        return [endpoint.address for _, endpoint in self.observer._observation.notified_servers()]
+
+    def age(self, milliseconds):
+        for handshake in self.maps.waiting():
+            handshake.begun_at -= milliseconds
+        for number in self.maps._numbers.values():
+            record = self.maps._records[number]
+            record.notified_at -= milliseconds
+            record.waiting_since -= record.waiting_since and milliseconds
+
+    def send(self, packet, name="relevo_out", *, mac=SERVER_MAC, mark=0, is_local=False):
+        frame = bytes(Ether(src=OTHER_MAC, dst=mac) / packet)
+        context = struct.pack("<8xI24xI", mark, not is_local)
+        assert syscall.test_run(self.maps.programs[name].descriptor, frame, context=context)[:2] == (TC_ACT_UNSPEC, frame)
+
+    def arrive(self, family=4, port=80, client="", step=1):
+        self.client_port += step
+        self.family, self.port, self.client = family, port, client or CLIENT[family]
+        self.receive("S", 0)
+        return self
+
+    def segment(self, flags="S", offset=0, address="", port=0, source="", **fields):
+        header = TCP(sport=self.client_port % 65536, dport=port or self.port, flags=flags, seq=self.client_port * 999 + offset)
+        return ip(source or self.client, address or VIRTUAL[self.family], **fields) / header
+
+    def receive(self, flags="A", offset=1, **fields):
+        self.send(self.segment(flags, offset, **fields), "relevo_in")
+
+    def translate(self, addresses=SERVER, port=8080, source="", **options):
+        self.send(self.segment(address=addresses[self.family], port=port, source=source), **options)
+        return self
+
+    def reply(self, flags, offset=1, **options):
+        header = TCP(sport=self.port, dport=self.client_port, flags=flags, ack=self.client_port * 999 + offset)
+        self.send(ip(VIRTUAL[self.family], self.client) / header, **options)
+        return self
+
+
+@pytest.fixture
+def stopped_clock(monkeypatch):
+    """Replace each call of ``bpf_ktime_get_coarse_ns`` with a constant. ``Node.age`` then makes the stored times older."""
+    call, move, read = struct.pack("<BxxxI", 0x85, 160), struct.pack("<BxxxI", 0xB4, NOW_NS), libbpf.read_object
+    monkeypatch.setattr(libbpf, "read_object", lambda path: read(path).replace(call, move))
+    monkeypatch.setattr(handshake_maps, "time", SimpleNamespace(monotonic_ns=lambda: NOW_NS))
+
+
+@pytest.fixture
+def node(ebpf, lone_host, stopped_clock, monkeypatch):
+    monkeypatch.setattr(handshakes, "REFRESH_S", 0)
+    run("ip", f"address add {LOCAL[4]}/24 dev eth0")
+    created = Node()
+    created.use(service(server(SERVER[4])))
+    yield created
+    created.observer.close()
+
+
+@families
+def test_nat_results_are_counted_once_for_their_service_and_server(node, family):
+    first, second = server(SERVER[family]), server(SECOND[family])
+    node.use(service(first, second, family=family), service(first, family=family, port=443))
+    node.arrive(family).arrive(family, step=0).translate().translate().reply("SA").reply("SA").receive()
+    node.receive()
+    node.arrive(family).translate(source=LOCAL[family]).reply("SA")
+    node.arrive(family).reply("RA", is_local=True)  # the firewall rejects it
+    assert not node.notified()
+    node.arrive(family).translate(SECOND).reply("RA").reply("RA").receive()
+    node.arrive(family, 443).translate().reply("RA")
+    assert node.counters() == [Handshakes(2), Handshakes(refused=1, confirmed=1), Handshakes(refused=1)]
+    assert [state.clients for state in node.read()] == [ClientHandshakes(4, 3, 1), ClientHandshakes(1, 1, 0)]
+    assert asyncio.run(node.observer.failing_servers()) == [
+        (node.table[0].service.key, second.endpoint),
+        (node.table[1].service.key, first.endpoint),
+    ]
+
+
+def test_unrelated_segments_end_no_handshake(node):
+    node.arrive().translate().reply("RA", 0).reply("SA", 65537).reply("A", is_local=True).receive("R", 0)
+    node.receive(frag=1)
+    node.receive(proto=17)
+    node.receive(source=SECOND[4])
+    node.send(node.segment(offset=5, address=SERVER[4], port=8080))
+    assert (node.counters(), node.read()[0].clients) == ([NOTHING], ClientHandshakes(1, 1, 0))
+    node.receive("R", 65536, options=[IPOption_NOP()] * 4)
+    assert node.counters() == [Handshakes(1)]
+
+
+def test_only_icmp_unreachable_errors_are_refusals(node):
+    errors = {4: (ICMP(type=3, code=4), ICMP(type=11), ICMP(type=3, code=3)), 6: (ICMPv6PacketTooBig(), ICMPv6DestUnreach())}
+    for family, headers in errors.items():
+        node.use(service(server(SERVER[family]), family=family))
+        node.arrive(family).translate()
+        for header in headers:
+            assert node.counters() == [NOTHING]
+            node.send(ip(VIRTUAL[family], CLIENT[family]) / header / node.segment())
+        assert node.counters() == [Handshakes(refused=1)]
+
+
+@families
+def test_tunnel_servers_are_identified_with_every_encapsulation(node, family):
+    node.use(service(*(server(address, forwarding=Forwarding.TUN) for address in SERVER.values()), family=family))
+    protocol, ethertype = {4: (4, 0x0800), 6: (41, 0x86DD)}[family]
+    gue = [UDP() / (bytes((words, protocol, 0, 0)) + bytes(4 * words)) for words in (0, 2)]
+    for version, address in SERVER.items():
+        outer = ip(LOCAL[version], address)
+        for header in (outer, *(outer / each for each in (*gue, GRE(proto=ethertype), GRE(proto=ethertype, chksum_present=1)))):
+            node.send(header / node.arrive(family).segment())
+            node.receive()
+    assert node.counters() == [Handshakes(5)] * 2
+
+
+@families
+def test_dr_server_is_identified_once_its_mac_address_is_known_and_unique(node, family):
+    def connect(mac):
+        node.send(node.arrive(family).segment(), mac=mac)
+        node.receive()
+
+    node.use(service(*(server(each[family], forwarding=Forwarding.DR) for each in (SERVER, SECOND)), family=family))
+    run("ip", f"neighbour add {SERVER[family]} lladdr {SERVER_MAC} dev eth0")
+    connect(SERVER_MAC)
+    assert not node.notified()
+    connect(SERVER_MAC)
+    connect(OTHER_MAC)
+    run("ip", f"neighbour delete {SERVER[family]} dev eth0")
+    assert (node.counters(), node.read()[0].clients) == ([Handshakes(1), None], ClientHandshakes(3, 3, 3))
+    run("ip", *(f"neighbour replace {each[family]} lladdr {OTHER_MAC} dev eth0" for each in (SERVER, SECOND)))
+    assert node.counters() == [None, None]
+    node.arrive(family).translate(VIRTUAL, 80, mac=OTHER_MAC).reply("RA")
+    assert node.notified() == [SERVER[family], SECOND[family]]
+
+
+def test_service_is_selected_by_mark_then_port_then_wildcard(node):
+    first = server(SERVER[4])
+    marked = service(first, mark=7), service(server(SERVER[6], 0), mark=7, family=6)
+    node.use(*marked, service(first, persistence_timeout_s=9), service(first, port=0, persistence_timeout_s=9))
+    node.arrive().translate(mark=7).receive()
+    node.arrive(6).translate(mark=7).receive()
+    node.arrive().translate(mark=8).receive()
+    node.arrive().translate(port=81).receive()
+    node.arrive(port=81).translate(port=81).receive()
+    assert node.counters() == [Handshakes(1)] * 4
+
+
+def test_local_server_is_identified_by_its_reply_and_has_no_counters_behind_a_mark(node):
+    node.use(service(server("127.0.0.2"), server(SERVER[4])), service(server(LOCAL[4]), mark=7))
+    node.arrive().reply("SA", is_local=True).arrive().reply("SA")
+    node.arrive().translate().reply("SA", is_local=True)
+    node.arrive(port=81).reply("RA", is_local=True)
+    assert (node.counters(), node.read()[1].clients) == ([Handshakes(1), Handshakes(1), None], None)
+    assert node.notified() == [LOCAL[4]]
+
+
+def test_silence_is_reported_at_most_once_per_second_and_not_beside_successes(node):
+    node.arrive().translate().age(875)
+    node.arrive(step=0).translate().receive()
+    assert node.notified() == [SERVER[4]]
+    node.arrive().translate().reply("RA")
+    assert not node.notified()
+    node.arrive().translate().receive()
+    node.age(1000)
+    node.arrive().translate().translate()
+    assert not node.notified()
+    node.reply("RA")
+    assert node.notified() == [SERVER[4]]
+
+
+@pytest.mark.parametrize("is_evicted", [False, True])
+def test_timeout_is_confirmed_only_if_no_scan_or_forged_source_explains_it(node, is_evicted):
+    def time_out():
+        node.age(3000)
+        if is_evicted:
+            node.receive("S", 5)
+        return node.counters()[0]
+
+    node.use(service(server(SERVER[4], 0), port=0))
+    node.arrive().translate().receive()
+    node.arrive().translate().receive("S", 5)  # the result of an early eviction is unknown
+    node.arrive().translate().age(2999)
+    assert node.counters() == [Handshakes(1)]
+    assert time_out() == Handshakes(1, failed=1, confirmed=1)
+    node.arrive(port=81).translate()
+    assert time_out() == Handshakes(1, failed=2, confirmed=1)
+    for delay_ms, confirmed in ((874, 1), (1251, 1), (875, 2), (1250, 3)):
+        node.arrive(client="10.7.7.7").translate().age(delay_ms)
+        node.receive("S", 0)
+        assert time_out().confirmed == confirmed
+
+
+def test_new_server_gets_neither_the_counters_nor_the_late_failures_of_a_removed_one(node):
+    node.maps.capacity = 2
+    node.arrive().translate().reply("RA").arrive().translate()
+    node.use(service(server(SECOND[4])))
+    assert (node.counters(), node.notified()) == ([None], [])
+    assert node.observer.notes == ("no passive checks or handshake counters for 1 services and servers: the limit is 2",)
+    node.age(3000)
+    assert (node.counters(), node.observer.notes) == ([NOTHING], ())
+
+
+def test_record_is_found_while_others_of_its_bucket_come_and_go(node):
+    keys = list(node.maps._numbers)
+    for others in ((1, 2, 3), (1, 3), (1,), ()):
+        node.maps.set_keys([*keys, *(keys[1] ^ number << 32 for number in others)])
+        node.arrive().translate().receive()
+    assert node.counters() == [Handshakes(4)]
+
+
+def filters():
+    return run("tc", "filter show dev eth0 ingress", "filter show dev eth0 egress").count("direct-action")
+
+
+def test_filters_are_restored_and_exist_only_beside_a_tcp_service(node, monkeypatch):
+    assert (filters(), node.events, survey_host_network().tc_filter_interfaces) == (2, [], ())
+    for command in ("qdisc del dev eth0 clsact", "filter del dev eth0 egress"):
+        run("tc", command)
+        node.read()
+        node.read()
+    assert (filters(), [event.restored for event in node.events]) == (2, [True, True])
+    monkeypatch.setattr(handshakes, "REFRESH_S", 600)
+    udp = service(server(SERVER[4]), protocol=Protocol.UDP)
+    assert node.use(udp) == [udp]
+    assert "clsact" not in run("tc", "qdisc")
+
+
+def test_ingress_qdisc_is_left_alone_and_reported_once(node):
+    assert not handshakes.limitations()
+    run("tc", "qdisc del dev eth0 clsact", "qdisc add dev eth0 ingress")
+    assert node.counters() == node.counters() == [None]
+    note = "no passive checks or handshake counters on eth0: it has an ingress qdisc; replace that with clsact"
+    assert handshakes.limitations() == list(node.observer.notes) == [note]
+    assert (filters(), [(event.text, event.subject) for event in node.events]) == (0, [(f"ipvs: {note}", "")])
+
+
+def test_only_abandoned_filters_are_removed(node):
+    other = Node()
+    other.use(*node.table)
+    assert filters() == 4
+    other.observer._observation.close()  # as at a kill
+    last = Node()
+    assert filters() == 2
+    last.observer.close()
+    run("tc", 'filter add dev eth0 egress bpf da bytecode "1,6 0 0 0"')
+    node.observer.close()
+    assert filters() == 1
+
+
+def test_failures_leave_the_table_intact_and_give_their_cause(node, monkeypatch):
+    def fail():
+        raise OSError("no buffer\nsecond line")
+
+    monkeypatch.setattr(handshake_filters, "list_links", fail)
+    assert (node.counters(), node.observer.notes) == ([NOTHING], ("cannot update the observation of handshakes: no buffer",))
+    monkeypatch.setattr(handshake_maps.privileges, "can_load_bpf", lambda: False)
+    observer = HandshakeObserver(node.events.append)
+    observer.load()
+    assert (observer.update([], frozenset()), observer.notes) == ([], ())
+    assert observer.update(node.table, frozenset()) == list(node.table)
+    assert list(observer.notes) == handshakes.limitations()
+    assert "CAP_BPF" in observer.notes[0]
