@@ -3,6 +3,7 @@
  *
  *     crr serve PORT                       responds on every address
  *     crr ask ADDRESS PORT SECONDS COUNT   keeps COUNT connections in progress; prints the completed ones per second
+ *     crr keep ADDRESS PORT SECONDS COUNT  repeats the exchange on COUNT connections (TCP_RR); prints the exchanges per second
  *
  * A web server and its client cost more CPU than the director between them, whereas this program costs little more than TCP
  * itself. The server closes first, so TIME_WAIT stays on its side and the client's ports are free immediately.
@@ -21,6 +22,7 @@
 
 #define BACKLOG 1024
 #define BATCH 64
+#define KEEP 'k' /* a request after which the connection stays open */
 
 static int queue;
 
@@ -48,8 +50,8 @@ static int serve(struct sockaddr_in address)
                     watch(peer, EPOLLIN);
                 continue;
             }
-            if (read(peer, &byte, 1) == 1)
-                (void)!write(peer, &byte, 1);
+            if (read(peer, &byte, 1) == 1 && write(peer, &byte, 1) == 1 && byte == KEEP)
+                continue;
             close(peer);
         }
 }
@@ -68,12 +70,12 @@ static double now(void)
     return at.tv_sec + at.tv_nsec / 1e9;
 }
 
-static void run_client(struct sockaddr_in address, int seconds, int concurrency)
+static void run_client(struct sockaddr_in address, double seconds, int concurrency, char request)
 {
     double started = now(), deadline = started + seconds;
     struct epoll_event ready[BATCH], wanted = {.events = EPOLLIN};
     long done = 0;
-    char bytes[2] = "x";
+    char bytes[2] = {request};
 
     for (int number = 0; number < concurrency; number++)
         start_connection(&address);
@@ -86,6 +88,8 @@ static void run_client(struct sockaddr_in address, int seconds, int concurrency)
                 continue;
             }
             done += read(peer, bytes, sizeof bytes) == 1;
+            if (request == KEEP && write(peer, bytes, 1) == 1)
+                continue;
             close(peer);
             start_connection(&address);
         }
@@ -102,9 +106,9 @@ int main(int count, char **arguments)
         address.sin_port = htons(atoi(arguments[2]));
         return serve(address);
     }
-    if (count != 6 || strcmp(arguments[1], "ask") || !inet_aton(arguments[2], &address.sin_addr))
-        return fprintf(stderr, "crr serve PORT | crr ask ADDRESS PORT SECONDS COUNT\n"), 2;
+    if (count != 6 || (strcmp(arguments[1], "ask") && strcmp(arguments[1], "keep")) || !inet_aton(arguments[2], &address.sin_addr))
+        return fprintf(stderr, "crr serve PORT | crr ask|keep ADDRESS PORT SECONDS COUNT\n"), 2;
     address.sin_port = htons(atoi(arguments[3]));
-    run_client(address, atoi(arguments[4]), atoi(arguments[5]));
+    run_client(address, atof(arguments[4]), atoi(arguments[5]), strcmp(arguments[1], "keep") ? 'x' : KEEP);
     return 0;
 }
