@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.planes.interface import PlaneEvent
-from relevo.planes.ipvs.kernel import SYSCTLS
+from relevo.planes.ipvs.kernel import read_sysctl
 
 PROBLEM: Final = PlaneEvent(
     "net.ipv4.vs.run_estimation is 0, so the traffic counters and rates do not change; set it to 1", subject="counters"
@@ -13,7 +13,4 @@ PROBLEM: Final = PlaneEvent(
 
 
 def are_frozen() -> bool:
-    try:
-        return (SYSCTLS / "run_estimation").read_text(encoding="ascii").strip() == "0"
-    except FileNotFoundError:  # before Linux 5.16
-        return False
+    return read_sysctl("run_estimation") == "0"

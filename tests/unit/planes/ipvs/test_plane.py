@@ -15,6 +15,7 @@ from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceK
 from relevo.model.service_table import (
     AddServer,
     AddService,
+    ClientHandshakes,
     DeleteServer,
     EditServer,
     EditService,
@@ -22,6 +23,7 @@ from relevo.model.service_table import (
     Operation,
     ServerEntry,
     ServiceEntry,
+    ServiceState,
     SyncRole,
     SyncTask,
     TraceDecision,
@@ -50,9 +52,19 @@ def table(plane: IpvsPlane, *operations: Operation) -> dict[ServiceEntry, list[S
     return {state.service: [server.server for server in state.servers] for state in asyncio.run(plane.observe())}
 
 
+def test_handshakes_are_observed_only_for_configured_services(monkeypatch):
+    def count(observer, states, floating):
+        return [ServiceState(service=state.service, clients=ClientHandshakes()) for state in states]
+
+    monkeypatch.setattr("relevo.planes.ipvs.handshakes.HandshakeObserver.update", count)
+    plane = IpvsPlane()
+    plane.set_configured(frozenset([WEB]))
+    table(plane, AddService(ServiceEntry(key=WEB)), AddService(ServiceEntry(key=DNS)))
+    assert {state.service.key: state.clients for state in asyncio.run(plane.observe())} == {WEB: ClientHandshakes(), DNS: None}
+
+
 @pytest.mark.parametrize(("value", "is_frozen"), [(None, False), ("1", False), ("0", True)])
-def test_counters_are_frozen_while_the_estimator_is_off(monkeypatch, tmp_path, value, is_frozen):
-    monkeypatch.setattr(frozen_counters, "SYSCTLS", tmp_path)
+def test_counters_are_frozen_while_the_estimator_is_off(tmp_path, value, is_frozen):
     if value:
         (tmp_path / "run_estimation").write_text(f"{value}\n")
     plane = IpvsPlane()
