@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import statistics
 import sys
+import time
 from collections.abc import Iterator
 from functools import partial
 
@@ -28,6 +29,8 @@ from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, S
 from relevo.planes.ipvs.handshakes import HandshakeObserver
 
 SECONDS = 0.1
+SETTLE_S = 0.5
+"""Time for the server to start, and for the kernel's deferred work after a change of the mechanism."""
 FIRST_PORT = 7000
 ETH_P_ALL = 3
 UNITS = {"connection": ("ask", 1), "packet": ("keep", 2)}
@@ -93,6 +96,7 @@ def measure(rig: RoutedNetwork, observer: HandshakeObserver, rounds: int) -> dic
     for port, name in enumerate(order, FIRST_PORT):
         rig.start("server-1", [program, "serve", str(port)])
         with mechanisms[name](rig.hosts["director"], port):
+            time.sleep(SETTLE_S)
             for unit, (mode, units) in UNITS.items():
                 rate = float(rig.run("client", [program, mode, VIP, str(port), str(SECONDS), "1"]))
                 costs[name][unit].append(1e9 / rate / units)

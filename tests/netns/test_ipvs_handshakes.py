@@ -211,6 +211,7 @@ def test_refusing_server_with_other_traffic_is_removed_early_and_a_stop_leaves_n
             assert not FULL or seconds < (2 if sees_reset else 5), service
             site.listen(service, service.failing)
         site.wait_for_checks()
+    _exchange([site.open(service) for service in SERVICES for _ in range(2)])
     for server in site.daemon.snapshot().balancer.servers:
         assert server.handshakes and server.handshakes.succeeded, server
         assert not (server.address.endswith("12") and server.failed_handshakes), server
