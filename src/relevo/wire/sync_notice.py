@@ -5,7 +5,7 @@ A notice is a message of ``ipvs_sync`` with no entries, so kernels and earlier r
     |    0     | sync id  |      size (16)      |
     |    0     |    1     |          0          |
     |             "RLV"              |   kind   |
-    |            number of the request          |
+    |                  number                   |
 """
 
 from __future__ import annotations
@@ -32,18 +32,19 @@ class Kind(enum.IntEnum):
 
 class Notice(NamedTuple):
     kind: Kind
-    request: int
+    number: int
+    """The number of the request or, in a QUERY, of the master's entries."""
 
 
 def encode(notice: Notice, sync_id: int) -> bytes:
-    return _MESSAGE.pack(sync_id, SIZE, _CONSTANT, notice.kind, notice.request)
+    return _MESSAGE.pack(sync_id, SIZE, _CONSTANT, notice.kind, notice.number)
 
 
 def decode(message: bytes, sync_id: int) -> Notice | None:
     """Return ``None`` for any other message. ``sync_id`` 0 accepts every id."""
     try:
-        received_id, _, constant, kind, request = _MESSAGE.unpack(message)
-        notice = Notice(Kind(kind), request)
+        received_id, _, constant, kind, number = _MESSAGE.unpack(message)
+        notice = Notice(Kind(kind), number)
     except (struct.error, ValueError):
         return None
     if constant != _CONSTANT or sync_id not in (0, received_id):

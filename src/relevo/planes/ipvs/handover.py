@@ -20,7 +20,7 @@ from relevo.errors import PlaneError
 from relevo.host.sockets.sync_socket import SyncReceiver, interface_index
 from relevo.model.service_table import SyncTask
 from relevo.planes.interface import PlaneEvent
-from relevo.planes.ipvs import expire_entries, reset_filter, sync, table_transfer
+from relevo.planes.ipvs import expire_entries, listing, reset_filter, sync, table_transfer
 from relevo.planes.ipvs.reset_filter import Endpoints
 from relevo.planes.ipvs.table_sender import TableSender
 from relevo.planes.ipvs.table_transfer import TableRequest
@@ -33,6 +33,8 @@ FLUSH_S: Final = 3.5
 """The time in which the kernel's master daemon sends its buffer."""
 RECENT_SHARE: Final = 0.5
 """A transfer is recent for this share of the TCP timeout. Later, the copies of connections with little traffic may expire."""
+MIN_ENTRY_SHARE: Final = 0.9
+"""A node with a smaller share of the master's entries lacks the table. The kernel sends no UDP flow with a single datagram."""
 LISTEN_PAUSE_S: Final = 0.2
 """The pause after a peer's message was seen. Only its arrival matters here: the kernel's daemon imports it."""
 
@@ -113,20 +115,22 @@ class Handover:
             return
         match notice.kind:
             case Kind.REQUEST if is_master:
-                self.sender.serve(task, notice.request)
-            case Kind.SENDING if is_master and notice.request == UNREQUESTED:
+                self.sender.serve(task, notice.number)
+            case Kind.SENDING if is_master and notice.number == UNREQUESTED:
                 self._transitions.extend_transfer(time.monotonic() + table_transfer.SILENCE_S)
                 self._spawn(self._update_filters())
             case Kind.FINISHED:
                 self._received_at = time.monotonic()
             case Kind.QUERY:
-                table_transfer.send(task, Notice(Kind.HAS_TABLE if self._has_recent_table else Kind.LACKS_TABLE, UNREQUESTED))
+                response = Kind.HAS_TABLE if self._has_table(notice.number) else Kind.LACKS_TABLE
+                table_transfer.send(task, Notice(response, UNREQUESTED))
             case Kind.HAS_TABLE | Kind.LACKS_TABLE:
                 self._responses.add(notice.kind)
 
-    @property
-    def _has_recent_table(self) -> bool:
+    def _has_table(self, master_entries: int) -> bool:
         """Whether this node has recently sent or received a whole table. The kernel has synchronised all later connections."""
+        if listing.count_entries(self.sender.services.own) < MIN_ENTRY_SHARE * master_entries:
+            return False
         age_s = time.monotonic() - max(self._received_at, self.sender.finished_at)
         return self._request is None and age_s < RECENT_SHARE * self.sender.services.tcp_timeout_s
 
@@ -148,7 +152,7 @@ class Handover:
         if self._task is None or not sync.sends_every_connection():
             return False
         self._responses.clear()
-        table_transfer.send(self._task, Notice(Kind.QUERY, UNREQUESTED))
+        table_transfer.send(self._task, Notice(Kind.QUERY, listing.count_entries(self.sender.services.own)))
         await asyncio.sleep(table_transfer.RESPONSE_S)
         return self._responses == {Kind.HAS_TABLE}
 

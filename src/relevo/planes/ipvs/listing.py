@@ -35,9 +35,12 @@ Pages = Iterable[list[str]]
 Result = TypeVar("Result")
 
 
+def count_entries(table: Iterable[ServiceState]) -> int:
+    return sum(server.active + server.inactive + server.persistent for state in table for server in state.servers)
+
+
 def is_large(table: Iterable[ServiceState]) -> bool:
-    entries = sum(server.active + server.inactive + server.persistent for state in table for server in state.servers)
-    return entries > (LARGE_IF_LINEAR if kernel_version() >= LINEAR_SINCE else LARGE_IF_QUADRATIC)
+    return count_entries(table) > (LARGE_IF_LINEAR if kernel_version() >= LINEAR_SINCE else LARGE_IF_QUADRATIC)
 
 
 async def read(consume: Callable[[Pages], Result], name: str = "ip_vs_conn") -> Result:

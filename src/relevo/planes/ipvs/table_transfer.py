@@ -69,7 +69,7 @@ class TableRequest:
         self._notice_due: dict[str, float] = {}  # by the address of a master that is sending
 
     def receive(self, notice: Notice, source: str) -> None:
-        if notice.request != self.notice.request or notice.kind not in (Kind.SENDING, Kind.FINISHED):
+        if notice.number != self.notice.number or notice.kind not in (Kind.SENDING, Kind.FINISHED):
             return
         self.has_response = True
         if notice.kind is Kind.SENDING:

@@ -96,7 +96,7 @@ async def test_starting_node_waits_for_the_table_while_the_kernel_sends_busy_con
 async def test_large_table_is_sent_unless_the_peers_have_it(host, monkeypatch, responses, threshold, is_stopping, is_sent):
     def respond(task, query):
         for kind in responses:
-            plane._sync.handover._receive_notice(Notice(kind, query.request), "peer")
+            plane._sync.handover._receive_notice(Notice(kind, query.number), "peer")
 
     monkeypatch.setattr(listing, "is_large", lambda table: True)
     monkeypatch.setattr(table_transfer, "RESPONSE_S", 0)
@@ -108,16 +108,17 @@ async def test_large_table_is_sent_unless_the_peers_have_it(host, monkeypatch, r
     assert plane.complete_sync.called is is_sent
 
 
-async def test_node_confirms_only_a_recent_table(host, monkeypatch):
+async def test_node_confirms_only_a_recent_table_with_enough_entries(host, monkeypatch):
     responses = []
     monkeypatch.setattr(table_transfer, "send", lambda task, notice: responses.append(notice.kind))
     backup = Handover(print, AsyncMock())
     await backup.configure(BACKUP)
     for kind in (Kind.QUERY, Kind.FINISHED, Kind.QUERY):
         backup._receive_notice(Notice(kind, 0), "peer")
+    backup._receive_notice(Notice(Kind.QUERY, 1), "peer")
     backup.sender.services = sync.Services(tcp_timeout_s=0)
     backup._receive_notice(Notice(Kind.QUERY, 0), "peer")
-    assert responses == [Kind.LACKS_TABLE, Kind.HAS_TABLE, Kind.LACKS_TABLE]
+    assert responses == [Kind.LACKS_TABLE, Kind.HAS_TABLE, Kind.LACKS_TABLE, Kind.LACKS_TABLE]
 
 
 async def test_sysctls_of_the_host_and_of_the_configuration_are_kept(host):
