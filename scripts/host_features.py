@@ -44,6 +44,7 @@ FEATURES: Final = (
     Feature("queue-dies", "an NFQUEUE program that exits, with and without `--queue-bypass`", ebpf=Support.KERNEL, filters=True),
     Feature("reject", "a firewall that rejects clients with a reset", ebpf=Support.KERNEL, filters=True),
     Feature("redirect", "a rule that sends some clients to another port (`REDIRECT`)", ebpf=Support.KERNEL, filters=True),
+    Feature("dnat-to-service", "a DNAT rule that sends clients to a virtual server", ebpf=Support.UNSUPPORTED),
     Feature("notrack", "connection tracking for everything except the service (`NOTRACK`)", ebpf=Support.KERNEL, filters=True),
     Feature("red-hat", "Red Hat's defaults: firewall zones, connection states, and `rp_filter` 1 on each interface", ebpf=Support.KERNEL, filters=True),
     Feature("docker", "Docker's rules, with one for the servers in `DOCKER-USER`"),
@@ -64,6 +65,7 @@ FEATURES: Final = (
     Feature("no-forwarding", "IP forwarding disabled, with NAT servers", ipvs=Support.UNSUPPORTED),
     Feature("strict-sources", "strict reverse-path filtering (`rp_filter` 1)"),
     Feature("source-rules", "two uplinks, chosen by source address (`ip rule from`)"),
+    Feature("port-rules", "two uplinks, chosen by port (`ip rule sport`)", ebpf=Support.UNSUPPORTED),
     Feature("mark-rules", "two uplinks, chosen by marks on the servers' replies (`ip rule fwmark`)", ebpf=Support.UNSUPPORTED, proxy=Support.UNSUPPORTED),
     # VPNs
     Feature("ipsec-to-clients", "IPsec policies for clients", ebpf=Support.KERNEL),
@@ -83,13 +85,15 @@ FEATURES: Final = (
     Feature("macvlan", "a VIP on a macvlan, as with `use_vmac`"),
     Feature("other-programs", "another eBPF program already attached to the interface"),
     # Clients and servers on the director
-    Feature("own-clients", "local programs that connect to the VIP"),
+    Feature("own-clients", "local programs that connect to the VIP, with NAT"),
+    Feature("own-clients-dr", "programs on the master that connect to the VIP, with DR to another host", ipvs=Support.UNSUPPORTED, ebpf=Support.UNSUPPORTED),
     Feature("own-server", "a real server on the load balancer node"),
+    Feature("own-server-udp", "a local real server for UDP, with its own address and port"),
     Feature("own-server-cookies", "a local real server that sends SYN cookies"),
     Feature("own-server-secondary", "a local real server on a secondary address"),
     Feature("own-server-ipv6", "a local real server for an IPv6 VIP"),
     Feature("own-server-tcpdump", "a local real server, and a packet socket for all frames (tcpdump)"),
-    Feature("own-server-dhcp", "a local real server, and a packet socket for IP only (some DHCP clients)", ebpf=Support.UNSUPPORTED),
+    Feature("own-server-dhcp", "a local real server, and a packet socket for IP only (some DHCP clients)"),
     # Ports, packet sizes and protocols
     Feature("shared-ports", "a client that uses one port for two services with a common server"),
     Feature("narrow-servers", "a smaller MTU towards the servers"),

@@ -361,6 +361,12 @@ def redirect(host: Host) -> None:
     require_support(host.request(source=(CLIENT[4], 0), limit_s=TIMEOUT_S) == "director")
 
 
+def dnat_to_service(host: Host) -> None:
+    host.serve()
+    host.shell("director", f"iptables -t nat -A PREROUTING -p tcp --dport 9000 -j DNAT --to {VIRTUAL[4]}:{PORT}")
+    require_support(host.serves(9000))
+
+
 def notrack(host: Host) -> None:
     host.serve()
     host.shell(
@@ -575,6 +581,11 @@ def source_rules(host: Host) -> None:
     assert host.serves(source=(CLIENT[4], 0))
 
 
+def port_rules(host: Host) -> None:
+    second_uplink(host, f"sport {PORT}")
+    require_support(host.serves(source=(CLIENT[4], 0)))
+
+
 def mark_rules(host: Host) -> None:
     second_uplink(host, "fwmark 9")
     with host.rules("prerouting", (f"ip saddr {SERVER[4]} meta mark set 9", f"-s {SERVER[4]} -j MARK --set-mark 9")):
@@ -730,6 +741,24 @@ def local_client(host: Host) -> None:
     assert host.serves(namespace="director")
 
 
+def local_client_with_dr(host: Host) -> None:
+    """The client's source address is the VIP, so the server replies to itself."""
+    host.topology.add_vip_to_server()
+    host.serve(forwarding=Forwarding.DR)
+    assert host.serves()
+    require_support(host.serves(namespace="director"))
+
+
+def local_udp_server(host: Host) -> None:
+    client, server = (host.socket(namespace, socket.SOCK_DGRAM) for namespace in ("client", "director"))
+    server.bind((DIRECTOR[4], 9000))
+    host.serve(DIRECTOR[4], key=ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[4], PORT)), server_port=9000)
+    client.connect((VIRTUAL[4], PORT))
+    client.send(b"request")
+    server.sendto(*server.recvfrom(99))
+    assert client.recv(99) == b"request"
+
+
 def local_server(host: Host) -> None:
     host.listen("director", 9000, DIRECTOR[4])
     host.serve(DIRECTOR[4], server_port=9000)
@@ -754,7 +783,6 @@ def local_server_ipv6(host: Host) -> None:
         claims.listen_for({VIRTUAL[6]})
         client.connect((VIRTUAL[6], PORT))
         listener.accept()[0].close()
-        assert not survey_host_network().cloned_packet_addresses
 
 
 def local_server_with_packet_socket(host: Host, ethertype: int) -> None:
@@ -762,8 +790,7 @@ def local_server_with_packet_socket(host: Host, ethertype: int) -> None:
     host.serve(DIRECTOR[4], server_port=9000)
     with host.topology.inside("director"), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as listener:
         listener.bind(("veth10", ethertype))
-        assert (DIRECTOR[4] in survey_host_network().cloned_packet_addresses) is (ethertype == IPV4_FRAMES)
-        require_support(host.serves())
+        assert host.serves()
 
 
 def local_server_syn_cookies(host: Host) -> None:
@@ -852,6 +879,10 @@ FULL_SUITE_HOSTS: Final[dict[str, Callable[[Host], None]]] = {
     "reject": reject,
     "redirect": redirect,
     "notrack": notrack,
+    "dnat-to-service": dnat_to_service,
+    "port-rules": port_rules,
+    "own-clients-dr": local_client_with_dr,
+    "own-server-udp": local_udp_server,
     "red-hat": red_hat,
     "tc-ingress": tc_ingress,
     "bond": bond,

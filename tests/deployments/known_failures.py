@@ -48,23 +48,6 @@ REMOVALS: Final = ("the drained server stops", "a server exits", MAINTENANCE, "t
 HANDOVERS: Final = ("the master stops", "the node starts again", "planned failover", "failback")
 
 KNOWN_FAILURES: Final = (
-    # -- data planes -------------------------------------------------------------------------------------------------------
-    KnownFailure(
-        "ebpf does not deliver UDP to a server on the node's address",
-        UNREPORTED_OUTAGE,
-        ["the site starts"],
-        planes=["ebpf"],
-        deployments=["dns"],
-        clients=["UDP resolvers"],
-    ),
-    KnownFailure(
-        "with a NAT rule on the host, ebpf does not deliver TCP to a local server",
-        UNREPORTED_OUTAGE,
-        ["the site starts"],
-        planes=["ebpf"],
-        deployments=["dns", "api"],
-        any_option=["docker"],
-    ),
     # -- status and repairs ------------------------------------------------------------------------------------------------
     KnownFailure(
         "one blocked host counts as an outage", [Symptom.FALSE_ALARM], ["a blocked host tries to connect"], planes=["ebpf"]

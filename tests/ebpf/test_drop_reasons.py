@@ -321,8 +321,8 @@ def test_packets_to_a_server_without_a_usable_route_are_dropped(director: Direct
 
 
 @families
-def test_packets_to_a_local_server_are_passed_to_the_stack(director: Director, family: int) -> None:
-    director.serve(family, Protocol.TCP, server(LOCAL[family], port=PORT))
+def test_packets_to_a_local_dr_server_are_passed_to_the_stack(director: Director, family: int) -> None:
+    director.serve(family, Protocol.TCP, server(LOCAL[family], forwarding=DR))
     assert director.run(syn(family)) == (PASS, bytes(syn(family)))
 
 

@@ -12,9 +12,29 @@ from scapy.layers.inet import TCP
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServiceEntry
+from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.layout import SettingFlag
-from tests.ebpf.packets import CLIENT, CLIENT_PORT, LOCAL, PASS, PORT, SERVER, SHOT, VIRTUAL, Director, from_client, ip, server
+from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, packed
+from tests.ebpf.packets import (
+    CLIENT,
+    CLIENT_PORT,
+    LOCAL,
+    PASS,
+    PORT,
+    REDIRECT,
+    SERVER,
+    SERVER_PORT,
+    SHOT,
+    VIRTUAL,
+    Director,
+    destination,
+    from_client,
+    from_server,
+    ip,
+    local_port,
+    server,
+    syn,
+)
 
 
 @contextlib.contextmanager
@@ -66,3 +86,56 @@ def test_snat_source_follows_the_node_address(director: Director, monkeypatch: p
     value = director.server(key)
     assert value.snat_first != before
     assert director.table._snat_addresses.read_range(value.snat_first, 1) == ("10.2.0.77",)
+
+
+def egress_verdict(director: Director, to: str = CLIENT[4], port: int = CLIENT_PORT) -> int:
+    reply = from_server(ip(LOCAL[4], to) / TCP(sport=SERVER_PORT, dport=port, flags="A"))
+    return syscall.test_run(director.instance.programs["relevo_tc_egress"], bytes(reply)).value
+
+
+def test_connection_of_an_earlier_release_stays_untranslated_until_its_port_is_reused(director: Director) -> None:
+    key = director.serve(4, Protocol.TCP, server(LOCAL[4]))
+    director.insert(key, flags=ConnectionFlag.NO_OUTPUT)
+    for flags in ("A", "S", "FA"):
+        assert director.run(syn(flags=flags)) == (PASS, bytes(syn(flags=flags)))
+    assert egress_verdict(director) == PASS
+    assert destination(director.tc(syn()).frame) == LOCAL[4]
+    assert egress_verdict(director) == REDIRECT
+
+
+def test_backup_leaves_the_replies_of_synced_connections_to_the_master(director: Director) -> None:
+    key = director.serve(4, Protocol.TCP, server(LOCAL[4]))
+    director.insert(key, flags=ConnectionFlag.FOREIGN)
+    director.insert(key, client_port=1000)
+    assert egress_verdict(director) == REDIRECT
+    asyncio.run(director.plane.set_local(frozenset(), frozenset((VIRTUAL[4],))))
+    assert (egress_verdict(director), egress_verdict(director, port=1000)) == (PASS, REDIRECT)
+
+
+def test_fullnat_leaves_the_port_of_the_client_free_for_direct_connections(director: Director) -> None:
+    director.serve(4, Protocol.TCP, server(LOCAL[4], forwarding=Forwarding.FULLNAT))
+    assert director.tc(syn()).reasons == {Reason.PASS_LOCAL: 1}
+    assert egress_verdict(director) == PASS
+    assert egress_verdict(director, port=local_port(director.connection())) == REDIRECT
+
+
+@pytest.mark.parametrize(
+    ("state", "flags", "remaining"), [(TcpState.TIME_WAIT, "S", 0), (TcpState.TIME_WAIT, "SA", 1), (TcpState.FIN_WAIT, "S", 1)]
+)
+def test_direct_connection_replaces_only_a_closed_one(director: Director, state: TcpState, flags: str, remaining: int) -> None:
+    director.insert(director.serve(4, Protocol.TCP, server(LOCAL[4])), state)
+    packet = from_client(ip(CLIENT[4], LOCAL[4]) / TCP(sport=CLIENT_PORT, dport=SERVER_PORT, flags=flags))
+    assert director.run(packet) == (PASS, bytes(packet))
+    assert len(director.connections()) == remaining
+
+
+def test_ipsec_client_has_the_vip_as_its_source(director: Director) -> None:
+    director.serve(4, Protocol.TCP, server(LOCAL[4]))
+    director.instance.maps["policies"].update((128).to_bytes(4, "little") + packed(CLIENT[4]), bytes(4))
+    assert socket.inet_ntoa(director.tc(syn()).packet[12:16]) == VIRTUAL[4]
+
+
+def test_loopback_source_opens_no_connection(director: Director) -> None:
+    director.serve()
+    frame = bytes(12) + bytes(syn(client="127.0.0.1"))[12:]
+    assert director.tc(frame, socket.if_nametoindex("lo")).reasons == {Reason.PASS_MARTIAN: 1}

@@ -124,12 +124,6 @@ def test_only_a_local_clients_connection_is_marked_as_local(director: Director) 
     assert {client_address(entry) for entry in director.connections() if entry.flags & ConnectionFlag.FROM_HERE} == {LOCAL[4]}
 
 
-def test_replies_of_a_local_server_are_not_expected(director: Director) -> None:
-    director.serve(4, Protocol.TCP, server(LOCAL[4]))
-    director.run(syn())
-    assert director.connection().flags & ConnectionFlag.NO_OUTPUT
-
-
 def test_only_tcp_is_refused_with_a_reset(director: Director) -> None:
     director.serve(4, Protocol.UDP, server(SERVER[4], weight=0), refuses_by_reset=True)
     assert director.tc(datagram()).reasons == {Reason.REFUSED_NO_DESTINATION: 1}

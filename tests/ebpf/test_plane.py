@@ -231,7 +231,6 @@ def test_mark_set_by_a_tc_filter_selects_its_service(network: Network, servers: 
 def test_local_server_can_have_its_own_address_and_port(
     network: Network, plane: Plane, servers: Servers, virtual: str, own: str
 ) -> None:
-    """IPVS serves a local server by NAT. This data plane assigns the client's first segment to the listening socket."""
     family = socket.AF_INET6 if ":" in own else socket.AF_INET
     key = ServiceKey(Protocol.TCP, Endpoint(virtual, 95))
     with network.socket("director", family=family) as listener:

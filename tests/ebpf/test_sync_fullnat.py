@@ -33,6 +33,7 @@ from tests.ebpf.packets import (
     VIRTUAL,
     Director,
     datagram,
+    destination,
     from_server,
     ip,
     server,
@@ -192,10 +193,15 @@ def test_later_connection_of_a_client_gets_its_own_source(
     assert forwarded(director, datagram() if fields else syn(flags="A")) == (SOURCE[4], 8, SERVER_PORT)
 
 
-@pytest.mark.parametrize("received", [translated(source="10.2.0.2"), translated(to=LOCAL[4])])
-def test_source_of_the_peer_or_a_local_server_is_rejected(director: Director, importer: SyncImport, received: Entry) -> None:
-    director.serve(4, Protocol.TCP, backend(), backend(address=LOCAL[4]))
-    receive(importer, [received], 0.0)
+def test_connection_to_a_local_server_continues(director: Director, importer: SyncImport) -> None:
+    director.serve(4, Protocol.TCP, backend(address=LOCAL[4]))
+    receive(importer, [translated(to=LOCAL[4])], 0.0)
+    assert destination(director.tc(syn(flags="A")).frame) == LOCAL[4]
+
+
+def test_source_of_the_peer_is_rejected(director: Director, importer: SyncImport) -> None:
+    director.serve(4, Protocol.TCP, backend())
+    receive(importer, [translated(source="10.2.0.2")], 0.0)
     assert (importer.refused, director.connections()) == ({UNSUITABLE: 1}, [])
 
 

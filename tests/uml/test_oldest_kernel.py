@@ -13,7 +13,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ebpf")]
 PYTEST = (sys.executable, "-m", "pytest", "-q", "-rs", "--color=no", "-p", "no:cacheprovider")
 TABLE_GROWTH = "tests/ebpf/test_table_growth.py"
 """These tests need a new kernel. Once its memory is fragmented, their pages exceed the host's ``vm.max_map_count``."""
-TESTS = ("tests/ebpf", "tests/conformance/test_ebpf.py", f"--ignore={TABLE_GROWTH}")
+TESTS = (
+    "tests/ebpf",
+    "tests/conformance/test_ebpf.py",
+    "tests/conformance/test_ebpf_local_servers.py",
+    f"--ignore={TABLE_GROWTH}",
+)
 PARTS = {"1": ("--part=1/2", *TESTS), "2": ("--part=2/2", *TESTS), "table-growth": (TABLE_GROWTH,)}
 
 

@@ -35,7 +35,7 @@ def host_limitations(
             yield from _ipvs_server_limitations(configuration)
         return
     if plane == "ebpf":
-        yield from _local_server_limitations(rules, configuration)
+        yield from _routing_limitations(rules)
         yield from _bypass_limitations(rules, uses_nat=bool(_versions_with(configuration, Forwarding.NAT)))
     if plane == "proxy" and configuration is None:
         yield "firewall marks, DR and TUN are not supported: the proxy terminates connections"
@@ -80,17 +80,16 @@ def _ipvs_limitations(rules: HostNetworkSurvey, nat_versions: set[int]) -> Itera
         yield "IPsec policies do not apply to packets that IPVS sends to servers"
 
 
-def _local_server_limitations(rules: HostNetworkSurvey, configuration: Configuration | None) -> Iterator[str]:
-    """The eBPF data plane assigns packets for a local server directly to its socket, which not every socket allows."""
-    declared = configuration.possible_servers() if configuration is not None else ()
-    addresses = {server.endpoint.address for server in declared if server.forwarding not in (Forwarding.DR, Forwarding.TUN)}
-    no_reuseport, cloned = addresses & rules.no_reuseport_addresses, addresses & rules.cloned_packet_addresses
-    if no_reuseport:
-        yield f"the local server at {min(no_reuseport)} must not use SO_REUSEPORT before Linux 6.6"
-    if cloned or (rules.cloned_packet_addresses and configuration is None):
-        subject = f"the local server at {min(cloned)}" if cloned else "a real server on this node"
-        cause = "a process has an IPv4-only or IPv6-only packet socket open (see ss -0p)"
-        yield f"{subject} must listen on the service's port on all addresses while {cause}"
+def _routing_limitations(rules: HostNetworkSurvey) -> Iterator[str]:
+    """The eBPF data plane caches one route for each pair of addresses."""
+    if rules.per_flow_rules:
+        priorities = ", ".join(map(str, rules.per_flow_rules))
+        yield (
+            f"ip rules that match a port, protocol or TOS (priority {priorities}) are not followed reliably for balanced "
+            "packets: match the VIP with 'from', or use ipvs"
+        )
+    if rules.hashes_ports:
+        yield "fib_multipath_hash_policy is 1, but multipath routes use one path for all balanced packets between two addresses"
 
 
 def _bypass_limitations(rules: HostNetworkSurvey, *, uses_nat: bool) -> Iterator[str]:

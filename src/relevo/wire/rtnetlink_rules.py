@@ -42,6 +42,7 @@ _ACTIONS: Final = {"table": 1, "goto": 2, "nop": 3, "blackhole": 6, "unreachable
 _ACTION_NAMES: Final = {number: name for name, number in _ACTIONS.items()}
 _FIB_RULE_INVERT: Final = 2
 _FRA_DST, _FRA_SRC, _FRA_PRIORITY, _FRA_FWMARK, _FRA_TABLE, _FRA_FWMASK, _FRA_PROTOCOL = 1, 2, 6, 10, 15, 16, 21
+_PER_FLOW: Final = frozenset((22, 23, 24, 25))  # FRA_IP_PROTO, FRA_SPORT_RANGE, FRA_DPORT_RANGE, FRA_DSCP
 _ALL_BITS: Final = 2**32 - 1
 
 _BOOLEAN: Final = struct.Struct("?")
@@ -102,6 +103,15 @@ def list_rules(sequence: int, *, ipv6: bool) -> bytes:
 def matches_on_mark(reply: Message) -> bool:
     """Whether a rule in the reply to ``list_rules`` matches on firewall marks."""
     return _FRA_FWMARK in attributes(reply.payload[_RULE.size :])
+
+
+def per_flow_priorities(replies: list[Message]) -> Iterator[int]:
+    """Yield the priority of each rule that may route two connections between the same addresses differently, except by a mark."""
+    for reply in replies:
+        _, _, _, tos, *_ = unpack(_RULE, reply.payload, "rule")
+        attrs = attributes(reply.payload[_RULE.size :])
+        if tos or not _PER_FLOW.isdisjoint(attrs):
+            yield read_u32(attrs.get(_FRA_PRIORITY))
 
 
 def add_rule(sequence: int, rule: Rule, origin: int = PROTOCOL) -> bytes:

@@ -98,11 +98,11 @@ def delete_observer(sequence: int, index: int, hook: int, handle: int) -> bytes:
     return message(DELETE_FILTER, ACKED_REQUEST, sequence, _head(index, OBSERVER_PRIORITY, handle, hook) + text(_TCA_KIND, "bpf"))
 
 
-def replace_filter(sequence: int, index: int, priority: int, program: int, name: str) -> bytes:
-    """Return the request that attaches the BPF program with the descriptor ``program`` at ingress, replacing a previous one."""
+def replace_filter(sequence: int, index: int, priority: int, program: int, name: str, hook: int = INGRESS) -> bytes:
+    """Return the request that attaches the BPF program with the descriptor ``program``, replacing a previous one."""
     options = u32(_TCA_BPF_CLASSID, 1) + u32(_TCA_BPF_FD, program)
     options += text(_TCA_BPF_NAME, name) + u32(_TCA_BPF_FLAGS, _DIRECT_ACTION)
-    body = _head(index, priority, _HANDLE) + text(_TCA_KIND, "bpf") + nested(_TCA_OPTIONS, options)
+    body = _head(index, priority, _HANDLE, hook) + text(_TCA_KIND, "bpf") + nested(_TCA_OPTIONS, options)
     return message(NEW_FILTER, ACKED_REQUEST | CREATE | REPLACE, sequence, body)
 
 
@@ -119,6 +119,7 @@ def delete_filters(sequence: int, index: int, priority: int, hook: int = INGRESS
 
 
 def list_filters(sequence: int, index: int, hook: int = INGRESS) -> bytes:
+    """Return the request for the filters at ``INGRESS`` or ``EGRESS``."""
     return message(GET_FILTER, LIST, sequence, _HEAD.pack(0, index, 0, hook, 0))
 
 

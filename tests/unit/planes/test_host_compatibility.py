@@ -29,7 +29,8 @@ def served_by(forwarding, address="10.0.0.1"):
             ["MASQUERADE", "NFQUEUE", "VTI"],
         ),
         ("ebpf", HostNetworkSurvey(filters_forwarded=True, encrypts=True), ["input interface lo", "forward hook"]),
-        ("ebpf", HostNetworkSurvey(cloned_packet_addresses=frozenset({"10.0.0.1"})), ["packet socket"]),
+        ("ebpf", HostNetworkSurvey(per_flow_rules=(7, 9), hashes_ports=True), ["(priority 7, 9)", "multipath"]),
+        ("ipvs", HostNetworkSurvey(per_flow_rules=(7, 9), hashes_ports=True), []),
         ("ebpf", HostNetworkSurvey(tc_filter_interfaces=("eth0",)), ["ingress filters on eth0"]),
         ("proxy", HostNetworkSurvey(routes_by_mark=True), ["terminates", "fwmark"]),
         ("ipvs", HostNetworkSurvey(vrfs=("red",)), ["VRF red"]),
@@ -51,18 +52,6 @@ def test_only_nat_servers_need_forwarding_for_their_ip_version(address, setting)
     assert list(host_limitations("ipvs", rules, served_by(Forwarding.DR, address))) == []
     (reported,) = host_limitations("ipvs", rules, served_by(Forwarding.NAT, address))
     assert reported.startswith(setting)
-
-
-@pytest.mark.parametrize(
-    ("field", "word"), [("no_reuseport_addresses", "SO_REUSEPORT"), ("cloned_packet_addresses", "packet socket")]
-)
-def test_local_server_with_unassignable_socket_is_reported(field, word):
-    assert list(host_limitations("ebpf", HostNetworkSurvey(**{field: frozenset({"10.0.0.2"})}), served_by(Forwarding.NAT))) == []
-    rules = HostNetworkSurvey(**{field: frozenset({"10.0.0.1"})})
-    (reported,) = host_limitations("ebpf", rules, served_by(Forwarding.NAT))
-    assert "10.0.0.1" in reported
-    assert word in reported
-    assert list(host_limitations("ebpf", rules, served_by(Forwarding.DR))) == []
 
 
 def test_kernel_without_netfilter_hook_is_reported():

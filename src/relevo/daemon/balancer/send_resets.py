@@ -107,11 +107,12 @@ class _Run:
         try:
             if not self._route_to(connection.server).is_local:
                 return False
-            abort_socket(connection.destination, connection.source)
+            existed = abort_socket(connection.destination, connection.source)
         except OSError as error:
             self._last_error = f"{connection.server}: {error.strerror}"
             return False
-        return True
+        # After a translation, the socket may be in a container behind a published port. It is then reset like a remote one.
+        return existed or connection.destination == connection.virtual
 
     def _send(self, sends: Iterable[Send]) -> None:
         for segment, connection, to_server in sends:

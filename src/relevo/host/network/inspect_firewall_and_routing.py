@@ -23,16 +23,11 @@ from relevo.host.network.iptables import LegacyIptables
 from relevo.host.network.netlink import NETFILTER, ROUTE, XFRM, dump_or_empty
 from relevo.model import Endpoint
 from relevo.wire import nftables, rtnetlink, rtnetlink_rules, traffic_control, xfrm
+from relevo.wire.netlink import Message
 from relevo.wire.nftables import Source
 
-REUSEPORT_ASSIGN_KERNEL: Final = (6, 6)
-"""The first kernel version in which ``bpf_sk_assign`` accepts SO_REUSEPORT sockets."""
-LATE_PACKET_SOCKETS_KERNEL: Final = (6, 15)
-"""The first kernel version that also delivers to unbound packet sockets after the IP stack (``ptype_head``, net/core/dev.c)."""
-_DOCKER_BRIDGE: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}")
+DOCKER_BRIDGE: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}")
 """Names of Docker's bridges: default, swarm, and user-defined networks."""
-_IPV4, _IPV6, _ANY_INTERFACE = "0800", "86dd", "0"
-"""Ethertypes and an interface index, as /proc/net/packet writes them."""
 
 
 class HostNetworkSurvey(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,6 +43,10 @@ class HostNetworkSurvey(msgspec.Struct, frozen=True, kw_only=True):
     """A user-space program issues packet verdicts (NFQUEUE)."""
     routes_by_mark: bool = False
     """Policy routing rules match on firewall marks."""
+    per_flow_rules: tuple[int, ...] = ()
+    """The priorities of the policy routing rules that match on the protocol, a port or the type of service."""
+    hashes_ports: bool = False
+    """Multipath routes (ECMP) select the next hop by addresses and ports."""
     encrypts: bool = False
     """IPsec policies demand encryption for some destinations."""
     encrypts_by_mark: bool = False
@@ -55,12 +54,6 @@ class HostNetworkSurvey(msgspec.Struct, frozen=True, kw_only=True):
     forwards: bool = True
     forwards_ipv6: bool = True
     vrfs: tuple[str, ...] = ()
-    no_reuseport_addresses: frozenset[str] = frozenset()
-    """Local addresses at which an eBPF program cannot assign packets to SO_REUSEPORT sockets."""
-    cloned_packet_addresses: frozenset[str] = frozenset()
-    """Addresses at which an eBPF program may be unable to assign packets to any socket. A packet socket for their IP version
-    makes the stack clone each packet (``skb_share_check`` in ``ip_rcv_core``), and the clone loses the assigned socket.
-    """
 
 
 def survey_host_network() -> HostNetworkSurvey:
@@ -70,20 +63,20 @@ def survey_host_network() -> HostNetworkSurvey:
     ipsec_policies = dump_or_empty(XFRM, xfrm.list_policies)
     hooks, nat_sources = _survey_firewall()
     may_mark = bool(hooks & {nftables.PREROUTING, nftables.FORWARD})
-    can_assign_reuseport = kernel_version() >= REUSEPORT_ASSIGN_KERNEL
+    routing_rules = _routing_rules(ipv6=False) + _routing_rules(ipv6=True)
     return HostNetworkSurvey(
         filters_forwarded=nftables.FORWARD in hooks,
         translates_sources=not _are_docker_networks(nat_sources, addresses),
         tc_filter_interfaces=_interfaces_with_tc_filters(addresses),
         uses_nfqueue=bool(_read("/proc/thread-self/net/netfilter/nfnetlink_queue")),  # a line for each queue that a program reads
-        routes_by_mark=_routes_by_mark(ipv6=False) or _routes_by_mark(ipv6=True),
+        routes_by_mark=any(map(rtnetlink_rules.matches_on_mark, routing_rules)),
+        per_flow_rules=tuple(sorted(set(rtnetlink_rules.per_flow_priorities(routing_rules)))),
+        hashes_ports=any(_read(f"/proc/sys/net/ipv{version}/fib_multipath_hash_policy").strip() == "1" for version in (4, 6)),
         encrypts=any(xfrm.protected_networks(ipsec_policies)),
         encrypts_by_mark=may_mark and any(xfrm.protected_networks(ipsec_policies, by_mark=True)),
         forwards=_read("/proc/sys/net/ipv4/ip_forward").strip() != "0",
         forwards_ipv6=_read("/proc/sys/net/ipv6/conf/all/forwarding").strip() != "0",
         vrfs=tuple(link.name for link in links if link.kind == "vrf"),
-        no_reuseport_addresses=frozenset(own.address for own in addresses if not can_assign_reuseport),
-        cloned_packet_addresses=_cloned_packet_addresses(addresses),
     )
 
 
@@ -134,7 +127,7 @@ def _survey_firewall() -> tuple[set[int], list[Source | None]]:
 
 def _are_docker_networks(sources: Sequence[Source | None], addresses: Sequence[rtnetlink.Address]) -> bool:
     """Whether all sources lie within the networks of Docker's bridges."""
-    bridges = {index for index, name in _interface_names(addresses).items() if _DOCKER_BRIDGE.fullmatch(name)}
+    bridges = {index for index, name in _interface_names(addresses).items() if DOCKER_BRIDGE.fullmatch(name)}
     networks = [ip_network((own.address, own.prefix_length), strict=False) for own in addresses if own.index in bridges]
 
     def is_within(source: Source) -> bool:
@@ -144,9 +137,8 @@ def _are_docker_networks(sources: Sequence[Source | None], addresses: Sequence[r
     return all(source is not None and is_within(source) for source in sources)
 
 
-def _routes_by_mark(*, ipv6: bool) -> bool:
-    rules = dump_or_empty(ROUTE, partial(rtnetlink_rules.list_rules, ipv6=ipv6))
-    return any(map(rtnetlink_rules.matches_on_mark, rules))
+def _routing_rules(*, ipv6: bool) -> list[Message]:
+    return dump_or_empty(ROUTE, partial(rtnetlink_rules.list_rules, ipv6=ipv6))
 
 
 def _interfaces_with_tc_filters(addresses: Sequence[rtnetlink.Address]) -> tuple[str, ...]:
@@ -157,17 +149,6 @@ def _interfaces_with_tc_filters(addresses: Sequence[rtnetlink.Address]) -> tuple
         if set(map(traffic_control.priority_of, filters)) - {traffic_control.PRIORITY, traffic_control.OBSERVER_PRIORITY}:
             names.append(name)
     return tuple(names)
-
-
-def _cloned_packet_addresses(addresses: Sequence[rtnetlink.Address]) -> frozenset[str]:
-    """Return the addresses of each IP version for which a packet socket gets packets after the stack."""
-    all_are_late = kernel_version() >= LATE_PACKET_SOCKETS_KERNEL
-    ethertypes = set()
-    for line in _read("/proc/thread-self/net/packet").splitlines()[1:]:  # a heading, then a line for each packet socket
-        _socket, _references, _type, ethertype, interface, *_ = line.split()
-        if all_are_late or interface != _ANY_INTERFACE:
-            ethertypes.add(ethertype)
-    return frozenset(own.address for own in addresses if (_IPV6 if ":" in own.address else _IPV4) in ethertypes)
 
 
 def _interface_names(addresses: Sequence[rtnetlink.Address]) -> dict[int, str]:

@@ -21,8 +21,8 @@ _REPLY: Final = struct.Struct("!xB42x8s")
 """``inet_diag_msg``: state and cookie."""
 
 
-def abort_socket(local: Endpoint, remote: Endpoint) -> None:
-    """Abort the connection, if it exists. ``OSError`` on failure, as in a kernel without CONFIG_INET_DIAG_DESTROY."""
+def abort_socket(local: Endpoint, remote: Endpoint) -> bool:
+    """Abort a connection; return whether it existed. ``OSError`` on failure, as without CONFIG_INET_DIAG_DESTROY."""
     try:
         replies = request_once(_NETLINK_SOCK_DIAG, _request, _GET, local, remote, _ANY_COOKIE)
         state, cookie = _REPLY.unpack_from(replies[0].payload)
@@ -30,7 +30,8 @@ def abort_socket(local: Endpoint, remote: Endpoint) -> None:
         if state != _LISTENING:
             request_once(_NETLINK_SOCK_DIAG, _request, _DESTROY, local, remote, cookie)
     except FileNotFoundError:
-        return
+        return False
+    return bool(state != _LISTENING)
 
 
 def _request(sequence: int, command: int, local: Endpoint, remote: Endpoint, cookie: bytes) -> bytes:

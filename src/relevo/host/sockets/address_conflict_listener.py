@@ -27,9 +27,7 @@ PAUSE_S: Final = 0.1
 _RECEIVE_BYTES: Final = 2048
 """Receive size in bytes: more than an advert with 255 addresses."""
 _ETH_P_ALL: Final = 3
-"""An IPv4-only or IPv6-only packet socket would break real servers on this node (``cloned_packet_addresses``). A raw socket would
-be behind the firewall, and firewalld drops IPv6 packets whose source is a local address.
-"""
+"""For a packet socket. A raw socket is behind the firewall, and firewalld drops IPv6 packets whose source is a local address."""
 _SOL_PACKET, _IGNORE_OUTGOING = 263, 23
 _PROTOCOL_OFFSET: Final = 9
 

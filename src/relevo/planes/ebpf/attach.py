@@ -21,8 +21,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from relevo.host.network.inspect_firewall_and_routing import DOCKER_BRIDGE
 from relevo.host.network.netlink import ROUTE, NetlinkError, request_once
-from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf import egress, syscall
 from relevo.planes.ebpf.loaded_instance import LINKS, Instance
 from relevo.planes.ebpf.select_interfaces import Device, addressed_first, devices, is_nic, no_xdp_reason, supports_xdp_redirect
 from relevo.planes.interface import PlaneEvent
@@ -37,6 +38,7 @@ XDP_FLAGS_DRV_MODE: Final = 4  # native only: generic XDP runs after the kernel 
 # A value of the map ``devices`` (``enum device_flag``).
 DEVICE_PEER: Final = 1
 PARTIAL_CHECKSUMS: Final = 4  # set by the TC program: XDP must pass this interface's frames to TC (``bpf/route.h``)
+DEVICE_CONTAINERS: Final = 8
 DEVICE_ADDRESS: Final = 8  # bit offset of the last three bytes of the MAC address
 
 RESTART_S: Final = 20.0
@@ -84,6 +86,9 @@ class Attacher:
         self._device_flags: dict[int, int] = {}  # the values in the map ``devices``, by interface index
         self._ebpf_hooks = hooks
         self._attachments: dict[int, Attachment] = {}  # by interface index
+        self._egress = egress.EgressPrograms(instance)
+        self.needs_egress = False
+        """Whether ``audit`` also attaches the egress programs."""
 
     def audit(self, *, after_tc_filters: bool = False) -> list[PlaneEvent]:
         """Attach to new interfaces, restore lost attachments, and clean up after removed interfaces; return the changes."""
@@ -115,6 +120,7 @@ class Attacher:
         for index in self._attachments.keys() - {device.index for device in present}:
             events.append(PlaneEvent(f"ebpf: interface {self._attachments[index].interface} was removed"))
             self._remove_interface(index)
+        events += self._egress.audit(present if self.needs_egress else ())
         if is_first:  # the programs that a previous daemon has left are no longer needed
             self._set_restart_deadline(0)
             for file in self._links.glob(f"*{STOPPED}-*"):
@@ -212,6 +218,8 @@ class Attacher:
     def _write_device(self, device: Device, attachment: Attachment) -> None:
         """Write an interface's flags to the map ``devices``; with XDP also its MAC address, which may change at any time."""
         value = DEVICE_PEER if device.peer else 0
+        if DOCKER_BRIDGE.fullmatch(device.name):
+            value |= DEVICE_CONTAINERS
         if Hook.XDP in attachment.hooks:  # XDP also sees frames for other hosts, before the kernel has marked them as such
             value |= int.from_bytes(device.hardware_address[3:6], "little") << DEVICE_ADDRESS
         if self._device_flags.get(device.index) == value:
@@ -273,6 +281,7 @@ class Attacher:
         """Detach the programs. With ``may_restart``, others replace them, which prevent resets for ``RESTART_S``."""
         if may_restart:
             self._set_restart_deadline((self._instance.jiffies() + round(RESTART_S * self._instance.settings.hz)) % 2**32)
+            self._egress.replace(STOPPED)
         for attachment in self._attachments.values():
             if not (may_restart and self._attach_stopped(attachment)) and Hook.TC in attachment.hooks:
                 remove_filter(attachment.index)
@@ -353,7 +362,8 @@ def filter_program_ids(index: int) -> set[int]:
 
 
 def remove_filter(index: int) -> None:
-    """Delete Relevo's filter from ``clsact``; the qdisc stays, because other tools may use it."""
+    """Delete Relevo's filters from ``clsact``; the qdisc stays, because other tools may use it."""
+    egress.remove_filter(index)
     with contextlib.suppress(OSError):
         request_once(ROUTE, traffic_control.delete_filters, index, PRIORITY)
 

@@ -12,8 +12,16 @@ from relevo.host.network.source_address import local_address_towards
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.ended_connections import EndedConnection, EndedServers
 from relevo.model.service_table import Connection, ConnectionFilter, ServerEntry
+from relevo.planes.ebpf.layout import (
+    SNAT_FROM_VIP,
+    ConnectionFlag,
+    ServerValue,
+    TcpState,
+    address_text,
+    port_from_network,
+    signed,
+)
 from relevo.planes.ebpf.layout import Connection as Entry
-from relevo.planes.ebpf.layout import ConnectionFlag, ServerValue, TcpState, address_text, port_from_network, signed
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import PROTOCOL_OF, template_key
 from relevo.planes.ebpf.table import Table
@@ -82,13 +90,12 @@ def _ended_connection(
     virtual = Endpoint(address_text(bytes(entry.virtual.bytes)), port_from_network(entry.virtual_port))
     source = client
     destination = virtual
-    is_delivered_unchanged = value.is_local and (":" in server.endpoint.address) == (":" in virtual.address)
+    is_delivered_unchanged = value.is_local and entry.flags & ConnectionFlag.NO_OUTPUT
     if server.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) and not is_delivered_unchanged:
         keeps_port = not value.port or entry.flags & ConnectionFlag.KEEP_PORT
         destination = Endpoint(server.endpoint.address, virtual.port if keeps_port else port_from_network(value.port))
         if entry.flags & ConnectionFlag.FULLNAT:
-            address = client.address if entry.flags & ConnectionFlag.OWN_ADDRESS else table.snat_address(entry.snat_address)
-            source = Endpoint(address, port_from_network(entry.local_port))
+            source = Endpoint(_source_address(table, entry), port_from_network(entry.local_port))
     return EndedConnection(
         client=client,
         virtual=virtual,
@@ -99,6 +106,13 @@ def _ended_connection(
         tunnel=server.tunnel,
         drops_client=drops_client,
     )
+
+
+def _source_address(table: Table, entry: Entry) -> str:
+    if not entry.flags & ConnectionFlag.OWN_ADDRESS:
+        return table.snat_address(entry.snat_address)
+    address = entry.virtual if entry.snat_address == SNAT_FROM_VIP else entry.client
+    return address_text(bytes(address.bytes))
 
 
 def _in_use(instance: Instance, table: Table) -> Iterator[tuple[int, Entry, ServerEntry, Connection]]:

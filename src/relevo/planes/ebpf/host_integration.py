@@ -73,6 +73,7 @@ class HostIntegration:
         if self._addresses_changed:
             self._addresses_changed = False
             await in_thread(self._table.refresh_addresses)
+            self._report(await self._prepare_local_servers())
 
     def _restore_pins(self) -> None:
         """Raise ``PlaneError`` only if forwarding has stopped. A rebuild would kill the process that still has the maps open."""
@@ -94,10 +95,21 @@ class HostIntegration:
         families = self._table.families()
         events = self._route_lookups.enable(families)
         events += await self._netfilter.update(marks=self._table.has_marks, ipv6=6 in families)
+        events += await self._prepare_local_servers()
         events += self._separate_ports()
         # A problem (``subject``) is reported for as long as it lasts; a plain log line is reported once.
         self._report([event for event in events if event.subject or event.restored or event not in self._last_events])
         self._last_events = events
+
+    async def _prepare_local_servers(self) -> list[PlaneEvent]:
+        """The setup stays when a server is removed, because a failed server usually returns."""
+        addresses = self._table.local_server_addresses()
+        if addresses and not self.attacher.needs_egress:
+            self.attacher.needs_egress = True
+            await self._attach()
+        if any(address.startswith("127.") for address in addresses):
+            return self._source_validation.accept_loopback_destinations()
+        return []
 
     def _separate_ports(self) -> list[PlaneEvent]:
         """Keep the served ports, FULLNAT's source ports and the kernel's ephemeral ports apart."""

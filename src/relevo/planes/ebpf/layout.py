@@ -17,6 +17,7 @@ from relevo.schedulers.base import fold
 from relevo.schedulers.source_hash import hash32
 
 LAYOUT_VERSION: Final = 15
+SNAT_FROM_VIP: Final = 0xFFFF
 BUCKET_SLOTS: Final = 8
 SEGMENT_BUCKETS: Final = 16_384
 FILTER_BITS: Final = 15

@@ -6,6 +6,8 @@
 ``accept_local``, ``rp_filter``
     The programs inject packets into the kernel's stack through ``lo``. Their source is one of this node's VIPs or a client
     address, and ``lo`` must accept both.
+``route_localnet``
+    A real server in 127.0.0.0/8 receives its packets in the same way.
 
 External packets never arrive on ``lo``, so the node routes no additional traffic. Other interfaces are not changed.
 """
@@ -46,6 +48,7 @@ class SourceValidation:
     def __init__(self) -> None:
         self._accept_local = Sysctl(_sysctl_path(4, "lo", "accept_local"))
         self._rp_filter = Sysctl(_sysctl_path(4, "lo", "rp_filter"))
+        self._route_localnet = Sysctl(_sysctl_path(4, "lo", "route_localnet"))
 
     def relax(self) -> None:
         """Turn ``accept_local`` on, and loosen a strict ``rp_filter``."""
@@ -55,7 +58,17 @@ class SourceValidation:
             if max(all_interfaces, self._rp_filter.read()) == STRICT:  # the kernel uses the larger value
                 self._rp_filter.change(LOOSE)
 
+    def accept_loopback_destinations(self) -> list[PlaneEvent]:
+        """Turn ``route_localnet`` on; return an event on failure."""
+        try:
+            self._route_localnet.change("1")
+        except OSError as error:
+            text = f"cannot set net.ipv4.conf.lo.route_localnet to 1, which real servers in 127.0.0.0/8 need: {error.strerror}"
+            return [PlaneEvent(text, subject="route_localnet")]
+        return []
+
     def restore(self) -> None:
+        self._route_localnet.restore()
         self._accept_local.restore()
         self._rp_filter.restore()
 

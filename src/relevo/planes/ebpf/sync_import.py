@@ -84,7 +84,7 @@ class Target(msgspec.Struct):
             return True
         if self.server.entry.forwarding is not Forwarding.FULLNAT:
             return entry.fullnat is None
-        return entry.fullnat is not None and not self.server.value.is_local
+        return entry.fullnat is not None
 
 
 class SyncImport(msgspec.Struct):
@@ -264,7 +264,7 @@ class SyncImport(msgspec.Struct):
         else:
             if entry.fullnat:
                 flags |= ConnectionFlag.FULLNAT
-            elif value.forwarding or value.is_local:  # DR, TUN, or this node itself: the replies bypass the eBPF programs
+            elif value.forwarding:  # DR or TUN: the replies bypass the eBPF programs
                 flags |= ConnectionFlag.NO_OUTPUT
             if service.value.flags & ServiceFlag.ANY_PORT:
                 flags |= ConnectionFlag.KEEP_PORT

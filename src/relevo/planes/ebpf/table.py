@@ -563,6 +563,11 @@ class Table:
         sources = self._snat_addresses.read_range(first, server.value.snat_count)
         return first + sources.index(source) if source in sources else None
 
+    def local_server_addresses(self) -> set[str]:
+        """Return the addresses of the NAT and FULLNAT servers on this node."""
+        entries = (server.entry for server in self._servers() if server.value.is_local)
+        return {entry.endpoint.address for entry in entries if entry.forwarding in (Forwarding.NAT, Forwarding.FULLNAT)}
+
     def fullnat_addresses(self) -> set[str]:
         """Return the source addresses that FULLNAT uses."""
         values = (server.value for server in self._servers() if server.entry.forwarding is Forwarding.FULLNAT)

@@ -55,6 +55,6 @@ def test_missing_capability_is_reported_each_time(monkeypatch):
 
 def test_abort_of_a_connection_that_is_gone_leaves_the_listening_socket():
     with socket.create_server((VIP.address, VIP.port)):
-        abort_socket(VIP, Endpoint("127.0.0.2", 1000))
+        assert not abort_socket(VIP, Endpoint("127.0.0.2", 1000))
         with socket.create_connection((VIP.address, VIP.port)) as client:
             assert client.getpeername() == (VIP.address, VIP.port)

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from relevo.host.network import inspect_firewall_and_routing as module
 from relevo.host.network.inbound_filters import InboundFilters
 from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey, survey_host_network
 from tests.conftest import shell
@@ -41,6 +40,11 @@ def set_up(line: str) -> None:
         ("ip -4 rule add fwmark 7 table 5", {"routes_by_mark": True}),
         ("ip -6 rule add fwmark 7 table 5", {"routes_by_mark": True}),
         ("ip rule add from 10.0.0.0/8 table 5", {}),
+        ("ip rule add sport 80 table 5 priority 7", {"per_flow_rules": (7,)}),
+        ("ip -6 rule add dport 80 table 5 priority 7", {"per_flow_rules": (7,)}),
+        ("ip rule add ipproto 17 table 5 priority 7", {"per_flow_rules": (7,)}),
+        ("ip rule add tos 0x10 table 5 priority 7", {"per_flow_rules": (7,)}),
+        ("sysctl -w net.ipv6.fib_multipath_hash_policy=1", {"hashes_ports": True}),
         ("ip xfrm policy add dst 10.1.0.0/16 dir out tmpl proto esp", {"encrypts": True}),
         ("ip xfrm policy add dst 10.1.0.0/16 dir out action block", {"encrypts": True}),
         ("ip xfrm policy add dst 10.1.0.0/16 dir out mark 7 tmpl proto esp", {"encrypts": True}),
@@ -56,9 +60,7 @@ def set_up(line: str) -> None:
 )
 def test_rules_for_forwarded_packets_are_detected(line: str, noticed: dict[str, bool]) -> None:
     before = survey_host_network()
-    kernel = HostNetworkSurvey(
-        forwards=before.forwards, forwards_ipv6=before.forwards_ipv6, no_reuseport_addresses=before.no_reuseport_addresses
-    )
+    kernel = HostNetworkSurvey(forwards=before.forwards, forwards_ipv6=before.forwards_ipv6)
     set_up(line)
     assert survey_host_network() == replace(kernel, **noticed)
 
@@ -88,16 +90,13 @@ def test_source_nat_for_docker_only_is_ignored(program: str, family: str, rule: 
     assert survey_host_network().translates_sources is noticed
 
 
-@pytest.mark.parametrize(("forward", "version", "alone"), [("0", (6, 5), True), ("1", (6, 6), False)])
-def test_forwarding_sysctls_and_kernel_version_are_detected(
-    monkeypatch: pytest.MonkeyPatch, forward: str, version: tuple[int, int], alone: bool
-) -> None:
+@pytest.mark.parametrize("forward", ["0", "1"])
+def test_forwarding_sysctls_are_detected(forward: str) -> None:
     FORWARD.write_text(forward)
     Path("/proc/sys/net/ipv6/conf/all/forwarding").write_text("1" if forward == "0" else "0")
-    monkeypatch.setattr(module, "kernel_version", lambda: version)
     rules = survey_host_network()
     assert rules.forwards_ipv6 is not rules.forwards
-    assert (rules.forwards, "127.0.0.1" in rules.no_reuseport_addresses) == (forward == "1", alone)
+    assert rules.forwards is (forward == "1")
 
 
 @pytest.mark.parametrize(

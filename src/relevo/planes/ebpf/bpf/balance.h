@@ -22,6 +22,7 @@
 #ifndef RELEVO_XDP
 #include "nat64_icmp.h"
 #include "fragment.h"
+#include "local_request.h"
 #include "rewrite_icmp.h"
 #endif
 
@@ -56,24 +57,13 @@ INLINE void client_at_server(const struct connection *e, struct address *address
 	if (likely(!(e->flags & CONNECTION_FULLNAT)))
 		return;
 	*port = e->local_port;
-	if (e->flags & CONNECTION_OWN_ADDRESS)
+	if (e->flags & CONNECTION_OWN_ADDRESS) {
+		*address = *own_address(e);
 		return;
+	}
 	local = bpf_map_lookup_elem(&snat_addresses, &number);
 	if (local)
 		*address = *local;
-}
-
-/* Sets up the route to a local process. */
-INLINE enum reason route_local(struct route *route)
-{
-#ifdef RELEVO_XDP
-	return PASS_SLOW;
-#else
-	route->interface = LOOPBACK;
-	route->mtu = 0;
-	route->through_kernel = 1;
-	return GO_ON;
-#endif
 }
 
 #ifndef RELEVO_XDP
@@ -96,6 +86,18 @@ INLINE enum reason forward_translated(frame_t *frame, struct job *job)
 	enum reason reason = route_nat64(frame, job, &p->source, &p->destination, 0);
 
 	return reason == GO_ON && !fits_mtu(frame, p, job->route, 0) ? AGAIN_CUT : reason;
+}
+
+/* Whether a packet for a local server is translated. With DR and TUN, the server receives it on the VIP. */
+NOINLINE int needs_local_translation(frame_t *frame, struct job *job)
+{
+	struct connection *e = entry_at(job->slot_id);
+	struct server *s;
+
+	if (e)
+		return !(e->flags & CONNECTION_NO_OUTPUT);
+	s = bpf_map_lookup_elem(&servers, &job->server);
+	return s && !is_served_on_vip(frame, job->packet, s);
 }
 
 #endif
@@ -180,6 +182,10 @@ INLINE_AT_TC enum reason to_server(frame_t *frame, struct job *job)
 	if (unlikely(p->ttl <= 1))
 		return REFUSED_TTL;
 	reason = forward(frame, job, s, &t);
+#ifndef RELEVO_XDP
+	if (unlikely(reason == PASS_LOCAL) && needs_local_translation(frame, job))
+		reason = deliver_locally(frame, p, &t, job->route);
+#endif
 	if (reason == GO_ON || reason == PASS_LOCAL)
 		count_traffic(job->server, TO_SERVER, p->length);
 	return reason;
@@ -287,6 +293,8 @@ INLINE int is_unanswered(const struct settings *settings, const struct packet *p
  */
 INLINE int is_port_reuse(const struct connection *e, const struct server *s)
 {
+	if (is_legacy_local(e, s))
+		return e->state != STATE_ESTABLISHED; /* the server would not receive an untranslated SYN */
 	return is_closed(e) || (!s->weight && (!(e->flags & CONNECTION_ACTIVE) || (s->is_retained && e->state != STATE_ESTABLISHED)));
 }
 
@@ -327,39 +335,7 @@ INLINE enum reason find_connection(struct job *job)
 	return p->protocol == IPPROTO_TCP && !(p->tcp_flags & TCP_SYN) ? REFUSED_ORPHAN : PASS_NO_CONNECTION;
 }
 
-INLINE void swap_endpoints(struct packet *p)
-{
-	struct address a = p->source;
-	__be16 port = p->source_port;
-
-	p->source = p->destination;
-	p->destination = a;
-	p->source_port = p->destination_port;
-	p->destination_port = port;
-}
-
 #ifndef RELEVO_XDP
-
-/* Reads the addresses of the frame's IP header; `p` has those of the quoted packet. */
-INLINE int outer_addresses(frame_t *frame, const struct packet *p, struct translation *t)
-{
-	if (p->family == 4) {
-		struct iphdr *ip = frame_begin(frame) + ETHERNET;
-
-		if ((void *)(ip + 1) > frame_end(frame))
-			return 0;
-		set_v4(&t->source, ip->saddr);
-		set_v4(&t->destination, ip->daddr);
-	} else {
-		struct ipv6hdr *ip = frame_begin(frame) + ETHERNET;
-
-		if ((void *)(ip + 1) > frame_end(frame))
-			return 0;
-		set_v6(&t->source, &ip->saddr);
-		set_v6(&t->destination, &ip->daddr);
-	}
-	return 1;
-}
 
 /* Forwards an ICMP error to the sender of a packet with the endpoints `quoted`, which are of the other IP version. */
 INLINE enum reason forward_error_nat64(frame_t *frame, struct job *job, const struct translation *quoted, int to_local)
@@ -389,6 +365,8 @@ INLINE enum reason error_to_server(frame_t *frame, struct job *job)
 	if (s->forwarding == FORWARDING_FULLNAT && needs_nat64(p, &s->address))
 		return forward_error_nat64(frame, job, &r->inner, s->is_local);
 	reason = find_route(frame, p, &any_address, &s->address, job->route);
+	if (reason == PASS_LOCAL && s->is_local && !(e->flags & CONNECTION_NO_OUTPUT))
+		reason = route_local(job->route);
 	if (reason != GO_ON)
 		return reason;
 	if (s->forwarding == FORWARDING_NAT || s->forwarding == FORWARDING_FULLNAT) {
@@ -419,7 +397,10 @@ INLINE enum reason error_to_client(frame_t *frame, struct job *job)
 		return forward_error_nat64(frame, job, &r->inner, e->flags & CONNECTION_FROM_HERE);
 	r->outer.source = e->virtual;
 	r->outer.destination = e->client;
-	reason = find_route(frame, p, &r->outer.source, &r->outer.destination, job->route);
+	if (e->flags & CONNECTION_FROM_HERE)
+		reason = route_local(job->route);
+	else
+		reason = find_route(frame, p, &r->outer.source, &r->outer.destination, job->route);
 	if (reason != GO_ON)
 		return reason;
 	swap_endpoints(p);
@@ -570,6 +551,10 @@ INLINE enum reason begin_connection(frame_t *frame, struct job *job)
 	/* A reply can match a service: by a mark rule for its ports, or because FULLNAT's source address is also a VIP. */
 	if (unlikely(maybe_server(job->settings, &job->packet->source)) && find_server_slot() != NOWHERE)
 		return PASS_NOT_OURS;
+#ifndef RELEVO_XDP
+	if (unlikely(job->packet->origin == LOCAL_PROCESS) && is_loopback(&job->packet->source))
+		return PASS_MARTIAN;
+#endif
 	service = find_service();
 	if (accept_host_reply(frame, job->packet, service))
 		return PASS_NOT_OURS;

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Opens connections: checks the packet, picks a server (by template, else by the scheduler), and inserts the entry. */
 #pragma once
+#include "local_server.h"
 #include "parse.h"
 #include "persistence.h"
 #include "schedule.h"
@@ -48,10 +49,11 @@ GLOBAL int assign_port(__u32 choice)
 
 	if (!s || !(__u16)choice)
 		return 0;
-	if (s->snat_count)
+	if (!(work->fresh.flags & CONNECTION_OWN_ADDRESS)) {
+		if (!s->snat_count)
+			return 0;
 		work->fresh.snat_address = (__u16)(s->snat_first + (choice >> 16) % s->snat_count);
-	else if (!(work->fresh.flags & CONNECTION_OWN_ADDRESS))
-		return 0;
+	}
 	work->fresh.local_port = be16((__u16)choice);
 	translation_of(&work->fresh, s, &work->translation);
 	return 1;
@@ -258,13 +260,14 @@ INLINE void fill_connection(const struct settings *settings, const struct packet
 	c->server = number;
 	c->generation = s->generation;
 	c->packets = 1;
-	/* A local socket receives the client's packets untranslated, unless it uses the other IP version. */
-	if (s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN || (s->is_local && !needs_nat64(p, &s->address)))
+	if (s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN)
 		c->flags |= CONNECTION_NO_OUTPUT;
 	else if (s->forwarding == FORWARDING_FULLNAT)
 		c->flags |= CONNECTION_FULLNAT;
 	if (p->origin == LOCAL_PROCESS)
 		c->flags |= CONNECTION_FROM_HERE;
+	if (unlikely(s->is_local) && !(c->flags & CONNECTION_NO_OUTPUT) && !needs_nat64(p, &s->address))
+		select_local_source(c, s);
 	if (service->flags & SERVICE_ANY_PORT || is_ftp_data(p, service))
 		c->flags |= CONNECTION_KEEP_PORT;
 	if (p->protocol == IPPROTO_TCP) {

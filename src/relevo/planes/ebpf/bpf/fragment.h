@@ -163,6 +163,26 @@ INLINE enum reason first_fragment(frame_t *frame)
 	return release_fragments(frame) ? AGAIN_RELEASED : GO_ON; /* another CPU may have held one in between */
 }
 
+INLINE void copy_ports(struct packet *p, const struct fragment_ports *first)
+{
+	p->source_port = first->source;
+	p->destination_port = first->destination;
+	p->protocol = first->protocol;
+}
+
+/* Gives a later fragment the ports of its first one. Returns false if they are unknown. */
+INLINE int load_recorded_ports(struct packet *p)
+{
+	struct fragment_ports *found;
+	struct fragment_key key;
+
+	fill_fragment_key(p, &key);
+	found = find_first(p, &key);
+	if (found)
+		copy_ports(p, found);
+	return !!found;
+}
+
 /* Gives a later fragment the ports of its first one, or holds it. */
 INLINE enum reason later_fragment(frame_t *frame, struct packet *p)
 {
@@ -182,9 +202,7 @@ INLINE enum reason later_fragment(frame_t *frame, struct packet *p)
 	}
 	if (found->filtered) /* even if the flow has a connection by now, because the kernel is reassembling the datagram */
 		return PASS_FILTERS;
-	p->source_port = found->source;
-	p->destination_port = found->destination;
-	p->protocol = found->protocol;
+	copy_ports(p, found);
 	p->scheduled = scheduled_server(found) ? found->server : 0;
 	return GO_ON;
 }

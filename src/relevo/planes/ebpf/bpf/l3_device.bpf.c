@@ -8,6 +8,7 @@
 #include "netfilter_admit.h"
 #include "connection_create.h"
 #include "host_socket.h"
+#include "local_reply.h"
 #include "restart.h"
 #include "route.h"
 
@@ -93,6 +94,14 @@ INLINE enum step next_step(frame_t *frame, const struct settings *s, const struc
 	return p->fragment ? TO_LO : TO_STACK; /* later fragments wait on lo for the first one */
 }
 
+/* The kernel rejects such a packet here, but may accept it on lo. */
+INLINE int has_loopback_destination(frame_t *frame, const struct packet *p)
+{
+	struct translation outer;
+
+	return outer_addresses(frame, p, &outer) && is_loopback(&outer.destination);
+}
+
 SEC("tc")
 int relevo_bare(struct __sk_buff *frame)
 {
@@ -104,6 +113,10 @@ int relevo_bare(struct __sk_buff *frame)
 		return TC_ACT_UNSPEC;
 	p->mark = s->flags & SETTING_MARKS ? frame->mark : 0;
 	step = next_step(frame, s, p);
+	if (step == TO_STACK && may_be_for_local_server(s, p))
+		yield_to_direct_connection();
+	if (step == TO_LO && has_loopback_destination(frame, p))
+		return TC_ACT_UNSPEC;
 	if (step != TO_FIREWALL)
 		return step == TO_LO ? redirect_to_lo(frame) : TC_ACT_UNSPEC;
 	/* The header can stay on the packet that goes to the firewall, because the stack starts parsing after it. */
@@ -117,6 +130,18 @@ SEC("tc")
 int relevo_bare_stopped(struct __sk_buff *frame)
 {
 	return await_restart(frame);
+}
+
+SEC("tc")
+int relevo_bare_egress(struct __sk_buff *frame)
+{
+	return is_local_reply(frame) ? redirect_to_lo(frame) : TC_ACT_UNSPEC;
+}
+
+SEC("tc")
+int relevo_bare_egress_stopped(struct __sk_buff *frame)
+{
+	return hold_local_reply(frame);
 }
 
 char license_string[] SEC("license") = "Dual BSD/GPL";

@@ -43,6 +43,8 @@ enum connection_flag {
 	CONNECTION_DOUBTED = 1 << 15,  /* UDP: a firewall recheck has started, and no datagram has passed it yet */
 };
 
+#define SNAT_FROM_VIP 0xffff /* in `snat_address`, with CONNECTION_OWN_ADDRESS: the VIP replaces the client's address */
+
 struct connection {
 	struct address client;
 	struct address virtual;
@@ -225,6 +227,7 @@ enum device_flag {
 	DEVICE_PEER = 1 << 0,    /* a veth whose peer is in another namespace: frames are redirected straight to the peer */
 	THROUGH_KERNEL = 1 << 1, /* neighbour: send through the kernel's stack, for features such as IPsec */
 	PARTIAL_CHECKSUMS = 1 << 2, /* XDP interface: has received partial checksums; neighbour: its frames arrive on one */
+	DEVICE_CONTAINERS = 1 << 3, /* a bridge of Docker */
 	DEVICE_ADDRESS = 8,      /* XDP interface: bit offset of the last three bytes of its MAC address */
 };
 #define NEIGHBOURS 2048 /* per CPU, chosen by a hash of both addresses: a collision costs a route lookup */

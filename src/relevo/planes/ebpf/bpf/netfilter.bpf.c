@@ -168,13 +168,13 @@ INLINE int return_to_tc(struct sk_buff *skb, const struct packet *p, struct admi
 	return 1;
 }
 
-/* Whether the connection's server is local, so that its packets belong in the stack. */
+/* Whether the connection's server is local and receives the packets untranslated, so that they belong in the stack. */
 INLINE int has_local_server(const struct connection *e)
 {
 	__u32 number = e->server;
 	struct server *s = bpf_map_lookup_elem(&servers, &number);
 
-	return s && s->is_local;
+	return s && s->is_local && e->flags & CONNECTION_NO_OUTPUT;
 }
 
 /* Returns the netfilter verdict for a client's packet that has no connection. */

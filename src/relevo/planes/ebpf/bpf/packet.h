@@ -219,6 +219,24 @@ INLINE int needs_nat64(const struct packet *p, const struct address *to)
 	return is_v4(to) != (p->family == 4);
 }
 
+INLINE int is_loopback(const struct address *a)
+{
+	if (is_v4(a))
+		return (__u8)get_v4(a) == 127;
+	return a->half[0] == 0 && a->half[1] == be64(1);
+}
+
+INLINE void swap_endpoints(struct packet *p)
+{
+	struct address a = p->source;
+	__be16 port = p->source_port;
+
+	p->source = p->destination;
+	p->destination = a;
+	p->source_port = p->destination_port;
+	p->destination_port = port;
+}
+
 INLINE int in_filter(const __u8 *filter, const struct address *a)
 {
 	__u32 bit = hash_32(fold_address(a), FILTER_BITS);

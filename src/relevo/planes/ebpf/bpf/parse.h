@@ -31,6 +31,16 @@ INLINE int martian_v6(const struct address *source)
 	return source->half[0] == 0 && (source->half[1] == 0 || source->half[1] == 1ULL << 56);
 }
 
+/* Whether a packet with a martian source may be the reply of a server on a loopback address (local_server.h). */
+INLINE int is_loopback_reply(frame_t *frame, const struct packet *p)
+{
+#if defined(RELEVO_XDP) || defined(RELEVO_BARE)
+	return 0;
+#else
+	return frame->ifindex == LOOPBACK && is_loopback(&p->source) && !is_loopback(&p->destination);
+#endif
+}
+
 INLINE int icmp_is_error(__u8 family, __u8 type)
 {
 	if (family == 6)
@@ -50,10 +60,10 @@ INLINE enum reason parse_v4(frame_t *frame, struct packet *p)
 		return PASS_MALFORMED;
 	if (total)
 		p->length = total; /* 0: a GSO packet above 64 KiB; less than the frame: Ethernet padding */
-	if (unlikely(martian_v4(ip->saddr)))
-		return PASS_MARTIAN;
 	set_v4(&p->source, ip->saddr);
 	set_v4(&p->destination, ip->daddr);
+	if (unlikely(martian_v4(get_v4(&p->source))) && !is_loopback_reply(frame, p))
+		return PASS_MARTIAN;
 	p->family = 4;
 	p->protocol = ip->protocol;
 	p->ttl = ip->ttl;
@@ -127,7 +137,9 @@ INLINE enum reason parse_v6(frame_t *frame, struct packet *p)
 		p->length = total + sizeof(*ip);
 	set_v6(&p->source, &ip->saddr);
 	set_v6(&p->destination, &ip->daddr);
-	if (unlikely(martian_v6(&p->source) || is_v4(&p->source) || is_v4(&p->destination)))
+	if (unlikely(martian_v6(&p->source)) && !is_loopback_reply(frame, p))
+		return PASS_MARTIAN;
+	if (unlikely(is_v4(&p->source) || is_v4(&p->destination)))
 		return PASS_MARTIAN; /* mapped addresses mean IPv4 here, and must not be on the wire (RFC 4291 §2.5.5) */
 	p->family = 6;
 	p->protocol = ip->nexthdr;

@@ -11,6 +11,27 @@ struct translation {
 	__be16 source_port, destination_port;
 };
 
+/* Reads the addresses of the frame's IP header; for an ICMP error, `p` has those of the quoted packet. */
+INLINE int outer_addresses(frame_t *frame, const struct packet *p, struct translation *t)
+{
+	if (p->family == 4) {
+		struct iphdr *ip = frame_begin(frame) + ETHERNET;
+
+		if ((void *)(ip + 1) > frame_end(frame))
+			return 0;
+		set_v4(&t->source, ip->saddr);
+		set_v4(&t->destination, ip->daddr);
+	} else {
+		struct ipv6hdr *ip = frame_begin(frame) + ETHERNET;
+
+		if ((void *)(ip + 1) > frame_end(frame))
+			return 0;
+		set_v6(&t->source, &ip->saddr);
+		set_v6(&t->destination, &ip->daddr);
+	}
+	return 1;
+}
+
 INLINE __u32 checksum_offset(__u8 protocol)
 {
 	return protocol == IPPROTO_TCP ? 16 : 6;
@@ -98,10 +119,15 @@ INLINE int write_ports(frame_t *frame, const struct packet *p, const struct tran
 	return 1;
 }
 
+INLINE __u64 addresses_difference(const struct packet *p, const struct translation *t)
+{
+	return address_difference(&p->source, &t->source) + address_difference(&p->destination, &t->destination);
+}
+
 /* Rewrites the packet's addresses and ports to those of `t`, and decrements its TTL. */
 INLINE enum reason translate(frame_t *frame, const struct packet *p, const struct translation *t)
 {
-	__u64 addresses = address_difference(&p->source, &t->source) + address_difference(&p->destination, &t->destination);
+	__u64 addresses = addresses_difference(p, t);
 	__u64 ports = port_difference(p->source_port, t->source_port) + port_difference(p->destination_port, t->destination_port);
 
 	if (p->family == 4) {

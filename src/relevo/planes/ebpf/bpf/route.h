@@ -9,12 +9,14 @@
  */
 #pragma once
 #include "count.h"
+#include "ipsec.h"
 #ifndef RELEVO_XDP
 #include "loopback.h"
 #include "rewrite.h"
 #endif
 
 #define NEIGHBOUR_LIFETIME_DIVISOR 10 /* of a second */
+#define TC_INDEX_BALANCED 0x7200      /* the egress programs skip these frames; the qdisc gred reads only the lowest bits */
 
 INLINE __u32 neighbour_index(const struct packet *p, const struct address *source, const struct address *destination)
 {
@@ -119,18 +121,6 @@ INLINE long lookup_route(frame_t *frame, const struct packet *p, const struct ad
 	fill_fib_lookup(frame, p, source, destination, fib);
 	fib->ifindex = LOOPBACK;
 	return bpf_fib_lookup(frame, fib, sizeof(*fib), 0);
-}
-
-/* Whether the host has a policy (IPsec) for packets to the address. */
-INLINE int has_policy(const struct address *destination)
-{
-	struct scratch *work = get_scratch(0);
-
-	if (!work)
-		return 0;
-	work->policy.prefix = 128;
-	work->policy.address = *destination;
-	return !!bpf_map_lookup_elem(&policies, &work->policy);
 }
 
 /* The MTU of a route, or 0. Kernels before 5.12 leave the field unchanged. */
@@ -313,6 +303,19 @@ INLINE enum reason find_route(frame_t *frame, const struct packet *p, const stru
 
 #endif
 
+/* Sets up the route to a local process. */
+INLINE enum reason route_local(struct route *route)
+{
+#ifdef RELEVO_XDP
+	return PASS_SLOW;
+#else
+	route->interface = LOOPBACK;
+	route->mtu = 0;
+	route->through_kernel = 1;
+	return GO_ON;
+#endif
+}
+
 /* The path MTU to the tunnel endpoint, server `number`: `mtu`, that of the first hop, or less if a router reported less. */
 GLOBAL __u32 path_mtu(__u32 number, __u32 mtu, __u32 now)
 {
@@ -372,6 +375,7 @@ INLINE int transmit(frame_t *frame, struct route *route)
 		return send_through_stack(frame);
 	if (unlikely(route->needs_fragments))
 		return sign(frame, TRANSLATED) ? bpf_redirect(LOOPBACK, BPF_F_INGRESS) : TC_ACT_SHOT;
+	frame->tc_index = TC_INDEX_BALANCED;
 	if (unlikely(route->renewed))
 		return bpf_redirect_neigh(route->interface, &route->next, sizeof(route->next), 0);
 	if (ethernet + ETHERNET > frame_end(frame) || !neighbour)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The TC ingress program. It handles all cases on every Ethernet device, and forwards GSO packets without segmenting them. */
+/* The TC programs for Ethernet devices. The ingress program handles all cases, and forwards GSO packets without segmenting them. */
 #include "balance.h"
+#include "local_reply.h"
 #include "reply.h"
 #include "restart.h"
 
@@ -52,31 +53,6 @@ INLINE int is_in_grace_period(frame_t *frame, struct job *job, enum reason reaso
 	       !is_local_destination(frame, p) && awaits_sync(frame, p, UNKNOWN_REPLY);
 }
 
-/*
- * For a local real server, assigns the segment to the socket that listens on the server's address and port, without translating
- * it. The kernel's connection then uses the VIP, so replies come from the VIP and later segments find their socket directly.
- * Until the connection exists, every segment needs the listener, because a SYN cookie returns in an ACK.
- */
-NOINLINE void deliver(frame_t *frame, struct job *job)
-{
-	struct server *s = bpf_map_lookup_elem(&servers, &job->server);
-	struct packet *p = job->packet;
-	struct bpf_sock_tuple tuple = {};
-	struct bpf_sock *socket;
-	__u32 length;
-
-	if (!s || p->protocol != IPPROTO_TCP || s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN)
-		return;
-	if (!(p->tcp_flags & TCP_SYN) && is_expected(frame, p))
-		return;
-	length = fill_socket_tuple(&tuple, p, &s->address, s->port ? s->port : p->destination_port);
-	socket = bpf_sk_lookup_tcp(frame, &tuple, length, BPF_F_CURRENT_NETNS, 0);
-	if (!socket)
-		return;
-	bpf_sk_assign(frame, socket, 0);
-	bpf_sk_release(socket);
-}
-
 /* Fragments or drops the packet, or turns it into a reply, by its `reason`. */
 NOINLINE int refuse(frame_t *frame)
 {
@@ -113,8 +89,8 @@ INLINE int finish(frame_t *frame, struct job *job, enum reason reason)
 		reason = handle_closed_service(frame, job);
 	else if (job->packet->flags & SETTING_SYNC_GRACE && is_in_grace_period(frame, job, reason))
 		reason = DROP_AWAITING_SYNC;
-	if (unlikely(reason == PASS_LOCAL))
-		deliver(frame, job);
+	if (reason == PASS_NOT_OURS && may_be_for_local_server(job->settings, job->packet))
+		yield_to_direct_connection();
 	if (reason < REFUSED_NO_DESTINATION) {
 		count(reason);
 		if (job->packet->origin >= COPY && reason != PASS_LOCAL) /* the copy may be for another daemon, never for the stack */
@@ -191,8 +167,10 @@ int relevo_tc(struct __sk_buff *frame)
 		return TC_ACT_UNSPEC;
 	*job.route = (struct route){};
 	job.packet->origin = likely(frame->ifindex != LOOPBACK) ? EXTERNAL : receive(frame);
-	if (job.packet->origin == FINISHED || is_foreign(frame))
+	if (job.packet->origin == FINISHED || is_foreign(frame)) {
+		accept_returned(frame);
 		return TC_ACT_UNSPEC;
+	}
 	return finish(frame, &job, balance(frame, &job));
 }
 
@@ -200,6 +178,20 @@ SEC("tc")
 int relevo_tc_stopped(struct __sk_buff *frame)
 {
 	return frame->pkt_type ? TC_ACT_UNSPEC : await_restart(frame);
+}
+
+SEC("tc")
+int relevo_tc_egress(struct __sk_buff *frame)
+{
+	if (!is_local_reply(frame))
+		return TC_ACT_UNSPEC;
+	return sign(frame, EXTERNAL) ? bpf_redirect(LOOPBACK, BPF_F_INGRESS) : TC_ACT_SHOT;
+}
+
+SEC("tc")
+int relevo_tc_egress_stopped(struct __sk_buff *frame)
+{
+	return hold_local_reply(frame);
 }
 
 #define LATE_TIMEOUT 30 /* seconds: older packets are dropped, because the client has given up */

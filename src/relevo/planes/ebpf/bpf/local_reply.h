@@ -1,0 +1,48 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The TC egress programs, which take the replies of local servers out of the outgoing traffic (local_server.h). */
+#pragma once
+#include "fragment.h"
+#include "local_server.h"
+#include "restart.h"
+
+/* Returns the slot of the connection if the frame is a local server's reply or ICMP error; otherwise NOWHERE. */
+INLINE __u32 match_local_reply(frame_t *frame, struct packet *p)
+{
+	struct settings *s = get_settings();
+
+	if (!s || parse(frame, s, p) != GO_ON)
+		return NOWHERE;
+	if (p->quoted)
+		swap_endpoints(p);
+	if (!maybe_server(s, &p->source))
+		return NOWHERE;
+	if (p->fragment == FIRST_FRAGMENT) /* the kernel sends the fragments in order */
+		record_ports();
+	if (p->fragment == LATER_FRAGMENT && !load_recorded_ports(p))
+		return NOWHERE;
+	return find_local_reply(p);
+}
+
+INLINE int is_local_reply(frame_t *frame)
+{
+	struct packet *p;
+
+	if (frame->tc_index == TC_INDEX_BALANCED)
+		return 0;
+	p = get_packet();
+	return p && match_local_reply(frame, p) != NOWHERE;
+}
+
+/* While no daemon runs, drops the segments of open connections: the client would respond to an untranslated one with a reset. */
+INLINE int hold_local_reply(frame_t *frame)
+{
+	struct packet *p = get_packet();
+	struct connection *e;
+
+	if (!p || !is_restart_expected())
+		return TC_ACT_UNSPEC;
+	e = entry_at(match_local_reply(frame, p));
+	if (!e || e->state == STATE_UDP || is_closed(e))
+		return TC_ACT_UNSPEC;
+	return p->tcp_flags & TCP_SYN ? TC_ACT_UNSPEC : TC_ACT_SHOT;
+}
