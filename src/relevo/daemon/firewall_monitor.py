@@ -24,7 +24,6 @@ from relevo.model.service_table import ServerEntry
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.problem_subjects import subject_of
 from relevo.node.vrrp.effects import LocalAddresses
-from relevo.planes import registry
 from relevo.planes.firewall_conflicts import Conflict, Effect, Search, find_conflicts
 
 INTERVAL_S: Final = 4.0
@@ -108,7 +107,7 @@ class FirewallMonitor(Component):
 
 def _timed_search(configuration: Configuration, plane: str) -> tuple[Search, float]:
     started = time.thread_time()
-    search = find_conflicts(configuration, uses_ipvs=registry.is_kernel_table(plane))
+    search = find_conflicts(configuration, plane)
     return search, time.thread_time() - started
 
 
@@ -119,7 +118,7 @@ async def _outages(conflicts: Sequence[Conflict]) -> set[ServiceKey]:
     for conflict in conflicts:
         if conflict.effect is Effect.REDIRECTED:
             targets += (PathTarget(conflict.key, ServerEntry(endpoint=each), is_active=True) for each in conflict.endpoints)
-        elif len(conflict.endpoints) == len(conflict.service.real_servers):
+        elif conflict.endpoints and len(conflict.endpoints) == len(conflict.service.real_servers):
             outages.add(conflict.key)
     if targets:
         from relevo.probes.path_check import check_paths  # a healthy node never needs it

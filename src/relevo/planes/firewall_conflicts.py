@@ -4,6 +4,7 @@
     REDIRECTED   all           a container is published on the service's port, so DNAT takes the clients first
     DROPPED      ipvs          Docker's FORWARD policy drops the replies of NAT servers
     UNREACHABLE  ipvs          a local server is a published port without docker-proxy, and IPVS delivers after DNAT
+    IGNORED      ebpf          DNAT sends clients to a service, but the programs receive packets before it and send the replies
 
 A rule that affects only some clients is assumed to be intended. Services with a firewall mark have no known packets to test.
 """
@@ -26,7 +27,7 @@ from relevo.host.network.local_addresses import list_addresses
 from relevo.host.network.next_hop import route_to
 from relevo.host.network.sysctl import Sysctl as SysctlFile
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Sysctl, VirtualServer
-from relevo.wire.firewall.evaluate import ESTABLISHED, INVALID, NEW, Action, Interface, Packet
+from relevo.wire.firewall.evaluate import ESTABLISHED, INVALID, NEW, Action, Interface, Packet, Rule, Verdict
 
 TIME_LIMIT_S: Final = 2.0
 """CPU seconds for one search. Thousands of services and thousands of rules would take minutes."""
@@ -41,6 +42,7 @@ class Effect(enum.Enum):
     REDIRECTED = enum.auto()
     DROPPED = enum.auto()
     UNREACHABLE = enum.auto()
+    IGNORED = enum.auto()
 
 
 class Conflict(NamedTuple):
@@ -59,7 +61,7 @@ class Search(NamedTuple):
     """Describes the services for which no time was left."""
 
 
-def find_conflicts(configuration: Configuration, *, uses_ipvs: bool) -> Search:
+def find_conflicts(configuration: Configuration, plane: str) -> Search:
     """Raise ``OSError`` or ``HostError`` if the firewall or the addresses cannot be read."""
     host = _Host(configuration)
     deadline = time.thread_time() + TIME_LIMIT_S
@@ -68,8 +70,9 @@ def find_conflicts(configuration: Configuration, *, uses_ipvs: bool) -> Search:
         for key in (key for key in service.keys if not key.mark):
             if time.thread_time() > deadline:
                 return Search(conflicts, f"the host's firewall has too many rules to test them for {key} and later services")
-            conflicts += host.redirection(service, key)
-            if uses_ipvs:
+            ignored = host.ignored_dnat(service, key) if plane == "ebpf" else None
+            conflicts += [ignored] if ignored else host.redirection(service, key)
+            if plane == "ipvs":
                 conflicts += host.dropped_replies(service, key)
                 conflicts += host.unreachable_containers(service, key)
     return Search(conflicts)
@@ -83,12 +86,13 @@ class _Host:
         self._local = {each.address for each in self._addresses}
         self._interface_to = functools.cache(_interface_to)
         self._client_interfaces = functools.cache(self._find_client_interfaces)
+        self._dnat_rules = functools.cache(self._find_dnat_rules)
+        self._vips = configuration.virtual_addresses()
         self._is_tracked = _tracks_connections(configuration)
 
     def redirection(self, service: VirtualServer, key: ServiceKey) -> Iterator[Conflict]:
-        is_direct = any(server.forwarding not in _TRANSLATING for server in service.possible_servers)
-        if is_direct and key.endpoint.address not in self._local:
-            return  # a backup that is also a DR server uses such a rule to accept the master's packets
+        if self._is_direct_backup(service, key):
+            return
         found = self._dnat(key.protocol, key.endpoint)
         if found is None:
             return
@@ -103,6 +107,16 @@ class _Host:
             f"{rule} redirects its clients to {_describe(target)} (DNAT) before they are balanced",
             "exclude the VIP from that rule: publish a container on another port, or only on the node's own address",
         )
+
+    def ignored_dnat(self, service: VirtualServer, key: ServiceKey) -> Conflict | None:
+        if self._is_direct_backup(service, key):
+            return None
+        cause = self._ignored_dnat_from(key) or self._dnat_towards(key)
+        if not cause:
+            return None
+        message = f"{cause} (DNAT), but the ebpf data plane does not follow it"
+        hint = "replace the rule with a virtual_server for the original address and port, or use data_plane ipvs"
+        return Conflict(service, key, Effect.IGNORED, (), message, hint)
 
     def dropped_replies(self, service: VirtualServer, key: ServiceKey) -> Iterator[Conflict]:
         if not self._firewall.has_chains(Action.DROP, _version(key.endpoint.address)):
@@ -130,8 +144,66 @@ class _Host:
                 )
                 yield Conflict(service, key, Effect.UNREACHABLE, (server.endpoint,), message, hint)
 
+    def _is_direct_backup(self, service: VirtualServer, key: ServiceKey) -> bool:
+        """A backup that is also a DR server uses a DNAT rule to accept the master's packets."""
+        is_direct = any(server.forwarding not in _TRANSLATING for server in service.possible_servers)
+        return is_direct and key.endpoint.address not in self._local
+
+    def _ignored_dnat_from(self, key: ServiceKey) -> str:
+        """Describe the rule that redirects a service's clients, if the eBPF programs still send them to its servers."""
+        from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
+
+        found = self._dnat(key.protocol, key.endpoint)
+        if found is None:
+            return ""
+        rule, target = found
+        if self._leads_to_service(key, target) or netfilter_unavailable_reason():
+            return f"{rule} redirects its clients to {_describe(target)}"
+        return ""
+
+    def _dnat_towards(self, key: ServiceKey) -> str:
+        """Describe a rule that sends the clients of any other address or port to a service."""
+        vip = key.endpoint.address
+        packet = self._first_packet(key.protocol, key.endpoint)
+        if packet is None:
+            return ""
+        rules = self._dnat_rules(packet._replace(destination=None, destination_port=None))
+        for rule, verdict in (*rules.get(vip, ()), *rules.get("", ())):
+            target = verdict.target
+            if target.port and target.port not in key.ports:
+                continue
+            if verdict.is_redirect and vip in self._vips:
+                continue
+            original = packet._replace(  # the part that the rule keeps must be that of the service
+                destination=None if target.address else packet.destination,
+                destination_port=None if target.port else packet.destination_port,
+            )
+            if rule.evaluate(original).action is Action.DNAT:
+                return f"{rule.name} sends clients to this service"
+        return ""
+
+    def _find_dnat_rules(self, packet: Packet) -> dict[str, list[tuple[Rule, Verdict]]]:
+        """Return the rules that may give a packet a known address or port, by that address."""
+        rules: dict[str, list[tuple[Rule, Verdict]]] = {}
+        for rule in self._firewall.find_possible(Action.DNAT, packet):
+            verdict = rule.evaluate(packet)
+            if verdict.target != Endpoint(""):
+                rules.setdefault(verdict.target.address, []).append((rule, verdict))
+        return rules
+
     def _dnat(self, protocol: Protocol, destination: Endpoint) -> tuple[str, Endpoint] | None:
         """Return the rule that redirects a new client, and the new destination."""
+        packet = self._first_packet(protocol, destination)
+        if packet is None:
+            return None
+        decision = self._firewall.find(Action.DNAT, packet)
+        if decision is None:
+            return None
+        target = decision.verdict.target
+        return decision.rule, Endpoint(target.address, target.port or destination.port)
+
+    def _first_packet(self, protocol: Protocol, destination: Endpoint) -> Packet | None:
+        """Return the packet of a new remote client, unless no DNAT rule can apply to one."""
         version = _version(destination.address)
         if not self._firewall.has_chains(Action.DNAT, version):
             return None
@@ -139,12 +211,7 @@ class _Host:
         if not interfaces:
             return None
         client, address = ip_address(_CLIENTS[version]).packed, ip_address(destination.address).packed
-        packet = Packet(_PROTOCOLS[protocol], client, None, address, destination.port or None, NEW, interfaces[0])
-        decision = self._firewall.find(Action.DNAT, packet)
-        if decision is None:
-            return None
-        target = decision.verdict.target
-        return decision.rule, Endpoint(target.address, target.port or destination.port)
+        return Packet(_PROTOCOLS[protocol], client, None, address, destination.port or None, NEW, interfaces[0])
 
     def _dropping_rule(self, key: ServiceKey, server: RealServer) -> str:
         """Return the rule that drops a server's first reply on every interface at which clients may be."""

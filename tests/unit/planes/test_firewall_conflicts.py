@@ -122,15 +122,15 @@ def configured(kind="FULLNAT", servers=("10.1.0.2",), vip="10.0.0.9", protocol="
     return compile_text(f"{head}\nvirtual_server {vip} 80 {{\nprotocol {protocol}\nlb_kind {kind}\n{real}}}\n", "a").configuration
 
 
-def effects(configuration, uses_ipvs=True):
-    return [conflict.effect for conflict in find_conflicts(configuration, uses_ipvs=uses_ipvs).conflicts]
+def effects(configuration, plane="ipvs"):
+    return [conflict.effect for conflict in find_conflicts(configuration, plane).conflicts]
 
 
 def assert_messages(install, cases, **settings):
     configuration = configured(**settings)
     for rules, expected in cases.items():
         install(rules)
-        messages = [conflict.message for conflict in find_conflicts(configuration, uses_ipvs=True).conflicts]
+        messages = [conflict.message for conflict in find_conflicts(configuration, "ipvs").conflicts]
         assert [expected in message for message in messages] == [True] * bool(expected), (rules, messages)
 
 
@@ -161,7 +161,7 @@ def test_forward_chain_affects_only_remote_nat_servers_on_ipvs(monkeypatch, tmp_
     monkeypatch.setattr(firewall_conflicts, "CONNTRACK_SYSCTL", tmp_path / "conntrack")
     nft_forward("ct state != invalid accept")
     assert effects(configured("NAT")) == [Effect.DROPPED]
-    assert effects(configured("NAT"), uses_ipvs=False) == []
+    assert effects(configured("NAT"), "proxy") == []
     assert (
         effects(configured("DR")) == effects(configured("NAT", ["10.1.0.1"])) == effects(configured("NAT", protocol="UDP")) == []
     )
@@ -180,14 +180,14 @@ def test_redirect_for_direct_routing_is_a_conflict_only_with_the_vip():
     nft_dnat("redirect")
     assert effects(configured("DR")) == effects(configured(vip="127.0.0.9")) == []
     shell("ip address add 10.0.0.9/32 dev eth0")
-    assert effects(configured("DR"), uses_ipvs=False) == [Effect.REDIRECTED]
+    assert effects(configured("DR"), "proxy") == [Effect.REDIRECTED]
 
 
 @pytest.mark.parametrize(("protocol", "kind"), [("TCP", socket.SOCK_STREAM), ("UDP", socket.SOCK_DGRAM)])
 def test_published_port_of_a_local_server_needs_a_listener_on_ipvs(protocol, kind):
     nft_dnat("th dport 8080 jump own")
     configuration = configured(servers=["10.0.0.1", "10.0.0.2"], protocol=protocol)
-    assert effects(configuration, uses_ipvs=False) == []
+    assert effects(configuration, "proxy") == []
     for address, port, is_reached in (("", 8080, True), ("10.0.0.1", 8080, True), ("10.1.0.1", 8080, False), ("", 8081, False)):
         with socket.socket(type=kind) as proxy:
             proxy.bind((address, port))
@@ -245,3 +245,42 @@ async def test_problem_is_critical_only_on_a_master_that_serves_no_client(monkey
     for _ in range(2):
         await monitor.check()
     assert reports == [ClearProblem(Kind.FIREWALL_CONFLICT)]
+
+
+def ebpf_conflicts(configuration):
+    return find_conflicts(configuration, "ebpf").conflicts
+
+
+def test_dnat_towards_a_service_is_named_on_ebpf(iptables):
+    configuration = configured(head="vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n10.0.0.9\n}\n}")
+    for rule, is_named in {
+        "-p tcp --dport 81 -j DNAT --to-destination 10.0.0.9:80": True,
+        "-p udp --dport 81 -j DNAT --to-destination 10.0.0.9:80": False,
+        "-p tcp --dport 81 -j DNAT --to-destination 10.0.0.9:82": False,
+        "-p tcp --dport 81 -j DNAT --to-destination 10.0.0.8:80": False,
+        "-p tcp --dport 81 -j DNAT --to-destination :80": True,
+        "-p tcp --dport 81 -d 10.0.0.1 -j DNAT --to-destination :80": False,
+        "-p tcp --dport 81 -j REDIRECT --to-ports 80": False,
+        "-d 192.0.2.1 -j DNAT --to-destination 10.0.0.9": True,
+        "-d 192.0.2.1 -p tcp --dport 22 -j DNAT --to-destination 10.0.0.9": False,
+        "-j RETURN; -A OWN -d 192.0.2.1 -j DNAT --to-destination 10.0.0.9": False,
+    }.items():
+        iptables("nat", f"{DOCKER} {rule}")
+        assert ["rule 2 of chain OWN" in each.message for each in ebpf_conflicts(configuration)] == [True] * is_named, rule
+        assert effects(configuration) == []
+
+
+def test_dnat_between_services_is_named_for_both_on_ebpf():
+    nft_dnat("tcp dport 162 dnat ip to 10.0.0.9:80")
+    source, target = ebpf_conflicts(
+        configured(head="virtual_server 10.0.0.9 162 {\nprotocol TCP\nreal_server 10.1.0.2 1 {\n}\n}")
+    )
+    assert source.message.endswith("redirects its clients to 10.0.0.9:80 (DNAT), but the ebpf data plane does not follow it")
+    assert "sends clients to this service" in target.message
+
+
+@pytest.mark.parametrize(("reason", "effect"), [("", Effect.REDIRECTED), ("Linux 6.1", Effect.IGNORED)])
+def test_published_port_takes_the_clients_of_ebpf_only_with_the_netfilter_program(monkeypatch, reason, effect):
+    monkeypatch.setattr("relevo.planes.ebpf.requirements.netfilter_unavailable_reason", lambda: reason)
+    nft_dnat("tcp dport 80 jump own")
+    assert [each.effect for each in ebpf_conflicts(configured())] == [effect]

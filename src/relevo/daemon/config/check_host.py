@@ -274,11 +274,10 @@ class HostChecks:
         """Report the host's rules that take a service's packets away. The daemon raises them as problems instead."""
         if not self.model.virtual_servers or self.model.global_defs.processes.net_namespace:
             return
-        from relevo.planes import registry
         from relevo.planes.firewall_conflicts import find_conflicts
 
         try:
-            conflicts, unchecked = find_conflicts(self.model, uses_ipvs=registry.is_kernel_table(self.plane))
+            conflicts, unchecked = find_conflicts(self.model, self.plane)
         except PermissionError:  # as for all other limitations of the host
             return
         except (OSError, HostError) as error:

@@ -11,7 +11,7 @@ from typing import Final
 from relevo.host.network import iptables
 from relevo.host.network.netlink import NETFILTER, request_once
 from relevo.wire.firewall import legacy_rules, nftables_rules
-from relevo.wire.firewall.evaluate import Action, BaseChain, Decision, Packet, deciding_rule
+from relevo.wire.firewall.evaluate import Action, BaseChain, Decision, Packet, Rule, deciding_rule, possible_rules
 from relevo.wire.netlink import Message
 from relevo.wire.nftables import FORWARD, PREROUTING
 
@@ -33,6 +33,11 @@ class HostFirewall:
         """Return the rule that certainly applies ``DNAT`` to an arriving packet, or ``DROP`` to a forwarded one."""
         decisions = (deciding_rule(chain, packet, action) for chain in self._chains(packet.version, *_CHAINS[action]))
         return next(filter(None, decisions), None)
+
+    def find_possible(self, action: Action, packet: Packet) -> list[Rule]:
+        """Like ``find``, but return all rules that may apply, depending on the packet's unknown fields."""
+        chains = self._chains(packet.version, *_CHAINS[action])
+        return [rule for chain in chains for rule in possible_rules(chain, packet, action)]
 
 
 def _base_chains(version: int, hook: int, kind: str) -> list[BaseChain]:

@@ -3,13 +3,13 @@
 A condition is true, false, or unknown (``None``): it may test a field that the packet does not specify, or not be implemented.
 Both possibilities are then followed.
 
-Invariant: a rule is returned only if no possibility lets the packet pass.
+Invariant: ``deciding_rule`` returns a rule only if no possibility lets the packet pass.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from relevo.model import Endpoint
@@ -64,6 +64,8 @@ class Verdict(NamedTuple):
     """The new destination for ``DNAT``. An empty address or port 0 is not specified by the rule, or unknown."""
     is_certain: bool = True
     """Otherwise the packet may also continue with the next rule."""
+    is_redirect: bool = False
+    """The new destination address is the first one of the input interface (REDIRECT)."""
 
 
 CONTINUE: Final = Verdict(Action.CONTINUE)
@@ -94,6 +96,22 @@ def deciding_rule(chain: BaseChain, packet: Packet, action: Action) -> Decision 
         verdict = chain.policy.evaluate(packet)
         outcomes[verdict.action] = Decision(chain.policy.name, verdict)
     return outcomes[action] if outcomes.keys() == {action} else None
+
+
+def possible_rules(chain: BaseChain, packet: Packet, action: Action) -> Iterator[Rule]:
+    """Yield every rule that may apply ``action`` to a packet."""
+    pending = [chain.name]
+    seen = {chain.name}
+    while pending:
+        for rule in chain.rules_of(pending.pop()):
+            verdict = rule.evaluate(packet)
+            if verdict.action is action:
+                yield rule
+            if verdict.chain and verdict.chain not in seen:
+                seen.add(verdict.chain)
+                pending.append(verdict.chain)
+            if verdict.is_certain and verdict.action not in (Action.CONTINUE, Action.JUMP):
+                break
 
 
 def all_of(conditions: Iterable[bool | None]) -> bool | None:

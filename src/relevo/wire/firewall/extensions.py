@@ -33,7 +33,7 @@ def verdict_of(target: Extension, packet: Packet) -> Verdict:
             layout = _IPV4_TARGET if (packet.version, target.revision) == (4, 0) else _TARGET
             address, port = layout.unpack_from(target.data)
             text = str(ip_address(address[: len(packet.source)])) if any(address) else ""
-            return Verdict(Action.DNAT, target=Endpoint(text, port))
+            return Verdict(Action.DNAT, target=Endpoint(text, port), is_redirect=target.name == "REDIRECT")
         case "NETMAP":
             return Verdict(Action.DNAT)
         case "REJECT":

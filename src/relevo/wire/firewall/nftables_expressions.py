@@ -149,7 +149,7 @@ class _Machine:
 
     def redir(self, fields: Fields) -> _Result:
         (first_port,) = _first(1, fields)
-        return Verdict(Action.DNAT, target=Endpoint("", self._port(first_port)))
+        return Verdict(Action.DNAT, target=Endpoint("", self._port(first_port)), is_redirect=True)
 
     def match(self, fields: Fields) -> _Result:
         return extensions.matches(_extension(fields), self._packet)
