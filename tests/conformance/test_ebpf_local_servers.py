@@ -8,14 +8,16 @@ import subprocess
 from ipaddress import ip_address
 
 import pytest
+from scapy.layers.inet import IP, UDP, fragment
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import ConnectionFilter
 from relevo.planes.ebpf import attach, egress
 from tests.conformance.ebpf_director import Director, director, host, loaded_programs
 from tests.conformance.ending import EndingRig
-from tests.conformance.host_setups import TIMEOUT_S, TUN, Host, Socket, transfers_intact
+from tests.conformance.host_setups import IPV4_FRAMES, TIMEOUT_S, TUN, Host, Socket, transfers_intact
 from tests.conformance.selftest import CLIENT, DIRECTOR, PORT, SERVER, VIRTUAL
+from tests.scale import sized
 from tests.support.waiting import wait_until
 
 __all__ = ["director", "host", "loaded_programs"]
@@ -136,7 +138,7 @@ def test_client_on_a_new_vpn_interface_is_served(host: Host) -> None:
     assert [service.exchange(service.client()) for service in services] == ["10.99.0.2"] * 2
 
 
-@pytest.mark.parametrize("address", [DIRECTOR[4], DIRECTOR[6], "127.0.0.1"])
+@pytest.mark.parametrize("address", sized([DIRECTOR[4]], [DIRECTOR[4], DIRECTOR[6], "127.0.0.1"]))
 def test_closed_port_refuses_clients(host: Host, address: str) -> None:
     tcp, udp = (Service(host, protocol, address, Forwarding.FULLNAT) for protocol in KINDS)
     tcp.listener.close()
@@ -148,6 +150,18 @@ def test_closed_port_refuses_clients(host: Host, address: str) -> None:
         client.send(b"request")
         with pytest.raises(ConnectionRefusedError):
             client.recv(99)
+
+
+def test_loopback_server_is_not_directly_reachable_from_a_vpn(host: Host) -> None:
+    """The fragments of a real server pass through lo, which accepts loopback destinations for the local server."""
+    service = Service(host, Protocol.UDP, "127.0.0.1")
+    host.serve("10.99.0.2")
+    host.vpn("server", "10.99.0.1", "10.99.0.2")
+    with host.topology.inside("server"), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender:
+        for (address, port), text in ((service.real, b"bypassed"), (service.virtual, b"balanced")):
+            for part in fragment(IP(src="10.99.0.2", dst=address) / UDP(dport=port) / (text * 2), 16):
+                sender.sendto(bytes(part), (TUN, IPV4_FRAMES))
+    assert service.listener.recv(8) == b"balanced"
 
 
 def test_icmp_error_of_the_client_reaches_the_server(host: Host) -> None:
@@ -196,7 +210,7 @@ def disable_tcx(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(egress, "TCX_EGRESS", 9999)
 
 
-@pytest.mark.parametrize("hook", ["tcx", "tc"])
+@pytest.mark.parametrize("hook", ["tcx", pytest.param("tc", marks=pytest.mark.full)])
 def test_connection_survives_restarts(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, hook: str) -> None:
     if hook == "tc":
         disable_tcx(monkeypatch)

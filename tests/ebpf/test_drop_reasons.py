@@ -253,7 +253,7 @@ TRIGGERS: dict[Reason, tuple[int, Trigger]] = {
     Reason.PASS_NO_CONNECTION: (PASS, served(syn(flags="A"))),
     Reason.PASS_CLOSED: (PASS, lambda director: to_a_moved_service(director, "10.1.0.241")),
     Reason.PASS_FTP_DATA: (PASS, served(syn(port=20))),
-    Reason.PASS_LOCAL: (PASS, lambda director: to_address(director, LOCAL[4])),
+    Reason.PASS_LOCAL: (REDIRECT, lambda director: to_address(director, LOCAL[4])),
     Reason.PASS_FILTERS: (PASS, lambda director: with_filters(director, 0)),
     Reason.REFUSED_NO_DESTINATION: (REDIRECT, refused),
     Reason.REFUSED_TTL: (REDIRECT, served(syn(ttl=1))),
