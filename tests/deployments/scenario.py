@@ -88,7 +88,7 @@ FAULT_SCENARIOS: Final = (
     *_with_fault("dns", "firewall_reload", planes=("ipvs",)),
     *_with_fault("dns", "full_conntrack_table", planes=("ipvs",)),
     *_with_fault("dns", "lost_udp_replies", planes=("ipvs", "proxy")),
-    *_with_fault("dns", "host_off_with_udp_check", planes=("ipvs", "proxy")),
+    *_with_fault("dns", "host_off_with_udp_check"),
     *_with_fault("nat", "blocked_stranger"),
     *_with_fault("redis", "password_change"),
     *_with_fault("redis", "readable_password_file"),

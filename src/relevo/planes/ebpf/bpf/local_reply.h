@@ -36,13 +36,14 @@ INLINE int is_local_reply(frame_t *frame)
 /* While no daemon runs, drops the segments of open connections: the client would respond to an untranslated one with a reset. */
 INLINE int hold_local_reply(frame_t *frame)
 {
+	struct settings *s = get_settings();
 	struct packet *p = get_packet();
-	struct connection *e;
+	__u32 slot_id;
 
-	if (!p || !is_restart_expected())
+	if (!s || !p || !is_restart_expected())
 		return TC_ACT_UNSPEC;
-	e = entry_at(match_local_reply(frame, p));
-	if (!e || e->state == STATE_UDP || is_closed(e))
+	slot_id = match_local_reply(frame, p);
+	if (slot_id == NOWHERE || p->protocol != IPPROTO_TCP)
 		return TC_ACT_UNSPEC;
-	return p->tcp_flags & TCP_SYN ? TC_ACT_UNSPEC : TC_ACT_SHOT;
+	return continues_connection(s, p, slot_id) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
