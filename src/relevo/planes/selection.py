@@ -120,6 +120,8 @@ def _loss_on_this_host(default: str, other: str, configuration: Configuration) -
         return f"it would bypass the host's firewall: {reason}"
     if registry.is_kernel_table(other) and (conflict := _conflict_with_ipvs(configuration)):
         return conflict
+    if other == "ebpf" and (rule := _ignored_dnat(configuration)):
+        return rule
     nat_services = [
         service
         for service in configuration.virtual_servers
@@ -137,10 +139,19 @@ def _loss_on_this_host(default: str, other: str, configuration: Configuration) -
     return next((text for text in host_limitations(other, survey, configuration) if text not in known), "")
 
 
+def _ignored_dnat(configuration: Configuration) -> str:
+    """Return a DNAT rule of the host that the eBPF data plane would not follow."""
+    try:
+        search = find_conflicts(configuration, "ebpf")
+    except (HostError, OSError):  # ``check`` may run without privileges; the daemon reports a firewall that it cannot read
+        return ""
+    return next((each.message for each in search.conflicts if each.effect is Effect.IGNORED), "")
+
+
 def _conflict_with_ipvs(configuration: Configuration) -> str:
     """Return a rule of the host's firewall that breaks a service only on IPVS, such as Docker's FORWARD policy."""
     try:
-        search = find_conflicts(configuration, uses_ipvs=True)
+        search = find_conflicts(configuration, "ipvs")
     except (HostError, OSError) as error:
         return f"the host's firewall cannot be read: {error}"
     return next((each.message for each in search.conflicts if each.effect is not Effect.REDIRECTED), search.unchecked)

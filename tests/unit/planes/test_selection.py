@@ -36,7 +36,7 @@ def host(monkeypatch):
     monkeypatch.setattr(requirements, "netfilter_unavailable_reason", lambda: host.no_netfilter)
     monkeypatch.setattr(unenforced_protection, "has_input_rules", lambda own_table: host.has_rules)
     monkeypatch.setattr(selection, "survey_host_network", lambda: host.survey)
-    monkeypatch.setattr(selection, "find_conflicts", lambda _, uses_ipvs: Search(host.conflicts if uses_ipvs else []))
+    monkeypatch.setattr(selection, "find_conflicts", lambda _, plane: Search(host.conflicts if plane == "ipvs" else []))
     return host
 
 
@@ -90,6 +90,13 @@ def test_default_stays_if_the_host_would_lose_a_feature(host, facts, service, lo
 def test_ipvs_is_not_selected_if_the_firewall_would_drop_its_replies(host, effect, name):
     host.conflicts.append(SimpleNamespace(effect=effect, message="a rule"))
     assert selection.choose(file("", "lb_kind FULLNAT\nlb_algo lblc")).name == name
+
+
+@pytest.mark.parametrize(("effect", "name"), [(Effect.IGNORED, "ipvs"), (Effect.REDIRECTED, "ebpf")])
+def test_ebpf_is_not_selected_if_it_would_ignore_a_dnat_rule(monkeypatch, effect, name):
+    conflicts = {"ebpf": [SimpleNamespace(effect=effect, message="a rule")]}
+    monkeypatch.setattr(selection, "find_conflicts", lambda _, plane: Search(conflicts[plane]))
+    assert selection.choose(file(DENY)).name == name
 
 
 def test_default_is_used_if_the_kernel_rejects_the_programs():
