@@ -44,7 +44,7 @@ FEATURES: Final = (
     Feature("queue-dies", "an NFQUEUE program that exits, with and without `--queue-bypass`", ebpf=Support.KERNEL, filters=True),
     Feature("reject", "a firewall that rejects clients with a reset", ebpf=Support.KERNEL, filters=True),
     Feature("redirect", "a rule that sends some clients to another port (`REDIRECT`)", ebpf=Support.KERNEL, filters=True),
-    Feature("dnat-to-service", "a DNAT rule that sends clients to a virtual server", ebpf=Support.UNSUPPORTED),
+    Feature("dnat-to-service", "a DNAT rule that sends clients to a virtual server (IPVS needs `conntrack` 1 for the replies)", ebpf=Support.UNSUPPORTED),
     Feature("notrack", "connection tracking for everything except the service (`NOTRACK`)", ebpf=Support.KERNEL, filters=True),
     Feature("red-hat", "Red Hat's defaults: firewall zones, connection states, and `rp_filter` 1 on each interface", ebpf=Support.KERNEL, filters=True),
     Feature("docker", "Docker's rules, with one for the servers in `DOCKER-USER`"),

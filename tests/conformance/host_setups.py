@@ -363,6 +363,8 @@ def redirect(host: Host) -> None:
 
 def dnat_to_service(host: Host) -> None:
     host.serve()
+    if os.path.exists("/proc/sys/net/ipv4/vs/conntrack"):
+        host.topology.sysctl("director", "ipv4/vs/conntrack", 1)
     host.shell("director", f"iptables -t nat -A PREROUTING -p tcp --dport 9000 -j DNAT --to {VIRTUAL[4]}:{PORT}")
     require_support(host.serves(9000))
 

@@ -217,6 +217,7 @@ def test_connection_survives_restarts(request: pytest.FixtureRequest, monkeypatc
     host, director = request.getfixturevalue("host"), request.getfixturevalue("director")
     host.serve()
     assert egress_programs(host) == 0
+    host.run("client", *f"ip route add {DIRECTOR[4]} dev br0".split())  # for its reset after an untranslated segment
     service = Service(host, Protocol.TCP)
     client = service.client()
     with service.accept() as server:

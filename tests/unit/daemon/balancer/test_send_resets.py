@@ -53,6 +53,14 @@ def test_missing_capability_is_reported_each_time(monkeypatch):
     assert [report.text for report in reports] == ["cannot reset ended connections: Operation not permitted"] * 2
 
 
+@pytest.mark.parametrize(
+    ("server", "existed", "is_closed"), [("127.0.0.9", True, True), ("127.0.0.9", False, False), (VIP.address, False, True)]
+)
+def test_translated_connection_without_a_local_socket_still_needs_a_reset(monkeypatch, server, existed, is_closed):
+    monkeypatch.setattr(send_resets, "abort_socket", lambda *_: existed)
+    assert send_resets._Run(Mock(), Mock())._abort_local_server(ended("127.0.0.2", server)) is is_closed
+
+
 def test_abort_of_a_connection_that_is_gone_leaves_the_listening_socket():
     with socket.create_server((VIP.address, VIP.port)):
         assert not abort_socket(VIP, Endpoint("127.0.0.2", 1000))
