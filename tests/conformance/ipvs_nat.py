@@ -8,14 +8,14 @@ import socket
 import pytest
 from msgspec.structs import replace
 
+from relevo.host.network import original_settings
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteService, EditServer, ServiceEntry
 from relevo.planes.ipvs.nat_support import NatOwner
 from relevo.planes.ipvs.plane import IpvsPlane
 from tests.blocking_plane import BlockingPlane
-from tests.conformance.ending import FULLNAT, NAT, EndingRig
+from tests.conformance.ending import FULLNAT, NAT, EndingRig, Session
 from tests.conformance.selftest import (
-    ADDRESS_FAMILY,
     CLIENT,
     DIRECTOR,
     GATEWAY,
@@ -68,6 +68,23 @@ class IpvsNatSuite:
         rig.director.apply(EditServer(service.key, service.entry))
         assert sources_of(rig, service) == [DIRECTOR[family]]
 
+    def test_busy_fullnat_connection_survives_a_restart(self, rig, tmp_path):
+        rig.use(FULLNAT)
+        original_settings.open_record(tmp_path / "record")
+        rig.callback(original_settings.close_record)
+        service, old = rig.add_service(), rig.director
+        session = rig.connect(service)
+        old.plane.set_configured(frozenset([service.key]))
+        old._run(old.plane.prepare_restart)
+        old._run(lambda: old.plane.remove(keep_connections=True))
+        new = new_director(rig.topology)
+        rig.callback(new._run, new.plane.close)
+        new.observe()
+        session.server.sendall(b"y")
+        assert session.client.recv(1) == b"y"
+        new.apply(AddService(ServiceEntry(key=service.key)), AddServer(service.key, service.entry))
+        assert session.works()
+
     def test_fullnat_works_with_a_firewall_mark(self, rig):
         rig.use(FULLNAT)
         service = rig.add_service()
@@ -102,12 +119,21 @@ class IpvsNatSuite:
         rig.use(method, family)
         node, vip = rig.topology.hosts["director"], VIRTUAL[family]
         node.ip(f"address del {vip}/{32 if family == 4 else 128} dev lo", f"route add {vip} via {CLIENT[family]}")
+        master = rig.topology.hosts["client"]
+        master.ip(f"route del {vip}", f"address add {vip} dev lo")
+        listener, client = rig._socket("client"), rig._socket("director")
+        listener.bind(("", PORT))
+        listener.listen()
+        client.connect((vip, PORT))
+        earlier = Session(client, rig.enter_context(listener.accept()[0]))
+        earlier.server.settimeout(REPLY_S)
+
         rig.director._run(lambda: rig.director.plane.set_local(frozenset(), frozenset([vip])))
         local, remote = rig.add_service(host="director"), rig.add_service(PORT + 1)
         rig.director.apply(AddServer(local.key, remote.entry))
         for _ in range(2):
-            client = rig.enter_context(node.socket(ADDRESS_FAMILY[family]))
-            client.settimeout(REPLY_S)
+            client = rig._socket("director")
             client.connect((vip, PORT))
         assert all(select.select([each.listener], [], [], REPLY_S)[0] for each in (local, remote))
+        assert earlier.works()
         assert rig.director.plane.events() == []

@@ -18,7 +18,8 @@ from tests.deployments.machine import mac_address
 from tests.deployments.observer import Observer
 from tests.deployments.rules import STATUS_LIMIT_S
 from tests.deployments.servers import Nginx
-from tests.deployments.site import CLIENTS, MASTER_DOWN_S, Site
+from tests.deployments.site import CLIENTS, MASTER_DOWN_S, Node, Site
+from tests.support.daemon import LIMIT_S
 from tests.support.waiting import wait_until
 
 TABLE_ENTRIES: Final = 120_000
@@ -91,7 +92,7 @@ def published_port(site: Site, observer: Observer) -> None:
 
 
 def forward_policy(site: Site, observer: Observer) -> None:
-    with observer.step("Docker sets the FORWARD policy", can_serve=False, may_end=site.all_servers):
+    with observer.step("Docker sets the FORWARD policy", can_serve=False, may_end=site.all_servers, observe_s=STATUS_LIMIT_S):
         site.configure_nodes("iptables -P FORWARD DROP")
     status = site.master().daemon.command("status").stdout
     assert "the policy of chain FORWARD" in status and "their default route" not in status, status
@@ -108,7 +109,11 @@ def full_conntrack_table(site: Site, observer: Observer) -> None:
     master = site.master()
     with observer.step("the conntrack table is full", can_serve=False, may_end=site.all_servers):
         Path("/proc/sys/net/netfilter/nf_conntrack_max").write_text("2")
-    assert "nf_conntrack_max" in master.daemon.command("status").stdout
+    _wait_for_status(master, "nf_conntrack_max")
+
+
+def _wait_for_status(node: Node, text: str) -> None:
+    wait_until(lambda: text in node.daemon.command("status").stdout, LIMIT_S, f"the status contains {text!r}")
 
 
 def maintenance_with_local_sessions(site: Site, observer: Observer) -> None:

@@ -56,4 +56,6 @@ def _entries(pages: listing.Pages, sockets: set[tuple[Endpoint, Endpoint]], ende
         target = Target(Protocol.TCP, Endpoint(line.virtual, line.virtual_port), Endpoint(line.server, line.server_port))
         server = ServiceKey(Protocol.TCP, target.virtual), target.server
         if line.protocol == "TCP" and (client, target.virtual) in sockets and server in ended:
-            yield _Entry(server, ended_connection(client, target, ended[server], is_deleted=True), expire_entries.encode(line))
+            # The host cannot send a reset from a VIP that it does not have, so the client needs one as if its entry remained.
+            connection = ended_connection(client, target, ended[server], is_deleted=False)
+            yield _Entry(server, connection, expire_entries.encode(line))

@@ -3,17 +3,19 @@
 IPVS balances the node's own clients even if another node has the VIP. If it selects a local server, it keeps the packet's route,
 which leads to the master, so the packet is lost. These entries give the service the local route that it has on the master::
 
-    ip rule add pref 1 iif lo to 192.0.2.80 ipproto tcp dport 80 lookup TABLE
+    ip rule add pref 2 iif lo to 192.0.2.80 ipproto tcp dport 80 lookup TABLE
     ip route add local 192.0.2.80 dev lo src 192.0.2.2 table TABLE
 
-They affect neither ARP, nor forwarded packets, nor the other ports of the VIP.
+They affect neither ARP, nor forwarded packets, nor the other ports of the VIP. A connection that was opened through the master,
+before this daemon started, is unknown to the local IPVS. It therefore keeps its route with a rule of its own.
 """
 
 from __future__ import annotations
 
 import contextlib
+import socket
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Final
@@ -21,12 +23,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.errors import HostError
+from relevo.host.network.listening_ports import open_tcp_connections
 from relevo.host.network.local_addresses import local_addresses
 from relevo.host.network.next_hop import route_to
 from relevo.host.network.routes import RouteTable
 from relevo.host.network.sysctl import Sysctl
-from relevo.model import Forwarding, Protocol
-from relevo.model.routes import NextHop, Route, Rule
+from relevo.model import Endpoint, Forwarding, Protocol
+from relevo.model.routes import MAIN_TABLE, NextHop, Route, Rule
 from relevo.model.service_table import ServerEntry
 from relevo.node.vrrp.effects import AddRoute, RemoveRoute
 from relevo.planes import port_set
@@ -35,8 +38,10 @@ from relevo.planes.ipvs.fullnat_rules import Servers
 
 ORIGIN: Final = 114
 """An unassigned routing protocol ID. The VRRP process removes unknown entries that have its own."""
-PRIORITY: Final = 1
+EXEMPTION_PRIORITY, PRIORITY = 1, 2
 """Directly after the table of local addresses."""
+MAX_EXEMPTIONS: Final = 1000
+"""Every route lookup passes these rules."""
 _NO_INTERFACE: Final = "relevo-none"
 _RULE_PORTS: Final = port_set.of_range(range(1, 65_535))
 """The kernel rejects a rule for the highest port."""
@@ -50,10 +55,15 @@ class LocalClientRoutes:
         self._number = number
         self._installed: list[Route | Rule] | None = None  # ``None`` while the kernel's entries are unknown
         self._is_first = True
+        self._routed: set[Endpoint] = set()  # the TCP services of the last update
+        self._exempt: set[tuple[Endpoint, Endpoint]] = set()  # client and service
 
     def update(self, table: Servers, elsewhere: Collection[str], *, verify: bool) -> None:
         """Install the entries for the services whose VIPs are ``elsewhere``. ``verify`` also undoes external changes."""
-        wanted = list(self._entries(table, elsewhere))
+        entries = list(self._entries(table, elsewhere))
+        routes = [entry for entry in entries if isinstance(entry, Route)]
+        rules = [entry for entry in entries if isinstance(entry, Rule)]
+        wanted: list[Route | Rule] = [*routes, *self._exemptions(rules), *rules]  # in the order of their installation
         if wanted == self._installed and not (verify and wanted):
             return
         is_first, self._is_first = self._is_first, False
@@ -68,13 +78,40 @@ class LocalClientRoutes:
     def _install(self, wanted: Collection[Route | Rule]) -> None:
         with contextlib.closing(RouteTable(ORIGIN)) as kernel:
             routes, rules = kernel.listed()
-            listed: list[Route | Rule] = [*rules, *routes]
-            present = {_identity(entry): entry for entry in listed if entry.table == self._number}
-            for identity in present.keys() - set(map(_identity, wanted)):
-                kernel.execute(RemoveRoute(present[identity]))
+            listed: list[Route | Rule] = [*reversed(rules), *routes]  # in the order of their removal
+            vips = {entry.destination for entry in listed if entry.table == self._number}
+            own = (entry for entry in listed if entry.destination in vips and entry.table in (self._number, MAIN_TABLE))
+            present = {_identity(entry): entry for entry in own}
+            kept = set(map(_identity, wanted))
+            for identity, entry in present.items():
+                if identity not in kept:
+                    kernel.execute(RemoveRoute(entry))
             for entry in wanted:
                 if _identity(entry) not in present:
                     kernel.execute(AddRoute(entry))
+
+    def _exemptions(self, rules: Iterable[Rule]) -> list[Rule]:
+        """Return a rule for each connection to another host that was open before its service got a local route."""
+        by_service = {
+            Endpoint(rule.destination.partition("/")[0], port): rule
+            for rule in rules
+            if rule.ip_protocol == socket.IPPROTO_TCP and rule.destination_ports
+            for port in range(rule.destination_ports[0], rule.destination_ports[1] + 1)
+        }
+        added = by_service.keys() - self._routed
+        self._routed = set(by_service)
+        if self._exempt:
+            self._exempt &= open_tcp_connections(self._routed)
+        if added:
+            connections = open_tcp_connections(added)
+            served_locally = {client for _, client in open_tcp_connections({client for client, _ in connections})}
+            self._exempt.update((client, service) for client, service in connections if client not in served_locally)
+        exemptions = {
+            replace(by_service[service], priority=EXEMPTION_PRIORITY, table=MAIN_TABLE, source_ports=(client.port, client.port))
+            for client, service in self._exempt
+            if _RULE_PORTS >> client.port & 1
+        }
+        return sorted(exemptions, key=repr)[:MAX_EXEMPTIONS]
 
     def _may_skip_ipvs(self) -> bool:
         """With ``backup_only``, the packets must keep their route to the master."""

@@ -13,7 +13,7 @@ from relevo.host.network.snat_rules import SnatRules
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Sysctl
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, ServerEntry, ServiceEntry
-from relevo.planes.ipvs import fullnat
+from relevo.planes.ipvs import fullnat, local_clients
 from relevo.planes.ipvs.end_connections import Target
 from relevo.planes.ipvs.fullnat_rules import MAX_SOURCES, matching, rules_for
 from relevo.planes.ipvs.nat_support import NatOwner, NatSupport
@@ -176,6 +176,20 @@ def test_tracking_rule_stays_from_a_stop_for_a_restart_until_the_next_daemon_has
         else:
             new.remove(keep_connections=False)
         assert installed() is None and not original_settings.has_changes(tmp_path / "record")
+
+
+def test_earlier_connection_through_the_master_keeps_its_route_until_it_closes(node, monkeypatch):
+    remote, local, later = (Endpoint("10.0.0.1", port) for port in (1001, 1002, 1003))
+    sockets = {(remote, WEB.endpoint), (local, WEB.endpoint), (LOCAL.endpoint, local)}
+    monkeypatch.setattr(local_clients, "open_tcp_connections", lambda peers: {each for each in sockets if each[1] in peers})
+    node.serve(LOCAL)
+    node.set_master(False)
+    sockets.add((later, WEB.endpoint))
+    assert node.events() == []
+    routes = [shell(f"ip route get {VIP} ipproto tcp sport {client.port} dport 80") for client in (remote, local, later)]
+    assert [route.startswith("local") for route in routes] == [False, True, True]
+    sockets.clear()
+    assert node.events() == [] and "sport" not in shell("ip rule")
 
 
 def test_weight_set_with_ipvsadm_keeps_the_rule(node):

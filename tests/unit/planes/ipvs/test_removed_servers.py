@@ -103,7 +103,7 @@ async def test_backup_ends_only_the_connections_of_its_own_sockets_to_a_removed_
         await node.apply(DeleteServer(key, A.endpoint))
         assert await node.plane.end_local_clients({(key, B.endpoint): B}) == []
         (ended,) = await node.plane.end_local_clients({(key, A.endpoint): A})
-    assert (ended.client, ended.drops_client, node.expired) == (Endpoint("127.0.0.1", port), False, [port])
+    assert (ended.client, ended.drops_client, node.expired) == (Endpoint("127.0.0.1", port), True, [port])
     (tmp_path / "ip_vs_conn").unlink()
     assert await node.plane.end_local_clients({(key, A.endpoint): A}) == []
 
