@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from relevo.host.network import original_settings
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, AddService, DeleteService, EditServer, ServiceEntry
+from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, ServiceEntry
 from relevo.planes.ipvs.nat_support import NatOwner
 from relevo.planes.ipvs.plane import IpvsPlane
 from tests.blocking_plane import BlockingPlane
@@ -84,6 +84,21 @@ class IpvsNatSuite:
         assert session.client.recv(1) == b"y"
         new.apply(AddService(ServiceEntry(key=service.key)), AddServer(service.key, service.entry))
         assert session.works()
+
+    def test_both_ends_are_reset_for_a_client_on_a_backup(self, rig):
+        rig.use(FULLNAT)
+        plane, vip = rig.director.plane, VIRTUAL[4]
+        rig.topology.hosts["director"].ip(f"address del {vip}/32 dev lo", f"route add {vip} via {CLIENT[4]}")
+        rig.director._run(lambda: plane.set_local(frozenset(), frozenset([vip])))
+        service = rig.add_service()
+        rig.director.apply(AddServer(service.key, replace(service.entry, endpoint=Endpoint(DIRECTOR[4], 1), weight=0)))
+        client = rig._socket("director")
+        client.connect((vip, PORT))
+        accepted = rig.enter_context(service.listener.accept()[0])
+        server = service.key, service.entry.endpoint
+        rig.director.apply(DeleteServer(*server))
+        plane.ended_connections = lambda: plane.end_local_clients({server: service.entry})
+        rig.await_resets(client, accepted)
 
     def test_fullnat_works_with_a_firewall_mark(self, rig):
         rig.use(FULLNAT)
