@@ -47,6 +47,7 @@ GROUPS: Final = (
     Group("packages", ("tests/packages",), reads=MANUAL),
     Group("databases", ("tests/databases",)),
     Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2, parts=2),
+    Group("plane-changes", ("tests/uml/test_plane_changes.py",)),
     Group("ipvs", ("tests/uml",), parts=2),
     Group("oldest-kernel", ("tests/uml/test_oldest_kernel.py",)),
     Group("system", ("tests/system",), reads=MANUAL),

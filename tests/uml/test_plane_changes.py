@@ -8,10 +8,25 @@ import pytest
 
 from tests.support.kernel import PYTEST, CommandResult
 
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("modprobe")
-@pytest.mark.uml("sh", "-c", f"modprobe -a ipv6 ip_vs && {shlex.join(PYTEST)} tests/netns/test_plane_changes.py -k ipvs")
-def test_changes_from_and_to_ipvs(ran: CommandResult) -> None:
+
+def running(selection: str) -> pytest.MarkDecorator:
+    command = shlex.join([*PYTEST, "tests/netns/test_plane_changes.py", "-k", selection])
+    return pytest.mark.uml("sh", "-c", f"modprobe -a ipv6 ip_vs && {command}")
+
+
+def assert_passed(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert "skipped" not in ran.output, ran.output[-6000:]
+
+
+@running("ipvs and not all_six")
+def test_single_changes_with_ipvs(ran: CommandResult) -> None:
+    assert_passed(ran)
+
+
+@pytest.mark.full
+@running("all_six")
+def test_all_six_changes_after_each_kind_of_stop(ran: CommandResult) -> None:
+    assert_passed(ran)
