@@ -1,6 +1,9 @@
 """The programs that observe handshakes for the ipvs data plane, with the packets that IPVS would receive and send."""
 
 import asyncio
+import fcntl
+import os
+import socket
 import struct
 import subprocess
 from types import SimpleNamespace
@@ -18,8 +21,10 @@ from relevo.planes.ipvs import handshake_filters, handshake_maps, handshakes
 from relevo.planes.ipvs.handshakes import HandshakeObserver
 from tests.conftest import program
 from tests.ebpf.packets import CLIENT, LOCAL, SECOND, SERVER, SERVER_MAC, VIRTUAL, families, ip, server
+from tests.support.waiting import wait_until
 
 TC_ACT_UNSPEC = 2**32 - 1
+TUNSETIFF, IFF_TUN_NO_PI = 0x400454CA, 0x1001
 OTHER_MAC = "02:00:00:00:02:0c"
 NOTHING = Handshakes()
 NOW_NS = 2_001_000_000
@@ -259,6 +264,20 @@ def test_record_is_found_while_others_of_its_bucket_come_and_go(node):
         node.maps.set_keys([*keys, *(keys[1] ^ number << 32 for number in others)])
         node.arrive().translate().receive()
     assert node.counters() == [Handshakes(4)]
+
+
+@families
+@pytest.mark.skipif(not os.path.exists("/dev/net/tun"), reason="the host has no /dev/net/tun")
+def test_remote_and_local_clients_are_observed_on_an_interface_without_ethernet_header(node, family):
+    with open("/dev/net/tun", "r+b", buffering=0) as tun:
+        fcntl.ioctl(tun, TUNSETIFF, struct.pack("16sH22x", b"tun0", IFF_TUN_NO_PI))
+        run("ip", "link set tun0 up", f"address add {LOCAL[6]} dev tun0 nodad", f"route add {VIRTUAL[family]} dev tun0")
+        node.use(service(family=family))
+        tun.write(bytes(ip(CLIENT[family], VIRTUAL[family]) / TCP(dport=80)))
+        with socket.socket(socket.AF_INET6 if family == 6 else socket.AF_INET) as client:
+            client.setblocking(False)
+            client.connect_ex((VIRTUAL[family], 80))
+            wait_until(lambda: node.read()[0].clients == ClientHandshakes(2, 1, 0), 10, "both SYNs are counted")
 
 
 def filters():
