@@ -177,7 +177,7 @@ class LogSource(Protocol):
 class KernelTable(Protocol):
     """The additional methods of a data plane whose table belongs to the kernel, and is shared with other programs."""
 
-    def set_configured(self, keys: frozenset[ServiceKey]) -> None:
+    def set_configured(self, keys: frozenset[ServiceKey], *, observes_handshakes: bool = True) -> None:
         """Set the services of the configuration, before each ``observe`` of a round. All others are foreign."""
 
     async def needs_sync_before_failover(self) -> bool:

@@ -173,7 +173,9 @@ def _service_differences(configuration: Configuration) -> Iterator[str]:
     services = configuration.virtual_servers
     if services:
         yield "a configured service that ipvsadm deletes will be restored within 5 s; remove it from the file instead"
-    passive = (service for service in services if service.passive_check and service.protocol is Protocol.TCP)
+    passive = [service for service in services if service.passive_check and service.protocol is Protocol.TCP]
+    if passive:
+        yield "interfaces will get a clsact qdisc, which excludes an ingress qdisc, unless all services have passive_check off"
     if any(server.checks for service in passive for server in service.real_servers):
         yield "failed handshakes of clients will run the checks of their server early, unless the service has passive_check off"
     if any(isinstance(check, HttpCheck) for check, _ in list_references.checks(configuration)):

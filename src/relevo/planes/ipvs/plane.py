@@ -113,6 +113,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         self._automatic_sysctls = AutomaticSysctls(SYSCTLS)
         self._sync = KernelSync(self._with_kernel, self._automatic_sysctls, self._queue_event)
         self._handshakes = HandshakeObserver(self._queue_event)
+        self._observes_handshakes = True
         self._groups = Groups(self._read_service, self._write, self._queue_event)
         self._nat = NatSupport(owner or NatOwner(), SYSCTLS, self._queue_event)
         self._kernel_ports = EphemeralPorts()
@@ -134,8 +135,9 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
 
     # -- the table ---------------------------------------------------------------------------------------------
 
-    def set_configured(self, keys: frozenset[ServiceKey]) -> None:
+    def set_configured(self, keys: frozenset[ServiceKey], *, observes_handshakes: bool = True) -> None:
         self._configured = keys
+        self._observes_handshakes = observes_handshakes
 
     def _own(self, table: Iterable[ServiceState]) -> list[ServiceState]:
         return [state for state in table if state.service.key in self._configured]
@@ -163,7 +165,8 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
         if frozen_counters.are_frozen():
             self._events.append(frozen_counters.PROBLEM)
             table = [msgspec.structs.replace(state, counters_frozen=True) for state in table]
-        counted = {state.service.key: state for state in self._handshakes.update(self._own(table), self._floating)}
+        observed = self._own(table) if self._observes_handshakes else []
+        counted = {state.service.key: state for state in self._handshakes.update(observed, self._floating)}
         return [counted.get(state.service.key, state) for state in table]
 
     def _read_table(self, kernel: KernelIpvs) -> list[ServiceState]:

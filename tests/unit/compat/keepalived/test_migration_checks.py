@@ -105,8 +105,8 @@ def test_differences_in_server_selection_are_reported_until_their_setting_is_pre
     restored = "global_defs {\nlvs_sysctls {\nexpire_quiescent_template 0\n}\n}\n" + service.replace(
         "real_server", "passive_check off\nreal_server", 1
     )
-    notes = ("will be restored", "will run the checks of their server early", "will leave a real server with weight 0")
-    for text, expected in ((service, [True, True, True]), (restored, [True, False, False])):
+    notes = ("will be restored", "will run the checks of their server early", "will leave a real server with weight 0", "clsact")
+    for text, expected in ((service, [True, True, True, True]), (restored, [True, False, False, False])):
         diagnostics = checked("-n", {"usual.conf": text})[1]
         assert [note in diagnostics for note in notes] == expected
 

@@ -61,6 +61,8 @@ def test_handshakes_are_observed_only_for_configured_services(monkeypatch):
     plane.set_configured(frozenset([WEB]))
     table(plane, AddService(ServiceEntry(key=WEB)), AddService(ServiceEntry(key=DNS)))
     assert {state.service.key: state.clients for state in asyncio.run(plane.observe())} == {WEB: ClientHandshakes(), DNS: None}
+    plane.set_configured(frozenset([WEB]), observes_handshakes=False)
+    assert [state.clients for state in asyncio.run(plane.observe())] == [None, None]
 
 
 @pytest.mark.parametrize(("value", "is_frozen"), [(None, False), ("1", False), ("0", True)])
