@@ -78,7 +78,7 @@ coverage: $(DEV) ## measure the unit test coverage of the core packages
 
 # A compiler error is fatal: the tests would otherwise use outdated objects, or be skipped.
 bpf: $(DEV) ## build the eBPF programs and the compiled relay if a source has changed
-	@$(BIN)/python -m relevo.planes.ebpf.build
+	@$(BIN)/python -m relevo.planes.ebpf.build --stack-reserve
 	@$(BIN)/python -m relevo.planes.proxy.build
 
 docs: $(DEV) ## regenerate the reference pages

@@ -18,7 +18,7 @@ from relevo.planes.ebpf.object_paths import ALL_OBJECTS, SOURCES, object_file, s
 from relevo.planes.ebpf.stack_depth import Chain, call_chains, stack_bytes
 
 MAX_STACK_BYTES: Final = 448
-"""The limit for a call chain. It leaves a reserve for other compilers, to which only the kernel's limit applies."""
+"""The limit of ``make bpf`` for a call chain. It leaves a reserve for the compiler version of an installation."""
 KERNEL_STACK_BYTES: Final = 512
 MAX_FRAMES: Final = 8
 """The kernel's limit for the length of a call chain."""
@@ -70,12 +70,12 @@ def _commands(program: str, target: Path) -> list[list[str]]:
     return [[*command, *FLAGS, *renamed, "-c", str(source_file(program)), "-o", str(target)]]
 
 
-def check_stack(path: Path) -> str:
+def check_stack(path: Path, *, needs_reserve: bool = True) -> str:
     """Print the stack usage of an object; return an error message if a call chain exceeds a limit."""
     chains = call_chains(path.read_bytes())
     deepest = max(chains, key=stack_bytes)
     longest = max(chains, key=len)
-    limit = MAX_STACK_BYTES if _zig() else KERNEL_STACK_BYTES
+    limit = MAX_STACK_BYTES if needs_reserve else KERNEL_STACK_BYTES
     usage = f"{stack_bytes(deepest)} of {limit} stack bytes and {len(longest)} of {MAX_FRAMES} frames"
     print(f"build: {path.name} uses {usage}", file=sys.stderr)  # noqa: T201
     if stack_bytes(deepest) > limit:
@@ -91,7 +91,8 @@ def _describe(chain: Chain) -> str:
 
 def main() -> int:
     sources = tuple(SOURCES.iterdir())
-    return build(Target(object_file(program), sources, partial(_commands, program), check_stack) for program in ALL_OBJECTS)
+    check = partial(check_stack, needs_reserve="--stack-reserve" in sys.argv[1:])
+    return build(Target(object_file(program), sources, partial(_commands, program), check) for program in ALL_OBJECTS)
 
 
 if __name__ == "__main__":

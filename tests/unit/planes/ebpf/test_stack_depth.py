@@ -36,6 +36,8 @@ def test_frames_are_rounded_up_to_32_bytes(compiled: Path) -> None:
 def test_usage_at_the_limit_is_printed_and_accepted(compiled: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert build.check_stack(compiled) == ""
     assert capsys.readouterr().err == "build: test.o uses 448 of 448 stack bytes and 4 of 8 frames\n"
+    assert build.check_stack(compiled, needs_reserve=False) == ""
+    assert "448 of 512" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("limit", "usage", "text"), [("MAX_STACK_BYTES", 448, "much stack"), ("MAX_FRAMES", 4, "many frames")])
