@@ -46,7 +46,7 @@ class PlaneCleanup(Component):
         record = original_settings.record_path(self._runtime, original_settings.SUPERVISOR)
         try:
             # Releases up to 0.2.0 wrote no records, and a container may have a new run directory.
-            self._has_lost_records = not record.exists() and (self.daemon.options.state / StateName.MARKER).exists()
+            self._has_lost_records = not record.exists() and self.daemon.state.exists(StateName.MARKER)
             original_settings.open_record(record)
             sysctl.restore_recorded()
         except OSError as error:

@@ -81,6 +81,10 @@ class StateStore:
         """Return the content of a file; ``None`` if it does not exist. Raise ``OSError`` if it cannot be read."""
         return self._file(name).read()
 
+    def exists(self, name: StateName) -> bool:
+        """Whether a file is on the disk. This may be called before ``open``."""
+        return os.path.lexists(self.directory / name)
+
     def is_stale(self, name: StateName) -> bool:
         """Whether a file lacks a change of a previous daemon, because the disk was full."""
         return self._file(name).is_stale()

@@ -221,6 +221,7 @@ class PartitionablePair:
 
     def fill_table(self) -> None:
         with self.inside("client-a"), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP) as sock:
+            sock.settimeout(LIMIT_S)  # Python then waits for buffer space, which a raw socket does not do by itself
             for number in range(self.setup.filler):
                 source, service = divmod(number, len(FILLER_PORTS))
                 sock.sendto(struct.pack("!4H", 2000 + source, FILLER_PORTS[service], 8, 0), (self.vip, 0))
