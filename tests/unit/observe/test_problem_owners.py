@@ -63,6 +63,7 @@ OWNED: list[tuple[Kind, Snapshot, str]] = [
     (Kind.HANDSHAKES_FAILING, raised(Kind.HANDSHAKES_FAILING, WEB1), "web1 shop"),
     (Kind.CLIENTS_NOT_SERVED, raised(Kind.CLIENTS_NOT_SERVED, SHOP), "shop 192.0.2.80:80"),
     (Kind.CLIENTS_REFUSED, raised(Kind.CLIENTS_REFUSED, SHOP), "shop 192.0.2.80:80"),
+    (Kind.FIREWALL_CONFLICT, raised(Kind.FIREWALL_CONFLICT, SHOP), "shop 192.0.2.80:80"),
     (Kind.SEVERAL_WRITERS, raised(Kind.SEVERAL_WRITERS, SHOP), "shop 192.0.2.80:80"),
     (Kind.WRITER_NOT_CHECKED, raised(Kind.WRITER_NOT_CHECKED, SHOP), "shop 192.0.2.80:80"),
     (Kind.STARTING, cluster(vi_1={"state": "INIT"}), "VI_1 G"),
