@@ -140,7 +140,7 @@ class IdleDetector:
         if not activity.unconfirmed:
             return ""
         entries = pluralise(activity.unconfirmed, "connection")
-        if activity.frozen_counters:
+        if activity.counters_frozen:
             return f"waiting for {entries} to expire: traffic is not counted, because net.ipv4.vs.run_estimation is 0"
         silence_s = max(IDLE_S, activity.silence_s)
         if began - self._traffic_at < silence_s:

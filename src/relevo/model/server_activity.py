@@ -22,5 +22,5 @@ class ServerActivity(msgspec.Struct, frozen=True):
     """A server that is not in service, with the reason; empty if all are in service."""
     silence_s: float = 0.0
     """How long ``unconfirmed`` entries must have no traffic, if that is longer than usual."""
-    frozen_counters: bool = False
+    counters_frozen: bool = False
     """Whether ``traffic`` never changes. Unconfirmed entries then end only when they expire."""

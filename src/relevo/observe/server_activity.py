@@ -101,7 +101,7 @@ class ActivityReader:
             accepting=next((_label(service, real) for service, real in servers if real.gets_connections), ""),
             not_serving=next(not_serving, "") if servers else "the server is no longer configured",
             silence_s=AWAITS_SERVER_FIN_S if self._may_await_fin() else 0.0,
-            frozen_counters=self._snapshot.balancer.frozen_counters and bool(self._active),
+            counters_frozen=self._snapshot.balancer.counters_frozen and bool(self._active),
         )
 
 

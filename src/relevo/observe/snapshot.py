@@ -659,8 +659,6 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Configured features that the data plane does not support on this host."""
     slow_listing: bool = False
     """Whether the connection table of IPVS is so large that listing it takes seconds."""
-    frozen_counters: bool = False
-    """Whether the kernel does not update the traffic counters of IPVS, because ``net.ipv4.vs.run_estimation`` is 0."""
     packets: dict[str, int] = {}
     """Number of packets that were dropped or passed on, by reason."""
     rates: TrafficRates | None = None

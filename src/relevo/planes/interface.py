@@ -195,9 +195,6 @@ class KernelTable(Protocol):
     def is_listing_slow(self) -> bool:
         """Whether ``connections`` would take seconds, as of the last ``observe``."""
 
-    def are_counters_frozen(self) -> bool:
-        """Whether the kernel does not update the traffic counters."""
-
 
 class Plane(ConnectionSync, Protocol):
     """A data plane."""

@@ -254,7 +254,7 @@ def test_activity_has_every_counter_and_searches_only_the_entries_of_the_server(
     [
         ("slow_listing", "NAT", [True, True, False]),
         ("slow_listing", "DR", [True, False, False]),
-        ("frozen_counters", "DR", [True, True, True]),
+        ("counters_frozen", "DR", [True, True, True]),
     ],
 )
 def test_wait_is_longer_without_a_scan_or_without_counters(limitation, forwarding, is_pending):

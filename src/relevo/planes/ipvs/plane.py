@@ -292,9 +292,6 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
     def is_listing_slow(self) -> bool:
         return self._is_large
 
-    def are_counters_frozen(self) -> bool:
-        return read_sysctl("run_estimation") == "0"
-
     async def ended_connections(self) -> list[EndedConnection]:
         return await self._removed.ended_connections()
 

@@ -208,9 +208,3 @@ async def test_stop_without_established_connections_leaves_no_placeholder(node, 
     await node.plane.prepare_restart()
     await node.plane.remove(keep_connections=True)
     assert (node.ipvs.services, node.expired) == ({}, [])
-
-
-@pytest.mark.parametrize(("value", "is_frozen"), [("0\n", True), ("1\n", False)])
-def test_counters_are_frozen_without_run_estimation(node, tmp_path, value, is_frozen):
-    (tmp_path / "run_estimation").write_text(value)
-    assert IpvsPlane().are_counters_frozen() is is_frozen
