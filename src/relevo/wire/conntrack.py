@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import struct
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
@@ -11,11 +10,12 @@ from typing import Final, NamedTuple
 from relevo.model import Endpoint
 from relevo.wire.netlink import ACKED_REQUEST, LIST, Message, attribute, attributes, message, nested
 
+_AF_UNSPEC, _AF_INET, _AF_INET6 = 0, 2, 10
 _GET, _DELETE = 0x101, 0x102  # in the subsystem NFNL_SUBSYS_CTNETLINK
 _NFGENMSG: Final = struct.Struct("B3x")
 _TUPLE_ORIG, _TUPLE_REPLY, _STATUS, _STATUS_MASK = 1, 2, 3, 26
 _TUPLE_IP, _TUPLE_PROTO = 1, 2
-_ADDRESSES: Final[dict[int, tuple[int, int]]] = {socket.AF_INET: (1, 2), socket.AF_INET6: (3, 4)}  # source and destination
+_ADDRESSES: Final[dict[int, tuple[int, int]]] = {_AF_INET: (1, 2), _AF_INET6: (3, 4)}  # source and destination
 _PROTO_NUM, _PROTO_SRC_PORT, _PROTO_DST_PORT = 1, 2, 3
 _PROTOINFO, _PROTOINFO_TCP, _TCP_STATE = 4, 1, 1
 _CLOSED_STATES: Final = (7, 8)  # TIME_WAIT and CLOSE
@@ -43,7 +43,7 @@ def delete_entry(sequence: int, direction: Direction) -> bytes:
 def list_entries(sequence: int, status: int, mask: int) -> bytes:
     """Return the request for the entries with a status. Linux before 5.15 ignores the filter, and sends all entries."""
     selection = attribute(_STATUS, status.to_bytes(4)) + attribute(_STATUS_MASK, mask.to_bytes(4))
-    return message(_GET, LIST, sequence, _NFGENMSG.pack(socket.AF_UNSPEC) + selection)
+    return message(_GET, LIST, sequence, _NFGENMSG.pack(_AF_UNSPEC) + selection)
 
 
 def read_open_entries(replies: Iterable[Message], status: int, mask: int) -> Iterator[Entry]:
@@ -61,10 +61,10 @@ def _is_closed(fields: dict[int, memoryview]) -> bool:
 
 
 def _encode(direction: Direction) -> bytes:
-    family = socket.AF_INET6 if ":" in direction.source.address else socket.AF_INET
+    family = _AF_INET6 if ":" in direction.source.address else _AF_INET
     source, destination = _ADDRESSES[family]
-    addresses = attribute(source, socket.inet_pton(family, direction.source.address))
-    addresses += attribute(destination, socket.inet_pton(family, direction.destination.address))
+    addresses = attribute(source, ip_address(direction.source.address).packed)
+    addresses += attribute(destination, ip_address(direction.destination.address).packed)
     ports = attribute(_PROTO_NUM, bytes([direction.protocol]))
     ports += attribute(_PROTO_SRC_PORT, direction.source.port.to_bytes(2))
     ports += attribute(_PROTO_DST_PORT, direction.destination.port.to_bytes(2))
