@@ -35,7 +35,8 @@ class TranslatedSources:
         """Return the connections with their sources, and those that have expired before they could be ``listed``."""
         if not self._replies:
             return connections
-        remaining = {_direction(each) for each in connections if each.drops_client} & self._replies.keys()
+        # IPVS deletes its entries in the background, so their tracked connections may still exist too.
+        remaining = {_direction(each) for each in connections} & self._replies.keys()
         conntrack.delete(remaining)  # the kernel would give a reset another source port, because its own is in use
         return [*map(self.with_source, connections), *self._expired(listed)]
 

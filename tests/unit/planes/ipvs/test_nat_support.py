@@ -264,12 +264,11 @@ def test_ended_connection_gets_its_translated_source_and_loses_its_entry(node, s
     translated, other = replace(plain, source=Endpoint("10.0.0.7", 777)), replace(plain, client=Endpoint("10.0.0.5", 1))
     assert TranslatedSources(ended).complete([plain], listed) == [plain]
     sysctl.write_text("1")
-    assert TranslatedSources(ended).complete([plain, other], listed) == [translated, other]
     assert TranslatedSources(ended).complete([], {}) == [translated]
     assert TranslatedSources({(WEB, NAT.endpoint): NAT}).complete([], {}) == []
     sources = TranslatedSources(ended)
     for _ in range(2):
-        sources.complete([replace(plain, drops_client=True)], listed)
+        assert sources.complete([plain, other], listed) == [translated, other]
     assert conntrack.open_with_snat() == []
 
 
