@@ -42,10 +42,6 @@ class KnownFailure:
 
 
 UNREPORTED_OUTAGE: Final = (Symptom.NOT_SERVED, Symptom.NOT_REPORTED)
-HANG: Final = (Symptom.ENDED, Symptom.CLIENT_WAITS, Symptom.SERVER_WAITS)
-MAINTENANCE: Final = "a server enters maintenance"
-REMOVALS: Final = ("the drained server stops", "a server exits", MAINTENANCE, "the master crashes")
-HANDOVERS: Final = ("the master stops", "the node starts again", "planned failover", "failback")
 
 KNOWN_FAILURES: Final = (
     # -- status and repairs ------------------------------------------------------------------------------------------------
