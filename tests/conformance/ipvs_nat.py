@@ -13,8 +13,8 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, ServiceEntry
 from relevo.planes.ipvs.nat_support import NatOwner
 from relevo.planes.ipvs.plane import IpvsPlane
-from tests.blocking_plane import BlockingPlane
 from tests.conformance.ending import FULLNAT, NAT, EndingRig, Session
+from tests.conformance.ipvs_director import IpvsDirector
 from tests.conformance.selftest import (
     CLIENT,
     DIRECTOR,
@@ -28,11 +28,11 @@ from tests.conformance.selftest import (
 from tests.conftest import program
 
 
-def new_director(topology: Topology) -> BlockingPlane:
+def new_director(topology: Topology) -> IpvsDirector:
     plane = IpvsPlane(owner=NatOwner(1, frozenset((4, 6))))
     with topology.inside("director"):
         plane.prepare((0, 0))
-    return BlockingPlane(plane, topology)
+    return IpvsDirector(plane, topology)
 
 
 def sources_of(rig, service, count=1):

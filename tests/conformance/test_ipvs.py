@@ -33,9 +33,9 @@ from relevo.planes.ipvs.plane import IpvsPlane
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
 from relevo.wire.nftables_marks import Chain
-from tests.blocking_plane import BlockingPlane
 from tests.conformance.ending import EndingSuite
 from tests.conformance.host_setups import Host, HostSuite
+from tests.conformance.ipvs_director import IpvsDirector
 from tests.conformance.ipvs_nat import IpvsNatSuite, new_director
 from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import SelftestSuite, Topology
@@ -50,7 +50,7 @@ MEMBER_HOSTS = count(1)
 STATES = {"ESTABLISHED": 1, "FIN_WAIT": 4, "TIME_WAIT": 5, "CLOSE": 6, "CLOSE_WAIT": 7}
 
 
-class IpvsAdapter(PacketAdapter):
+class IpvsAdapter(PacketAdapter, IpvsDirector):
     """Adapter for IPVS in the director's namespace."""
 
     unsupported: dict[OptionalFeature, str] = {
@@ -252,14 +252,14 @@ class TestIpvsPlane(PlaneSuite):
 
 
 @pytest.fixture
-def director(topology: Topology) -> Iterator[BlockingPlane]:
+def director(topology: Topology) -> Iterator[IpvsDirector]:
     director = new_director(topology)
     yield director
     director._run(director.plane.close)
 
 
 @pytest.fixture
-def apply(director: BlockingPlane) -> Callable[..., list[Refused]]:
+def apply(director: IpvsDirector) -> Callable[..., list[Refused]]:
     return director.apply
 
 

@@ -21,8 +21,8 @@ from relevo.model.service_table import (
 )
 from relevo.planes.ipvs import listing, unavailable_reason
 from relevo.planes.ipvs.plane import IpvsPlane
-from tests.blocking_plane import BlockingPlane
 from tests.conformance.ending import DR, NAT, EndingRig, is_reset
+from tests.conformance.ipvs_director import IpvsDirector
 from tests.conformance.selftest import REPLY_S
 from tests.support.waiting import async_wait_until, wait_until
 
@@ -34,7 +34,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures(
 
 @pytest.fixture
 def rig(topology):
-    director = BlockingPlane(IpvsPlane(), topology)
+    director = IpvsDirector(IpvsPlane(), topology)
     with EndingRig(topology, director) as rig:
         yield rig
     director._run(director.plane.close)
