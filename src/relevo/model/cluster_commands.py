@@ -10,7 +10,7 @@ from typing import ClassVar
 import msgspec
 
 from relevo.model.server_activity import ServerActivity
-from relevo.model.services import ServerMode
+from relevo.model.services import ServerMode, ServerOverride
 
 
 class SetOverride(msgspec.Struct, frozen=True, array_like=True, tag="override"):
@@ -41,6 +41,13 @@ class ReadActivity(msgspec.Struct, frozen=True, array_like=True, tag="activity")
 PeerOperation = SetOverride | ReadActivity
 
 
+class AgedOverride(msgspec.Struct, frozen=True, array_like=True):
+    """An override with the seconds since it was set, because the clocks of the nodes differ."""
+
+    override: ServerOverride
+    age_s: float
+
+
 class Outcome(msgspec.Struct, frozen=True, array_like=True):
     """The result of an operation on one node: an ``error``, the number of overridden ``servers``, or their ``activity``."""
 
@@ -48,6 +55,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True):
     servers: int = 0
     write_error: str = ""
     activity: ServerActivity | None = None
+    overrides: tuple[AgedOverride, ...] = ()
 
 
 class PeerOutcome(msgspec.Struct, frozen=True):

@@ -77,6 +77,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """New connections per second; ``None`` if unknown, or from a release that does not send it."""
     writers: tuple[WriterClaim, ...] = ()
     """The writers of its ``single_writer`` services."""
+    sections: tuple[int, ...] = ()
+    """A 32-bit digest of each section that the nodes compare; empty from 0.2.0 and earlier."""
 
 
 def truncate(text: str, length: int) -> str:

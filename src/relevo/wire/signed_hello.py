@@ -38,7 +38,10 @@ def encode(hello: Hello, key: bytes, sender: str, receiver: str) -> bytes:
         hello = replace(hello, announced=())
         body = _encode(hello)
     if len(body) > MAX_HELLO - TAG_SIZE:  # each node also detects outdated servers itself
-        body = _encode(replace(hello, writers=tuple(replace(claim, outdated=()) for claim in hello.writers)))
+        hello = replace(hello, writers=tuple(replace(claim, outdated=()) for claim in hello.writers))
+        body = _encode(hello)
+    if len(body) > MAX_HELLO - TAG_SIZE:  # the peers then compare only ``services``
+        body = _encode(replace(hello, sections=()))
     return sign(body, key, sender, receiver)
 
 

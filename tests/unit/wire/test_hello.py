@@ -33,10 +33,16 @@ def test_the_longest_message_fits_a_frame() -> None:
     assert encode(with_outdated, b"key", *ADDRESSES) == encode(claiming, b"key", *ADDRESSES)
 
 
+def test_section_digests_are_dropped_if_nothing_else_makes_room() -> None:
+    hello = Hello("n" * 1300, 1.0, 1)
+    compared = replace(hello, sections=(2**32 - 1,) * 10)
+    assert encode(compared, b"key", *ADDRESSES) == encode(hello, b"key", *ADDRESSES)
+
+
 def test_older_message_is_decoded_and_unknown_fields_are_skipped() -> None:
     zero_tag = bytes(32)
     assert decode(zero_tag + msgspec.msgpack.encode(FIRST), b"", *ADDRESSES) == Hello(*FIRST)
-    later = (*FIRST, "ok", 0, "", ("VI_1",), None, (), None, False, 0, None, (), "something new")
+    later = (*msgspec.structs.astuple(Hello(*FIRST, "ok", 0, "", ("VI_1",))), "something new")
     assert decode(zero_tag + msgspec.msgpack.encode(later), b"", *ADDRESSES) == Hello(*FIRST, "ok", 0, "", ("VI_1",))
 
 
