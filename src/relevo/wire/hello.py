@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from relevo.model.readiness import Readiness
 from relevo.model.reason import Reason
 from relevo.model.writer import WriterClaim
 
@@ -79,6 +80,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The writers of its ``single_writer`` services."""
     sections: tuple[int, ...] = ()
     """A 32-bit digest of each section that the nodes compare; empty from 0.2.0 and earlier."""
+    readiness: Readiness | None = None
+    """``None`` if it is not known yet, or from 0.2.0 and earlier."""
 
 
 def truncate(text: str, length: int) -> str:

@@ -40,8 +40,8 @@ def encode(hello: Hello, key: bytes, sender: str, receiver: str) -> bytes:
     if len(body) > MAX_HELLO - TAG_SIZE:  # each node also detects outdated servers itself
         hello = replace(hello, writers=tuple(replace(claim, outdated=()) for claim in hello.writers))
         body = _encode(hello)
-    if len(body) > MAX_HELLO - TAG_SIZE:  # the peers then compare only ``services``
-        body = _encode(replace(hello, sections=()))
+    if len(body) > MAX_HELLO - TAG_SIZE:  # the peers then compare only ``services`` and ``level``
+        body = _encode(replace(hello, sections=(), readiness=None))
     return sign(body, key, sender, receiver)
 
 

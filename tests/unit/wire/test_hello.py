@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
+from relevo.model.readiness import Readiness
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.writer import MAX_CHANGES, MAX_CLAIMS, MAX_TERM, Rank, WriterClaim
 from relevo.wire.hello import MAX_HELLO, MAX_MASTERS, MAX_NAME, MAX_PREFIXES, MAX_TEXT, Hello, StepDownReport, truncate
@@ -33,9 +34,9 @@ def test_the_longest_message_fits_a_frame() -> None:
     assert encode(with_outdated, b"key", *ADDRESSES) == encode(claiming, b"key", *ADDRESSES)
 
 
-def test_section_digests_are_dropped_if_nothing_else_makes_room() -> None:
+def test_section_digests_and_readiness_are_dropped_if_nothing_else_makes_room() -> None:
     hello = Hello("n" * 1300, 1.0, 1)
-    compared = replace(hello, sections=(2**32 - 1,) * 10)
+    compared = replace(hello, sections=(2**32 - 1,) * 10, readiness=Readiness(unserved=1))
     assert encode(compared, b"key", *ADDRESSES) == encode(hello, b"key", *ADDRESSES)
 
 
