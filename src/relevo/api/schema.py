@@ -100,10 +100,14 @@ class Reloaded(msgspec.Struct, frozen=True):
     """Details of the restored configuration; set only after a rollback (``reloadformer``)."""
     existing_problems: list[str] = []
     """Failures that existed before the reload and continue, such as a service that cannot listen."""
+    consequences: list[Consequence] | None = None
+    """Client impact as in a plan without trials; ``None`` unless it was requested."""
 
 
 class Reload(_Request[Reloaded], frozen=True, tag="reload"):
     """Reload the configuration file. A file with fatal errors is rejected, and nothing changes."""
+
+    with_impact: bool = False
 
 
 class ReloadPrevious(_Request[Reloaded], frozen=True, tag="reloadformer"):
@@ -111,6 +115,8 @@ class ReloadPrevious(_Request[Reloaded], frozen=True, tag="reloadformer"):
 
     This is a separate command because an older daemon would ignore an unknown field of ``reload`` and load the file.
     """
+
+    with_impact: bool = False
 
 
 class ReloadPlan(msgspec.Struct, frozen=True):
@@ -132,6 +138,10 @@ class ReloadPlan(msgspec.Struct, frozen=True):
     """Services that the data plane could not apply, with the causes. The reload would apply all other changes."""
     existing_problems: list[str] = []
     """The entries of ``rejections`` that also apply to the active configuration."""
+    outages: list[str] = []
+    """Working services that would stop working, with the causes."""
+    failed_trials: list[str] = []
+    """Servers that are new or in service, and fail a changed health check or the path check."""
 
 
 class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):

@@ -15,7 +15,7 @@ from relevo.cli.keyword_names import consequence_in_keywords, difference_in_keyw
 from relevo.cli.options import PATH, RenamedOption, run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.model.reload_plan import Impact, Step
+from relevo.model.reload_plan import Consequence, Impact, Step
 from relevo.observe.config_diff import Difference
 from relevo.observe.plan_text import HEADINGS, format_step, format_subjects, pluralise
 
@@ -39,10 +39,12 @@ def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
 
     FILE defaults to the running daemon's configuration file. The first line gives the number of changes and the overall client
     impact. It is followed by the file's errors and warnings, the changed settings (as in relevo diff), the operations in order,
-    and the impact of each change. Nothing is changed. Each new or changed health check is run once, but no script is run.
+    and the impact of each change. Nothing is changed. Each new or changed health check is run once, and so is the path check of
+    each new server, but no script is run.
 
     Exit 0 if the reload would succeed. Exit 1 if it would be rejected, or if no daemon is running. Exit 7 if it would take effect
-    but cause a failure, such as a service that the data plane cannot apply. A failure that already exists does not count.
+    but cause a failure: a working service would stop working, or the data plane cannot apply a service. A failure that already
+    exists does not count.
     """
     if file and rollback:
         raise click.UsageError("FILE cannot be combined with --rollback")
@@ -54,7 +56,7 @@ def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
         echo(json_of(reload))
     else:
         _show(reload)
-    sys.exit(1 if reload.refused else PARTLY_APPLIED if _new_rejections(reload) else 0)
+    sys.exit(1 if reload.refused else PARTLY_APPLIED if _new_rejections(reload) or reload.outages else 0)
 
 
 def _new_rejections(reload: ReloadPlan) -> list[str]:
@@ -103,7 +105,7 @@ def _show(reload: ReloadPlan) -> None:
         if lines := [f"  {format_subjects(each)}: {each.reason}" for each in consequences if each.impact is impact]:
             impacts.append([f"{heading}:", *lines])
     print_paragraphs(*change_paragraphs(reload.changes, reload.steps), *impacts)
-    print_problems([*reload.problems, *_new_rejections(reload)], reload.existing_problems)
+    print_problems([*reload.problems, *_new_rejections(reload), *reload.outages], reload.existing_problems)
 
 
 def _impact(reload: ReloadPlan) -> str:
@@ -111,12 +113,21 @@ def _impact(reload: ReloadPlan) -> str:
     consequences = reload.consequences or ()
     if _new_rejections(reload):
         return "Some services could not be applied"
-    if any(each.impact is Impact.HAPPENS for each in consequences) or any(step.breaks for step in reload.steps):
+    if reload.outages or affects_clients(consequences) or any(step.breaks for step in reload.steps):
         return "Clients would be affected"
     if reload.consequences is None:
         return "Client impact unknown: the daemon is an older release"
     if reload.problems:
         return "Client impact unknown: the plan is incomplete"
+    return remaining_impact(consequences)
+
+
+def affects_clients(consequences: Sequence[Consequence]) -> bool:
+    return any(each.impact is Impact.HAPPENS for each in consequences)
+
+
+def remaining_impact(consequences: Sequence[Consequence]) -> str:
+    """Summarise consequences of which none is known to affect clients."""
     if unknown := {subject for each in consequences if each.impact is Impact.NOT_KNOWN for subject in each.subjects}:
         return f"Client impact unknown for {pluralise(len(unknown), 'item')}"
     return "No client impact"

@@ -11,7 +11,16 @@ from relevo.api import schema
 from relevo.api.client import request_daemon
 from relevo.cli.options import RenamedOption, run_dir_option
 from relevo.cli.output import echo, json_of
-from relevo.cli.plan import PARTLY_APPLIED, change_paragraphs, print_paragraphs, print_problems, rollback_unsupported, summary
+from relevo.cli.plan import (
+    PARTLY_APPLIED,
+    affects_clients,
+    change_paragraphs,
+    print_paragraphs,
+    print_problems,
+    remaining_impact,
+    rollback_unsupported,
+    summary,
+)
 from relevo.errors import ControlError, OutcomeUnknown, PartialReload
 from relevo.observe.plan_text import pluralise
 
@@ -32,8 +41,9 @@ def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
 
     --rollback does not change the file. Fix the file before the next reload or restart, which reads it again.
     """
+    request = schema.ReloadPrevious(with_impact=True) if rollback else schema.Reload(with_impact=True)
     try:
-        reloaded = request_daemon(run_dir, schema.ReloadPrevious() if rollback else schema.Reload())
+        reloaded = request_daemon(run_dir, request)
     except PartialReload as error:
         echo(f"relevo: {error}", err=True)
         sys.exit(PARTLY_APPLIED)
@@ -64,14 +74,18 @@ def _show(reloaded: schema.Reloaded) -> None:
 
 
 def _summary(reloaded: schema.Reloaded) -> str:
-    """Return the first line. Unlike a plan, the reply to a reload has the client impact of its operations only."""
+    """Return the first line. A reload runs no trials, so the impact of a changed check is unknown."""
     if reloaded.changes is None:
         return "reloaded; the daemon is an older release and reports neither warnings nor changed settings"
     if not (reloaded.changes or reloaded.steps or reloaded.problems):
         return "nothing to do"
     if disruptive := sum(bool(step.breaks) for step in reloaded.steps):
         impact = f"{pluralise(disruptive, 'operation')} disrupted clients"
+    elif affects_clients(reloaded.consequences or ()):
+        impact = "Clients are affected"
+    elif reloaded.problems or reloaded.consequences is None:
+        impact = "Client impact unknown"
     else:
-        impact = "Client impact unknown" if reloaded.problems else "No disruptive operations"
+        impact = remaining_impact(reloaded.consequences)
     result = f"Reloaded with {pluralise(len(reloaded.problems), 'error')}" if reloaded.problems else "Reloaded"
     return f"{result}: {summary(reloaded.changes, reloaded.steps, impact, reloaded.findings)}"

@@ -149,6 +149,7 @@ class Daemon:
         self.plane = Choice("", "")
         self.history_store = HistoryStore()
         self.state = StateStore(options.state, options.runtime, self.report)
+        self.restored_lists: Mapping[str, str] = {}  # after a rollback: the stored copy that replaces each prefix list
         self.problems = ProblemRegistry()
         self.clock = Clock()
         self.starting, self.stopping = True, False
@@ -215,7 +216,7 @@ class Daemon:
         """Return the daemon's state, at most ``age_s`` old. Concurrent callers get the same snapshot."""
         raise NotImplementedError
 
-    async def reload(self, *, previous: bool = False) -> Reloaded | str:
+    async def reload(self, *, previous: bool = False, with_impact: bool = False) -> Reloaded | str:
         """Reload the configuration file, or roll back if ``previous`` is set. Return the result, or why it was rejected."""
         raise NotImplementedError
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Mapping, Sequence
+from itertools import islice
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -18,51 +20,73 @@ from relevo.daemon.component import Daemon
 from relevo.daemon.config.referenced_file_changes import ChangedFile
 from relevo.fsm.check import Result
 from relevo.host.files.check_files import read_check_files
-from relevo.model import Check, Configuration, Endpoint
+from relevo.model import Check, Configuration
 from relevo.model.checks import ProbeCheck
+from relevo.model.path_check import PathResult
 from relevo.model.reload_plan import Consequence, Step
 from relevo.observe import reload_impact
 from relevo.observe.reload_impact.change import ReloadContext
-from relevo.observe.reload_impact.checks import changed_checks, select_trials, trial_impact
+from relevo.observe.reload_impact.checks import MAX_TRIALS, changed_checks, select_trials, trial_impact
+from relevo.observe.reload_impact.failures import PredictedFailures, servers_by_name
+from relevo.observe.reload_impact.paths import ChangedPath, changed_paths, path_impact
 from relevo.observe.resolve import SubjectNames, declared_services
+from relevo.observe.snapshot import Snapshot
+
+
+class Prediction(NamedTuple):
+    """The fields of ``ReloadPlan`` that depend on the state of the node."""
+
+    consequences: list[Consequence]
+    outages: list[str]
+    failed_trials: list[str]
 
 
 async def predict_impact(
     daemon: Daemon,
+    snapshot: Snapshot,
     previous: Configuration,
     new: Configuration,
+    *,
     files: Sequence[ChangedFile],
     steps: Sequence[Step],
-    *,
     run_checks: bool,
-) -> list[Consequence]:
-    """Predict the impact of a reload that changes ``files`` and takes ``steps``."""
+) -> Prediction:
+    """Predict the impact of a reload that changes ``files`` and takes ``steps``. ``snapshot`` is the state before it."""
     changed = changed_checks(
         previous,
         new,
         other_tls_files=any(changed_file.purpose == "SSL" for changed_file in files),
         changed_files={changed_file.path for changed_file in files},
     )
-    results, snapshot = await asyncio.gather(
-        _check_results(daemon, new, select_trials(changed) if run_checks else ()), daemon.snapshot()
-    )
+    results: Mapping[Check, Result | None] = {}
+    paths: Mapping[ChangedPath, PathResult] = {}
+    if run_checks:
+        results, paths = await asyncio.gather(
+            _check_results(daemon, new, select_trials(changed)), _path_results(daemon, previous, new)
+        )
     instances = {instance.name: instance for instance in snapshot.vrrp.instances}
     services = frozenset(service.name for service in snapshot.balancer.services)
     context = ReloadContext(previous, new, daemon.plane.name, instances, services)
-    down = {
-        (service.name, Endpoint(server.address, port))
-        for service in snapshot.balancer.services
-        for server in service.servers
-        if not server.up
-        for port in (server.port, 0)
-    }
-    predicted = [*reload_impact.settings_impact(context), *trial_impact(changed, results, down)]
+    down = {name for name, server in servers_by_name(snapshot).items() if not server.up}
+    predicted = [*reload_impact.settings_impact(context), *trial_impact(changed, results, down), *path_impact(paths)]
     predicted += [
         consequence
         for changed_file in files
         for consequence in reload_impact.file_impact(changed_file.purpose, changed_file.path, context)
     ]
-    return reload_impact.merge_consequences(predicted, steps)
+    failures = PredictedFailures(snapshot)
+    failures.add_checks(changed, results)
+    failures.add_paths(paths)
+    consequences = reload_impact.merge_consequences(predicted, steps)
+    return Prediction(consequences, list(failures.outages(previous, new)), failures.failed_trials)
+
+
+async def _path_results(daemon: Daemon, previous: Configuration, new: Configuration) -> Mapping[ChangedPath, PathResult]:
+    if not previous.virtual_servers:  # the path depends on the data plane, which has not been selected yet
+        return {}
+    paths = list(islice(changed_paths(previous, new), MAX_TRIALS))
+    results = await daemon.find(BalancerComponent).check_new_paths([(path.key, path.entry) for path in paths], new)
+    return dict(zip(paths, results, strict=True))
 
 
 async def _check_results(daemon: Daemon, new: Configuration, checks: tuple[ProbeCheck, ...]) -> Mapping[Check, Result | None]:

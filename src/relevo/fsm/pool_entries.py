@@ -89,6 +89,11 @@ def _weight(health: ServerHealth, *, is_replaced: bool) -> int | None:
     return 0 if health.server.inhibit_on_failure or (health.up and health.is_draining) else None
 
 
+def entry_for_key(service: VirtualServer, server: RealServer, key: ServiceKey) -> ServerEntry:
+    """Return the entry that a server has in one of the services of its pool while it is up."""
+    return _at_port(_entry(service, server, server.weight), key)
+
+
 def _entry(service: VirtualServer, server: RealServer, weight: int) -> ServerEntry:
     return ServerEntry(
         endpoint=server.endpoint,

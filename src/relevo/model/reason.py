@@ -143,6 +143,8 @@ class ReasonKind(enum.StrEnum):
     TRIAL_IMPOSSIBLE = "cannot_ask", "the check cannot run before the reload ({})"
     TRIAL_TIMED_OUT = "still_waits", "trial check did not finish before the plan timed out"
     TRIAL_SKIPPED = "not_asked", "check not run: if it fails, the server is taken out of service"
+    PATH_TRIAL_PASSES = "path_trial_passes", "path check passed"
+    PATH_TRIAL_FAILS = "path_trial_fails", "path check failed: {}"
     UNCHECKED = "unchecked", "the server will receive traffic even if this check would fail"
     # -- real server state
     ADDED = "added", "added to the configuration"
@@ -263,7 +265,7 @@ class ReasonKind(enum.StrEnum):
     PRESENTED_BY = "shown_by", "{}; presented by {}"
     # -- events
     WEIGHT_OF_QUORUM = "weight_of_quorum", "total weight {}, quorum {}"
-    RELOADED = "reloaded", "changes: {}, operations: {}"
+    RELOADED = "reloaded", "changes: {}, operations: {}; {}"
     VERSION = "version", "version {}, {}"
     # -- combinators
     TEXT = "text", "{}"
@@ -306,8 +308,11 @@ SENTENCES: Final[dict[str, str]] = {
     "sync_group": "another member of the sync group is in FAULT state",
     # Check failures (``fsm.check.Failure``) are not listed: their values are also their messages.
 }
-_LEGACY_SENTENCES: Final[dict[tuple[str, int], str]] = {(ReasonKind.MASTER_TIMED_OUT, 1): "master {} stopped sending adverts"}
-"""Templates by kind and value count, for reasons with fewer values from an older daemon or its recordings."""
+SHORTER_SENTENCES: Final[dict[tuple[str, int], str]] = {
+    (ReasonKind.MASTER_TIMED_OUT, 1): "master {} stopped sending adverts",
+    (ReasonKind.RELOADED, 2): "changes: {}, operations: {}",
+}
+"""Templates by kind and value count, for reasons that omit their last values, as those of an older daemon do."""
 
 
 class Reason(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -326,7 +331,7 @@ class Reason(msgspec.Struct, frozen=True, omit_defaults=True):
         values = [value if isinstance(value, str) else value.render(translate) for value in self.values]
         if self.kind == ReasonKind.EACH:
             return ReasonKind.EACH.sentence.join(values)
-        sentence = _LEGACY_SENTENCES.get((self.kind, len(values))) or SENTENCES.get(self.kind)
+        sentence = SHORTER_SENTENCES.get((self.kind, len(values))) or SENTENCES.get(self.kind)
         # Nodes exchange reasons, and a peer on another release may send an unknown kind or too few values.
         if sentence is None or sentence.count("{}") > len(values):
             return ": ".join([translate(self.kind), *values])

@@ -6,6 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from relevo.model.reload_plan import Consequence, Impact, Step
+from relevo.non_utf8 import escape_line
+from relevo.observe.config_diff import Difference
 
 HEADINGS: Final = {
     Impact.HAPPENS: "Client impact",
@@ -15,6 +17,9 @@ HEADINGS: Final = {
 MORE: Final = "and {} more"
 MAX_LISTED: Final = 3
 """Maximum number of subjects listed in a line; JSON output contains all of them."""
+MAX_CHANGES: Final = 10
+MAX_CHANGE_LENGTH: Final = 200
+"""These limit the size of a reload event, because the history is kept in memory."""
 
 
 def format_step(step: Step) -> str:
@@ -26,6 +31,14 @@ def format_step(step: Step) -> str:
 def summarise_steps(steps: Sequence[Step]) -> str:
     more = [MORE.format(len(steps) - MAX_LISTED)] if len(steps) > MAX_LISTED else []
     return "; ".join([*map(format_step, steps[:MAX_LISTED]), *more])
+
+
+def summarise_changes(changes: Sequence[Difference]) -> str:
+    """List the changes of a reload in one line, for its event."""
+    listed = [escape_line(str(change))[:MAX_CHANGE_LENGTH] for change in changes[:MAX_CHANGES]]
+    if len(changes) > MAX_CHANGES:
+        listed.append(MORE.format(len(changes) - MAX_CHANGES))
+    return "; ".join(listed)
 
 
 def format_subjects(consequence: Consequence, translate: Callable[[str], str] = str) -> str:

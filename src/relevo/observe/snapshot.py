@@ -282,7 +282,7 @@ class CheckSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     duration_s: float | None = None
     """Duration of the last probe; ``None`` before the first result, and for file checks and BFD checks."""
     awaited: bool = False
-    """Whether the first result is pending. Always false for suspended checks, file checks and BFD checks."""
+    """Whether the first result with the current settings is pending. Always false for suspended, file and BFD checks."""
     suspended: bool = False
     """Whether the check does not run because another node has the VIP (``ha_suspend``)."""
     certificate: Certificate | None = None

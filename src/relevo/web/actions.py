@@ -217,7 +217,7 @@ def impact_of_plan(plan: ReloadPlan) -> ImpactPreview:
 def plan_values(plan: ReloadPlan, language: str) -> dict[str, Any]:
     """Return the template values for a plan."""
     lines: dict[Impact, list[str]] = {impact: [] for impact in Impact}
-    lines[Impact.HAPPENS] += [format_step(step) for step in plan.steps if step.breaks] + plan.rejections
+    lines[Impact.HAPPENS] += [format_step(step) for step in plan.steps if step.breaks] + plan.rejections + plan.outages
     lines[Impact.NOT_KNOWN] += plan.problems
     for consequence in plan.consequences or ():
         subjects = format_subjects(consequence, partial(translate, language=language))

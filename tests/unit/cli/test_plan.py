@@ -62,8 +62,8 @@ def test_diagnostics_follow_the_result_even_if_the_file_is_rejected(monkeypatch)
     [
         (schema.Reloaded(changes=[]), "nothing to do"),
         (
-            schema.Reloaded(changes=[CHANGE], findings=["f:3: error: x"]),
-            "Reloaded: 1 change, 0 operations. No disruptive operations. The file has 1 issue.\n"
+            schema.Reloaded(changes=[CHANGE], findings=["f:3: error: x"], consequences=[]),
+            "Reloaded: 1 change, 0 operations. No client impact. The file has 1 issue.\n"
             "f:3: error: x\n~ global_defs router_id: a → b",
         ),
         (

@@ -33,7 +33,7 @@ def test_plan_changes_nothing_and_matches_the_reload(
     assert meaning.startswith("Client impact:") and SECOND in meaning
     assert json.loads(running.relevo("plan", "-j").out)["steps"] == []
     Path("next").replace(running.file)
-    summary = f"Reloaded: {planned.err.partition('.')[0]}. No disruptive operations.\n"
+    summary = f"Reloaded: {planned.err.partition('.')[0]}. Clients are affected.\n"
     assert running.relevo("reload") == (0, f"{changes}\n\n{operations}\n", summary)
     assert json.loads(running.relevo("reload", "-j").out)["steps"] == []
     running.file.unlink()
@@ -68,6 +68,7 @@ def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: Runnin
     assert "will load it: rolled back to the previous configuration" in running.relevo("status").out
     *_, done = (event for event in running.request(schema.Events()).events if event.kind == "reload")
     assert translate_message(done.structured_reason or done.reason, "es").startswith("cambios: ")
+    assert f"real_servers {SECOND}:{served_port}" in done.reason
     assert running.relevo("reload", "--rollback").out == ""
     assert f"delete server {SECOND}" in running.relevo("reload").out
     assert Kind.ROLLED_BACK not in kinds()

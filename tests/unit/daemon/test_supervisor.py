@@ -234,9 +234,13 @@ def test_pid_file_that_is_a_fifo_is_preserved(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["pipe"]
 
 
-async def test_reload_event_counts_the_changes_and_the_operations(tmp_path: Path) -> None:
+async def test_reload_event_counts_and_lists_the_changes(tmp_path: Path) -> None:
     supervisor = supervisor_in(tmp_path)
     changes = differences(Configuration(), Configuration(global_defs=GlobalDefs(router_id="new")))
     supervisor._report_reloaded(Reloaded(changes=changes), "file")
     (event,) = supervisor.history_store.history.latest(9)
-    assert (event.kind, event.state, event.structured_reason) == ("reload", "done", Reason(ReasonKind.RELOADED, ("1", "0")))
+    assert (event.kind, event.state, event.structured_reason) == (
+        "reload",
+        "done",
+        Reason(ReasonKind.RELOADED, ("1", "0", '~ global_defs router_id: "" → new')),
+    )

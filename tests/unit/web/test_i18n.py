@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from relevo import web
 from relevo.fsm.check import Failure
 from relevo.model.problem_kinds import Kind
-from relevo.model.reason import SENTENCES, Reason
+from relevo.model.reason import SENTENCES, SHORTER_SENTENCES, Reason
 from relevo.observe import explain, plan_text
 from relevo.observe.event_history import EventState
 from relevo.observe.snapshot import BalancerSnapshot
@@ -54,7 +54,9 @@ def translatable_texts() -> set[str]:
     for labels in (PROMPTS, BUTTONS, CHARTS, SERVER_CHARTS, RESOURCE_LABELS, explain.WAITING):
         texts |= set(labels.values())
     reasons = {
-        text for text in (*SENTENCES.values(), *Failure, *(kind.advice for kind in Kind)) if re.search("[a-z]{2}", text)
+        text
+        for text in (*SENTENCES.values(), *SHORTER_SENTENCES.values(), *Failure, *(kind.advice for kind in Kind))
+        if re.search("[a-z]{2}", text)
     } - TERMS
     texts |= {*plan_text.HEADINGS.values(), plan_text.MORE}
     return texts | reasons | EVENT_STATES

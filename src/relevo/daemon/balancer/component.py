@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import socket
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from mmap import mmap
 from typing import Any, Final, NamedTuple
@@ -51,8 +51,9 @@ from relevo.host.processes import systemd
 from relevo.model import Configuration, Endpoint, GlobalDefs, ServerOverride, ServiceKey, TrackerKind
 from relevo.model.access_lists import Access, AccessPart
 from relevo.model.checks import PingCheck
-from relevo.model.path_check import PathResult
+from relevo.model.path_check import PathResult, PathTarget, is_active
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.service_table import ServerEntry
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.effects import RememberWriters, StartDiagnosis
 from relevo.node.balancer.flood_protection import FloodProtectionChanged
@@ -285,6 +286,12 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         table = response.table.services if response and response.table else []
         return await self._diagnostics.check_on_request(table, request.services, self._local)
 
+    async def check_new_paths(self, servers: Sequence[tuple[ServiceKey, ServerEntry]], new: Configuration) -> list[PathResult]:
+        """Run the path check for servers of a configuration that is not in use yet."""
+        floating = new.virtual_addresses()
+        targets = [PathTarget(key, server, is_active(key, self._local, floating)) for key, server in servers]
+        return await self._diagnostics.check_with_rate_limit(targets) if targets else []
+
     def _record_reconciliation(self, error: str) -> None:
         if error and self.needed:
             self._update_repair(plane_repair.Symbol.ERROR, error)
@@ -354,6 +361,9 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
 
         async with self._access_files:
             settings = self.daemon.configuration.global_defs
+            copies = self.daemon.restored_lists
+            deny_file, allow_file = (copies.get(path, path) for path in (settings.deny_file, settings.allow_file))
+            settings = replace(settings, deny_file=deny_file, allow_file=allow_file)
             await send_access_files(settings, lambda request: self.call(request, READ_ACCESS_TIMEOUT_S), report)
 
     def _send_overrides(self, overrides: tuple[ServerOverride, ...]) -> None:

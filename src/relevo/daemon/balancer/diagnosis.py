@@ -58,15 +58,18 @@ class Diagnostics:
             if not services or state.service.key in services
             for server in state.servers
         ]
-        async with self._requests:
-            await asyncio.sleep(max(0.0, self._next_request_at - time.monotonic()))
-            self._next_request_at = time.monotonic() + REQUEST_PAUSE_S
-            results = await self._check(targets[:MAX_REQUESTED])
+        results = await self.check_with_rate_limit(targets[:MAX_REQUESTED])
         skipped = targets[MAX_REQUESTED:]
         return results + [
             PathResult(target.service, target.server.endpoint, PathStatus.NOT_VERIFIED, Reason(ReasonKind.TOO_MANY_PATHS))
             for target in skipped
         ]
+
+    async def check_with_rate_limit(self, targets: Sequence[PathTarget]) -> list[PathResult]:
+        async with self._requests:
+            await asyncio.sleep(max(0.0, self._next_request_at - time.monotonic()))
+            self._next_request_at = time.monotonic() + REQUEST_PAUSE_S
+            return await self._check(targets)
 
     async def _check(self, targets: Sequence[PathTarget]) -> list[PathResult]:
         from relevo.probes.path_check import check_paths

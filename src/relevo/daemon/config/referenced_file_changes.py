@@ -46,8 +46,25 @@ FileStates = Mapping[ReferencedFile, _State | None]
 """``None`` stands for an unreadable file."""
 
 
-def file_states(configuration: Configuration) -> FileStates:
-    return {referenced: _file_state(referenced.path) for referenced in _referenced_files(configuration) if referenced.path}
+def file_states(configuration: Configuration, copies: Mapping[str, str] | None = None) -> FileStates:
+    """Return the state of each referenced file. A file that is in ``copies`` has the content of its stored copy."""
+    states = {referenced: _file_state(referenced.path) for referenced in _referenced_files(configuration) if referenced.path}
+    for referenced, state in states.items():
+        if copies and referenced.path in copies and (copy := _file_state(copies[referenced.path])):
+            states[referenced] = _State((state or copy).permissions, copy.digest)
+    return states
+
+
+def content_digests(configuration: Configuration) -> dict[str, str]:
+    return {path: content_digest(path) for _, path in _referenced_files(configuration) if path}
+
+
+def content_digest(path: str) -> str:
+    """Return a text that identifies the content of a file; empty if the file is unreadable."""
+    state = _file_state(path)
+    if state is None:
+        return ""
+    return state.digest[:16].hex() if isinstance(state.digest, bytes) else str(state.digest)
 
 
 def changed_files(previous: FileStates, new: FileStates) -> list[ChangedFile]:

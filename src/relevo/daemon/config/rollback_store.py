@@ -4,6 +4,7 @@
         index.json                        the copies that make up each configuration, and their original paths
         5d41402abc4b2a76-keepalived.conf  plain copies, so that a user can restore them; named by digest and file name
         7d793037a0760186-web.conf
+        9e107d9d372bb682-denied           ``deny_file`` and ``allow_file`` are copied too, but keys and passwords are not
 
 Configurations contain passwords, so only the daemon's user may read the directory and the copies.
 """
@@ -21,8 +22,10 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.daemon.config.load_protocol import SourceFile, SourceFiles
+from relevo.daemon.config.referenced_file_changes import MAX_READ, content_digest, content_digests
 from relevo.daemon.state_store import StateStore
 from relevo.errors import ControlError
+from relevo.host.files.open_regular_file import open_regular
 from relevo.host.files.state_file import StateName
 from relevo.model import Configuration
 from relevo.non_utf8 import decode_lossless, encode_lossless
@@ -40,6 +43,8 @@ class Version(msgspec.Struct, frozen=True):
     copies: SourceFiles
     meaning: str  # digest of the model, independent of comments and layout
     used_at: float  # when that model came into use
+    referenced: dict[str, str] | None = None  # the digest of each referenced file; ``None`` from an earlier release
+    lists: dict[str, str] = {}  # the file name of the copy of each prefix list
 
 
 class _Format(msgspec.Struct, frozen=True):
@@ -59,6 +64,10 @@ class PreviousConfiguration(msgspec.Struct, frozen=True):
     texts: SourceFiles
     used_at: float
     copy: str
+    lists: dict[str, str]
+    """The path of the copy of each prefix list that has changed since."""
+    unrestorable: list[str]
+    """The referenced files that a later reload has loaded with another content, and of which there is no copy."""
 
 
 class RollbackStore:
@@ -72,16 +81,16 @@ class RollbackStore:
     def store(self, texts: SourceFiles, configuration: Configuration) -> str:
         """Store a configuration that comes into use. Return why rollback is unavailable, or an empty string.
 
-        The current configuration becomes the previous one only if the new model differs. A reload for a changed comment or a new
-        certificate therefore preserves the rollback target.
+        The current configuration becomes the previous one only if the new model or a referenced file differs. A reload for a
+        changed comment therefore preserves the rollback target.
         """
         if refusal := self._refusal():
             return refusal
         copies = SourceFiles([replace(text, text=self._copy(text)) for text in texts.files])
-        new = Version(copies, _digest(msgspec.msgpack.encode(configuration)), time.time())
+        meaning = _digest(msgspec.msgpack.encode(configuration))
+        new = Version(copies, meaning, time.time(), content_digests(configuration), self._copy_lists(configuration))
         present, previous = self._index.present, self._index.former
-        # Compare the texts too: another release builds a different model from the same file, which may also have moved.
-        if present is not None and (present.meaning == new.meaning or _text_digests(present.copies) == _text_digests(copies)):
+        if present is not None and _is_equivalent(present, new):
             new = replace(new, used_at=present.used_at)
         elif present is not None:
             previous = present
@@ -95,7 +104,11 @@ class RollbackStore:
         version = self._index.former
         if version is None or not version.copies.files:
             raise ControlError(f"no previous configuration is stored: {self._loss or 'this node has used only one so far'}")
-        return PreviousConfiguration(self._texts(version), version.used_at, str(self.directory / version.copies.files[0].text))
+        previous = self._restorable(version)
+        if previous.unrestorable:
+            message = f"cannot roll back: {', '.join(previous.unrestorable)} changed in the last reload, and no copy is stored"
+            raise ControlError(message, hint=f"restore the previous content first, or reload with the text of {previous.copy}")
+        return previous
 
     def current(self) -> SourceFiles | None:
         """Return the texts of the configuration in use; ``None`` if they are not stored."""
@@ -108,6 +121,39 @@ class RollbackStore:
     def record_rollback(self) -> None:
         """Record a rollback. The target remains the previous configuration, so a second rollback does not restore the bad one."""
         self._write(replace(self._index, present=self._index.former))
+
+    def _restorable(self, version: Version) -> PreviousConfiguration:
+        in_use = (self._index.present or version).referenced or {}
+        lists, unrestorable = {}, []
+        for path, digest in (version.referenced or {}).items():
+            if content_digest(path) == digest:
+                continue
+            if path in version.lists and self._is_on_disk(version.lists[path]):
+                lists[path] = str(self.directory / version.lists[path])
+            elif in_use.get(path, digest) != digest:
+                unrestorable.append(path)
+        main = str(self.directory / version.copies.files[0].text)
+        return PreviousConfiguration(self._texts(version), version.used_at, main, lists, unrestorable)
+
+    def _is_on_disk(self, name: str) -> bool:
+        try:
+            self._text(name)
+        except ControlError:
+            return False
+        return (self.directory / name).exists()
+
+    def _copy_lists(self, configuration: Configuration) -> dict[str, str]:
+        present, settings = self._index.present, configuration.global_defs
+        lists = {}
+        for path in filter(None, (settings.deny_file, settings.allow_file)):
+            try:
+                with open_regular(path) as file:
+                    content = file.read(MAX_READ + 1)
+                lists[path] = self._copy(SourceFile(path, decode_lossless(content)))
+            except OSError:
+                if present is not None and path in present.lists:  # the data plane keeps the loaded list
+                    lists[path] = present.lists[path]
+        return lists
 
     @cached_property
     def _index(self) -> _Index:
@@ -174,12 +220,21 @@ def _decode_index(content: bytes) -> _Index:
     return msgspec.json.decode(content, type=_Index)
 
 
+def _is_equivalent(present: Version, new: Version) -> bool:
+    if present.referenced is not None and present.referenced != new.referenced:
+        return False
+    # Compare the texts too: another release builds a different model from the same file, which may also have moved.
+    return present.meaning == new.meaning or _text_digests(present.copies) == _text_digests(new.copies)
+
+
 def _text_digests(copies: SourceFiles) -> list[str]:
     return [copy.text.partition("-")[0] for copy in copies.files]
 
 
 def _copies_in(index: _Index) -> set[str]:
-    return {copy.text for version in (index.present, index.former) if version for copy in version.copies.files if copy.text}
+    versions = [version for version in (index.present, index.former) if version]
+    texts = {copy.text for version in versions for copy in version.copies.files if copy.text}
+    return texts | {name for version in versions for name in version.lists.values()}
 
 
 def _path_of(copy: str) -> str:

@@ -144,7 +144,7 @@ async def _settings(request: schema.Settings, daemon: Daemon) -> schema.Settings
 
 @dispatch.register
 async def _reload(request: schema.Reload | schema.ReloadPrevious, daemon: Daemon) -> schema.Reloaded:
-    outcome = await daemon.reload(previous=isinstance(request, schema.ReloadPrevious))
+    outcome = await daemon.reload(previous=isinstance(request, schema.ReloadPrevious), with_impact=request.with_impact)
     if isinstance(outcome, str):  # why the file was rejected
         raise ControlError(outcome)
     return outcome

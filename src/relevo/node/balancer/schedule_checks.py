@@ -103,6 +103,11 @@ class CheckRunner(msgspec.Struct, eq=False):
         return self.machine.is_unproven and not blocked and not isinstance(self.check, TrackerCheck)
 
     @property
+    def lacks_result(self) -> bool:
+        """Whether no probe has finished with its current settings. The status from before the reload applies meanwhile."""
+        return not self.has_result and not isinstance(self.check, TrackerCheck)
+
+    @property
     def down_reason(self) -> Reason:
         return self.machine.reason or Reason(ReasonKind.NOT_CHECKED)
 

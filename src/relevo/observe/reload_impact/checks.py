@@ -66,7 +66,7 @@ def trial_impact(
     failing: defaultdict[str, set[Endpoint]] = defaultdict(set)  # by service; a server that fails two checks counts once
     passing: defaultdict[str, set[Endpoint]] = defaultdict(set)
     for service, server, check in changed:
-        impact, reason = _assess(check, results)
+        impact, reason = assess(check, results)
         if reason.kind == ReasonKind.CHECK_PASSES and (service.name, server.endpoint) in down:
             impact, reason = Impact.HAPPENS, Reason(ReasonKind.CHECK_PASSES_AGAIN)
         if reason.kind in (ReasonKind.CHECK_PASSES, ReasonKind.CHECK_PASSES_AGAIN):
@@ -84,7 +84,7 @@ def trial_impact(
             yield Consequence(Impact.NOT_KNOWN, (name,), Reason(ReasonKind.SEVERAL_PASS))
 
 
-def _assess(check: Check, results: Mapping[Check, Result | None]) -> tuple[Impact, Reason]:
+def assess(check: Check, results: Mapping[Check, Result | None]) -> tuple[Impact, Reason]:
     """Return whether the reload takes a server out because of this check, and why."""
     if check not in results:
         return Impact.NOT_KNOWN, Reason(ReasonKind.SCRIPT_NOT_RUN if isinstance(check, MiscCheck) else ReasonKind.TRIAL_SKIPPED)

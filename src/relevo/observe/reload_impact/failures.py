@@ -1,0 +1,123 @@
+"""The failures that a reload would cause, according to its trials. A failure that already exists does not count.
+
+outages         working services that would stop working   ``relevo plan`` exits with status 7
+failed_trials   servers that fail a trial                  ``relevo reload --verify`` also refuses these
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from relevo.fsm.check import Failure, Result
+from relevo.model import Check, Configuration, Endpoint, RealServer, VirtualServer
+from relevo.model.path_check import PathResult, PathStatus
+from relevo.model.reason import ReasonKind
+from relevo.observe.reload_impact.checks import ChangedCheck, assess
+from relevo.observe.reload_impact.paths import ChangedPath
+from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
+from relevo.observe.states import ServiceStatus
+
+ServerName = tuple[str, Endpoint]
+"""The name of a service, and a real server as the configuration declares it."""
+
+
+def is_working(service: ServiceSnapshot) -> bool:
+    return service.state is ServiceStatus.UP and service.servers_up > 0
+
+
+def servers_by_name(snapshot: Snapshot) -> dict[ServerName, ServerSnapshot]:
+    """Return the real servers. Each is also listed with port 0, because the configuration may omit the port."""
+    return {
+        (service.name, Endpoint(server.address, port)): server
+        for service in snapshot.balancer.services
+        for server in service.real_servers
+        for port in (server.port, 0)
+    }
+
+
+def may_fail(server: ServerSnapshot | None) -> bool:
+    """Whether a server was out of service before the reload. ``None`` stands for a new server."""
+    return server is not None and (server.is_disabled or not server.up)
+
+
+class PredictedFailures:
+    """Combines the state of the node before a reload with the results of the trials."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self.failed_trials: list[str] = []
+        self._servers = servers_by_name(snapshot)
+        self._working = {service.name for service in snapshot.balancer.services if is_working(service)}
+        self._rechecked: set[ServerName] = set()
+        self._failing: set[ServerName] = set()
+        self._unreachable: set[ServerName] = set()
+
+    def add_checks(self, changed: Iterable[ChangedCheck], results: Mapping[Check, Result | None]) -> None:
+        for service, server, check in changed:
+            name = service.name, server.endpoint
+            self._rechecked.add(name)
+            result = results.get(check)
+            _, reason = assess(check, results)
+            if result is None or reason.kind != ReasonKind.CHECK_FAILS:
+                continue
+            self._failing.add(name)
+            if not service.single_writer and result.failure is not Failure.ROLE:  # a replica is meant to fail
+                self._add_failed_trial(name, f"{check.name}: {result.reason}")
+
+    def add_paths(self, results: Mapping[ChangedPath, PathResult]) -> None:
+        for path, result in results.items():
+            name = path.service, path.server
+            if result.status is PathStatus.FAILED and name not in self._unreachable:
+                self._unreachable.add(name)
+                self._add_failed_trial(name, f"the path check: {result.reason}")
+
+    def outages(self, previous: Configuration, new: Configuration) -> Iterator[str]:
+        """Describe each working service that would stop working. A removed service is not an outage."""
+        before = {service.name: service for service in previous.virtual_servers}
+        rechecked = {service for service, _ in self._rechecked}
+        # With BGP, clients reach an address that no VRRP instance has.
+        removed_vips = frozenset() if new.bgp else previous.virtual_addresses() - new.virtual_addresses()
+        for service in new.virtual_servers:
+            if service.name not in self._working:
+                continue
+            is_changed = service != before.get(service.name) or service.name in rechecked
+            if lost := removed_vips & {key.endpoint.address for key in service.keys}:
+                yield f"{service.label} would stop working: no vrrp_instance has its address {min(lost)}"
+            elif is_changed and (cause := self._missing_capacity(service)):
+                yield f"{service.label} would stop working: {cause}"
+
+    def _add_failed_trial(self, name: ServerName, trial: str) -> None:
+        service, server = name
+        if not may_fail(self._servers.get(name)):
+            self.failed_trials.append(f"{server} of {service} fails {trial}")
+
+    def _missing_capacity(self, service: VirtualServer) -> str:
+        if service.discovery is not None and not service.real_servers:  # a new source has not been queried yet
+            return ""
+        weights = [(server, self._weight(service, server)) for server in service.real_servers]
+        total = sum(weight for _, weight in weights)
+        if not total:
+            return "no real server could receive connections"
+        if service.blocks or any(server.backup and weight for server, weight in weights):  # one quorum does not decide
+            return ""
+        if total < service.quorum - service.hysteresis:
+            return f"the total weight {total} is below the quorum {service.quorum}"
+        return ""
+
+    def _weight(self, service: VirtualServer, server: RealServer) -> int:
+        """Return the weight of a server after the reload. A check whose result is unknown is assumed to pass."""
+        name = service.name, server.endpoint
+        if name in self._unreachable:
+            return 0
+        if name in self._failing and not service.max_unavailable:
+            return 0
+        current = self._servers.get(name)
+        if current is None:
+            return server.weight
+        if current.is_disabled:
+            return 0
+        is_down = not current.up and not current.fail_open
+        if is_down and name not in self._rechecked and len(server.checks) == len(current.checks):
+            return 0
+        if current.weight != current.declared_weight:  # an override or a check may have raised it
+            return max(server.weight, current.weight)
+        return server.weight
