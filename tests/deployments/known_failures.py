@@ -49,7 +49,6 @@ KNOWN_FAILURES: Final = (
         "one blocked host counts as an outage", [Symptom.FALSE_ALARM], ["a blocked host tries to connect"], planes=["ebpf"]
     ),
     KnownFailure("one successful monitor hides an outage", [Symptom.NOT_REPORTED], ["the nodes lose their default route"]),
-    KnownFailure("a duplicate VIP is not detected", [Symptom.NOT_REPORTED], ["another host has the VIP"]),
     KnownFailure("UDP has no outage detection", [Symptom.NOT_REPORTED], ["the nodes drop UDP replies to the clients"]),
     KnownFailure("failures after the handshake are not detected", [Symptom.NOT_REPORTED], ["the servers expect a PROXY header"]),
     KnownFailure("the status ignores servers that ipvsadm has deleted", [Symptom.NOT_REPORTED], ["ipvsadm deletes all servers"]),

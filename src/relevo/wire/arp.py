@@ -27,6 +27,7 @@ class Claim(msgspec.Struct, frozen=True):
     address: str
     gratuitous: bool  # an announcement, not an ordinary request or reply
     is_request: bool = False  # from a request for another address, which does not prove that the host receives packets
+    is_proxied: bool = False  # IPv6 only: a proxy and an anycast address omit the override flag (RFC 4861 §7.2.4)
 
 
 def gratuitous_arp(hardware_address: bytes, address: str) -> bytes:

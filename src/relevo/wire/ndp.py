@@ -77,4 +77,4 @@ def read_claim(packet: bytes) -> Claim | None:
     kind, _checksum, flags, target, option, hardware_address = _MESSAGE.unpack_from(packet, IPV6_HEADER.size)
     if kind != NEIGHBOUR_ADVERTISEMENT or option != _TARGET_OPTION:
         return None
-    return Claim(hardware_address, str(IPv6Address(target)), gratuitous=not flags & _SOLICITED)
+    return Claim(hardware_address, str(IPv6Address(target)), gratuitous=not flags & _SOLICITED, is_proxied=not flags & _OVERRIDE)

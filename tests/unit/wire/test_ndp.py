@@ -50,3 +50,9 @@ def test_packet_other_than_an_advertisement_with_a_mac_address_is_ignored():
 def test_routed_advertisement_is_ignored():
     advertisement = ICMPv6ND_NA(tgt="fd00::9") / ICMPv6NDOptDstLLAddr(lladdr=MAC.hex(":"))
     assert read_claim(bytes(IPv6(src="2001:db8::7", dst="fd00::9", hlim=254) / advertisement)) is None
+
+
+def test_advertisement_without_the_override_flag_is_from_a_proxy():
+    packet = bytearray(neighbour_advertisement(MAC, "fd00::9")[14:])
+    packet[44] = 0x40  # only the solicited flag
+    assert read_claim(bytes(packet)) == Claim(MAC, "fd00::9", gratuitous=False, is_proxied=True)

@@ -92,7 +92,9 @@ class Listeners:
             if claims.fileno() in ready:
                 for interface, claim in claims.receive():
                     self._on_input(
-                        AddressClaimed(claim.address, interface, claim.hardware_address, claim.gratuitous, claim.is_request)
+                        AddressClaimed(
+                            claim.address, interface, claim.hardware_address, claim.gratuitous, claim.is_request, claim.is_proxied
+                        )
                     )
                 self.resume_at = time.monotonic() + PAUSE_S
         for undelivered in self._undelivered.values():

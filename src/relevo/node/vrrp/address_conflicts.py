@@ -56,11 +56,17 @@ class AddressConflicts:
 
     def record_claim(self, kind: Kind, subject: str, claim: AddressClaimed, now: float) -> list[Effect]:
         """Record that another host uses a master's VIP, or this node's own address."""
-        reason = Reason(ReasonKind.ADDRESS_IN_USE, (claim.hardware_address.hex(":"), claim.address))
-        effects = self._record(kind, subject, reason, now, expiry_s=EXPIRY_S)
+        effects = self._record(kind, subject, _address_in_use(claim), now, expiry_s=EXPIRY_S)
         self._conflicts[kind, subject].host = claim.interface, claim.address
         self._update_probes(now + PROBES.interval_s)
         return effects
+
+    def record_reply(self, router: Router, claim: AddressClaimed, now: float) -> list[Effect]:
+        """Record a second owner that ``vip_probes`` has found, and keeps probing."""
+        return self._record(Kind.TWO_MASTERS, router.instance.name, _address_in_use(claim), now, expiry_s=EXPIRY_S)
+
+    def is_probing(self, claim: AddressClaimed) -> bool:
+        return (claim.interface, claim.address) in self._probes.hosts
 
     def _record(self, kind: Kind, subject: str, reason: Reason, now: float, *, expiry_s: float) -> list[Effect]:
         conflict = self._conflicts.setdefault((kind, subject), _Conflict(now))
@@ -98,3 +104,7 @@ class AddressConflicts:
 
     def _update_probes(self, first_at: float) -> None:
         self._probes.set_hosts((conflict.host for conflict in self._conflicts.values() if conflict.host), first_at)
+
+
+def _address_in_use(claim: AddressClaimed) -> Reason:
+    return Reason(ReasonKind.ADDRESS_IN_USE, (claim.hardware_address.hex(":"), claim.address))

@@ -112,7 +112,7 @@ class ArpProber:
         return next((own for own in self._context.network.source_addresses(index) if ":" not in own and own not in vips), "")
 
     def receive(self, claim: AddressClaimed, now: float) -> list[Effect]:
-        if claim.announced or claim.asks:  # only a reply shows that the link works in both directions
+        if not claim.is_reply:  # only a reply shows that the link works in both directions
             return []
         for user in self._users:
             for (_, address), probe in user.hosts.items():

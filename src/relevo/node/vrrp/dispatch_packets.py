@@ -30,6 +30,7 @@ from relevo.node.vrrp.inputs import PacketReceived
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.shared_context import VrrpContext
+from relevo.node.vrrp.vip_probes import VipProbes
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 from relevo.wire import vrrp as wire
 from relevo.wire.vrrp import AdvertDropReason
@@ -47,6 +48,7 @@ class PacketReceiver:
         self.unknown: Counter[str] = Counter()
         self.floods = AdvertFloodGuards()
         self.conflicts = AddressConflicts(context, prober)
+        self._vip_probes = VipProbes(context)
         self._context = context
         self._routers = virtual_routers
         self._watched = WatchAddresses(frozenset())  # as last requested from the driver
@@ -153,6 +155,8 @@ class PacketReceiver:
         context = self._context
         if any(link.hardware_address == claim.hardware_address for link in context.network.links.values()):
             return []  # a network loop has returned this node's own packet
+        if self._vip_probes.recognise_proxy(claim, now):
+            return []
         effects: list[Effect] = []
         # Exclude VIPs: an address owner sends from one, and an interim master for the owner is not a clone.
         own_addresses = {router.local_source for router in context.routers.values()} - context.vips()
@@ -162,11 +166,19 @@ class PacketReceiver:
             interface = router.instance.interface
             placed = {(virtual.address, virtual.device or interface) for virtual in virtual_addresses(router.instance)}
             if (claim.address, claim.interface) in placed:
-                claimed = vrrp.VipClaimed(claim.address, claim.hardware_address, claim.announced)
-                effects += self._routers.feed(router, claimed, now)
-                if router.machine.state is State.MASTER:
-                    effects += self.conflicts.record_claim(Kind.TWO_MASTERS, router.instance.name, claim, now)
+                effects += self._receive_vip_claim(router, claim, now)
         return effects
+
+    def _receive_vip_claim(self, router: Router, claim: inputs.AddressClaimed, now: float) -> list[Effect]:
+        claimed = vrrp.VipClaimed(claim.address, claim.hardware_address, claim.announced)
+        if router.machine.state is not State.MASTER:
+            return self._routers.feed(router, claimed, now)
+        is_periodic = self._vip_probes.is_reply(claim) and not self.conflicts.is_probing(claim)
+        self._vip_probes.record_claim(claim, router.local_source, now, repeat=is_periodic)
+        if is_periodic:
+            return self.conflicts.record_reply(router, claim, now)
+        effects = self._routers.feed(router, claimed, now)
+        return effects + self.conflicts.record_claim(Kind.TWO_MASTERS, router.instance.name, claim, now)
 
     def update_watched_addresses(self, peers: frozenset[str], probed: frozenset[str]) -> list[Effect]:
         """Make the driver report claims to the VIPs, to the sources of adverts and to ``peers``, and replies from ``probed``."""
@@ -179,6 +191,7 @@ class PacketReceiver:
         borrowed = frozenset(virtual.address for instance in interim_masters for virtual in instance.addresses)
         masters = (router for router in routers if router.machine.has_addresses)
         shared = frozenset(router.instance.source_address for router in masters if router.shares_source)
+        probed |= self._vip_probes.control_addresses
         previous, self._watched = (
             self._watched,
             WatchAddresses(addresses | peers, borrowed & addresses, shared & addresses, probed - addresses),
@@ -188,11 +201,11 @@ class PacketReceiver:
     # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        return earliest((self.floods.deadline(), self.conflicts.deadline()))
+        return earliest((self.floods.deadline(), self.conflicts.deadline(), self._vip_probes.deadline()))
 
     def expire(self, now: float) -> list[Effect]:
         """Remove the filter of each socket whose flood has ended, and probe for address conflicts."""
-        return [*self.floods.expire(self._context.routers, now), *self.conflicts.expire(now)]
+        return [*self.floods.expire(self._context.routers, now), *self.conflicts.expire(now), *self._vip_probes.expire(now)]
 
 
 # Advert floods. Each advert socket has a ``FloodGuard``, whose state is turned into a socket filter and a problem.

@@ -200,6 +200,12 @@ class AddressClaimed(msgspec.Struct, frozen=True, tag="AddressClaimed"):
     """Whether the host has announced the address, rather than merely used it."""
     asks: bool = False
     """Whether it was the sender address of a request, rather than of a reply."""
+    is_proxied: bool = False
+    """Whether the message states that its sender is not the only owner, or replies for another host (``wire.arp.Claim``)."""
+
+    @property
+    def is_reply(self) -> bool:
+        return not (self.announced or self.asks)
 
 
 class PeersConfigured(msgspec.Struct, frozen=True, tag="OthersKnown"):
