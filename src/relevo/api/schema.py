@@ -291,13 +291,18 @@ class FailoverResult(msgspec.Struct, frozen=True):
     """Whether another node is now master of the instance; false after a request with ``back``."""
     moved: tuple[MovedInstance, ...] = ()
     """The instance and the other members of its sync group, with their new master; empty for ``bgp`` and with ``back``."""
+    maintenance: tuple[str, ...] = ()
+    """The instances that this node now holds in maintenance, and ``bgp`` for its routes."""
 
 
 class Failover(_Request[FailoverResult], frozen=True, tag="failover"):
     """Sync all connections, then fail an instance over to another node. With ``back``, allow preemption by priority again."""
 
     instance: str
+    """With ``keep`` or ``back``, an empty name stands for the whole node."""
     back: bool = False
+    keep: bool = False
+    force: bool = False
 
 
 MAX_REASON: Final = 200

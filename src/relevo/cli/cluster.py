@@ -91,6 +91,8 @@ def _lines(nodes: tuple[DirectorPeerSnapshot, ...], now: float) -> list[str]:
 def _health_line(node: DirectorPeerSnapshot) -> str:
     """Format the health that a node reports: the instances for which it is master, and its worst problem."""
     parts = [f"master of {escape_unprintable(', '.join(node.masters))}"] if node.masters else []
+    if node.maintenance:
+        parts.append(f"in maintenance: {escape_unprintable(', '.join(node.maintenance))}")
     if node.problems:
         more = f" (and {node.problems - 1} more)" if node.problems > 1 else ""
         parts.append(f"{state_text(node.level.upper())} {escape_unprintable(node.worst)}{more}")

@@ -16,13 +16,17 @@ from relevo.observe.remaining_capacity import local_overrides
 
 
 @click.command()
-@click.argument("instance", metavar="INSTANCE|bgp", shell_complete=completion.instances)
+@click.argument("instance", metavar="INSTANCE|bgp", required=False, shell_complete=completion.instances)
 @click.option(
     "--back", is_flag=True, help="Clear the planned failover (failback): the node with the highest priority becomes master."
 )
+@click.option("--keep", is_flag=True, help="Hold this node in maintenance until --back, also across restarts.")
+@click.option(
+    "--force", is_flag=True, help="Fail over even if the peer is known to serve less than this node, or is in maintenance."
+)
 @click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
-def failover(instance: str, back: bool, as_json: bool, run_dir: str | None) -> None:
+def failover(instance: str | None, back: bool, keep: bool, force: bool, as_json: bool, run_dir: str | None) -> None:
     """Move a VRRP instance to another node (planned failover).
 
     This node sends all its connections to the peer, and then lets the peer take over the VIPs of INSTANCE and of the other
@@ -30,18 +34,30 @@ def failover(instance: str, back: bool, as_json: bool, run_dir: str | None) -> N
     this node marks its routes so that BGP neighbours prefer other nodes, and withdraws them once traffic has stopped.
 
     Afterwards, this node does not preempt, even with a higher priority. It becomes master again only if no other node is master,
-    or after --back. Exit 1 if no peer is able to take over, or none does; this node then remains master.
+    after --back, or after a restart without --keep. Without INSTANCE, --keep and --back apply to all instances.
+
+    Exit 1 if no peer is able to take over, if none does, or if the peer is known to serve less; this node then remains master.
     """
-    result = request_daemon(run_dir, schema.Failover(instance, back=back))
+    if back and (keep or force):
+        raise click.UsageError("--back cannot be combined with --keep or --force")
+    if not instance and not (keep or back):
+        raise click.UsageError("name an instance or bgp, or use --keep for the whole node")
+    result = request_daemon(run_dir, schema.Failover(instance or "", back=back, keep=keep, force=force))
+    if keep and not result.maintenance:
+        text = "the failover is complete, but the running daemon is too old for --keep"
+        raise ControlError(text, hint="the node takes its VIPs back when the daemon restarts; repeat the command then")
+    subject = instance or "all instances"
     if as_json:
         echo(json_of(result))
     elif back:
         effect = "routes are announced again" if instance == "bgp" else "the node with the highest priority becomes master"
-        echo(f"planned failover of {instance} cleared: {effect}")
+        echo(f"planned failover of {subject} cleared: {effect}")
     else:
-        echo(f"planned failover of {instance} completed")
+        echo(f"planned failover of {subject} completed")
         for moved in result.moved:
             echo(f"  {moved.name} moved to {moved.describe_master()}")
+    if result.maintenance and not as_json:
+        echo(f"in maintenance until relevo failover --back: {', '.join(result.maintenance)}")
     if not back:
         _warn_about_overrides(run_dir)
 

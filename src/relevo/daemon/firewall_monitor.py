@@ -1,15 +1,16 @@
 """Raises a problem for each service whose packets a rule of the host's firewall takes away (``planes.firewall_conflicts``).
 
 Legacy iptables sends no notifications, and the sandboxed balancer cannot read it, so the supervisor polls the rules.
+Each round also evaluates whether this host could serve its VIPs (``planes.host_readiness``).
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, Daemon
@@ -19,12 +20,14 @@ from relevo.host.background_tasks import in_daemon_thread
 from relevo.model import Configuration, ServiceKey
 from relevo.model.path_check import PathResult, PathStatus, PathTarget, is_active
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
+from relevo.model.readiness import HostReadiness
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import ServerEntry
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.problem_subjects import subject_of
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.planes.firewall_conflicts import Conflict, Effect, Search, find_conflicts
+from relevo.planes.host_readiness import evaluate_host
 
 INTERVAL_S: Final = 4.0
 MAX_CPU_SHARE: Final = 0.01
@@ -42,6 +45,7 @@ class FirewallMonitor(Component):
         self._conflicts: Sequence[Conflict] = ()
         self._raised: frozenset[str] = frozenset()
         self._has_reported_gap = False
+        self._readiness = HostReadiness()
 
     def start(self) -> None:
         if self._task is not None:
@@ -56,6 +60,9 @@ class FirewallMonitor(Component):
     async def shutdown(self) -> None:
         if self._task is not None:
             self._task.cancel()
+
+    async def snapshot(self) -> Mapping[str, Any]:
+        return {"host": self._readiness}
 
     def with_dropped_replies(self, result: PathResult) -> PathResult:
         """Correct the result of a path check, whose reply does not pass the forward chain as those for clients do."""
@@ -79,11 +86,14 @@ class FirewallMonitor(Component):
     async def check(self) -> float:
         """Update the problems; return the CPU seconds of the search."""
         configuration = self.daemon.configuration
-        search, cpu_s = await in_daemon_thread(partial(_timed_search, configuration, self.daemon.plane.name))
+        search, readiness, cpu_s = await in_daemon_thread(partial(_timed_search, configuration, self.daemon.plane.name))
         self._conflicts = search.conflicts
+        if readiness != self._readiness:
+            self._readiness = readiness
+            self.daemon.broadcast(readiness)
         if search.unchecked:
             self._report_gap(search.unchecked)
-        first = {each.key: each for each in reversed(search.conflicts)}
+        first = {each.key: each for each in reversed(search.conflicts) if each.effect is not Effect.CLOSED}
         floating = configuration.virtual_addresses()
         outages = await _outages([each for each in first.values() if is_active(each.key, self._local, floating)])
         for key, conflict in first.items():
@@ -105,10 +115,11 @@ class FirewallMonitor(Component):
             self.report(Incident(text, kind=IncidentKind.ADVICE))
 
 
-def _timed_search(configuration: Configuration, plane: str) -> tuple[Search, float]:
+def _timed_search(configuration: Configuration, plane: str) -> tuple[Search, HostReadiness, float]:
     started = time.thread_time()
-    search = find_conflicts(configuration, plane)
-    return search, time.thread_time() - started
+    search = find_conflicts(configuration, plane, with_closed=True)
+    readiness = evaluate_host(configuration, plane, search.conflicts)
+    return search, readiness, time.thread_time() - started
 
 
 async def _outages(conflicts: Sequence[Conflict]) -> set[ServiceKey]:
@@ -118,7 +129,7 @@ async def _outages(conflicts: Sequence[Conflict]) -> set[ServiceKey]:
     for conflict in conflicts:
         if conflict.effect is Effect.REDIRECTED:
             targets += (PathTarget(conflict.key, ServerEntry(endpoint=each), is_active=True) for each in conflict.endpoints)
-        elif conflict.endpoints and len(conflict.endpoints) == len(conflict.service.real_servers):
+        elif conflict.affects_all_servers:
             outages.add(conflict.key)
     if targets:
         from relevo.probes.path_check import check_paths  # a healthy node never needs it

@@ -70,3 +70,9 @@ class DryRun(msgspec.Struct, frozen=True, tag=True):
     number: int
     configuration: Configuration
     keys: dict[str, Key] = {}
+
+
+class SnapshotFailed(Response, frozen=True, tag=True):
+    """The response to ``TakeSnapshot`` after an exception. A status request must not end a process that works."""
+
+    error: str

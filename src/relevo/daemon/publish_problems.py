@@ -27,15 +27,18 @@ from relevo.fsm.events import ServerChanged
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_error
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import MAILS, REPORTED_AS_STATE_CHANGES, WEBHOOK_ALERTS, Kind, Level
+from relevo.model.readiness import HostReadiness
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.alert_debounce import AlertDebouncer
 from relevo.node.problem_registry import Change, Key
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.hello_exchange import HealthSummary
+from relevo.node.vrrp.inputs import Standby
 from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.health import derived_problems, health_of, noticed_key
 from relevo.observe.problem_grouping import group_by_cause, truncate_fairly
+from relevo.observe.readiness import readiness_of
 from relevo.observe.service_names import display_name
 from relevo.observe.snapshot import Snapshot
 
@@ -104,6 +107,8 @@ class ProblemsComponent(Component):
                 self._publish_at(time.monotonic() + BATCH_S)
             case Incident(kind=kind, text=text) if self._count(kind) <= MAX_PUBLISHED:
                 self.daemon.history_store.add(EventKind.PROBLEM, kind, EventState.INCIDENT, text)
+            case HostReadiness() | Standby():
+                self._health_changed.set()
             case InstanceChanged(name=name):
                 self._record_change(name, Subject(SubjectKind.INSTANCE, name))
             case ServerChanged(service=service, server=server, transition=True):
@@ -167,8 +172,11 @@ class ProblemsComponent(Component):
                 )
         if self.daemon.configuration.directors.addresses:
             health = health_of(snapshot)
-            worst = health.problems[0].sentence if health.problems else None
-            self.daemon.broadcast(HealthSummary(health.level, len(health.problems), str(worst or ""), worst))
+            own_first = sorted(health.problems, key=lambda problem: problem.kind is Kind.PEER_CRITICAL)
+            worst = own_first[0].sentence if own_first else None
+            self.daemon.broadcast(
+                HealthSummary(health.level, len(health.problems), str(worst or ""), worst, readiness_of(snapshot))
+            )
 
     # -- events and alerts -------------------------------------------------------------------------------------
 

@@ -5,7 +5,8 @@ wait, a lower-priority advert restarts that timer like any other advert. So noth
 has stopped sending adverts.
 
 The first reason that applies wins: ``nopreempt``, a planned failover, a data plane that is not ready or is failing, incomplete
-connection sync (``preempt_when_synced``), a ``preempt_delay`` that has not elapsed, and a tracker that has no result yet.
+connection sync (``preempt_when_synced``), a ``preempt_delay`` that has not elapsed, the first health checks after a
+start, and a tracker that has no result yet. An instance in maintenance has the lowest priority, so it never preempts.
 
 A script that Relevo refuses to run never has a result. This node may be failing, so it preempts only a master that shows a
 failure of its own by lowering its priority.
@@ -34,6 +35,7 @@ class PreemptionWait(enum.StrEnum):
     SYNC = "connections"
     DELAY = "preempt_delay"
     TRACKER = "tracker"
+    CHECKS = "checks"
 
 
 class PreemptionDecision(msgspec.Struct, frozen=True):
@@ -49,6 +51,8 @@ class Preemption:
     def __init__(self, instance: VrrpInstance) -> None:
         self.instance = instance
         self.suppressed = False
+        self.in_maintenance = False
+        self.awaits_checks = False
         self.synced = False
         self.plane_ready = True
         self.plane_failing = False
@@ -97,6 +101,8 @@ class Preemption:
         if now < self.lower_since + self.instance.preempt_delay_s:
             return PreemptionWait.DELAY
         master_fails = priority < self._highest_priority or priority == PRIORITY_LAST_RESORT
+        if self.awaits_checks and not master_fails:
+            return PreemptionWait.CHECKS
         if self.refused_tracker and not master_fails:
             return PreemptionWait.TRACKER
         return PreemptionWait.TRACKER if self.pending_tracker else None
@@ -119,6 +125,8 @@ class Preemption:
                     f"({name}) Waiting up to {instance.preempt_when_synced_s:g} secs for connection sync from {master} "
                     "before preempting"
                 )
+            case PreemptionWait.CHECKS:
+                return f"({name}) Waiting for the first health checks to pass before preempting {master}"
             case PreemptionWait.DELAY:
                 return f"({name}) start preempt delay ({instance.preempt_delay_s:g} secs)"
             case PreemptionWait.TRACKER if self.refused_tracker:

@@ -73,6 +73,9 @@ class Kind(enum.StrEnum):
         "restart the daemon, and report the traceback on its standard error as a bug",
     )
     """A task of the daemon ended with an unexpected error, so a script, check or worker process may no longer be monitored."""
+    STATUS_INCOMPLETE = "status_incomplete", "is missing from the status"
+    """One source of the status has failed, so its problems are unknown. The other sources are not affected. Fix the cause that
+    the problem names, or report it as a bug."""
     STATE_NOT_SAVED = (
         "state_not_kept",
         "cannot be written; overrides and queued alerts would be lost on restart",
@@ -182,6 +185,14 @@ class Kind(enum.StrEnum):
     PEER_UNREACHABLE = "director_silent", "is unreachable and may not take over if this node fails"
     """A peer listed in ``directors`` is down, is isolated from this node, or uses a different key. Check that Relevo is running
     on the peer and that the nodes can reach each other."""
+    PEER_CRITICAL = "peer_critical", "has a critical problem"
+    """A peer listed in ``directors`` reports a critical problem. It is a warning on this node, which may still serve its clients.
+    Run ``relevo status`` on the peer."""
+    PEER_CANNOT_SERVE = "peer_cannot_serve", "could not serve all clients as master", "run relevo status on that node"
+    """A peer listed in ``directors`` reports that it could not serve a virtual server that works on this node."""
+    CANNOT_SERVE = "cannot_serve", "would not be served after a failover to this node"
+    """This backup's firewall closes the port or drops the replies, a route is missing, or IP forwarding is off. Fix the cause
+    that the problem names."""
     BACKUP_UNREACHABLE = "backup_unreachable", "is not receiving adverts and may not take over if this node fails"
     """Adverts to a ``unicast_peer`` cause ICMP errors, because the host is down, runs no VRRP daemon or has a firewall that
     rejects them. Start the peer, and allow IP protocol 112 between the nodes."""
@@ -221,7 +232,8 @@ class Kind(enum.StrEnum):
     server and restore the failed servers."""
     CLIENTS_REFUSED = "clients_refused", "is refusing new clients"
     """The virtual server has quorum but assigns no real server to new connections, usually because all servers have reached their
-    ``uthreshold``. Add servers or raise the threshold. With hashing, also set ``sh-fallback`` or ``mh-fallback``."""
+    ``uthreshold``. Add servers or raise the threshold. With hashing, also set ``sh-fallback`` or ``mh-fallback``. If
+    another program has removed the servers from IPVS, add them again or restart the daemon."""
     CLIENTS_NOT_SERVED = "clients_not_served", "is not serving its clients"
     """Clients arrive, but none completes a TCP handshake, although the health checks pass. The usual causes are a wrong return
     route (NAT), a missing VIP on the servers (DR, TUN), and this node's firewall or routes. Fix the cause that the problem names;
@@ -296,6 +308,7 @@ REPORTED_AS_STATE_CHANGES: Final = frozenset(
         Kind.SERVERS_DOWN,
         Kind.UNDER_ATTACK,
         Kind.PEER_UNREACHABLE,
+        Kind.PEER_CRITICAL,
         Kind.BACKUP_UNREACHABLE,
     )
 )

@@ -1,4 +1,4 @@
-"""The part of a hello in which a node reports whether it could serve clients as master."""
+"""Whether a node could serve clients as master: the findings on its host, and the report in its hellos."""
 
 from __future__ import annotations
 
@@ -6,8 +6,21 @@ from typing import Final
 
 import msgspec
 
+BGP: Final = "bgp"
+"""The name by which ``relevo failover`` refers to all BGP routes of a node."""
 MAX_UNSERVED: Final = 16
 """The virtual servers that a report identifies. A hello must fit in one Ethernet frame."""
+
+
+class HostReadiness(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of evaluating this host's firewall and routes for each virtual server, without any traffic."""
+
+    obstacles: dict[str, str] = {}
+    """Why the host would serve no remote client, by virtual server."""
+    routed: tuple[int, ...] = ()
+    """The IP versions for which the host has a default route."""
+    unrouted: tuple[str, ...] = ()
+    """The virtual servers whose replies pass this host, which has no default route for them."""
 
 
 class Readiness(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

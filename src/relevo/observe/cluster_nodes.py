@@ -93,7 +93,7 @@ def _reporting_peer(report: DirectorPeerSnapshot, snapshot: Snapshot) -> Node:
     masters = tuple(name for name in report.masters if name not in taken)
     if masters:
         role = Role.MASTER
-    elif report.structured_reason and _mentions(report.structured_reason, Kind.INSTANCE_FAULT):
+    elif report.structured_reason and _is_own_fault(report.structured_reason):
         role = Role.FAULT
     elif report.masters or not report.level:  # the first release reports neither its health nor its instances
         role = Role.UNKNOWN
@@ -103,6 +103,10 @@ def _reporting_peer(report: DirectorPeerSnapshot, snapshot: Snapshot) -> Node:
         role = Role.STANDBY if snapshot.bgp.routes and not report.routes else Role.ACTIVE
     rate = report.rate if report.rate_known else None
     return Node(name=report.name, address=report.address, role=role, masters=masters, rate=rate, report=report)
+
+
+def _is_own_fault(worst: Reason) -> bool:
+    return _mentions(worst, Kind.INSTANCE_FAULT) and not _mentions(worst, Kind.PEER_CRITICAL)
 
 
 def _mentions(reason: Reason, kind: str) -> bool:

@@ -21,6 +21,7 @@ from relevo.model.active_problem import Problem
 from relevo.model.certificate import Certificate
 from relevo.model.endpoint import Endpoint
 from relevo.model.process import process_label
+from relevo.model.readiness import HostReadiness, Readiness
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import FloodProtectionState, Handshakes, SyncState, Traffic
 from relevo.observe.states import ServerRole, ServerStatus, ServiceStatus
@@ -79,6 +80,8 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Reason for the last takeover by this node."""
     waiting: str = ""
     """Why this backup does not preempt a lower-priority master; empty if preemption is not blocked."""
+    in_maintenance: bool = False
+    """Whether ``relevo failover --keep`` holds the instance in maintenance, with priority 1."""
     interface: str
     """Interface on which adverts are sent and received."""
     interface_description: str = ""
@@ -103,6 +106,8 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Longest time from a crash of the master to the takeover or, with fencing, to the start of ``fence_script``."""
     takeover_by: str = ""
     """What determines ``takeover_s``: ``vrrp``, ``heartbeats`` or ``fencing``."""
+    successor: str = ""
+    """Address in ``directors`` of the peer that would take over from this master; empty if it is unknown."""
     no_successor: Reason | UnsetType = UNSET
     """Why no peer can take over from this master; absent if one can, or if that is unknown."""
     addresses: tuple[str, ...]
@@ -501,6 +506,8 @@ class ServiceSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     """Why a ``single_writer`` service has no writer although a server passes; absent otherwise."""
     awaiting_checks: bool = msgspec.field(default=False, name="waits")
     """Whether the service accepts no connections yet because check results are pending (``wait_for_checks``)."""
+    servers_missing: bool = False
+    """Whether the data plane has no server with a weight, although the virtual server has servers that should be in use."""
     listen_error: str = msgspec.field(default="", name="listening")
     """Why the service cannot accept connections; empty if it can."""
     refused: dict[str, int] = {}
@@ -612,8 +619,14 @@ class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Machine-readable form of ``worst``; absent if the node does not send it."""
     masters: tuple[str, ...] = ()
     """Up to 8 of the VRRP instances for which the node is master."""
+    readiness: Readiness | None = None
+    """Whether the node could serve clients as master; ``None`` if it does not report that."""
     heard_at: float
     """When the last message from the node was received."""
+
+    @property
+    def maintenance(self) -> tuple[str, ...]:
+        return self.readiness.maintenance if self.readiness else ()
 
 
 class UnreachableDirectorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
@@ -818,6 +831,10 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Why the state directory cannot be written; empty if it can."""
     cluster_commands: bool = False
     """Whether overrides can be applied to all nodes, which requires ``directors`` and ``directors_key``."""
+    maintenance: tuple[str, ...] = ()
+    """The instances that ``relevo failover --keep`` holds in maintenance, and ``bgp`` for the routes."""
+    host: HostReadiness = msgspec.field(default_factory=HostReadiness)
+    """Whether the firewall and the routes of this host would let it serve clients."""
     workers: tuple[WorkerSnapshot, ...] = ()
     """Worker processes of the daemon."""
     vrrp: VrrpSnapshot = msgspec.field(default=VrrpSnapshot(), name="director")

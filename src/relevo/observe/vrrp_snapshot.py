@@ -105,6 +105,8 @@ def _instance(engine: VrrpEngine, router: Router, not_set: tuple[str, ...], offs
         master_down_s=machine.master_down_s(),
         takeover_s=takeover.takeover_s,
         takeover_by=takeover.takeover_by,
+        successor=takeover.successor,
+        in_maintenance=machine.preemption.in_maintenance,
         no_successor=takeover.no_successor or UNSET,
         # Advertised addresses come first; ``advertised`` is the index of the first excluded one.
         addresses=tuple(map(str, instance.all_addresses)),

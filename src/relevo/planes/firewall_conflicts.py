@@ -5,6 +5,7 @@
     DROPPED      ipvs          Docker's FORWARD policy drops the replies of NAT servers
     UNREACHABLE  ipvs          a local server is a published port without docker-proxy, and IPVS delivers after DNAT
     IGNORED      ebpf          DNAT sends clients to a service, but the programs receive packets before it and send the replies
+    CLOSED       all           an input chain drops every client of a VIP; searched only for ``host_readiness``
 
 A rule that affects only some clients is assumed to be intended. Services with a firewall mark have no known packets to test.
 """
@@ -32,7 +33,7 @@ from relevo.wire.firewall.evaluate import ESTABLISHED, INVALID, NEW, Action, Int
 TIME_LIMIT_S: Final = 2.0
 """CPU seconds for one search. Thousands of services and thousands of rules would take minutes."""
 CONNTRACK_SYSCTL: Final = Path("/proc/sys/net/ipv4/vs/conntrack")
-_CLIENTS: Final = {4: "198.19.255.254", 6: "2001:2::fffe"}
+REMOTE_CLIENTS: Final = {4: "198.19.255.254", 6: "2001:2::fffe"}
 """Stand for any remote client. No host has these addresses (RFC 2544, RFC 5180)."""
 _PROTOCOLS: Final = {Protocol.TCP: socket.IPPROTO_TCP, Protocol.UDP: socket.IPPROTO_UDP, Protocol.SCTP: socket.IPPROTO_SCTP}
 _TRANSLATING: Final = (Forwarding.NAT, Forwarding.FULLNAT)
@@ -43,6 +44,7 @@ class Effect(enum.Enum):
     DROPPED = enum.auto()
     UNREACHABLE = enum.auto()
     IGNORED = enum.auto()
+    CLOSED = enum.auto()
 
 
 class Conflict(NamedTuple):
@@ -54,6 +56,10 @@ class Conflict(NamedTuple):
     message: str
     hint: str
 
+    @property
+    def affects_all_servers(self) -> bool:
+        return self.effect is not Effect.REDIRECTED and 0 < len(self.endpoints) == len(self.service.real_servers)
+
 
 class Search(NamedTuple):
     conflicts: list[Conflict]
@@ -61,7 +67,7 @@ class Search(NamedTuple):
     """Describes the services for which no time was left."""
 
 
-def find_conflicts(configuration: Configuration, plane: str) -> Search:
+def find_conflicts(configuration: Configuration, plane: str, *, with_closed: bool = False) -> Search:
     """Raise ``OSError`` or ``HostError`` if the firewall or the addresses cannot be read."""
     host = _Host(configuration)
     deadline = time.thread_time() + TIME_LIMIT_S
@@ -72,6 +78,8 @@ def find_conflicts(configuration: Configuration, plane: str) -> Search:
                 return Search(conflicts, f"the host's firewall has too many rules to test them for {key} and later services")
             ignored = host.ignored_dnat(service, key) if plane == "ebpf" else None
             conflicts += [ignored] if ignored else host.redirection(service, key)
+            if with_closed:
+                conflicts += host.closed_port(service, key, plane)
             if plane == "ipvs":
                 conflicts += host.dropped_replies(service, key)
                 conflicts += host.unreachable_containers(service, key)
@@ -144,6 +152,29 @@ class _Host:
                 )
                 yield Conflict(service, key, Effect.UNREACHABLE, (server.endpoint,), message, hint)
 
+    def closed_port(self, service: VirtualServer, key: ServiceKey, plane: str) -> Iterator[Conflict]:
+        vip = key.endpoint.address
+        if vip not in self._vips or not self._firewall.has_input_chains(_version(vip)):
+            return
+        address = ip_address(vip).packed
+        port = None if key.last_port else key.endpoint.port or None
+        rule = ""
+        for interface in (*self._client_interfaces(vip), *self._configured_interfaces(vip)):
+            packet = Packet(_PROTOCOLS[key.protocol], address, None, address, port, NEW, interface, is_any_source=True)
+            decision = self._firewall.find_input_drop(packet)
+            if decision is None or self._firewall.find_possible(Action.DNAT, packet):
+                return
+            rule = rule or decision.rule
+        if rule and not _bypasses_firewall(plane):
+            yield Conflict(service, key, Effect.CLOSED, (), f"{rule} drops its clients", "open the port")
+
+    def _configured_interfaces(self, vip: str) -> Iterator[Interface]:
+        """Yield the interfaces on which a master has a VIP, such as that of ``use_vmac``."""
+        for instance in self._configuration.vrrp_instances:
+            for name in (each.device or instance.interface for each in instance.all_addresses if each.address == vip):
+                with contextlib.suppress(OSError):
+                    yield Interface(socket.if_nametoindex(name), name)
+
     def _is_direct_backup(self, service: VirtualServer, key: ServiceKey) -> bool:
         """A backup that is also a DR server uses a DNAT rule to accept the master's packets."""
         is_direct = any(server.forwarding not in _TRANSLATING for server in service.possible_servers)
@@ -210,7 +241,7 @@ class _Host:
         interfaces = self._client_interfaces(destination.address)
         if not interfaces:
             return None
-        client, address = ip_address(_CLIENTS[version]).packed, ip_address(destination.address).packed
+        client, address = ip_address(REMOTE_CLIENTS[version]).packed, ip_address(destination.address).packed
         return Packet(_PROTOCOLS[protocol], client, None, address, destination.port or None, NEW, interfaces[0])
 
     def _dropping_rule(self, key: ServiceKey, server: RealServer) -> str:
@@ -247,7 +278,7 @@ class _Host:
         near = [each for each in self._addresses if address in ip_network((each.address, each.prefix_length), strict=False)]
         near.sort(key=lambda each: each.address != vip)
         interfaces = [_interface(each.index) for each in near]
-        interfaces += filter(None, [self._interface_to(_CLIENTS[address.version])])
+        interfaces += filter(None, [self._interface_to(REMOTE_CLIENTS[address.version])])
         return [interface for interface in dict.fromkeys(interfaces) if interface.name != "lo"]
 
     def _leads_to_service(self, key: ServiceKey, target: Endpoint) -> bool:
@@ -257,6 +288,14 @@ class _Host:
         destination = key.protocol, target.address or key.endpoint.address
         keys = (other for service in self._configuration.virtual_servers for other in service.keys)
         return any((other.protocol, other.endpoint.address) == destination and target.port in other.ports for other in keys)
+
+
+def _bypasses_firewall(plane: str) -> bool:
+    if plane != "ebpf":
+        return False
+    from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
+
+    return bool(netfilter_unavailable_reason())
 
 
 def _tracks_connections(configuration: Configuration) -> bool:

@@ -145,7 +145,13 @@ class Host(HostNetwork):
             self._send_input(inputs.NetworkObserved(self.network_state(self.engine.configuration)))
 
     def observe_source(
-        self, observed: Observation | inputs.PlaneReady | inputs.PlaneFailing | inputs.Synced | inputs.FailoverRequested
+        self,
+        observed: Observation
+        | inputs.PlaneReady
+        | inputs.PlaneFailing
+        | inputs.Synced
+        | inputs.FailoverRequested
+        | inputs.Standby,
     ) -> None:
         """Pass a supervisor message to the engine: a tracker value, the data plane state, or a failover request."""
         if isinstance(observed, Observation):

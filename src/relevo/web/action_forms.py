@@ -12,6 +12,7 @@ from relevo.fsm.server_health import MAX_WEIGHT
 from relevo.model import ServerMode
 from relevo.model.service_table import SyncState
 from relevo.observe.explain import Sentence
+from relevo.observe.readiness import failover_objection
 from relevo.observe.remaining_capacity import has_peers, local_overrides
 from relevo.observe.resolve import ServerIndex, resolve_services
 from relevo.observe.service_names import server_label, service_label
@@ -135,7 +136,8 @@ def _impact_of_failover(name: str, snapshot: Snapshot) -> ImpactPreview:
     members = [instance for instance in snapshot.vrrp.instances if instance.name in names]
     if not members:
         return ImpactPreview([], "")
-    if refusal := next((member.no_successor for member in members if member.no_successor), None):
+    no_successor = next((member.no_successor for member in members if member.no_successor), None)
+    if refusal := no_successor or failover_objection(snapshot, members):
         return ImpactPreview([Sentence("The failover would be rejected: {reason}", reason=refusal)], "rejected")
     balancer, node, moved = snapshot.balancer, snapshot.router_id, ", ".join(names)
     if len(balancer.directors) == 2:

@@ -280,6 +280,8 @@ class FailoverArguments(Arguments, frozen=True):
     """Name of a VRRP instance, or ``bgp`` for all routes that this node announces."""
     back: bool = False
     """End the planned failover, so that this node may become master again according to its priority."""
+    force: bool = False
+    """Fail over even if the peer is known to serve less than this node, or is in maintenance."""
 
 
 class OverrideArguments(Arguments, frozen=True):

@@ -60,6 +60,13 @@ def test_zero_weight_reason_names_its_source():
 def test_server_drained_with_ipvsadm_names_another_program():
     virtual = with_first(Scenario(service(server(1), server(2))).wait(12.0), server=ServerEntry(endpoint=at(1), weight=0))
     assert reasons(virtual) == ["another program has set its weight to 0", ""]
+    assert not virtual.servers_missing
+
+
+def test_servers_are_missing_only_if_the_data_plane_should_have_one():
+    drained = ServerEntry(endpoint=at(1), weight=0)
+    assert with_first(Scenario(service(server(1))).wait(12.0), server=drained).servers_missing
+    assert not with_first(Scenario(service(server(1, weight=0))).wait(12.0), server=drained).servers_missing
 
 
 def test_servers_of_waiting_service_report_pending_checks():

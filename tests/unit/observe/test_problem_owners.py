@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
+from relevo.model.readiness import HostReadiness, Readiness
 from relevo.model.service_table import FloodProtectionState
 from relevo.model.subject import Subject, SubjectKind
 from relevo.node.problem_registry import ProblemRegistry
@@ -85,6 +86,10 @@ OWNED: list[tuple[Kind, Snapshot, str]] = [
         ),
         "lb3 192.0.2.3",
     ),
+    (Kind.PEER_CRITICAL, cluster(balancer={"directors": (PEER, replace(LB2, level="critical", worst="down"))}), "lb2 192.0.2.2"),
+    (Kind.PEER_CANNOT_SERVE, cluster(balancer={"directors": (PEER, replace(LB2, readiness=Readiness(unserved=20)))}), "lb2"),
+    (Kind.CANNOT_SERVE, cluster(vi_1={"state": "BACKUP"}, host=HostReadiness(obstacles={SHOP.name: "closed"})), "shop"),
+    (Kind.CLIENTS_REFUSED, cluster(shop={"servers_missing": True}, taken_at=NOW + 2), "shop"),
     (Kind.BACKUP_UNREACHABLE, cluster(vrrp={"missing_peers": (MISSING_PEER,)}), "192.0.2.9"),
     (Kind.SERVICE_DOWN, cluster(shop={"up": False}), "shop web1"),
     (Kind.SERVICE_ON_SORRY_SERVER, cluster(shop={"up": False, "uses_sorry_server": True}), "shop"),
@@ -109,6 +114,7 @@ SHARED: list[tuple[Kind, Snapshot, str]] = [
 ]
 """Problems of a component on which all services or all routes depend."""
 OF_THE_NODE = {
+    Kind.STATUS_INCOMPLETE,
     Kind.NOTHING_CONFIGURED, Kind.RELOAD_REJECTED, Kind.ROLLED_BACK, Kind.CONFIG_ERRORS, Kind.PROCESS_UNRESPONSIVE,
     Kind.PROCESS_LIMITED, Kind.SUPERVISION_FAILED, Kind.STATE_NOT_SAVED, Kind.STATE_NOT_READ, Kind.OVERRIDES_LOST,
     Kind.ACCESS_LIST_ERRORS, Kind.WEB_FAILS, Kind.DBUS_FAILS, Kind.SNMP_FAILS, Kind.WITNESS_UNREACHABLE, Kind.SYNC_FAILS,

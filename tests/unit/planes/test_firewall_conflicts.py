@@ -3,6 +3,7 @@
 import os
 import socket
 import subprocess
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -17,6 +18,7 @@ from relevo.model.problem_kinds import Kind, Level
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.planes import firewall_conflicts
 from relevo.planes.firewall_conflicts import Effect, find_conflicts
+from relevo.planes.host_readiness import evaluate_host
 from relevo.probes import path_check
 from tests.conftest import program, shell
 
@@ -222,6 +224,7 @@ async def test_problem_is_critical_only_on_a_master_that_serves_no_client(monkey
     daemon = SimpleNamespace(
         configuration=configuration, plane=SimpleNamespace(name="ipvs"), report=lambda r, _: reports.append(r)
     )
+    daemon.broadcast = lambda _: None
     monitor = FirewallMonitor(daemon)
 
     async def level():
@@ -284,3 +287,47 @@ def test_published_port_takes_the_clients_of_ebpf_only_with_the_netfilter_progra
     monkeypatch.setattr("relevo.planes.ebpf.requirements.netfilter_unavailable_reason", lambda: reason)
     nft_dnat("tcp dport 80 jump own")
     assert [each.effect for each in ebpf_conflicts(configured())] == [effect]
+
+
+def readiness(plane="ipvs", more="", **settings):
+    head = f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {{\n10.0.0.9\n10.8.0.1/24\n}}\n{more}\n}}"
+    configuration = configured(head=head, **settings)
+    return evaluate_host(configuration, plane, find_conflicts(configuration, plane, with_closed=True).conflicts)
+
+
+def test_port_is_closed_only_if_no_client_is_admitted(iptables):
+    for rule, is_closed in {"-p tcp --dport 22": True, "-p tcp --dport 80": False, "-s 10.5.0.0/16": False}.items():
+        iptables("filter", f"-A INPUT -m state --state ESTABLISHED -j ACCEPT; -A INPUT {rule} -j ACCEPT; -A INPUT -j REJECT")
+        assert ("rule 3 of chain INPUT" in readiness(kind="DR").obstacles.get("TCP 10.0.0.9:80", "")) is is_closed
+
+
+def test_input_chain_after_ipvs_or_after_dnat_closes_no_port():
+    for priority, is_closed in ((101, False), (-10, True)):
+        shell(f"nft flush ruleset; table inet t {{ chain c {{ type filter hook input priority {priority}; policy drop; }}; }}")
+        assert bool(readiness(kind="DR").obstacles) is is_closed
+    shell("nft table inet t { chain n { type nat hook prerouting priority 0; tcp dport 80 redirect to 81; }; }")
+    assert not readiness(kind="DR").obstacles
+
+
+def test_routes_are_missing_only_if_a_takeover_would_not_add_them():
+    routes = "virtual_routes {\n0.0.0.0/0 via 10.0.0.254\n}"
+    assert "no route to any of its servers" in str(readiness(servers=["10.7.0.1"]).obstacles)
+    assert not readiness(servers=["10.7.0.1", "10.8.0.2"]).obstacles
+    assert not readiness(servers=["10.7.0.1"], more=routes).obstacles
+    assert (readiness().unrouted, readiness(kind="DR").unrouted, readiness(more=routes).unrouted) == (
+        ("TCP 10.0.0.9:80",),
+        (),
+        (),
+    )
+    shell("ip route add default via 10.0.0.254")
+    assert (readiness().routed, readiness().unrouted) == ((4,), ())
+
+
+def test_ipvs_needs_forwarding_for_the_replies_of_remote_servers():
+    Path("/proc/sys/net/ipv4/conf/eth1/forwarding").write_text("0")
+    assert "net.ipv4.ip_forward" in str(readiness().obstacles)
+    assert readiness("proxy").obstacles == readiness(servers=["10.1.0.2", "10.1.0.1"]).obstacles == {}
+    Path("/proc/sys/net/ipv4/conf/eth1/forwarding").write_text("1")
+    assert not readiness().obstacles
+    nft_forward("drop")
+    assert "drops the replies" in str(readiness().obstacles)

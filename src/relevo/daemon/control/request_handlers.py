@@ -22,11 +22,11 @@ from relevo.api.server import display_user, respond
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.component import Daemon
 from relevo.daemon.connection_log.component import ConnectionLogComponent
-from relevo.daemon.control.confirm_failover import confirm_moved, require_successor
+from relevo.daemon.control import planned_failover
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.daemon.vrrp.component import VrrpComponent
-from relevo.errors import ControlError, NoResponse, RelevoError, UnknownName
-from relevo.model import Configuration, PlaneTimeouts, ServerMode, service_table
+from relevo.errors import ControlError, NoResponse, RelevoError
+from relevo.model import PlaneTimeouts, ServerMode, service_table
 from relevo.model.access_lists import AccessListSummary
 from relevo.model.cluster_commands import CommandStamp, Outcome, ReadActivity, SetOverride
 from relevo.model.process import PlaneAtStop
@@ -37,15 +37,12 @@ from relevo.non_utf8 import escape_line
 from relevo.observe.chart_history import ChartSamples
 from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.server_activity import ActivityReader
-from relevo.observe.service_names import is_same
 from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
 from relevo.wire.cluster_command import fits
 
 MAX_LISTED: Final = 5
 """Maximum number of prefixes or operations in one log line."""
-BGP: Final = "bgp"
-"""The name by which ``relevo failover`` refers to all BGP routes of this node."""
 
 
 async def handle(daemon: Daemon, request: Request) -> Any:
@@ -307,36 +304,7 @@ def _node_name(daemon: Daemon) -> str:
 
 @dispatch.register
 async def _failover(request: schema.Failover, daemon: Daemon) -> schema.FailoverResult:
-    """Fail an instance over to a peer, or withdraw the BGP routes. With ``back``, undo that."""
-    instance = _instance_named(request.instance, daemon.configuration)
-    vrrp, balancer = daemon.find(VrrpComponent), daemon.find(BalancerComponent)
-    names = [declared.name for declared in daemon.configuration.vrrp_instances]
-    if instance == BGP and BGP not in names and daemon.configuration.bgp is not None:  # an instance may be named "bgp"
-        if problem := await balancer.withdraw(back=request.back):
-            raise ControlError(f"the routes may still be announced: {problem}")
-        return schema.FailoverResult(not request.back)
-    if instance not in names:
-        raise UnknownName(f"unknown vrrp_instance '{instance}'; available: {' '.join(names) or 'none'}")
-    if vrrp.process is None:
-        raise NoResponse("the VRRP process is not running: see the log for the cause")
-    if request.back:
-        vrrp.undo_failover(instance)
-        return schema.FailoverResult(False)
-    if instance not in vrrp.masters:
-        raise ControlError(f"{instance} is not master on this node: run the command on the master")
-    require_successor(await daemon.snapshot(), instance)
-    await balancer.complete_sync()  # first: the new master must have the connections before their packets arrive
-    await vrrp.fail_over(instance, _requester(request))
-    return schema.FailoverResult(True, await confirm_moved(daemon, instance))
-
-
-def _instance_named(name: str, configuration: Configuration) -> str:
-    """Resolve a name in any notation to an instance. A sync group fails over as a whole, so one member represents it."""
-    matching = [instance.name for instance in configuration.vrrp_instances if is_same(name, instance.name)]
-    matching += [member for group in configuration.sync_groups if is_same(name, group.name) for member in group.members]
-    if not matching or name in matching:  # an exact match wins over names that differ only in case
-        return name
-    return matching[0]
+    return await planned_failover.execute(request, daemon, _requester(request))
 
 
 # -- request logging ----------------------------------------------------------------------------------------------------
@@ -349,8 +317,9 @@ def _describe(request: Request) -> str:
             return (
                 f"server {server} of {service} {override}{' on all nodes' if isinstance(request, schema.ClusterServer) else ''}"
             )
-        case schema.Failover(instance=instance, back=back):
-            return f"failover {instance}{' back' if back else ''}"
+        case schema.Failover(instance=instance):
+            flags = (flag for flag in ("back", "keep", "force") if getattr(request, flag))
+            return " ".join(("failover", instance or "of all instances", *flags))
         case schema.ReloadPrevious():
             return "reload --rollback"
         case schema.Connections():

@@ -26,6 +26,7 @@ from relevo.daemon.vrrp import ENTRY, worker
 from relevo.daemon.vrrp.auth_hmac_keys import key_files
 from relevo.daemon.vrrp.failover_reasons import FailoverReasons
 from relevo.daemon.vrrp.ipc_messages import CommandOutcomes, FromWorker, LinkCreated, SnapshotResponse, ToWorker
+from relevo.daemon.vrrp.maintenance import MaintenanceStore
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.errors import ControlError, HostError, NoResponse
 from relevo.fsm.reporting import ProblemLog
@@ -40,20 +41,25 @@ from relevo.model import Configuration
 from relevo.model.cluster_commands import PeerOperation, PeerOutcome
 from relevo.model.problem_kinds import Kind
 from relevo.model.process import PlaneAtStop
+from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.command_exchange import SendCommand
 from relevo.node.vrrp.effects import Fence, InstanceChanged, LocalAddresses, SessionChanged
 from relevo.node.vrrp.engine import startup_hold_s
 from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
-from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneFailing, PlaneReady, Synced
+from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneFailing, PlaneReady, Standby, Synced
 from relevo.node.vrrp.resume_state import ResumeState
 from relevo.observe.describe_decision import describe_decision
 from relevo.observe.failover_cause import Amended
+from relevo.observe.readiness import may_preempt
 from relevo.severity import Severity
 
 FAILOVER_TIMEOUT_S: Final = 3.0
 """Timeout of a planned failover, or two advert intervals if that is longer: the master waits for the longest skew time."""
+FIRST_CHECKS_POLL_S: Final = 0.5
+MAX_FIRST_CHECKS_POLL_S: Final = 5.0
+"""The interval grows to this, because a node with a wrong health check waits until an operator corrects it."""
 COMMAND_MARGIN_S: Final = 2.0
 """Seconds that the supervisor waits for the outcome of a cluster command beyond the command's own timeout."""
 
@@ -83,11 +89,18 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         self._plane_ready = not daemon.configuration.virtual_servers  # with services, VIPs wait for the data plane
         self._plane_failing = PlaneFailing()
         self._synced = False
+        self._standby = Standby()
+        self._awaits_checks = bool(_waiting_instances(daemon.configuration))
+        self._first_checks: asyncio.Task[None] | None = None
         self._node_status: dict[type, NodeStatus] = {}  # the last of each type, which the very first hello must contain
 
     @cached_property
     def _port_keeper(self) -> PortKeeper:
         return PortKeeper()
+
+    @cached_property
+    def maintenance(self) -> MaintenanceStore:
+        return MaintenanceStore(self.daemon.state)
 
     def process_name(self) -> str:
         return self.daemon.configuration.global_defs.processes.vrrp.name or super().process_name()
@@ -101,6 +114,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
             plane_ready=self._plane_ready,
             plane_failing=self._plane_failing,
             synced=self._synced,
+            standby=self._standby,
             observed=self.daemon.find(TrackersComponent).observed(),
             hold_s=startup_hold_s(configuration, time.monotonic()) if self.daemon.starting else 0.0,
             handed_over=frozenset(self.handed_over),
@@ -114,6 +128,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         """Send a configuration to the worker, with the keys that it references."""
         self._notify_systemd()
         self.failover_reasons.configure(configuration)
+        self.update_standby(configuration)  # first, so that a new instance starts with it
         keys = read_keys(key_files(configuration))
         return self.request(lambda number: Reload(number, configuration, keys))
 
@@ -130,6 +145,8 @@ class VrrpComponent(WorkerComponent[ToWorker]):
                 self.send(event)
             case PlaneReady():
                 self._plane_ready = True  # the data plane forwards packets from now on, even if the balancer dies
+                if self._awaits_checks and self._first_checks is None:
+                    self._first_checks = self.daemon.start_task(self._await_first_checks(), "first health checks")
                 self.send(event)
             case PlaneFailing() if event != self._plane_failing:
                 self._plane_failing = event
@@ -166,6 +183,9 @@ class VrrpComponent(WorkerComponent[ToWorker]):
             case SessionChanged():
                 self.daemon.history_store.add(*describe_decision(message))
         self.daemon.broadcast(message)
+
+    async def snapshot(self) -> Mapping[str, Any]:
+        return {"maintenance": tuple(sorted(self._standby.in_maintenance)), **await super().snapshot()}
 
     def snapshot_fields(self, response: SnapshotResponse) -> Mapping[str, Any]:
         processes = self.daemon.find(TrackersComponent).trackers.processes
@@ -224,6 +244,8 @@ class VrrpComponent(WorkerComponent[ToWorker]):
 
     async def shutdown(self) -> None:
         """Stop the worker, and ensure that no VIP remains, unless the daemon was started with ``--dont-release-vrrp``."""
+        if self._first_checks is not None:
+            self._first_checks.cancel()
         daemon = self.daemon
         keep_vips = daemon.options.keep_vips and daemon.at_stop is not PlaneAtStop.REMOVE and not daemon.has_failed
         try:
@@ -250,6 +272,28 @@ class VrrpComponent(WorkerComponent[ToWorker]):
             raise ControlError(response.error)
         return response.outcomes
 
+    # -- standby -----------------------------------------------------------------------------------------------
+
+    def update_standby(self, configuration: Configuration) -> None:
+        waiting = _waiting_instances(configuration) if self._awaits_checks else frozenset()
+        standby = Standby(self.maintenance.names(configuration), waiting)
+        if standby != self._standby:
+            self._standby = standby
+            self.send(standby)
+            self.daemon.broadcast(standby)
+
+    async def _await_first_checks(self) -> None:
+        """End the wait of a starting node, once and for all its instances, so that a VIP and its NAT gateway move together."""
+        pause_s = FIRST_CHECKS_POLL_S
+        try:
+            while not self.masters >= self._standby.awaiting_checks and not may_preempt(await self.daemon.snapshot()):
+                await asyncio.sleep(pause_s)
+                pause_s = min(1.1 * pause_s, MAX_FIRST_CHECKS_POLL_S)
+        finally:  # after an error, VRRP alone decides
+            self._awaits_checks = False
+            if not self.daemon.stopping:
+                self.update_standby(self.daemon.configuration)
+
     # -- planned failover --------------------------------------------------------------------------------------
 
     async def fail_over(self, instance: str, requester: str) -> None:
@@ -274,6 +318,14 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         """Allow an instance to take over by its priority again."""
         self.handed_over.difference_update(self.daemon.configuration.members_with(instance))
         self.send(FailoverRequested(instance, back=True))
+
+
+def _waiting_instances(configuration: Configuration) -> frozenset[str]:
+    """Return the instances that wait for the first health checks. An address owner has its address in any state."""
+    instances = configuration.instances_that_forward() if configuration.directors.addresses else ()
+    if any(instance.priority == PRIORITY_OWNER for instance in instances):
+        return frozenset()
+    return frozenset(instance.name for instance in instances)
 
 
 # ``fence_script`` runs in the supervisor, because the VRRP process cannot start programs.

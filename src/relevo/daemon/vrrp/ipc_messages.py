@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, Stop, TakeSnapshot
+from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, SnapshotFailed, Stop, TakeSnapshot
 from relevo.fsm.reporting import Reportable
 from relevo.model.cluster_commands import PeerOutcome
 from relevo.node.balancer.inputs import PeerDigests, PeerWriters
@@ -29,6 +29,7 @@ from relevo.node.vrrp.inputs import (
     Observation,
     PlaneFailing,
     PlaneReady,
+    Standby,
     Synced,
 )
 from relevo.observe.failover_cause import Amended
@@ -72,6 +73,7 @@ FromWorker = (
     | GroupHandover
     | LocalAddresses
     | SnapshotResponse
+    | SnapshotFailed
     | ReloadSteps
     | CommandOutcomes
     | CommandReceived
@@ -84,6 +86,7 @@ ToWorker = (
     | Synced
     | PlaneReady
     | PlaneFailing
+    | Standby
     | Observation
     | TakeSnapshot
     | Reload

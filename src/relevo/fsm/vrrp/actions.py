@@ -333,7 +333,7 @@ class Actions:
             self._preempt_reason = None
             effects: list[Effect] = [Log(decision.message)] if decision.message else []
             effects += self._stay_backup(received, now)
-            if decision.waiting is PreemptionWait.TRACKER:  # the first result must not start the wait again
+            if decision.waiting in (PreemptionWait.TRACKER, PreemptionWait.CHECKS):  # a result must not start the wait again
                 self._postponed_preemption_at = due
             return effects
         # To preempt is to ignore the advert (RFC 9568 §6.4.2): the master-down timer is not restarted, and fires soon.

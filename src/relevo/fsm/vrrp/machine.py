@@ -195,7 +195,9 @@ class VrrpMachine(Actions):
         if self.state is not BACKUP:
             return None
         # After a planned failover, this is known before the new master's first advert.
-        return PreemptionWait.HANDED_OVER if self.preemption.suppressed else self.preemption.waiting
+        if self.preemption.suppressed or self.preemption.in_maintenance:
+            return PreemptionWait.HANDED_OVER
+        return self.preemption.waiting
 
     # -- common state machine interface ------------------------------------------------------------------------
 

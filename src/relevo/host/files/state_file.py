@@ -35,6 +35,7 @@ class StateName(enum.StrEnum):
 
     MARKER = "format.json"
     OVERRIDES = "orders.json"
+    MAINTENANCE = "maintenance.json"
     DISCOVERED = "discovered.json"
     OUTDATED_PRIMARIES = "outdated-primaries.json"
     ROLLBACK_INDEX = "configurations/index.json"

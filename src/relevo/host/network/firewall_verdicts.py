@@ -13,7 +13,7 @@ from relevo.host.network.netlink import NETFILTER, request_once
 from relevo.wire.firewall import legacy_rules, nftables_rules
 from relevo.wire.firewall.evaluate import Action, BaseChain, Decision, Packet, Rule, deciding_rule, possible_rules
 from relevo.wire.netlink import Message
-from relevo.wire.nftables import FORWARD, PREROUTING
+from relevo.wire.nftables import FORWARD, INPUT, PREROUTING
 
 _NO_NFTABLES: Final = frozenset((errno.EPROTONOSUPPORT, errno.EOPNOTSUPP, errno.EINVAL))
 _CHAINS: Final = {Action.DNAT: (PREROUTING, "nat"), Action.DROP: (FORWARD, "filter")}
@@ -32,6 +32,14 @@ class HostFirewall:
     def find(self, action: Action, packet: Packet) -> Decision | None:
         """Return the rule that certainly applies ``DNAT`` to an arriving packet, or ``DROP`` to a forwarded one."""
         decisions = (deciding_rule(chain, packet, action) for chain in self._chains(packet.version, *_CHAINS[action]))
+        return next(filter(None, decisions), None)
+
+    def has_input_chains(self, version: int) -> bool:
+        return bool(self._chains(version, INPUT, "filter"))
+
+    def find_input_drop(self, packet: Packet) -> Decision | None:
+        """Return the rule that certainly drops or rejects a packet for this host."""
+        decisions = (deciding_rule(chain, packet, Action.DROP) for chain in self._chains(packet.version, INPUT, "filter"))
         return next(filter(None, decisions), None)
 
     def find_possible(self, action: Action, packet: Packet) -> list[Rule]:

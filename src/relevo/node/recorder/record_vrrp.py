@@ -126,6 +126,7 @@ def snapshot(engine: VrrpEngine, network: NetworkState, now: float) -> VrrpStart
         placed=frozenset(context.addresses.placed),
         plane_ready=all(router.machine.preemption.plane_ready for router in routers),
         plane_failing=engine.plane_failover.failing,
+        standby=engine.virtual_routers.standby,
         synced=any(router.machine.preemption.synced for router in routers),
         observed=tuple(
             Observation(kind, value(Tracked(kind, name)), name, engine.context.tracker_values.is_refused(kind, name))

@@ -16,6 +16,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from relevo.fsm.vrrp import State
+from relevo.model.readiness import Readiness
 from relevo.model.reason import Reason
 from relevo.model.stored_names import STEP_DOWN_REASONS_TAG
 from relevo.node.balancer.config_consistency import ServiceStatus
@@ -32,6 +33,7 @@ class HealthSummary(msgspec.Struct, frozen=True, tag="Standing"):
     problems: int = 0
     worst: str = ""
     structured_reason: Reason | None = msgspec.field(default=None, name="why")
+    readiness: Readiness | None = None
 
 
 class StepDownReasons(msgspec.Struct, frozen=True, tag=STEP_DOWN_REASONS_TAG):

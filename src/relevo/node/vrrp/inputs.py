@@ -159,6 +159,15 @@ class PlaneFailing(msgspec.Struct, frozen=True, tag="PlaneFailing"):
     has_failed: bool = False
 
 
+class Standby(msgspec.Struct, frozen=True, tag="Standby"):
+    """The instances that leave their VIPs to a working master, but take over if there is none."""
+
+    in_maintenance: frozenset[str] = frozenset()
+    """``relevo failover --keep``."""
+    awaiting_checks: frozenset[str] = frozenset()
+    """The node has started, and its first health checks have not passed yet."""
+
+
 class Synced(msgspec.Struct, frozen=True, tag="Synced"):
     """Whether connection sync has delivered every connection of the masters on other nodes."""
 
@@ -331,6 +340,7 @@ Input = (
     | Observation
     | PlaneReady
     | PlaneFailing
+    | Standby
     | Synced
     | Stalled
     | PacketReceived

@@ -67,6 +67,8 @@ class InstanceEvaluator:
                 faults += (GROUP_FAULT,)
             router.machine.preemption.pending_tracker = context.tracker_values.first_without_result(router.instance.tracked)
             router.machine.preemption.refused_tracker = context.tracker_values.first_refused(router.instance.tracked)
+            router.machine.preemption.in_maintenance = name in self._routers.standby.in_maintenance
+            router.machine.preemption.awaits_checks = name in self._routers.standby.awaiting_checks
             effects += self._update_machine(router, faults, self._priority(router.instance, states), now)
         # Last: a state machine must have its faults before it starts, or it would be BACKUP for a moment.
         effects += self._stop_groups(now) if context.stopping else self._start(now)
@@ -98,7 +100,8 @@ class InstanceEvaluator:
         """Return the priority to advertise. The priority is the only field in which an advert can signal a failure."""
         may_yield = instance.preempt_failing_master and instance.priority != PRIORITY_OWNER
         tracker_fails = may_yield and self._routers.groups.is_failing(instance.name, states)
-        if tracker_fails or self._context.routers[instance.name].machine.plane_failed:
+        machine = self._context.routers[instance.name].machine
+        if tracker_fails or machine.plane_failed or machine.preemption.in_maintenance:
             return PRIORITY_LAST_RESORT
         return states[instance.name].priority
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.node.vrrp.inputs import AddressKey, Observation, PlaneFailing
+from relevo.node.vrrp.inputs import AddressKey, Observation, PlaneFailing, Standby
 
 
 class ResumeState(msgspec.Struct, frozen=True, kw_only=True):
@@ -22,6 +22,8 @@ class ResumeState(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the data plane has its services. No instance preempts before that."""
     plane_failing: PlaneFailing = PlaneFailing()
     """The instances that a failure of the data plane affects."""
+    standby: Standby = Standby()
+    """The instances that are in maintenance, or wait for the first health checks."""
     synced: bool = False
     """Whether connection sync is complete, for ``preempt_when_synced``."""
     observed: tuple[Observation, ...] = ()

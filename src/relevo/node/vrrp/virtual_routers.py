@@ -67,6 +67,7 @@ class VirtualRouters:
         inputs.Observation,
         inputs.PlaneReady,
         inputs.Synced,
+        inputs.Standby,
         inputs.Stalled,
         inputs.SocketOpened,
         inputs.SocketFailed,
@@ -88,6 +89,7 @@ class VirtualRouters:
         self.stalled = StalledMasters(state.stalled)
         self.kept: frozenset[str] = frozenset()
         """The instances whose addresses, routes and links remain after the stop (``--dont-release-vrrp``)."""
+        self.standby = state.standby
         self._handed_over = state.handed_over
         self._plane_ready = state.plane_ready
         self._synced = state.synced
@@ -120,6 +122,9 @@ class VirtualRouters:
             case inputs.Synced(synced=synced):
                 self._synced = synced
                 return self._feed_all(vrrp.SetSynced(synced), now)
+            case inputs.Standby():
+                self.standby = observed
+                return []
             case inputs.Stalled(seconds=seconds):
                 return self._feed_all(vrrp.StallDetected(seconds), now)
             case inputs.FailoverRequested():

@@ -22,6 +22,7 @@ WAITING: Final = {
     "data_plane": "Preemption is delayed until the data plane is ready.",
     "connections": "Preemption is delayed until all of the master's connections are synchronised.",
     "preempt_delay": "Preemption is delayed by preempt_delay.",
+    "checks": "Preemption is delayed until this node's first health checks have passed.",
     "tracker": "Preemption is delayed until every tracker has a result.",
 }
 """Why a backup does not preempt a master of lower priority, by ``InstanceSnapshot.waiting``."""
@@ -49,6 +50,8 @@ def instance(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[Sentence]
 
 
 def _priority(router: InstanceSnapshot) -> Sentence:
+    if router.in_maintenance:
+        return Sentence("It is in maintenance, with priority 1, until relevo failover --back.")
     if router.is_last_resort:
         return Sentence("Its priority is lowered to 1 during a local failure, so that a healthy node takes over.")
     contributions = [f"{tracker.contribution:+d} ({tracker.name})" for tracker in router.trackers if tracker.contribution]

@@ -41,6 +41,8 @@ class Packet(NamedTuple):
     input: Interface
     output: Interface | None = None
     has_source_nat: bool = False
+    is_any_source: bool = False
+    """The source is unknown, and ``source`` only determines the IP version."""
 
     @property
     def version(self) -> int:

@@ -57,7 +57,7 @@ def _conditions(entry: Entry, packet: Packet) -> Iterator[bool | None]:
     header = entry.header
     for value, expected, mask, flag in (
         (packet.destination, header.dst, header.dmsk, xtables.INVERT_DESTINATION),
-        (packet.source, header.src, header.smsk, xtables.INVERT_SOURCE),
+        (None if packet.is_any_source else packet.source, header.src, header.smsk, xtables.INVERT_SOURCE),
         (packet.input.padded_name, header.iniface, header.iniface_mask, xtables.INVERT_INPUT),
         ((packet.output or Interface(0, "")).padded_name, header.outiface, header.outiface_mask, xtables.INVERT_OUTPUT),
     ):

@@ -216,7 +216,8 @@ def _header(packet: Packet, base: int) -> _Bytes:
     if base != _NETWORK_HEADER:
         return ()
     before, after = (9, 2) if packet.version == 4 else (6, 1)  # the bytes around the protocol
-    return [*_UNKNOWN[:before], packet.protocol, *_UNKNOWN[:after], *packet.source, *(packet.destination or ())]
+    source = [None] * len(packet.source) if packet.is_any_source else packet.source
+    return [*_UNKNOWN[:before], packet.protocol, *_UNKNOWN[:after], *source, *(packet.destination or ())]
 
 
 def _extension(fields: Fields) -> Extension:

@@ -24,6 +24,9 @@ _FAMILIES: Final = {4: {1: "inet", 2: "ip"}, 6: {1: "inet", 10: "ip6"}}
 _TABLE, _OBJECT, _TABLE_FLAGS, _TABLE_DORMANT = 1, 2, 2, 0x1
 _CHAIN_NAME, _CHAIN_HOOK, _CHAIN_POLICY, _CHAIN_TYPE, _HOOK_HOOKNUM, _RULE_HANDLE = 3, 4, 5, 7, 1, 3
 _ELEMENTS, _ELEM_KEY, _ELEM_DATA, _ELEM_FLAGS, _ELEM_KEY_END, _INTERVAL_END = 3, 1, 2, 3, 10, 0x1
+_HOOK_PRIORITY: Final = 2
+_IPVS_PRIORITY: Final = 98
+"""IPVS takes its packets before any later input chain, such as that of ``no_accept``."""
 _EMPTY: Final = memoryview(b"")
 
 
@@ -40,7 +43,10 @@ def base_chains(dump: Dump, version: int, hook: int, kind: str) -> Iterator[Base
         table = tables.get((family_of(reply), read_text(fields[_TABLE])))
         if table is None or read_text(fields.get(_CHAIN_TYPE)) != kind:
             continue
-        if read_number(attributes(fields[_CHAIN_HOOK])[_HOOK_HOOKNUM]) == hook:
+        attachment = attributes(fields[_CHAIN_HOOK])
+        if hook == nftables.INPUT and int.from_bytes(attachment[_HOOK_PRIORITY], signed=True) >= _IPVS_PRIORITY:
+            continue
+        if read_number(attachment[_HOOK_HOOKNUM]) == hook:
             policy = Action.ACCEPT if read_number(fields[_CHAIN_POLICY]) else Action.DROP
             yield table.base_chain(read_text(fields[_CHAIN_NAME]), policy)
 

@@ -12,6 +12,7 @@ from relevo.node.vrrp.heartbeat.failover import HeartbeatFailover
 from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance
 from relevo.node.vrrp.peer_probes import PeerProbes
 from relevo.node.vrrp.router import Router
+from relevo.wire.vrrp import address_rank
 
 
 class Outlook(NamedTuple):
@@ -21,6 +22,8 @@ class Outlook(NamedTuple):
     """``vrrp``, ``heartbeats`` or ``fencing``."""
     no_successor: Reason | None = None
     """Why no peer can take over from this master; ``None`` if one can, or if that is unknown."""
+    successor: str = ""
+    """The peer that would take over from this master, if that is known."""
 
 
 def outlook(router: Router, failover: HeartbeatFailover, declared: Directors, probes: PeerProbes, now: float) -> Outlook:
@@ -28,10 +31,12 @@ def outlook(router: Router, failover: HeartbeatFailover, declared: Directors, pr
     others = failover.evidence.by_instance.get(instance.name, [])
     down_s = machine.master_down_s()
     no_successor = _no_successor(router, others, declared, probes, now) if machine.has_addresses else None
+    successor = ""
     if machine.has_addresses:
         backups = (other for other in others if other.peer.is_alive and other.status.priority)
-        other = max(backups, key=lambda backup: backup.status.priority, default=None)
+        other = max(backups, key=lambda backup: (backup.status.priority, address_rank(backup.peer.address)), default=None)
         if other is not None:
+            successor = other.peer.address
             adverts = instance.down_timer_adverts
             down_s = timers.master_down_s(instance.version, other.status.priority, instance.advert_interval_s, adverts)
     else:
@@ -39,11 +44,11 @@ def outlook(router: Router, failover: HeartbeatFailover, declared: Directors, pr
     if other is None:
         return Outlook(down_s, "vrrp", no_successor)
     if declared.fence is not None:
-        return Outlook(max(down_s, _turn_begins_s(other, failover, declared)), "fencing", no_successor)
+        return Outlook(max(down_s, _turn_begins_s(other, failover, declared)), "fencing", no_successor, successor)
     detection_s = max(LOST_AFTER_S, declared.detection_s(instance.advert_interval_s))
     if other.peer.is_on_time and failover.network.can_probe(other) and detection_s < down_s:
-        return Outlook(detection_s, "heartbeats", no_successor)
-    return Outlook(down_s, "vrrp", no_successor)
+        return Outlook(detection_s, "heartbeats", no_successor, successor)
+    return Outlook(down_s, "vrrp", no_successor, successor)
 
 
 def _turn_begins_s(other: PeerInstance, failover: HeartbeatFailover, declared: Directors) -> float:

@@ -1,0 +1,127 @@
+"""Executes ``relevo failover``: moves instances or BGP routes to the peers, holds them in maintenance, or undoes both.
+
+Every instance is checked before the first one moves, and maintenance is stored only after the last one has moved.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from relevo.api import schema
+from relevo.daemon.balancer.component import BalancerComponent
+from relevo.daemon.component import Daemon
+from relevo.daemon.control.confirm_failover import confirm_moved, members_with, require_successor
+from relevo.daemon.vrrp.component import VrrpComponent
+from relevo.daemon.vrrp.maintenance import means_routes, whole_node
+from relevo.errors import ControlError, NoResponse, UnknownName
+from relevo.model import Configuration
+from relevo.model.readiness import BGP
+from relevo.model.reason import Reason
+from relevo.observe.readiness import failover_objection, objection_to_all
+from relevo.observe.service_names import is_same
+from relevo.observe.snapshot import Snapshot
+
+REPORT_DELAY_S: Final = 5.0
+"""The usual maximum age of a peer's report. A refusal waits this long, because the peer may just have been repaired."""
+POLL_S: Final = 0.5
+
+
+async def execute(request: schema.Failover, daemon: Daemon, requester: str) -> schema.FailoverResult:
+    vrrp = daemon.find(VrrpComponent)
+    name = _instance_named(request.instance, daemon.configuration)
+    names = _selected(name, request, daemon.configuration)
+    held = vrrp.maintenance.names(daemon.configuration)
+    moved: list[schema.MovedInstance] = []
+    if vrrp.process is None and not means_routes(names[0], daemon.configuration):
+        raise NoResponse("the VRRP process is not running: see the log for the cause")
+    if request.back:
+        vrrp.maintenance.release(name, daemon.configuration)
+        vrrp.update_standby(daemon.configuration)
+        await _fail_back(daemon, names)
+    else:
+        moved = await _fail_over(daemon, names, request, requester)
+        if request.keep:
+            vrrp.maintenance.hold(name)
+            vrrp.update_standby(daemon.configuration)
+    now_held = vrrp.maintenance.names(daemon.configuration)
+    if (request.keep or now_held != held) and (error := vrrp.maintenance.write_error):
+        raise ControlError(f"the change is in effect, but may not survive a reboot: {error}")
+    return schema.FailoverResult(not request.back, tuple(moved), tuple(sorted(now_held)))
+
+
+def _instance_named(name: str, configuration: Configuration) -> str:
+    """Resolve a name in any notation to an instance. A sync group fails over as a whole, so one member represents it."""
+    matching = [instance.name for instance in configuration.vrrp_instances if is_same(name, instance.name)]
+    matching += [member for group in configuration.sync_groups if is_same(name, group.name) for member in group.members]
+    if not matching or name in matching:  # an exact match wins over names that differ only in case
+        return name
+    return matching[0]
+
+
+def _selected(name: str, request: schema.Failover, configuration: Configuration) -> list[str]:
+    """Return at least one name. Raise ``UnknownName`` if the request selects nothing."""
+    instances = [instance.name for instance in configuration.vrrp_instances]
+    if name in instances or means_routes(name, configuration):
+        return [name]
+    if name or not (request.keep or request.back):
+        raise UnknownName(f"unknown vrrp_instance '{name}'; available: {' '.join(instances) or 'none'}")
+    if request.back and means_routes(BGP, configuration):
+        return [*instances, BGP]
+    if everything := whole_node(configuration):
+        return everything
+    raise UnknownName("the configuration has no vrrp_instance and no bgp block")
+
+
+async def _fail_back(daemon: Daemon, names: Sequence[str]) -> None:
+    for name in names:
+        if means_routes(name, daemon.configuration):
+            await daemon.find(BalancerComponent).withdraw(back=True)
+        else:
+            daemon.find(VrrpComponent).undo_failover(name)
+
+
+async def _fail_over(
+    daemon: Daemon, names: Sequence[str], request: schema.Failover, requester: str
+) -> list[schema.MovedInstance]:
+    vrrp, balancer = daemon.find(VrrpComponent), daemon.find(BalancerComponent)
+    if means_routes(names[0], daemon.configuration):
+        await require_capable_peer(daemon, names, force=request.force)
+        if problem := await balancer.withdraw():
+            raise ControlError(f"the routes may still be announced: {problem}")
+        return []
+    groups = {daemon.configuration.members_with(name): name for name in names if name in vrrp.masters}
+    masters = list(groups.values())
+    if not masters and request.keep:
+        return []
+    if not masters:
+        raise ControlError(f"{names[0]} is not master on this node: run the command on the master")
+    await require_capable_peer(daemon, masters, force=request.force)
+    await balancer.complete_sync()  # first: the new master must have the connections before their packets arrive
+    # All move at once, because one may be the NAT gateway of another.
+    await asyncio.gather(*(vrrp.fail_over(name, requester) for name in masters))
+    confirmed = await asyncio.gather(*(confirm_moved(daemon, name) for name in masters))
+    return [instance for members in confirmed for instance in members]
+
+
+async def require_capable_peer(daemon: Daemon, names: Sequence[str], *, force: bool) -> None:
+    """Raise ``ControlError`` if no peer can take over or, without ``force``, if that peer would serve less than this node."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + REPORT_DELAY_S
+    while True:
+        snapshot = await daemon.snapshot()
+        for name in names:
+            require_successor(snapshot, name)
+        refusals = [f"cannot fail over {name}: {reason}" for name in names if (reason := _objection(snapshot, name))]
+        if force or not refusals:
+            return
+        if loop.time() >= deadline:
+            raise ControlError(refusals[0], hint="nothing has moved; run relevo status on the peer, or repeat with --force")
+        await asyncio.sleep(POLL_S)
+
+
+def _objection(snapshot: Snapshot, name: str) -> Reason | None:
+    if members := members_with(snapshot, name):
+        return failover_objection(snapshot, members)
+    return objection_to_all(snapshot.balancer.directors[1:], name, snapshot.balancer.services, snapshot)

@@ -1,0 +1,157 @@
+"""Compares the virtual servers that this node could serve as master with those that its peers could serve.
+
+Only a known failure counts. A virtual server whose checks are pending or suspended is not reported as unserved, and one that
+fails on both nodes is no reason to prefer either node.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from relevo.model.problem_kinds import Kind, Level
+from relevo.model.readiness import MAX_UNSERVED, Readiness
+from relevo.model.reason import Reason, ReasonKind, join_reasons, text_reason
+from relevo.observe.service_names import title
+from relevo.observe.snapshot import DirectorPeerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
+from relevo.observe.states import ServiceStatus
+from relevo.wire.hello import MAX_MASTERS, MAX_NAME, truncate
+
+_RISKS: Final = (Kind.SEVERAL_WRITERS, Kind.WRITER_NOT_CHECKED)
+"""Critical problems during which clients are served."""
+
+
+# -- this node --------------------------------------------------------------------------------------------------------
+
+
+def readiness_of(snapshot: Snapshot) -> Readiness | None:
+    """Return the report for this node's hellos; ``None`` if the state of its virtual servers is unknown."""
+    if snapshot.missing_reason("balancer"):
+        return None
+    unserved = _unserved(snapshot)
+    return Readiness(
+        unserved=len(unserved),
+        digests=tuple(map(_digest, unserved[:MAX_UNSERVED])),
+        routed=snapshot.host.routed,
+        maintenance=tuple(truncate(name, MAX_NAME) for name in snapshot.maintenance[:MAX_MASTERS]),
+    )
+
+
+def obstacle(service: ServiceSnapshot, snapshot: Snapshot) -> Reason | None:
+    """Return why this host would serve no remote client. A site needs no default route if none of its nodes has one."""
+    host = snapshot.host
+    if host.obstacles and (text := host.obstacles.get(title(service))):
+        return text_reason(text)
+    version = 6 if ":" in service.address else 4
+    for peer in snapshot.balancer.directors[1:] if host.unrouted else ():
+        if peer.readiness and version in peer.readiness.routed and title(service) in host.unrouted:
+            return Reason(ReasonKind.NO_DEFAULT_ROUTE, (f"IPv{version}", peer.name))
+    return None
+
+
+def vips_of(instances: Iterable[InstanceSnapshot]) -> set[str]:
+    return {address.partition("/")[0] for instance in instances for address in instance.addresses}
+
+
+def _is_unserved(service: ServiceSnapshot, snapshot: Snapshot) -> bool:
+    if snapshot.balancer.plane_error or obstacle(service, snapshot):
+        return True
+    if service.state is ServiceStatus.UP or service.critical_problem in _RISKS:
+        return False
+    return not service.awaiting_checks and not _is_suspended(service)
+
+
+def _unserved(snapshot: Snapshot) -> list[ServiceSnapshot]:
+    return [service for service in snapshot.balancer.services if _is_unserved(service, snapshot)]
+
+
+def _is_suspended(service: ServiceSnapshot) -> bool:
+    return any(check.suspended for server in service.servers for check in server.checks)
+
+
+def _digest(service: ServiceSnapshot) -> int:
+    return zlib.crc32(title(service).encode(errors="replace"))
+
+
+# -- planned failover -------------------------------------------------------------------------------------------------
+
+
+def unserved_only_by(peer: DirectorPeerSnapshot, services: Sequence[ServiceSnapshot], snapshot: Snapshot) -> Reason | None:
+    """Name those of the services that this node could serve, and the peer could not."""
+    report = peer.readiness
+    if report is None or not report.unserved:
+        return None
+    served = [service for service in services if not _is_unserved(service, snapshot)]
+    if names := [title(service) for service in served if _digest(service) in report.digests]:
+        return text_reason(", ".join(names))
+    is_truncated = report.unserved > len(report.digests)
+    if served and is_truncated and report.unserved > len(_unserved(snapshot)):
+        return Reason(ReasonKind.MORE_SERVICES, (str(report.unserved),))
+    return None
+
+
+def failover_objection(snapshot: Snapshot, members: Sequence[InstanceSnapshot]) -> Reason | None:
+    """Return why these instances should not move to the peer that would take them over."""
+    others = vips_of(snapshot.vrrp.instances) - vips_of(members)
+    services = [service for service in snapshot.balancer.services if service.address not in others]
+    peers = snapshot.balancer.directors[1:]
+    for member in members:
+        successors = [peer for peer in peers if peer.address == member.successor]
+        if reason := objection_to_all(successors or peers, member.name, services, snapshot):
+            return reason
+    return None
+
+
+def objection_to_all(
+    peers: Sequence[DirectorPeerSnapshot], name: str, services: Sequence[ServiceSnapshot], snapshot: Snapshot
+) -> Reason | None:
+    """Return why each of these peers should not take over an instance or the routes; ``None`` if one of them may."""
+    reasons = [reason for peer in peers if (reason := _objection(peer, name, services, snapshot))]
+    return join_reasons(reasons) if peers and len(reasons) == len(peers) else None
+
+
+def _objection(peer: DirectorPeerSnapshot, name: str, services: Sequence[ServiceSnapshot], snapshot: Snapshot) -> Reason | None:
+    if truncate(name, MAX_NAME) in peer.maintenance:
+        return Reason(ReasonKind.PEER_IN_MAINTENANCE, (peer.name,))
+    if unserved := unserved_only_by(peer, services, snapshot):
+        return Reason(ReasonKind.PEER_CANNOT_SERVE_THESE, (peer.name, unserved))
+    if _is_critical_without_report(peer) and not _unserved(snapshot):
+        return Reason(ReasonKind.PEER_HAS_CRITICAL, (peer.name, peer.worst))
+    return None
+
+
+def _is_critical_without_report(peer: DirectorPeerSnapshot) -> bool:
+    """A peer of 0.2.0, or one whose balancer does not respond, reports only the level of its worst problem."""
+    return peer.readiness is None and peer.level == Level.CRITICAL
+
+
+# -- preemption after a start -----------------------------------------------------------------------------------------
+
+
+def may_preempt(snapshot: Snapshot) -> bool:
+    """Whether a starting node may preempt: it has passed its first checks, or the master is not known to be better."""
+    if snapshot.missing_reason("director", "balancer") or not snapshot.balancer.services:
+        return False
+    services, peers = snapshot.balancer.services, snapshot.balancer.directors[1:]
+    if snapshot.balancer.unreachable_directors and not peers:  # without hellos, VRRP alone decides
+        return True
+    passed = [service for service in services if _has_passed(service, snapshot)]
+    pending = set(map(_digest, services)) - set(map(_digest, passed))
+    for master in (peer for peer in peers if peer.masters):
+        if _is_critical_without_report(master) or unserved_only_by(master, passed, snapshot):
+            return True
+        if master.readiness is None:
+            continue
+        if master.readiness.unserved > len(master.readiness.digests):
+            return True
+        pending.difference_update(master.readiness.digests)
+    return not pending
+
+
+def _has_passed(service: ServiceSnapshot, snapshot: Snapshot) -> bool:
+    """Without ``alpha``, a server is in use before its first result, and until its last retry has failed."""
+    if service.awaiting_checks or _is_unserved(service, snapshot):
+        return False
+    checks = (check for server in service.real_servers if server.up and not server.is_disabled for check in server.checks)
+    return not any(check.awaited or (check.up and check.failures) for check in checks)

@@ -1,0 +1,94 @@
+"""Evaluates whether this host's firewall, routes and sysctls would let it serve each VIP. No packet is sent.
+
+A backup lacks the routes that come with its VIPs, so no route is reported as missing if a takeover may add it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import functools
+import socket
+from collections.abc import Iterable
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+from typing import Final
+
+from relevo.host.network.next_hop import route_to
+from relevo.model import Configuration, Forwarding, ServiceKey, VirtualServer
+from relevo.model.readiness import HostReadiness
+from relevo.planes.firewall_conflicts import REMOTE_CLIENTS, Conflict, Effect
+from relevo.wire.rtnetlink_routes import SelectedRoute
+
+_NO_ROUTE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EINVAL, errno.EACCES)
+"""The results without a route, and with one of type unreachable, blackhole or prohibit."""
+
+
+def evaluate_host(configuration: Configuration, plane: str, conflicts: Iterable[Conflict]) -> HostReadiness:
+    """Raise ``OSError`` if the routes cannot be read."""
+    obstacles = {str(each.key): each.message for each in conflicts if each.effect is Effect.CLOSED or each.affects_all_servers}
+    routes = _Routes(configuration, plane)
+    vips = configuration.virtual_addresses()
+    routed: set[int] = set()
+    unrouted: list[str] = []
+    for service in configuration.virtual_servers:
+        for key in (key for key in service.keys if key.endpoint.address in vips):
+            if cause := routes.obstacle(service, key):
+                obstacles.setdefault(str(key), cause)
+            if plane != "proxy" and not _translates(service):
+                continue
+            version = 6 if key.is_ipv6 else 4
+            if routes.lookup(REMOTE_CLIENTS[version]) is not None:
+                routed.add(version)
+            elif not routes.change_at_takeover:
+                unrouted.append(str(key))
+    return HostReadiness(obstacles=obstacles, routed=tuple(sorted(routed)), unrouted=tuple(unrouted))
+
+
+class _Routes:
+    def __init__(self, configuration: Configuration, plane: str) -> None:
+        self._instances = configuration.vrrp_instances
+        self._plane = plane
+        self._forwards = functools.cache(_forwards)
+        self.lookup = functools.cache(_lookup)
+        self.change_at_takeover = any(instance.routes or instance.rules for instance in self._instances)
+
+    def obstacle(self, service: VirtualServer, key: ServiceKey) -> str:
+        if not service.real_servers:
+            return ""
+        if all(self._is_unreachable(server.endpoint.address) for server in service.real_servers):
+            return "this node has no route to any of its servers"
+        if self._plane != "ipvs" or not _translates(service):
+            return ""
+        routes = (self.lookup(server.endpoint.address) for server in service.real_servers)
+        if any(route is None or route.is_local or self._forwards(route.link, key.is_ipv6) for route in routes):
+            return ""
+        sysctl = "net.ipv6.conf.all.forwarding" if key.is_ipv6 else "net.ipv4.ip_forward"
+        return f"IP forwarding is off ({sysctl}), so the replies of its servers are dropped"
+
+    def _is_unreachable(self, address: str) -> bool:
+        if self.change_at_takeover or self.lookup(address) is not None:
+            return False
+        vips = (vip for instance in self._instances for vip in instance.all_addresses)
+        return not any(ip_address(address) in ip_network((vip.address, vip.prefix_length), strict=False) for vip in vips)
+
+
+def _translates(service: VirtualServer) -> bool:
+    return all(server.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) for server in service.real_servers)
+
+
+def _lookup(address: str) -> SelectedRoute | None:
+    try:
+        return route_to(address)
+    except OSError as error:
+        if error.errno not in _NO_ROUTE:
+            raise
+    return None
+
+
+def _forwards(link: int, ipv6: bool) -> bool:
+    """Whether the host forwards the packets that arrive on a link. It is assumed to, if the sysctl cannot be read."""
+    with contextlib.suppress(OSError):
+        directory = "ipv6/conf/all" if ipv6 else f"ipv4/conf/{socket.if_indextoname(link)}"
+        return Path("/proc/sys/net", directory, "forwarding").read_bytes().strip() != b"0"
+    return True
