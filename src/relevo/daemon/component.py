@@ -28,6 +28,7 @@ from relevo.daemon.ipc_messages import ReloadSteps
 from relevo.daemon.options import Options, apply_options
 from relevo.daemon.sandbox import Role
 from relevo.daemon.state_store import StateStore
+from relevo.daemon.status_sources import StatusSources
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident, RaiseProblem, Reportable, internal_error, raise_or_clear
 from relevo.host.background_tasks import start_background_task
@@ -155,6 +156,7 @@ class Daemon:
         self.starting, self.stopping = True, False
         self.has_failed = False  # the daemon stops because of an error, and exits with a failure status
         self.at_stop = options.at_stop
+        self.status_sources = StatusSources(self.report)
         self.components: dict[ComponentSpec, Component] = {}
         as_keepalived = self.configuration.global_defs.processes if options.in_place_of_keepalived else None
         self._journal = Journal(

@@ -28,7 +28,7 @@ from relevo.daemon.child_process import Process, wait_for_exit
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, ComponentSpec, Daemon
 from relevo.daemon.control.signal_dumps import DumpSignalPipe
-from relevo.daemon.ipc_messages import Ready, Stop, TakeSnapshot
+from relevo.daemon.ipc_messages import Ready, SnapshotFailed, Stop, TakeSnapshot
 from relevo.daemon.watchdog import Watchdog
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_error
@@ -366,6 +366,10 @@ class WorkerComponent(Component, Generic[To]):
         if process is None:
             return {}
         report = await self._request_snapshot() if self.section else None
+        if isinstance(report, SnapshotFailed):
+            subject, reason = f"process {self.name}", f"it cannot report its state: {report.error}"
+            self.report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, subject, reason, Level.CRITICAL, expires_after_s=FLAPPING_S))
+            report = None
         worker = WorkerSnapshot(
             role=self.name,
             pid=process.pid,

@@ -9,7 +9,7 @@ import msgspec
 
 from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, TableAnswer, Trace, TraceReport
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
-from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, Stop, TakeSnapshot
+from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, SnapshotFailed, Stop, TakeSnapshot
 from relevo.fsm.check import Result
 from relevo.fsm.events import BlockQuorumChanged, FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.fsm.reporting import Reportable
@@ -159,6 +159,7 @@ FromWorker = (
     | ShutdownNotice
     | ResultsChanged
     | SnapshotResponse
+    | SnapshotFailed
     | PlaneResponse
     | ReloadSteps
     | DryRunResults

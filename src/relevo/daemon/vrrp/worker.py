@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from relevo.daemon import sandbox
 from relevo.daemon.clock import Clock
 from relevo.daemon.ipc_channel import VrrpChannel
-from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Stop, TakeSnapshot
+from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, SnapshotFailed, Stop, TakeSnapshot
 from relevo.daemon.vrrp import ROLE
 from relevo.daemon.vrrp.advert_sockets import AdvertSockets
 from relevo.daemon.vrrp.arp_and_icmp_listeners import Listeners
@@ -251,7 +251,7 @@ class VrrpWorker:
     def _handle_message(self, message: ToWorker) -> None:
         match message:
             case TakeSnapshot(number=number):
-                self.channel.send(self._snapshot(number))
+                self._send_snapshot(number)
             case Reload():
                 self._reload(message)
             case ServiceStatus() | HealthSummary() | StepDownReasons():
@@ -264,6 +264,12 @@ class VrrpWorker:
                 self._feed(inputs.StopRequested(keep_vips))
             case _:
                 self._feed(message)
+
+    def _send_snapshot(self, number: int) -> None:
+        try:
+            self.channel.send(self._snapshot(number))
+        except Exception as error:
+            self.channel.send(SnapshotFailed(number, repr(error)))
 
     def _snapshot(self, number: int) -> SnapshotResponse:
         now, offset, table = time.monotonic(), self._clock.offset, self.engine.context.peers
