@@ -86,7 +86,8 @@ def test_removed_pins_are_restored_and_the_peer_takes_over_only_if_that_fails(st
 
     with plane_cannot_be_rebuilt(cluster, master):
         wait_until(lambda: holders(cluster) == [backup] and is_served(cluster), 2 * LIMIT_S, "the peer serves clients")
-        wait_for_log(cluster, master, "was killed to rebuild the data plane")
+        wait_for_log(cluster, master, "cannot rebuild the data plane, so the balancer process keeps running")
+        assert cluster.worker_pid(master, "balancer") == balancer
 
         def kinds():
             return {problem.kind for problem in health_of(cluster.snapshot(master)).problems}

@@ -33,15 +33,16 @@ from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.config.server_overrides import ServerOverrides
 from relevo.daemon.ipc_messages import DryRun, Reload, ReloadSteps
-from relevo.daemon.select_plane import load_in_child
+from relevo.daemon.select_plane import load_in_child, try_load
 from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp.component import VrrpComponent
+from relevo.daemon.vrrp.maintenance import means_routes
 from relevo.daemon.worker_component import ProcessStarted, WorkerComponent, WorkerGivenUp
 from relevo.errors import ControlError, HostError, NoResponse
 from relevo.fsm import plane_repair
 from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged, WriterChanged
-from relevo.fsm.reporting import Incident, Reportable, Reporter, raise_or_clear
+from relevo.fsm.reporting import Incident, ProblemLog, Reportable, Reporter, raise_or_clear
 from relevo.host.check_libraries import missing_libraries, types_with_libraries
 from relevo.host.files.check_files import LoadedCheckFiles
 from relevo.host.files.key_files import read_keys
@@ -72,7 +73,7 @@ from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, SessionChanged
-from relevo.node.vrrp.inputs import Observation, PlaneFailing, PlaneReady, Synced
+from relevo.node.vrrp.inputs import Observation, PlaneFailing, PlaneReady, Standby, Synced
 from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.planes import registry
@@ -116,6 +117,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._access_files = asyncio.Lock()
         self._resize: asyncio.Task[None] | None = None
         self._repair = plane_repair.PlaneRepair()
+        self._rebuild: asyncio.Task[None] | None = None
         self._repair_timer: asyncio.TimerHandle | None = None
         self._unsupported: _UnsupportedFeatures | None = None
 
@@ -237,6 +239,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 self._update_repair(plane_repair.Symbol.WORKER_CANNOT_START)
             case SessionChanged(name=name, up=up):
                 self.send(Observation(TrackerKind.BFD, int(up), name))
+            case Standby(in_maintenance=names):
+                self._withdrawn |= any(means_routes(name, self.daemon.configuration) for name in names)
             case SpeakerReport(error=error):
                 self._speaker_error = error
                 self.send(event)
@@ -314,7 +318,19 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
 
     def _rebuild_plane(self, error: str) -> None:
         """Replace the worker, which sets up a kernel data plane before it drops its privileges. The proxy has a watchdog."""
-        if not (self.daemon.stopping or registry.needs_process(self.daemon.plane.name)):
+        if self.daemon.stopping or registry.needs_process(self.daemon.plane.name) or not self.daemon.options.respawn:
+            return
+        if self._rebuild is None or self._rebuild.done():
+            self._rebuild = self.daemon.start_task(self._replace_after_trial(error), "data plane rebuild")
+
+    async def _replace_after_trial(self, error: str) -> None:
+        """Keep the worker until another process has set up the data plane. It may have the only descriptors of the eBPF maps."""
+        name, process = self.daemon.plane.name, self.process
+        plane = registry.make(name, self.daemon.options.runtime, self.daemon.configuration)
+        if failure := await try_load(plane, sandbox.identity(ROLES[name])):
+            text = f"cannot rebuild the data plane, so the balancer process keeps running: {failure}"
+            self.report(ProblemLog(text, kind=Kind.PLANE_FAILED))
+        elif self.process is process and not self.daemon.stopping:
             self.restart(f"was killed to rebuild the data plane ({error})")
 
     def _broadcast_failure(self) -> None:
@@ -382,7 +398,9 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 lines = registry.general_limitations(plane.name, configuration)
                 cached = self._unsupported = _UnsupportedFeatures(configuration, plane.name, lines)
             # This lists the firewall chains, so it runs in a thread.
-            unsupported = await asyncio.to_thread(registry.limitations, plane.name, configuration, cached.lines)
+            unsupported = cached.lines
+            with self.daemon.status_sources.reading("host compatibility"):
+                unsupported = await asyncio.to_thread(registry.limitations, plane.name, configuration, cached.lines)
             fields["balancer"] = replace(fields["balancer"], plane_lacks=tuple(unsupported))
         return fields
 
@@ -465,6 +483,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._drained.set()
 
     async def shutdown(self) -> None:
+        if self._rebuild is not None:
+            self._rebuild.cancel()
         self._cancel_resize()
         # The callbacks run in reverse order, and continue after one raises.
         async with contextlib.AsyncExitStack() as stack:

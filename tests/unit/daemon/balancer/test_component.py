@@ -23,6 +23,7 @@ from relevo.model.writer import Eligibility, WriterMemory
 from relevo.node.balancer.effects import RememberWriters
 from relevo.node.balancer.inputs import ServersReady, UseConfiguration
 from relevo.node.recorder.ring_buffer import SIZE
+from relevo.node.vrrp.inputs import Standby
 from relevo.planes.memory import MemoryPlane
 from relevo.planes.registry import Choice
 from tests import recordings
@@ -195,3 +196,12 @@ def test_ready_reaches_the_worker_although_it_changes_no_override(tmp_path: Path
     for mode in (ServerMode.READY, ServerMode.DRAIN):
         component.overrides.apply(schema.Server("all", "10.0.0.1", mode), Configuration(virtual_servers=(SERVICE,)), "anna")
     assert [type(message) for message in process.sent] == [ServersReady, UseOverrides]
+
+
+@pytest.mark.parametrize(("name", "drained"), [("bgp", True), ("VI_1", False)])
+def test_worker_starts_without_routes_that_are_in_maintenance(tmp_path: Path, name: str, drained: bool) -> None:
+    daemon = FakeDaemon(tmp_path, FakeComponents())
+    daemon.configuration = Configuration(bgp=cast(Any, object()))
+    component = BalancerComponent(daemon)
+    component.receive(Standby(in_maintenance=frozenset([name])))
+    assert cast(Any, component.entry_point()).args[0].state.drained is drained

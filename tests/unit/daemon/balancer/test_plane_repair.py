@@ -43,12 +43,19 @@ FAILING, FAILED, WORKS = PlaneFailing(frozenset("V"), False), PlaneFailing(froze
 
 
 @pytest.fixture
-def balancer(tmp_path):
+def balancer(tmp_path, monkeypatch):
+    async def try_load(*_):
+        await asyncio.sleep(balancer.trial_s)
+        return balancer.trial_error
+
+    monkeypatch.setattr("relevo.daemon.balancer.component.try_load", try_load)
     daemon = FakeDaemon(tmp_path)
     daemon.configuration = configuration()
     daemon.broadcast = lambda event: daemon.news.append((elapsed_s(), event))
     balancer = BalancerComponent(daemon)
     balancer.restarts = []
+    balancer.trial_s = 0
+    balancer.trial_error = ""
     balancer.restart = lambda _: balancer.restarts.append(elapsed_s())
     return balancer
 
@@ -74,3 +81,15 @@ async def test_worker_that_cannot_start_is_a_confirmed_failure(balancer):
         await asyncio.sleep(10)
     balancer.handle_message(ReconcileResult(""))
     assert (balancer.daemon.news, balancer.restarts) == ([(10, FAILING), (15, FAILED), (30, WORKS)], [])
+
+
+@on_virtual_clock
+async def test_worker_is_kept_until_a_trial_of_its_replacement_succeeds(balancer):
+    balancer.daemon.plane = Choice("ipvs", "")
+    balancer.trial_s = 7  # longer than the pause before the second rebuild
+    for balancer.trial_error in ["no access"] * 10 + [""] * 15:
+        balancer.handle_message(ReconcileResult("no pins"))
+        await asyncio.sleep(1)
+    assert balancer.restarts == [23]
+    assert balancer.daemon.lines == ["cannot rebuild the data plane, so the balancer process keeps running: no access"]
+    assert (6, FAILED) in balancer.daemon.news
