@@ -9,15 +9,23 @@ from tests.deployments.runner import run
 
 
 @pytest.fixture
-def check_scenario(request, namespaces):
-    """Return a function that runs a scenario. The test is an expected failure if exactly the known failures occur."""
-
-    def check(scenario):
+def require_programs(request, namespaces):
+    def require(scenario):
         kernel = ("linux.uml", "modprobe", "ipvsadm") if scenario.user_mode_kernel else ()
         for name in ("ip", "iptables-legacy", *DEPLOYMENTS[scenario.deployment].programs, *kernel):
             program(name)
         if scenario.plane == "ebpf":
             request.getfixturevalue("ebpf")
+
+    return require
+
+
+@pytest.fixture
+def check_scenario(require_programs):
+    """Return a function that runs a scenario. The test is an expected failure if exactly the known failures occur."""
+
+    def check(scenario):
+        require_programs(scenario)
         report = run(scenario)
         sys.stdout.writelines(f"== {node}\n{log}" for node, log in report.logs.items())
         details = f"python -m tests.deployments {' '.join(scenario.arguments())}\n{report}"

@@ -138,8 +138,32 @@ def blocked_stranger(site: Site, observer: Observer) -> None:
 def closed_backup(site: Site, observer: Observer) -> None:
     with observer.step("the backup's firewall closes the port", observe_s=10.0):
         site.nodes[1].machine.shell("iptables -I INPUT -p tcp --dport 80 -j DROP")
-    with observer.step("planned failover to the closed backup", detection_s=0.0, may_end=site.all_servers):
-        site.master().daemon.command("failover", site.instance)  # a refusal is correct
+    _wait_for_status(site.nodes[1], "rule 1 of chain INPUT")
+    _wait_for_status(site.nodes[0], "could not serve all clients as master")
+    with observer.step("planned failover to the closed backup"):
+        refusal = site.master().daemon.command("failover", site.instance)
+        assert refusal.returncode == 1 and "--force" in refusal.stderr, refusal
+
+
+def reboot_in_maintenance(site: Site, observer: Observer) -> None:
+    """The procedure of the guide, with two reboots. No VIP moves between the two commands."""
+    node, peer = site.nodes[:2]
+    with observer.step("the master enters maintenance", **events.handover(site)):
+        node.command("failover", "--keep")
+    observer.open_sessions()
+    since_at = peer.daemon.snapshot().vrrp.instances[0].since_at
+    for _ in range(2):
+        with observer.step("the node reboots in maintenance", observe_s=2 * MASTER_DOWN_S):
+            node.daemon.stop()
+            node.machine.power_off()
+            node.machine.power_on()
+            node.daemon.wait_for_state("BACKUP")
+            _wait_for_status(peer, "is in maintenance")
+        assert site.master() is peer
+    assert abs(peer.daemon.snapshot().vrrp.instances[0].since_at - since_at) < 1, "the VIP has moved"
+    with observer.step("the maintenance of the node ends", **events.handover(site)):
+        node.command("failover", "--back")
+        site.wait_for_election()
 
 
 def hung_vrrp_process(site: Site, observer: Observer) -> None:

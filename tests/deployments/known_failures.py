@@ -41,8 +41,6 @@ class KnownFailure:
         return violation.symptom in self.symptoms and violation.step in (*self.steps, *self.possible_steps)
 
 
-UNREPORTED_OUTAGE: Final = (Symptom.NOT_SERVED, Symptom.NOT_REPORTED)
-
 KNOWN_FAILURES: Final = (
     # -- status and repairs ------------------------------------------------------------------------------------------------
     KnownFailure(
@@ -51,10 +49,6 @@ KNOWN_FAILURES: Final = (
     KnownFailure("one successful monitor hides an outage", [Symptom.NOT_REPORTED], ["the nodes lose their default route"]),
     KnownFailure("UDP has no outage detection", [Symptom.NOT_REPORTED], ["the nodes drop UDP replies to the clients"]),
     KnownFailure("failures after the handshake are not detected", [Symptom.NOT_REPORTED], ["the servers expect a PROXY header"]),
-    KnownFailure("the status ignores servers that ipvsadm has deleted", [Symptom.NOT_REPORTED], ["ipvsadm deletes all servers"]),
-    KnownFailure(
-        "a node does not test its firewall before it serves", UNREPORTED_OUTAGE, ["planned failover to the closed backup"]
-    ),
 )
 
 

@@ -125,6 +125,10 @@ class Observer:
     def failing_clients(self) -> set[str]:
         return {attempt.client for attempt in self._recent_attempts() if not attempt.succeeded}
 
+    def failed_share(self, start: float, end: float) -> float:
+        attempts = [attempt for attempt in self._attempts_since(start) if attempt.at < end]
+        return sum(not attempt.succeeded for attempt in attempts) / len(attempts)
+
     def _known_until(self) -> float:
         """Return the time before which every attempt has its result."""
         with self._lock:

@@ -14,7 +14,7 @@ import msgspec
 
 from relevo.host import libc
 from relevo.lab.namespaces import mount_private_bpffs
-from tests.deployments import events, faults, pools, switchovers
+from tests.deployments import events, faults, pools, repairs, switchovers
 from tests.deployments.deployments import DEPLOYMENTS
 from tests.deployments.observer import Observer
 from tests.deployments.options import OPTIONS, PORT_REUSE_S
@@ -31,6 +31,7 @@ class Report(msgspec.Struct):
     steps: list[str] = []
     violations: list[Violation] = []
     timeline: list[str] = []
+    losses: list[repairs.Loss] = []
     logs: dict[str, str] = {}
     error: str = ""
     """Why the scenario could not be completed."""
@@ -55,6 +56,10 @@ def _play(scenario: Scenario, site: Site, report: Report) -> None:
     for name, option in OPTIONS.items():
         if scenario.has(name):
             option(site)
+    if scenario.without_repairs:
+        site.has_repairs = False
+        for node in site.nodes:
+            node.program = (sys.executable, "-m", "tests.deployments.without_repairs")
     site.start()
     with contextlib.closing(Observer(site)) as observer:
         report.steps = observer.steps
@@ -69,8 +74,11 @@ def _play(scenario: Scenario, site: Site, report: Report) -> None:
                 assert observer.violations, "clients fail between two events"
                 return
             observer.open_sessions()
-            (event,) = (getattr(module, name) for module in (events, faults, pools, switchovers) if hasattr(module, name))
-            event(site, observer)
+            (event,) = (
+                getattr(module, name) for module in (events, faults, pools, repairs, switchovers) if hasattr(module, name)
+            )
+            if (loss := event(site, observer)) is not None:
+                report.losses.append(loss)
 
 
 def _main(encoded: str, result_file: str) -> None:

@@ -18,10 +18,12 @@ class Scenario:
     deployment: str
     plane: str
     events: tuple[str, ...]
-    """The names of functions in ``events``, ``faults``, ``pools`` or ``switchovers``."""
+    """The names of functions in ``events``, ``faults``, ``pools``, ``repairs`` or ``switchovers``."""
     options: tuple[str, ...] = ()
     linux: str = ""
     """The version of a user-mode kernel. By default, ``ipvs`` runs on 6.1, and the other data planes on the host's kernel."""
+    without_repairs: bool = False
+    """Whether the daemons run with their automatic repairs disabled, as a reference."""
 
     @property
     def user_mode_kernel(self) -> str:
@@ -78,6 +80,7 @@ FAULT_SCENARIOS: Final = (
     *_with_fault("web", "missing_vip", "no_timestamps"),
     *_with_fault("web", "duplicate_vip"),
     *_with_fault("web", "closed_backup", "heartbeats"),
+    *_with_fault("web", "reboot_in_maintenance", "heartbeats", "sync"),
     *_with_fault("web", "deleted_servers", planes=("ipvs",)),
     *_with_fault("web", "data_plane_change", planes=("ipvs",)),
     *_with_fault("nat", "lost_route"),

@@ -16,7 +16,7 @@ from tests.deployments.clients import Client, SessionKind
 from tests.deployments.machine import Machine
 from tests.deployments.protocols import Connection
 from tests.deployments.servers import Database, Server
-from tests.support.daemon import LIMIT_S, Daemon
+from tests.support.daemon import LIMIT_S, RELEVO, Daemon
 from tests.support.network import Network
 from tests.support.waiting import wait_until
 
@@ -33,11 +33,12 @@ class Node:
     def __init__(self, machine: Machine, text: str) -> None:
         self.machine = machine
         self.text = text
+        self.program: Sequence[str] = RELEVO
         self._directory = Path(tempfile.mkdtemp(prefix=f"{machine.name}-"))
         self._directory.chmod(0o755)
 
     def start(self) -> None:
-        self.daemon = Daemon(self.machine.host, self._directory)
+        self.daemon = Daemon(self.machine.host, self._directory, self.program)
         self.daemon.run_dir = self._directory / f"run-{self.machine.boots}"  # it also identifies the eBPF pins
         self.daemon.file.write_text(self.text)
         self.daemon.start()
@@ -65,6 +66,7 @@ class Site:
         self.sessions: Sequence[SessionKind] = ()
         self.writer: Database | None = None
         """The database that has the current data. A client that reaches another one is not served."""
+        self.has_repairs = True
         self.delay_loop_s = 2
         self.round_s = 0.8
         """The interval at which each client opens new connections."""

@@ -1,0 +1,30 @@
+"""The ``relevo`` command without its automatic repairs. The workers are forked, so they inherit the patches."""
+
+from unittest.mock import AsyncMock, patch
+
+from relevo.cli.main import main
+from relevo.daemon.balancer.component import BalancerComponent
+from relevo.daemon.balancer.worker import BalancerWorker
+from relevo.daemon.watchdog import Watchdog
+from relevo.planes.ebpf.loaded_instance import Instance
+
+
+def leave_cleared_table(operations):
+    was_filled = False
+
+    def patched(worker, observed, *, shared):
+        nonlocal was_filled
+        was_filled |= bool(observed)
+        return [] if was_filled and not observed else operations(worker, observed, shared=shared)
+
+    return patched
+
+
+if __name__ == "__main__":
+    with (
+        patch.object(Watchdog, "watch", AsyncMock()),
+        patch.object(BalancerComponent, "_update_repair"),
+        patch.object(Instance, "restore_pins", return_value=False),
+        patch.object(BalancerWorker, "_operations", leave_cleared_table(BalancerWorker._operations)),
+    ):
+        main()
