@@ -6,15 +6,13 @@ import os
 import sys
 from typing import Final
 
-from relevo.observe.event_history import EventState
-
 _RED, _GREEN, _YELLOW, _CYAN = "31", "32", "33", "36"
 """ECMA-48 (SGR) foreground colours, which every terminal supports."""
 _STATES: Final = {
     _GREEN: ("MASTER", "UP", "ACTIVE", "ANNOUNCED"),
     _CYAN: ("BACKUP", "STANDBY"),
     _YELLOW: ("WARNING", "WITHHELD", "SORRY", "SORRY SERVER", "DRAIN", "MAINT", "KEPT"),
-    _RED: ("CRITICAL", "FAULT", "DOWN", "DIFFERENT", "UNREACHABLE", EventState.UNREACHABLE),
+    _RED: ("CRITICAL", "FAULT", "DOWN", "DIFFERENT", "UNREACHABLE"),
 }
 _COLOURS: Final = {state: colour for colour, states in _STATES.items() for state in states}
 

@@ -87,6 +87,18 @@ class EventState(enum.StrEnum):
     FAILED = "failed"
 
 
+EVENT_LABELS: Final[dict[str, str]] = {
+    EventState.CAUSE_FOUND: "CAUSE FOUND",
+    EventState.REACHABLE: "REACHABLE",
+    EventState.UNREACHABLE: "UNREACHABLE",
+    EventState.DUPLICATE_VIP: "DUPLICATE VIP",
+    EventState.LIMITS_ENDED: "LIMITS ENDED",
+    EventState.RESOLVED: "RESOLVED",
+    EventState.INCIDENT: "NOTICE",
+    EventState.CRASHED: "had crashed",
+}
+"""Labels for the event states whose stored names, on which programs rely, are not self-explanatory."""
+
 _SUBJECT_KINDS: Final = {
     EventKind.INSTANCE: SubjectKind.INSTANCE,
     EventKind.GROUP: SubjectKind.GROUP,

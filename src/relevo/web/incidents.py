@@ -38,6 +38,7 @@ _SIGNIFICANCE: Final = (
     (EventKind.SERVER, EventState.UP),
 )
 """The events that can be the headline of an incident without a failover, the most significant first."""
+_OUTAGES: Final = ((EventKind.SERVICE, EventState.DOWN), (EventKind.PROBLEM, EventState.CRITICAL))
 _RANKS: Final[dict[tuple[EventKind, str], int]] = {key: rank for rank, key in enumerate(_SIGNIFICANCE)}
 
 
@@ -60,6 +61,11 @@ class Incident(NamedTuple):
     @property
     def headline(self) -> Event:
         return min(self.events, key=lambda event: _RANKS.get((event.kind, event.state), len(_RANKS)))
+
+    @property
+    def outage(self) -> Event | None:
+        """The first event that shows a failure for clients. A failover in the same incident must not hide it."""
+        return next((event for event in self.events if (event.kind, event.state) in _OUTAGES), None)
 
     @property
     def similar(self) -> int:

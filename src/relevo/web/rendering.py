@@ -18,12 +18,13 @@ from jinja2 import DictLoader, Environment, StrictUndefined
 from markupsafe import Markup
 
 from relevo.host.files import release_archive
+from relevo.observe.event_history import EVENT_LABELS
 from relevo.observe.explain import format_duration
 from relevo.web import units
 from relevo.web.charts import RANGES
 from relevo.web.i18n import translate, translate_message
 from relevo.web.page_context import View
-from relevo.web.states import EVENT_LABELS, tone_of
+from relevo.web.states import tone_of
 
 
 def _iso(at: float) -> str:

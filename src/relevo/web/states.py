@@ -25,17 +25,6 @@ class Tone(enum.StrEnum):
 
 _RANKS: Final = {tone: rank for rank, tone in enumerate(Tone)}
 
-EVENT_LABELS: Final[dict[str, str]] = {
-    EventState.CAUSE_FOUND: "CAUSE FOUND",
-    EventState.REACHABLE: "REACHABLE",
-    EventState.UNREACHABLE: "UNREACHABLE",
-    EventState.DUPLICATE_VIP: "DUPLICATE VIP",
-    EventState.RESOLVED: "RESOLVED",
-    EventState.INCIDENT: "NOTICE",
-    EventState.CRASHED: "had crashed",
-}
-"""Labels for the event states whose stored names, on which programs rely, are not self-explanatory."""
-
 _STATES: Final = {
     Tone.BAD: (
         *("DOWN", "FAULT", "UNREACHABLE", "CRITICAL", "DUPLICATE VIP"),

@@ -189,7 +189,7 @@ def test_takeover_reports_outage_and_lost_connections(tmp_path: Path, monkeypatc
         assert steps.start.check_vips().startswith("127.0.43.100 on director-2")
         measured = steps.failover.crash_master()
         assert measured.startswith("director-1 is master; outage ")
-        assert measured.endswith("20 of 20 open connections lost")
+        assert measured.endswith("20 of 20 open connections lost (no connection sync is running)")
         with pytest.raises(StepFailed):
             steps.start.check_vips()
 

@@ -166,7 +166,7 @@ CASES = [  # a state, a usual state, and the sentences that only the first has
     (text("lb2", balancer={"directors": (PEER, LB2)}), [], "Health reported 2.0 s ago: -."),
     (text("lb2", balancer={"directors": (PEER, replace(LB2, level="warning", worst="no room"))}), [],
      "Health reported 2.0 s ago: warning: no room."),
-    (text("lb2", balancer={"directors": (PEER, LB2), "unreachable_directors": (SILENT,)}), [], "SILENT for 0.0 s."),
+    (text("lb2", balancer={"directors": (PEER, LB2), "unreachable_directors": (SILENT,)}), [], "UNREACHABLE for 0.0 s."),
     (real(weight=2, declared_weight=3, active=11, half_open=4, inactive=5), [],
      "UP for 1.0 s. Its weight in the data plane is 2 (configured: 3). Active connections: 7. Half-open connections: 4."),
     (real(up=False, in_plane=False, source="dns", sorry=True), [],

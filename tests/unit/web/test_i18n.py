@@ -13,7 +13,7 @@ from relevo.fsm.check import Failure
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES, SHORTER_SENTENCES, Reason
 from relevo.observe import explain, plan_text
-from relevo.observe.event_history import EventState
+from relevo.observe.event_history import EVENT_LABELS, EventState
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.observe.usage import RESOURCE_LABELS
 from relevo.web.action_forms import BUTTONS, PROMPTS
@@ -21,7 +21,6 @@ from relevo.web.i18n import CATALOGUES, LOCALE, parse_catalogue, preferred_langu
 from relevo.web.page_layout import Layout, translate_for
 from relevo.web.pages.overview import CHARTS
 from relevo.web.pages.service import SERVER_CHARTS
-from relevo.web.states import EVENT_LABELS
 from tests.unit.observe.snapshots import NOW, REFUSED, server, service
 
 DIRECTORY = Path(web.__file__).parent

@@ -111,3 +111,9 @@ def test_only_the_instance_that_causes_a_step_down_is_a_failover(previous, state
 def test_takeover_in_the_snapshot_is_another_failover_after_2_s(at, reason, count):
     snapshot = node(**router(took_over_at=at, took_over=reason))
     assert len(failovers([transition(20, "MASTER", TIMED_OUT)], snapshot, NODES)) == count
+
+
+def test_incident_with_a_failover_also_has_its_outage():
+    down = Event(number=1, at=22, kind=EventKind.SERVICE, name="shop", state=EventState.DOWN)
+    events = [transition(20, "MASTER", TIMED_OUT), server_event(21, "DOWN"), down, server_event(90, "DOWN")]
+    assert [incident.outage for incident in incidents(events, failovers(events, node(), NODES))] == [None, down]

@@ -195,7 +195,8 @@ class FailoverSteps(Steps):
         new_master = self.context.require_master()
         if lost and is_synchronised:
             raise StepFailed(f"{lost} of {OPEN_CONNECTIONS} open connections lost although connection sync is enabled")
-        return f"{new_master.name} is master; outage {gap_s * 1000:.0f} ms; {lost} of {OPEN_CONNECTIONS} open connections lost"
+        result = f"{new_master.name} is master; outage {gap_s * 1000:.0f} ms; {lost} of {OPEN_CONNECTIONS} open connections lost"
+        return f"{result} (no connection sync is running)" if lost else result
 
     def _take_over(self, master: Host, trigger: Action, bound_s: float) -> None:
         trigger()

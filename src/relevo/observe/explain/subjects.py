@@ -49,7 +49,7 @@ def _peers(snapshot: Snapshot, resolved: Resolved) -> Iterator[Explanation]:
     """Explain a peer: how long it has been unreachable, or else the health that it last reported."""
     now = snapshot.taken_at
     for peer in resolved.unreachable_peers:
-        since = Sentence("{state} for {time}.", state="SILENT", time=format_duration(now - peer.since_at))
+        since = Sentence("{state} for {time}.", state="UNREACHABLE", time=format_duration(now - peer.since_at))
         yield f"director {peer.name or peer.address}", [since]
     unreachable = {peer.address for peer in snapshot.balancer.unreachable_directors}
     for node in resolved.peers:

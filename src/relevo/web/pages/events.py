@@ -5,12 +5,11 @@ from __future__ import annotations
 import re
 from datetime import timedelta, timezone
 
-from relevo.observe.event_history import Event
+from relevo.observe.event_history import EVENT_LABELS, Event
 from relevo.observe.parse_time import period
 from relevo.observe.snapshot_filter import event_filter
 from relevo.web.event_cache import MAX_CACHED_EVENTS
 from relevo.web.page_context import Context, Page
-from relevo.web.states import EVENT_LABELS
 from relevo.web.tables import table
 
 
