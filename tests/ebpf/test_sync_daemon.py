@@ -18,9 +18,10 @@ from relevo.planes.ebpf.control_calls import SyncExport
 from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState
 from relevo.planes.ebpf.sync_daemon import BEHIND, OVERRUN, SyncDaemon
 from relevo.wire import ipvs_sync
-from relevo.wire.sync_messages import Hello, Message, ResyncEnd, verify
+from relevo.wire.sync_messages import Hello, Message, ResyncEnd, authenticate, verify
 from tests.ebpf.packets import Director, syn
 from tests.ebpf.sync_entries import entry
+from tests.support.daemon import write_key
 from tests.support.waiting import async_wait_until
 
 KEY = "a key for tests only"
@@ -172,6 +173,24 @@ def test_missing_key_file_is_a_problem_until_it_is_restored(director: Director, 
         assert str(key_file) in daemon.configure(wanted)
         Path(f"{key_file}-away").rename(key_file)
         assert daemon.configure(wanted) == ""
+
+    run(director, task(peer, key_file=str(key_file)), scenario)
+
+
+def test_key_rotation_keeps_the_session_and_accepts_the_old_key_until_it_is_removed(
+    director: Director, peer: socket.socket, key_file: Path
+) -> None:
+    new_key = str(write_key(key_file.with_name("new")))
+    signed_with_old = authenticate(Message(bytes(8), 1, 1, Hello(False, 0)), KEY.encode())
+
+    async def scenario(daemon: SyncDaemon) -> None:
+        peers = daemon._peers
+        for rejected, secondary in enumerate((str(key_file), f"{key_file}-missing", "")):
+            assert daemon.configure(replace(daemon.task, key_file=new_key, secondary_key_file=secondary)) == ""
+            daemon._verified(peers, signed_with_old, "10.2.0.9")
+            assert (daemon._peers, daemon._import.refused["bad_tag"]) == (peers, rejected)
+        daemon.configure(task(peer, key_file=str(key_file)))
+        assert daemon._peers is not peers
 
     run(director, task(peer, key_file=str(key_file)), scenario)
 

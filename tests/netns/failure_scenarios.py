@@ -368,7 +368,6 @@ SCENARIOS: dict[str, Scenario] = {
     "no key for directors": Scenario(
         lambda testbed: testbed.with_config_change(0, lambda text: text.replace("directors.key", "no.key")),
         Kind.NOT_IN_EFFECT,
-        peer="loses contact",
     ),
 }
 

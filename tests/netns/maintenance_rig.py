@@ -67,9 +67,9 @@ class DirectRoutingPair:
         self.directory = directory
         self.network = Network()
         self._key = write_key(directory / "key")
-        self.daemons = {
-            name: Daemon(self._add_host(name, address, FORWARDING), directory / name) for name, address in DIRECTORS.items()
-        }
+        self.daemons: dict[str, Daemon] = {}
+        for name, address in DIRECTORS.items():
+            self.add_director(name, address)
         self._client = self._add_host("client", "10.73.0.50", {})
         self.servers: list[RealServer] = []
         for number in range(count):
@@ -77,6 +77,9 @@ class DirectRoutingPair:
             host = self._add_host(address, address, NO_ARP_FOR_LOOPBACK)
             host.ip(f"address add {VIP}/32 dev lo")
             self.servers.append(RealServer(host, address))
+
+    def add_director(self, name: str, address: str) -> None:
+        self.daemons[name] = Daemon(self._add_host(name, address, FORWARDING), self.directory / name)
 
     def _add_host(self, name: str, address: str, sysctls: dict[str, int]) -> Host:
         host = self.network.add_host(name, sysctls)

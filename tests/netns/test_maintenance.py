@@ -110,6 +110,54 @@ def test_rolling_maintenance_of_seven_hosts_takes_two_commands_each_and_fails_no
     assert set(results) == {server.address for server in rig.servers}, results
 
 
+@pytest.mark.parametrize("plane", ["ebpf", "ipvs"], indirect=True)
+def test_starting_node_obtains_the_overrides_of_the_cluster_before_it_preempts(rig: DirectRoutingPair, plane: str) -> None:
+    def set_on_all_nodes(number: int, mode: ServerMode, *, keep: bool = False) -> None:
+        request = schema.ClusterServer("all", rig.servers[number].address, mode, keep=keep, reason="x" * schema.MAX_REASON)
+        send_request(rig.daemons["lb2"].run_dir, request)
+
+    start_pair(rig, plane)
+    set_on_all_nodes(0, ServerMode.MAINT, keep=True)
+    for number in range(2, 7):  # they need more than one response
+        set_on_all_nodes(number, ServerMode.MAINT)
+    rig.stop("lb1")
+    set_on_all_nodes(0, ServerMode.READY)
+    set_on_all_nodes(1, ServerMode.DRAIN)
+    offset = len(rig.log("lb1"))
+    rig.start("lb1", plane)
+    assert rig.log("lb1")[offset:].partition("Entering MASTER STATE")[0].count("obtained from peer") == 7
+    assert orders(rig, "lb1") == orders(rig, "lb2") == ["drain", *5 * ["maint"]]
+    assert {rig.request() for _ in rig.servers} == {rig.servers[0].address}
+    assert rig.snapshot("lb1").balancer.directors[1].differs_in == ()
+
+
+@pytest.mark.full
+@pytest.mark.usefixtures("ebpf")
+def test_third_node_joins_under_traffic_and_obtains_the_overrides(rig: DirectRoutingPair) -> None:
+    def add_third(text: str) -> str:
+        return text.replace("directors 10", "directors 10.73.0.3 10")
+
+    start_pair(rig, "ebpf")
+    master, backup = rig.daemons.values()
+    send_request(master.run_dir, schema.ClusterServer("all", rig.servers[0].address, ServerMode.MAINT))
+    wait_until(lambda: orders(rig, "lb1"), TIMEOUT_S, "the override is applied")
+    with rig.traffic() as results:
+        backup.file.write_text(add_third(backup.file.read_text()))
+        assert "edited but not loaded" in backup.command("status").stdout
+        assert backup.command("reload").returncode == 0
+        assert "differs from this node in: directors" in master.command("cluster", "status").stdout
+        master.file.write_text(add_third(master.file.read_text()))
+        assert master.command("reload").returncode == 0
+        wait_until(lambda: master.snapshot().balancer.unreachable_directors, TIMEOUT_S, "the third node is missed")
+        rig.add_director("lb3", "10.73.0.3")
+        rig.start("lb3", "ebpf", edit=lambda text: add_third(text).replace("priority 100", "priority 50"))
+        for daemon in rig.daemons.values():
+            wait_until(lambda daemon=daemon: daemon.command("cluster", "status").returncode == 0, TIMEOUT_S, "the nodes agree")
+    assert results.keys() == {server.address for server in rig.servers[1:]}
+    assert orders(rig, "lb3") == ["maint"]
+    assert [daemon.log().count("Entering MASTER STATE") for daemon in rig.daemons.values()] == [1, 0, 0]
+
+
 def test_command_for_all_nodes_reaches_the_peer_with_its_user_and_node(tmp_path: Path) -> None:
     with contextlib.closing(DirectRoutingPair(tmp_path, 2)) as rig:
         for name in DIRECTORS:
@@ -199,7 +247,7 @@ def test_captured_command_is_rejected_and_counted_also_after_restarts(rig: Direc
     with rig.network.inside("lb2"), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP) as capture:
         assert finish(rig.server_command("lb1", "all", "10.73.0.11", "drain", "--all-nodes"))[0] == 0
         capture.settimeout(TIMEOUT_S)
-        while not is_command_message(command := capture.recv(2000)[UDP_PAYLOAD_OFFSET:]):
+        while not is_command_message(command := capture.recv(2000)[UDP_PAYLOAD_OFFSET:]) or b"drain" not in command:
             pass
     assert finish(rig.server_command("lb1", "all", "10.73.0.11", "ready", "--all-nodes"))[0] == 0
     send(command, "lb1", "lb2", "replayed")

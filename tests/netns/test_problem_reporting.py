@@ -125,18 +125,19 @@ def wait_until_healthy(testbed: ScenarioRig) -> None:
 
 
 def test_host_down_in_500_services_hides_none_of_four_other_problems(testbed: ScenarioRig) -> None:
-    five = {Kind.FIFO_FAILS, Kind.CHECK_NOT_RUN, Kind.TRACKER_FAILS, Kind.ALERTS_STUCK, Kind.SERVERS_DOWN}
+    expected = {Kind.FIFO_FAILS, Kind.CHECK_NOT_RUN, Kind.TRACKER_FAILS, Kind.ALERTS_STUCK, Kind.SERVERS_DOWN}
+    expected.add(Kind.DIRECTORS_DIFFER)  # only this node has the failing check and tracker
     with host_down_and_four_problems(testbed):
         wait_until(
-            lambda: sorted(len(problem.subjects) for problem in problems(testbed)) == [1, 1, 1, 1, 500], 60, "five problems"
+            lambda: sorted(len(problem.subjects) for problem in problems(testbed)) == [1, 1, 1, 1, 1, 500], 60, "six problems"
         )
-        assert kinds(testbed) == five
-        for kind in five:
+        assert kinds(testbed) == expected
+        for kind in expected:
             alert = {Kind.SERVERS_DOWN: "RelevoServersDown", Kind.ALERTS_STUCK: "RelevoAlertsWait"}.get(kind, "RelevoProblem")
             sys.stdout.write(
                 ROW.format("500 and four", *check_outputs(testbed, Scenario(host_down_and_four_problems, kind, alert)))
             )
-        assert len(testbed.relevo("status", "--problems").stdout.splitlines()) <= 11
+        assert len(testbed.relevo("status", "--problems").stdout.splitlines()) <= 1 + 2 * len(expected)
 
 
 def test_advert_loss_problem_survives_a_worker_restart_and_clears_with_its_cause(testbed: ScenarioRig) -> None:

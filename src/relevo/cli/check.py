@@ -22,7 +22,9 @@ from relevo.config.tools.lint import (
     sorry_servers_without_proxy_header,
 )
 from relevo.config.tools.lint_connection_sync import lost_connections
+from relevo.config.tools.lint_text import note_unmatched_id, warn_if_empty
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
+from relevo.host.files.host_facts import collect_host_facts
 from relevo.model import Configuration
 from relevo.observe.legacy_json_keys import with_legacy_keys
 from relevo.observe.redacted_config import without_secrets
@@ -80,6 +82,7 @@ def check(
     for model_diagnostic in *likely_mistakes(compiled.configuration, positions, plane), *blockers:
         model_diagnostic.add_to(compiled.diagnostics, positions, file)
     compiled.diagnostics.release_likely_mistakes()
+    warn_if_empty(file, compiled.diagnostics)
     diagnostics = compiled.diagnostics.in_order()
     status = _exit_status(diagnostics, strict=strict)
     notices += [*lost_connections(compiled.configuration, plane), *keepalived_differences(compiled.configuration)]
@@ -89,6 +92,7 @@ def check(
     notices += settings_shared_by_ports(compiled.configuration, plane)
     for model_diagnostic in notices:  # added after the status is computed, so they never fail --strict
         model_diagnostic.add_to(compiled.diagnostics, positions, file)
+    note_unmatched_id(compiled.sources, collect_host_facts(file, config_id).config_id, compiled.diagnostics)
     diagnostics = compiled.diagnostics.in_order()
     if as_json or as_sarif:
         from relevo.config.tools.diagnostics_export import diagnostic_as_dict, sarif

@@ -28,7 +28,12 @@ from relevo.observe.explain import format_duration
 from relevo.observe.snapshot import DirectorPeerSnapshot
 
 EXIT_DIFFERENT = 1
-"""Exit status if the nodes differ in their configured virtual servers or their data plane tables."""
+"""Exit status if the nodes differ, or if one is unreachable."""
+_COMPARE_FILES = "configurations differ; compare them with relevo pair"
+_ADVICE = {
+    "keys": "keys differ; complete the current step of the key rotation on every node",
+    "overrides": "overrides differ; repeat the relevo server command with --all-nodes",
+}
 
 
 @click.group()
@@ -43,7 +48,7 @@ def status(as_json: bool, run_dir: str | None) -> None:
     """Show each node's announced routes, its share of new connections, and whether its configuration and data plane table match
     those of its peers.
 
-    Exit 1 if the nodes differ.
+    The sections in which a peer differs are named below it. Exit 1 if the nodes differ, or if one is unreachable.
     """
     snapshot = request_daemon(run_dir, schema.Status()).require("director")
     nodes = snapshot.balancer.directors
@@ -51,6 +56,7 @@ def status(as_json: bool, run_dir: str | None) -> None:
         raise ControlError(
             "this node has no known peers", hint="list the addresses of all nodes under `directors` in global_defs"
         )
+    differing = {section for node in nodes[1:] for section in node.differences_from(nodes[0])}
     if as_json:
         echo(json_of(nodes))
     else:
@@ -59,14 +65,14 @@ def status(as_json: bool, run_dir: str | None) -> None:
         for unreachable in snapshot.balancer.unreachable_directors:
             state = f"{state_text('UNREACHABLE')} for {format_duration(snapshot.taken_at - unreachable.since_at)}"
             echo(f"{unreachable.name or '-':<20} {unreachable.address:<16} {state}", styled=True)
-        if len({node.services for node in nodes}) > 1:
-            echo("! configurations differ in virtual servers, real servers or weights; compare them with relevo pair", err=True)
-        elif len({node.table for node in nodes}) > 1:
+        for advice in sorted({_ADVICE.get(section, _COMPARE_FILES) for section in differing}):
+            echo(f"! {advice}", err=True)
+        if not differing and len({node.table for node in nodes}) > 1:
             echo(
                 "! server state differs between nodes: a health check fails, or an override is set, on only some of them",
                 err=True,
             )
-    if len({(node.services, node.table) for node in nodes}) > 1:
+    if differing or snapshot.balancer.unreachable_directors or len({(node.services, node.table) for node in nodes}) > 1:
         raise SystemExit(EXIT_DIFFERENT)
 
 
@@ -85,6 +91,10 @@ def _lines(nodes: tuple[DirectorPeerSnapshot, ...], now: float) -> list[str]:
         out.append(f"{node.name:<20} {node.address or '-':<16} {numbers}  {file} {table} {last_seen}")
         if health := _health_line(node):
             out.append(f"  {health}")
+        if sections := node.differences_from(nodes[0]):
+            out.append(f"  differs from this node in: {', '.join(sections)}")
+        elif node.address and node.differs_in is None:
+            out.append("  only its virtual servers and weights are compared: it does not report its other settings")
     return out
 
 

@@ -315,7 +315,7 @@ def _plan_cluster(
 
 def _missing_keys(model: Configuration) -> frozenset[str]:
     """Return the key files that cannot be read. A test host usually does not have the keys of the real cluster."""
-    paths = (*model.key_files(), *model.advert_key_files(), model.directors.key_file, model.bgp.key_file if model.bgp else "")
+    paths = (*model.key_files().values(), *model.advert_key_files(), model.bgp.key_file if model.bgp else "")
     return frozenset(path for path in paths if path and not os.access(path, os.R_OK))
 
 

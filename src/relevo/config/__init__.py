@@ -5,10 +5,11 @@
 
 from relevo.config.compile import Compiled, compile_text
 from relevo.config.text.diagnostics import STATUS_UNREADABLE, Diagnostic, Diagnostics, Severity, exit_status, render
-from relevo.config.text.includes import Included, Reader
+from relevo.config.text.includes import Reader
 from relevo.config.text.macro_definitions import HostEnvironment
 from relevo.config.text.position import Position, PositionIndex, Step, StepKind
 from relevo.config.text.preprocess import flatten
+from relevo.model.included_file import Included
 
 __all__ = [
     "STATUS_UNREADABLE",

@@ -33,6 +33,9 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.daemon import balancer, bgp, dbus, discovery, mail, proxy, snmp, vrrp, web
+from relevo.daemon.cluster.keys import ClusterKeys
+from relevo.daemon.cluster.peer_overrides import PeerOverrides
+from relevo.daemon.cluster.publish_digests import DigestPublisher
 from relevo.daemon.component import ComponentSpec
 from relevo.daemon.config.compiler_process import COMPILER
 from relevo.daemon.config.scheduled_reload import ScheduledReload
@@ -63,6 +66,7 @@ COMPONENTS: Final = (
     ComponentSpec("firewall", Firewall),  # its rules must stay until their VIPs are removed
     ComponentSpec("protection", ProtectionProblems),
     ComponentSpec("trackers", TrackersComponent),  # the balancer and VRRP processes start with its values
+    ComponentSpec("keys", ClusterKeys),  # the balancer and VRRP processes receive them
     dbus.ENTRY,  # stops after the VRRP process, whose last states it signals
     snmp.ENTRY,  # stops after the VRRP and balancer processes, whose last traps it sends
     web.ENTRY,
@@ -71,6 +75,8 @@ COMPONENTS: Final = (
     balancer.ENTRY,  # services stop after the VIPs are released: until a peer has them, clients still come here
     ComponentSpec("firewall monitor", FirewallMonitor),
     vrrp.ENTRY,
+    ComponentSpec("section digests", DigestPublisher),  # after the keys and the overrides have been loaded
+    ComponentSpec("peer overrides", PeerOverrides),
     discovery.ENTRY,
     bgp.ENTRY,  # routes are withdrawn before their services stop
     ComponentSpec("problems", ProblemsComponent),  # last: its snapshot includes problems that the others raise during theirs

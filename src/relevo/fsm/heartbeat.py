@@ -140,12 +140,23 @@ class HeartbeatMachine:
 
     def __init__(self, own: str, peers: Iterable[str], key: bytes, random_fraction: float, now: float) -> None:
         self._own = own
-        self._key = key
+        self._key, self._secondary_key = key, b""
         self._origin = random_fraction * ORIGIN_RANGE_S
         self._started_at = now
         self._clock = 0.0  # as sent in the last heartbeat
         self._statuses: tuple[InstanceStatus, ...] = ()
-        self._peers = {address: _Peer(PeerLiveness(address, Liveness.LOST), heartbeat_at=now) for address in peers}
+        self._peers: dict[str, _Peer] = {}
+        self.set_peers(peers, now)
+
+    def set_keys(self, key: bytes, secondary_key: bytes) -> None:
+        """Sign with ``key``, and accept both. A peer with neither key is lost, and keeps its last statuses."""
+        self._key, self._secondary_key = key, secondary_key
+
+    def set_peers(self, addresses: Iterable[str], now: float) -> list[PeerLiveness]:
+        """Add and remove peers. Report each removed peer that has sent heartbeats as lost, without its statuses."""
+        ended, known = self.end(), self._peers
+        self._peers = {each: known.get(each) or _Peer(PeerLiveness(each, Liveness.LOST), heartbeat_at=now) for each in addresses}
+        return [status for status in ended if status.address not in self._peers]
 
     # -- sending -----------------------------------------------------------------------------------------------
 
@@ -206,7 +217,7 @@ class HeartbeatMachine:
         peer = self._peers.get(source)
         if peer is None:
             return []
-        message = heartbeat.decode(payload, self._key, source, self._own)
+        message = heartbeat.decode(payload, self._key, source, self._own, self._secondary_key)
         if message is None or 0 <= peer.accepted_clock - message.clock < _SAME_RUN_S:  # forged, duplicated or reordered
             return []
         previous = peer.status

@@ -38,7 +38,15 @@ class ReadActivity(msgspec.Struct, frozen=True, array_like=True, tag="activity")
     mode: ServerMode
 
 
-PeerOperation = SetOverride | ReadActivity
+class ReadOverrides(msgspec.Struct, frozen=True, array_like=True, tag="overrides"):
+    """Return the next overrides that were given for all nodes, ``after`` this service and server; none after the last."""
+
+    TIMEOUT_S: ClassVar[float] = 4.0
+
+    after: tuple[str, str] = ("", "")
+
+
+PeerOperation = SetOverride | ReadActivity | ReadOverrides
 
 
 class AgedOverride(msgspec.Struct, frozen=True, array_like=True):

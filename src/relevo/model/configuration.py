@@ -189,6 +189,7 @@ class GlobalDefs(msgspec.Struct, frozen=True, kw_only=True):
     mark_chain: MarkChain | None = None
     """The settings of ``nftables_ipvs``; ``None`` without that keyword."""
     directors: Directors = Directors()
+    secondary_key_file: str = ""
 
     @property
     def effective_fence_timeout_s(self) -> float:
@@ -287,10 +288,15 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
         secrets = (secret for server in self.possible_servers() for check in server.checks for secret in check.secrets)
         return tuple({secret.file: None for secret in secrets if secret.file})  # deduplicated
 
-    def key_files(self) -> tuple[str, ...]:
-        """Return the path of the key file for connection sync, if there is one."""
+    def key_files(self) -> dict[str, str]:
+        """Return the paths of the keys for the messages between Relevo nodes, by keyword."""
         daemon = self.global_defs.lvs_sync_daemon
-        return (daemon.key_file,) if daemon is not None and daemon.key_file else ()
+        files = {
+            "directors_key": self.directors.key_file,
+            "lvs_sync_key": "" if daemon is None else daemon.key_file,
+            "secondary_key": self.global_defs.secondary_key_file,
+        }
+        return {keyword: file for keyword, file in files.items() if file}
 
     def advert_key_files(self) -> tuple[str, ...]:
         """Return the paths of the key files for signing adverts."""

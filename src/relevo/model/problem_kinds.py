@@ -179,9 +179,9 @@ class Kind(enum.StrEnum):
     """The clocks of two nodes differ by more than half of the time window of ``auth_hmac``."""
     KERNEL_REJECTED = "kernel_refuses", "was rejected by the kernel", "fix the cause; the operation is retried automatically"
     """The kernel rejected an address, route, rule, interface setting or socket, for example because a gateway is unreachable."""
-    DIRECTORS_DIFFER = "directors_differ", "has different virtual servers from this node"
-    """A configuration change was applied on only some of the nodes. Compare the nodes with ``relevo cluster status``, then deploy
-    the same virtual servers to all of them and reload."""
+    DIRECTORS_DIFFER = "directors_differ", "has different settings from this node"
+    """A change was applied on only some of the nodes; the reason names the sections. Compare the files with ``relevo pair``, and
+    reload the corrected ones. For ``overrides``, repeat the ``relevo server`` command with ``--all-nodes``."""
     PEER_UNREACHABLE = "director_silent", "is unreachable and may not take over if this node fails"
     """A peer listed in ``directors`` is down, is isolated from this node, or uses a different key. Check that Relevo is running
     on the peer and that the nodes can reach each other."""

@@ -469,6 +469,7 @@ class SyncTask(msgspec.Struct, frozen=True, kw_only=True):
     ports: int = 1
     peers: tuple[str, ...] = ()
     key_file: str = ""
+    secondary_key_file: str = ""
     masters: frozenset[str] = frozenset()
     """The VRRP instances of which this node is master. Connections move to a peer with each of them."""
     vrrp_interfaces: frozenset[str] = frozenset()

@@ -177,6 +177,8 @@ class ServerOverride(msgspec.Struct, frozen=True):
     """Reason given for the override; may be empty."""
     identity: str = ""
     """Stable identity of a group or firewall mark service, whose name can change on reload; empty for other services."""
+    all_nodes: bool = False
+    """Whether the override was given for all nodes. A starting node obtains such overrides from its peers."""
 
     def __str__(self) -> str:
         return f"weight {self.weight}" if self.mode is ServerMode.WEIGHT else self.mode.value

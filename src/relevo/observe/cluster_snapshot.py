@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec import UNSET
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from relevo.node.vrrp.hello_exchange import HelloSender
 from relevo.node.vrrp.peer_table import PeerTable
@@ -18,11 +20,16 @@ def unreachable_peers(table: PeerTable, offset: float) -> tuple[UnreachableDirec
     )
 
 
-def members(sender: HelloSender, table: PeerTable, now: float, offset: float) -> tuple[DirectorPeerSnapshot, ...]:
-    """Return this node and all reachable peers."""
-    rows, hellos = table.rows, sorted(table.hellos(now).items())
-    peers = (_node(address, hello, rows[address].since + offset) for address, hello in hellos)
-    return (_node("", sender.describe(now), now + offset), *peers)
+def members(
+    sender: HelloSender, table: PeerTable, now: float, offset: float, keys: Sequence[bytes] = (b"",)
+) -> tuple[DirectorPeerSnapshot, ...]:
+    """Return this node and all reachable peers. ``keys`` are those with which a peer may sign."""
+    nodes = [_node("", sender.describe(now), now + offset)]
+    for address, hello in sorted(table.hellos(now).items()):
+        peer = _node(address, hello, table.rows[address].since + offset)
+        differing = sender.sections.differing(hello.sections, keys)
+        nodes.append(peer if differing is None else replace(peer, differs_in=tuple(map(str, differing))))
+    return tuple(nodes)
 
 
 def _node(address: str, hello: Hello, heard_at: float) -> DirectorPeerSnapshot:

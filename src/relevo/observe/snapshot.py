@@ -623,6 +623,15 @@ class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the node could serve clients as master; ``None`` if it does not report that."""
     heard_at: float
     """When the last message from the node was received."""
+    differs_in: tuple[str, ...] | None = None
+    """Sections in which the node differs from the local node, such as ``checks``; null for the local node and for a release
+    that does not report its sections."""
+
+    def differences_from(self, local: DirectorPeerSnapshot) -> tuple[str, ...]:
+        """Return ``differs_in``, or the result of comparing ``services``, which every release reports."""
+        if self.differs_in:
+            return self.differs_in
+        return () if local.services in ("", self.services) else ("virtual_server",)  # empty until the balancer has started
 
     @property
     def maintenance(self) -> tuple[str, ...]:
@@ -827,6 +836,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """When the active configuration was loaded."""
     reload_error: str = ""
     """Why the last reload was rejected; empty if it succeeded."""
+    edited_files: tuple[str, ...] = ()
+    """Configuration files that differ from the loaded text. The next reload or restart reads them."""
     state_error: str = ""
     """Why the state directory cannot be written; empty if it can."""
     cluster_commands: bool = False

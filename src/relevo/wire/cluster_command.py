@@ -9,12 +9,13 @@ byte 0xc1 starts no MessagePack value, so a hello and a command cannot be mistak
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable
 from typing import Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
-from relevo.model.cluster_commands import Outcome, PeerOperation
+from relevo.model.cluster_commands import AgedOverride, Outcome, PeerOperation
 from relevo.wire.hello import MAX_HELLO, truncate
 from relevo.wire.signed_hello import TAG_SIZE, sign, verify
 
@@ -75,6 +76,19 @@ def fits(operation: PeerOperation) -> bool:
     return len(_encode(operation)) <= MAX_OPERATION
 
 
+def first_page(overrides: Iterable[AgedOverride]) -> tuple[AgedOverride, ...]:
+    """Return as many overrides as fit in a response, but at least one: an empty page would end the list."""
+    page: list[AgedOverride] = []
+    for aged in overrides:
+        override = aged.override
+        override = replace(override, by=truncate(override.by, MAX_TEXT), reason=truncate(override.reason, MAX_TEXT))
+        extended = [*page, AgedOverride(override, aged.age_s)]
+        if page and len(_encode(extended)) > MAX_OPERATION:
+            break
+        page = extended
+    return tuple(page)
+
+
 def encode(message: Command | CommandResponse, key: bytes, sender: str, receiver: str) -> bytes:
     """Return the signed datagram for a message; ``sender`` and ``receiver`` are IP addresses."""
     if isinstance(message, CommandResponse):
@@ -83,9 +97,11 @@ def encode(message: Command | CommandResponse, key: bytes, sender: str, receiver
     return sign(_MARKER + _encode(message), key, sender, receiver)
 
 
-def decode(data: bytes, key: bytes, sender: str, receiver: str) -> Command | CommandResponse | Rejection:
+def decode(
+    data: bytes, key: bytes, sender: str, receiver: str, secondary_key: bytes = b""
+) -> Command | CommandResponse | Rejection:
     """Return the message in a datagram, or the reason for rejecting it."""
-    if not key or (body := verify(data, key, sender, receiver)) is None:
+    if not key or (body := verify(data, key, sender, receiver, secondary_key)) is None:
         return Rejection.UNAUTHENTICATED
     try:
         message: Command | CommandResponse = _decode(body.removeprefix(_MARKER))

@@ -104,11 +104,11 @@ def encode(heartbeat: HeartbeatMessage, key: bytes, sender: str, receiver: str) 
     return sign(_encode(heartbeat), key, sender, f"{receiver}:{PORT}")
 
 
-def decode(data: bytes, key: bytes, sender: str, receiver: str) -> HeartbeatMessage | None:
+def decode(data: bytes, key: bytes, sender: str, receiver: str, secondary_key: bytes = b"") -> HeartbeatMessage | None:
     """Return the heartbeat in a datagram; ``None`` if it is malformed or signed with a different key."""
     from relevo.wire.signed_hello import verify
 
-    body = verify(data, key, sender, f"{receiver}:{PORT}")
+    body = verify(data, key, sender, f"{receiver}:{PORT}", secondary_key)
     try:
         return None if body is None else _decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # without a key, any host can send one

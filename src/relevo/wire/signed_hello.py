@@ -45,11 +45,11 @@ def encode(hello: Hello, key: bytes, sender: str, receiver: str) -> bytes:
     return sign(body, key, sender, receiver)
 
 
-def decode(data: bytes, key: bytes, sender: str, receiver: str) -> Hello | str:
+def decode(data: bytes, key: bytes, sender: str, receiver: str, secondary_key: bytes = b"") -> Hello | str:
     """Return the hello in a datagram, or the reason for rejecting it."""
     if len(data) > MAX_HELLO:
         return "too long"
-    if (body := verify(data, key, sender, receiver)) is None:
+    if (body := verify(data, key, sender, receiver, secondary_key)) is None:
         return "another key"
     # Without a key, any host can have sent this.
     try:
@@ -63,10 +63,12 @@ def sign(body: bytes, key: bytes, sender: str, receiver: str) -> bytes:
     return _tag(body, key, sender, receiver) + body
 
 
-def verify(data: bytes, key: bytes, sender: str, receiver: str) -> bytes | None:
-    """Return the body after the tag; ``None`` if the tag is wrong."""
+def verify(data: bytes, key: bytes, sender: str, receiver: str, secondary_key: bytes = b"") -> bytes | None:
+    """Return the body after the tag; ``None`` if the tag matches neither key."""
     tag, body = data[:TAG_SIZE], data[TAG_SIZE:]
-    return body if hmac.compare_digest(tag, _tag(body, key, sender, receiver)) else None
+    keys = (key, secondary_key) if secondary_key else (key,)  # an empty key accepts unsigned messages
+    is_authentic = any(hmac.compare_digest(tag, _tag(body, each, sender, receiver)) for each in keys)
+    return body if is_authentic else None
 
 
 def _tag(body: bytes, key: bytes, sender: str, receiver: str) -> bytes:

@@ -13,7 +13,7 @@ from relevo.observe.snapshot import DirectorPeerSnapshot, UnreachableDirectorSna
 from tests.unit.observe.snapshots import NOW, node
 
 OWN = DirectorPeerSnapshot(name="lb1", services="3f9a0c11", table="77ab01de", routes=2, heard_at=NOW)
-OTHER = replace(OWN, name="lb2", address="192.0.2.2", heard_at=NOW - 5)
+OTHER = replace(OWN, name="lb2", address="192.0.2.2", heard_at=NOW - 5, differs_in=())
 
 
 def status(monkeypatch: pytest.MonkeyPatch, *options: str, **balancer: object) -> Result:
@@ -25,7 +25,7 @@ def test_minority_digest_is_marked(monkeypatch: pytest.MonkeyPatch) -> None:
     directors = (
         replace(OWN, rate=100.0, services="0badf11e", level="ok", masters=("VI_1", "VI_2")),
         replace(OTHER, rate=300.0, table="90c2217f", level="warning", problems=1, worst="a server is down"),
-        replace(OTHER, name="lb3", level="critical", problems=3, worst="a service is down"),
+        replace(OTHER, name="lb3", differs_in=("real_server", "checks"), level="critical", problems=3, worst="a service is down"),
     )
     silent = (UnreachableDirectorSnapshot(address="192.0.2.4", since_at=NOW - 7),)
     assert status(monkeypatch, directors=directors, unreachable_directors=silent).stdout.splitlines() == [
@@ -34,14 +34,17 @@ def test_minority_digest_is_marked(monkeypatch: pytest.MonkeyPatch) -> None:
         "  master of VI_1, VI_2; all is well",
         "lb2                  192.0.2.2             2   75 %      300  3f9a0c11   90c2217f!  5.0 s ago",
         "  WARNING a server is down",
+        "  differs from this node in: virtual_server",
         "lb3                  192.0.2.2             2    0 %        0  3f9a0c11   77ab01de   5.0 s ago",
         "  CRITICAL a service is down (and 2 more)",
+        "  differs from this node in: real_server, checks",
         "-                    192.0.2.4        UNREACHABLE for 7.0 s",
     ]
 
 
 @pytest.mark.parametrize(
-    ("other", "exit_status"), [(OTHER, 0), (replace(OTHER, table="0"), 1), (replace(OTHER, services="0"), 1)]
+    ("other", "exit_status"),
+    [(OTHER, 0), (replace(OTHER, table="0"), 1), (replace(OTHER, services="0"), 1), (replace(OTHER, differs_in=("keys",)), 1)],
 )
 def test_exit_status_is_1_if_the_nodes_differ(
     monkeypatch: pytest.MonkeyPatch, other: DirectorPeerSnapshot, exit_status: int
@@ -54,11 +57,24 @@ def test_idle_nodes_of_an_older_release_show_no_share_and_no_health(monkeypatch:
     assert [line.split()[3] for line in status(monkeypatch, directors=(OWN, OTHER)).stdout.splitlines()] == ["share", "-", "-"]
 
 
+def test_exit_status_is_1_if_a_node_is_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
+    unreachable = (UnreachableDirectorSnapshot(address="192.0.2.4", since_at=NOW),)
+    assert status(monkeypatch, directors=(OWN, OTHER), unreachable_directors=unreachable).exit_code == 1
+
+
+def test_peer_without_section_digests_is_marked_as_partly_compared(monkeypatch: pytest.MonkeyPatch) -> None:
+    done = status(monkeypatch, directors=(OWN, replace(OTHER, differs_in=None)))
+    assert (done.exit_code, done.stdout.count("does not report its other settings")) == (0, 1)
+
+
 def test_node_without_peers_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "no known peers" in str(status(monkeypatch).exception)
 
 
-@pytest.mark.parametrize(("changes", "start"), [({}, ""), ({"table": "0"}, "! server st"), ({"services": "0"}, "! configura")])
+@pytest.mark.parametrize(
+    ("changes", "start"),
+    [({}, ""), ({"table": "0"}, "! server st"), ({"services": "0"}, "! configura"), ({"differs_in": ("keys",)}, "! keys diff")],
+)
 def test_difference_is_explained_on_stderr(monkeypatch: pytest.MonkeyPatch, changes: dict[str, str], start: str) -> None:
     assert status(monkeypatch, directors=(OWN, replace(OTHER, **changes))).stderr[:11] == start
 

@@ -34,7 +34,13 @@ UNTIDY = TIDY.replace("    ", "\t").replace("priority ", "priority   ").replace(
 @pytest.fixture(autouse=True)
 def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    texts = {"empty": "", "tidy": TIDY, "untidy": UNTIDY, "other": TIDY.replace("51", "52"), "wrong": f"{TIDY}@lb1 nonsense\n"}
+    texts = {
+        "idle": "global_defs {\n}\n",
+        "tidy": TIDY,
+        "untidy": UNTIDY,
+        "other": TIDY.replace("51", "52"),
+        "wrong": f"{TIDY}@lb1 nonsense\n",
+    }
     for name, text in texts.items():
         Path(name).write_bytes(text.encode())
 
@@ -52,8 +58,8 @@ def run(line: str) -> Result:
         ("check --offline tidy", 0, "1 VRRP instance", ""),
         ("check --offline -i lb1 wrong", 5, "1 warning", "nonsense"),
         ("check --offline -i lb1 -q wrong", 5, "", ""),
-        ("check --offline -q empty", 0, "", ""),
-        ("check --offline -q --strict empty", 5, "", ""),
+        ("check --offline -q idle", 0, "", ""),
+        ("check --offline -q --strict idle", 5, "", ""),
         ("check --offline -q --strict tidy", 0, "", ""),
         ("check --offline --sarif tidy", 0, '"version":"2.1.0"', ""),
         ("fmt --check tidy", 0, "", ""),

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from relevo.daemon.child_process import Process
+from relevo.daemon.cluster.keys import ClusterKeys
 from relevo.daemon.component import Daemon
 from relevo.daemon.ipc_channel import PendingRequests
 from relevo.daemon.options import Options
@@ -16,13 +17,14 @@ from relevo.planes.registry import Choice
 
 
 class FakeDaemon(Daemon):
-    """A fake supervisor. ``find`` always returns ``other``."""
+    """A fake supervisor. ``find`` returns ``other`` for every component except the keys."""
 
     def __init__(self, directory: Path, other: Any = None) -> None:
         super().__init__(Options("-", directory, directory), Configuration())
         self.plane = Choice("memory", "")
         self.starting = False
         self.other = other
+        self.keys = ClusterKeys(self)
         self.lines: list[str] = []
         self.news: list[Any] = []
         self.reloads = 0
@@ -36,7 +38,7 @@ class FakeDaemon(Daemon):
             self.news.append(event)
 
     def find(self, kind: type[Any]) -> Any:
-        return self.other
+        return self.keys if kind is ClusterKeys else self.other
 
     def reload(self, *, previous: bool = False) -> Any:
         self.reloads += 1

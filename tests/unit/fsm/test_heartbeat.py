@@ -272,3 +272,16 @@ def test_heartbeat_with_extra_fields_of_later_release_is_decoded():
     body = msgspec.msgpack.encode([1.0, 2.0, 0.0, True, False, [[1, A, 150, True, False, "", None, None, "", "new"]], "new"])
     message = signed_hello.sign(body, KEY, A, f"{B}:{heartbeat.PORT}")
     assert heartbeat.decode(message, KEY, A, B) == HeartbeatMessage(1.0, 2.0, 0.0, True, False, MASTER)
+
+
+def test_secondary_key_is_accepted_and_a_master_with_neither_key_stays_known():
+    pair = Pair().run(0.3)
+    pair.changes.clear()
+    pair.a.set_keys(KEY, b"new")
+    pair.b.set_keys(b"new", KEY)
+    assert pair.b.set_peers([A, "192.0.2.77"], pair.now) == []
+    assert pair.run(0.6).changes == []
+    pair.b.set_keys(b"new", b"")
+    lost = pair.run(0.7).changes[-1]
+    assert (lost.liveness, lost.statuses) == (Liveness.LOST, MASTER)
+    assert pair.b.set_peers([], pair.now) == [PeerLiveness(A, Liveness.LOST)]

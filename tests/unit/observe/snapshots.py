@@ -181,7 +181,7 @@ PROBLEMS = {  # a snapshot, and the level, kind, text, age and suggested command
      node(**router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=-5, value=0, contribution=-5),))),
      "warning tracker_fails | VI_1 has a failed tracker: vrrp_script chk failed | relevo explain VI_1"),
     "nodes have different services": (node(balancer={"directors": (PEER, replace(PEER, name="node-2", services="b"))}),
-     "warning directors_differ | director node-2 has different virtual servers from this node | relevo cluster status"),
+     "warning directors_differ | director node-2 has different settings from this node: virtual_server | relevo cluster status"),
 }  # fmt: skip
 # The remaining kinds cannot be derived from the snapshot; components raise them.
 PROBLEMS |= {

@@ -94,6 +94,15 @@ DIRECTORS_KEY: Final = Keyword(
     default_text="none",
     since=RELEVO_ONLY,
 )
+SECONDARY_KEY: Final = Keyword(
+    "secondary_key",
+    secret_file("key"),
+    "file with a second key for key rotation: the node accepts it in addition to `directors_key`, `lvs_sync_key` and the `key` "
+    "of `bgp`, but never signs with it",
+    target="secondary_key_file",
+    default_text="none",
+    since=RELEVO_ONLY,
+)
 HEARTBEAT_TIMEOUT: Final = Keyword(
     "heartbeat_timeout",
     seconds_or_off(HEARTBEAT_TIMEOUT_S, 3600, "a timeout"),
@@ -160,6 +169,7 @@ GLOBAL_DEFS: Final = Block(
         DEFAULT_INTERFACE,
         DIRECTORS,
         DIRECTORS_KEY,
+        SECONDARY_KEY,
         HEARTBEAT_TIMEOUT,
         WITNESS,
         NO_QUORUM_POLICY,

@@ -10,10 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-import msgspec
-
 from relevo.config.text.diagnostics import Diagnostics, Severity
 from relevo.config.text.tokenizer import Brace, Line, Quoted, without_comment
+from relevo.model.included_file import Included
 
 MAX_INCLUDE_DEPTH: Final = 32
 """Deeper nesting of includes is treated as a loop. keepalived has a similar limit."""
@@ -34,15 +33,6 @@ INCLUDES: Final = {
     "includea": FAILURES,
 }
 """The failures that are fatal for each keyword. Other failures are warnings."""
-
-
-class Included(msgspec.Struct, frozen=True):
-    """A file that an ``include`` names, with its ``text`` or an ``error``. ``missing``: nothing matches ``path``."""
-
-    path: str
-    text: str = ""
-    error: str = ""
-    missing: bool = False
 
 
 Reader = Callable[[str, str], list[Included]]

@@ -25,6 +25,7 @@ from relevo.config.text.unbalanced_braces import MAX_BLOCK_DEPTH, Grammar, Repai
 
 MAX_STATEMENTS: Final = 4_000_000
 """Statements in all files: enough for 400 000 real servers, in less than 2 GB of memory."""
+EMPTY_FILE: Final = "the file is empty"
 
 
 class Statement(msgspec.Struct, eq=False, gc=False):
@@ -124,7 +125,7 @@ class _Parser:
             self.diagnostics.add(Severity.ERROR, opener.position(), message, "add a '}' after its last line", opener.keyword)
             self.diagnostics.truncation_reason = self.diagnostics.truncation_reason or f"{opener.position()}: {message}"
         if not self.count and not self.diagnostics.too_large:
-            self.diagnostics.truncation_reason = "the file is empty"
+            self.diagnostics.truncation_reason = EMPTY_FILE
 
     def _never_closed(self) -> list[Statement]:
         return [opener for _, opener in self.open_blocks]

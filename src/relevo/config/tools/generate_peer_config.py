@@ -31,7 +31,7 @@ from relevo.config.text.expansion_map import ExpandedLine
 from relevo.config.text.includes import Reader
 from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
 from relevo.config.text.parse_tree import Statement, parse
-from relevo.config.text.position import PositionIndex
+from relevo.config.text.position import Position, PositionIndex
 from relevo.config.text.tokenizer import words as split_words
 from relevo.config.tools.lint_weights import ineffective_weights
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
@@ -82,6 +82,10 @@ def generate_peer(
     peer = compile_text(peer_text, file, reader, environment=environment).configuration
     for diagnostic in _weight_diagnostics(own, peer):
         diagnostic.add_to(diagnostics, positions, file)
+    if len(own.directors.addresses) > 2:
+        message = "the cluster has more than two nodes, but the generated file always has the second node's settings"
+        hint = "for a further node, change router_id, priority and its own addresses; then pass all files to relevo pair"
+        diagnostics.add(Severity.NOTE, positions.of("global_defs", "directors") or Position(file, 1), message, hint, "directors")
     return PeerConfig(peer_text, diagnostics, _suggest_directors(own))
 
 

@@ -1,18 +1,19 @@
-"""Compares the configurations of two nodes, and reports settings that must match but do not.
+"""Compares the configurations of the nodes two by two, and reports settings that must match but do not.
 
 A diagnostic points into the second file, and gives the value and the line in the first::
 
     b.conf:7: error: virtual_router_id of 'VI_1' is 52 here but 51 at a.conf:7: the nodes ignore each other's adverts …
 
 Each file is valid by itself. ``model.shared_settings`` lists the settings that must agree. This module pairs the blocks of the two
-files, applies that table, and checks what must differ: priorities, router IDs and the nodes' own addresses.
+files, applies that table, and checks what must differ: priorities, router IDs and the nodes' own addresses. For nodes with
+``directors``, it also reports what the running nodes would (``model.compared_settings``).
 """
 
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator
-from itertools import chain
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import combinations
 from typing import Final, Generic, TypeVar
 
 import msgspec
@@ -23,12 +24,15 @@ from relevo.config.text.position import Position, PositionIndex
 from relevo.config.tools.lint_weights import ineffective_weights
 from relevo.config.tools.own_addresses import own_addresses
 from relevo.model import Configuration, VrrpInstance, shared_settings
+from relevo.model.compared_settings import Section, compared_blocks
 from relevo.model.shared_settings import SharedSetting
 from relevo.model.vrrp import PRIORITY_OWNER
 
 T = TypeVar("T")
 
 _DECLARE_ON_BOTH: Final = "declare it on both nodes"
+MAX_LISTED: Final = 5
+"""Maximum number of settings or servers in one message."""
 
 Pairs = list[tuple[VrrpInstance, VrrpInstance]]
 """Instances of the first node, each with its counterpart on the second."""
@@ -40,6 +44,12 @@ class Node(msgspec.Struct, frozen=True):
     file: str
     compiled: Compiled
     positions: PositionIndex
+    config_id: str = ""
+    """Distinguishes nodes that share a file."""
+
+    def describe(self, place: str = "") -> str:
+        """Return the file, or a place in it, for a message."""
+        return (place or self.file) + (f" (@{self.config_id})" if self.config_id else "")
 
     @property
     def configuration(self) -> Configuration:
@@ -64,31 +74,65 @@ class Side(msgspec.Struct, Generic[T], frozen=True):
     def where(self, keyword: str) -> str:
         """Return ``file:line`` of a keyword of the block."""
         position = self.node.position(*self.path, keyword)
-        return f"{position.file}:{position.line}"
+        return self.node.describe(f"{position.file}:{position.line}")
 
     def diagnostic(self, severity: Severity, keyword: str, message: str, hint: str) -> Diagnostic:
         return self.node.diagnostic(severity, message, hint, *self.path, keyword)
 
 
-def check_pair(first: Node, second: Node) -> Diagnostics:
-    pairs = _pair_instances(first, second)
-    diagnostics = Diagnostics(sources={**first.compiled.diagnostics.sources, **second.compiled.diagnostics.sources})
-    for diagnostic in chain(
-        _router_ids(first, second),
-        _instances(first, second, pairs),
-        _own_addresses(first, second),
-        _sync_groups(first, second, pairs),
-        _directors(first, second),
-        _sync_daemons(first, second),
-        _services(first, second),
-    ):
+def check_pair(*nodes: Node) -> Diagnostics:
+    """Compare every pair of these nodes."""
+    diagnostics = Diagnostics(sources={file: lines for node in nodes for file, lines in node.compiled.sources.items()})
+    found = (diagnostic for first, second in combinations(nodes, 2) for diagnostic in _check_two(first, second, nodes))
+    for diagnostic in dict.fromkeys(found):
         diagnostics.add(diagnostic.severity, diagnostic.position, diagnostic.message, diagnostic.hint, diagnostic.keyword)
     return diagnostics
 
 
+def _check_two(first: Node, second: Node, nodes: Sequence[Node]) -> Iterator[Diagnostic]:
+    pairs = _pair_instances(first, second)
+    yield from _router_ids(first, second)
+    explained: set[Section] = set()  # a general message would repeat a specific one
+    for sections, diagnostics in (
+        ((Section.INSTANCES, Section.VIPS), _instances(first, second, pairs, nodes)),
+        ((), _own_addresses(first, second)),
+        ((Section.INSTANCES,), _sync_groups(first, second, pairs)),
+        ((Section.DIRECTORS,), _directors(first, second)),
+        ((Section.SYNC,), _sync_daemons(first, second)),
+        ((Section.SERVICES, Section.SERVERS), _services(first, second)),
+    ):
+        for diagnostic in diagnostics:
+            yield diagnostic
+            if diagnostic.severity is not Severity.NOTE:
+                explained.update(sections)
+    yield from _other_settings(first, second, set(Section) - explained if _have_directors(first, second) else {Section.CHECKS})
+
+
+def _have_directors(first: Node, second: Node) -> bool:
+    return bool(first.configuration.directors.addresses and second.configuration.directors.addresses)
+
+
+def _other_settings(first: Node, second: Node, sections: set[Section]) -> Iterator[Diagnostic]:
+    """Yield the blocks that differ in one of these sections. The messages omit the values, which may be secret."""
+    in_first = defaultdict(list)  # several instances may have one virtual router id
+    for block in compared_blocks(first.configuration, with_secrets=True):
+        in_first[block.section, block.identity].append(block)
+    for block in compared_blocks(second.configuration, with_secrets=True):
+        candidates = in_first[block.section, block.identity]
+        if block.section not in sections or not candidates:
+            continue
+        differing = min((block.differences(candidate) for candidate in candidates), key=len)
+        if differing:
+            listed = ", ".join(differing[:MAX_LISTED]) + (", …" if differing[MAX_LISTED:] else "")
+            subject = {Section.CHECKS: "the health checks of ", Section.SERVERS: "the settings of "}.get(block.section, "")
+            message = f"{' '.join(block.path)} differs from the one in {first.describe()} in {subject}{listed}"
+            hint = "use the same settings on all nodes"
+            yield second.diagnostic(Severity.WARNING, message, hint, *block.path, keyword=block.path[0])
+
+
 def _compare(settings: Iterable[SharedSetting[T]], first: Side[T], second: Side[T], subject: str = "") -> Iterator[Diagnostic]:
     """Yield the settings on which two blocks do not agree. ``subject`` names the block in messages."""
-    has_directors = bool(first.node.configuration.directors.addresses and second.node.configuration.directors.addresses)
+    has_directors = _have_directors(first.node, second.node)
     for setting in settings:
         if not setting.applies(first.block, second.block) or (setting.needs_directors and not has_directors):
             continue
@@ -129,7 +173,7 @@ def _router_ids(first: Node, second: Node) -> Iterator[Diagnostic]:
         yield second.diagnostic(Severity.NOTE, message, "give each node its own router_id", "global_defs", "router_id")
 
 
-def _instances(first: Node, second: Node, pairs: Pairs) -> Iterator[Diagnostic]:
+def _instances(first: Node, second: Node, pairs: Pairs, nodes: Sequence[Node]) -> Iterator[Diagnostic]:
     yield from _unpaired(first, second, {in_first.name for in_first, _ in pairs})
     yield from _unpaired(second, first, {in_second.name for _, in_second in pairs})
     for in_first, in_second in pairs:
@@ -138,8 +182,16 @@ def _instances(first: Node, second: Node, pairs: Pairs) -> Iterator[Diagnostic]:
         yield from _compare(shared_settings.INSTANCE_SETTINGS, one, other, f"'{in_second.name}'")
         yield from _priorities(one, other)
         for own, peer in (one, other), (other, one):
+            if _has_node_between(own.block, peer.block, nodes):  # a failover needs only the next node
+                continue
             for weight in ineffective_weights(own.block, peer.block):
                 yield own.node.diagnostic(weight.severity, weight.message, weight.hint, *weight.path, keyword=weight.keyword)
+
+
+def _has_node_between(one: VrrpInstance, other: VrrpInstance, nodes: Sequence[Node]) -> bool:
+    low, high = sorted((one.priority, other.priority))
+    instances = (instance for node in nodes for instance in node.configuration.vrrp_instances)
+    return any(instance.name == one.name and low < instance.priority < high for instance in instances)
 
 
 def _priorities(first: Side[VrrpInstance], second: Side[VrrpInstance]) -> Iterator[Diagnostic]:
@@ -163,7 +215,7 @@ def _priorities(first: Side[VrrpInstance], second: Side[VrrpInstance]) -> Iterat
 def _unpaired(node: Node, other: Node, paired: set[str]) -> Iterator[Diagnostic]:
     for instance in node.configuration.vrrp_instances:
         if instance.name not in paired:
-            message = f"vrrp_instance '{instance.name}' is missing from {other.file}: it cannot fail over"
+            message = f"vrrp_instance '{instance.name}' is missing from {other.describe()}: it cannot fail over"
             yield node.diagnostic(Severity.WARNING, message, _DECLARE_ON_BOTH, "vrrp_instance", instance.name)
 
 
@@ -171,9 +223,7 @@ def _own_addresses(first: Node, second: Node) -> Iterator[Diagnostic]:
     taken = {own.address for own in own_addresses(first.configuration)}
     for own in own_addresses(second.configuration):
         if own.address in taken:
-            message = (
-                f"{own.keyword} {own.address} is also used as a local address in {first.file}, but only one node can have it"
-            )
+            message = f"{own.keyword} {own.address} is also used as a local address in {first.describe()}, but only one node can have it"
             hint = f"use each node's own address; on a node without this address, {own.consequence}"
             yield second.diagnostic(Severity.WARNING, message, hint, *own.path, keyword=own.keyword)
 
@@ -193,9 +243,7 @@ def _sync_groups(first: Node, second: Node, pairs: Pairs) -> Iterator[Diagnostic
             node, other = first, second
         else:
             continue
-        message = (
-            f"no vrrp_sync_group in {other.file} has the same members as '{name}': they do not fail over together on that node"
-        )
+        message = f"no vrrp_sync_group in {other.describe()} has the same members as '{name}': they do not fail over together on that node"
         yield node.diagnostic(Severity.WARNING, message, "use the same list on both nodes", "vrrp_sync_group", name, "group")
 
 
@@ -204,7 +252,7 @@ def _directors(first: Node, second: Node) -> Iterator[Diagnostic]:
     yield from _compare(shared_settings.DIRECTORS_SETTINGS, one, other)
     there, here = first.configuration.global_defs, second.configuration.global_defs
     if (there.fence_timeout_s or here.fence_timeout_s) and there.effective_fence_timeout_s != here.effective_fence_timeout_s:
-        message = f"fence_timeout differs from the one in {first.file}: two masters may fence each other at the same time"
+        message = f"fence_timeout differs from the one in {first.describe()}: two masters may fence each other at the same time"
         yield second.diagnostic(Severity.WARNING, message, "use the same value on both nodes", "global_defs", "fence_timeout")
 
 
@@ -214,9 +262,7 @@ def _sync_daemons(first: Node, second: Node) -> Iterator[Diagnostic]:
         path = ("global_defs",)
         yield from _compare(shared_settings.SYNC_SETTINGS, Side(first, one, path), Side(second, other, path))
     elif one is not None or other is not None:
-        message = (
-            f"lvs_sync_daemon is missing from {first.file if one is None else second.file}: connections do not survive a failover"
-        )
+        message = f"lvs_sync_daemon is missing from {(first if one is None else second).describe()}: connections do not survive a failover"
         yield second.diagnostic(Severity.WARNING, message, _DECLARE_ON_BOTH, "global_defs", "lvs_sync_daemon")
 
 
@@ -227,7 +273,9 @@ def _services(first: Node, second: Node) -> Iterator[Diagnostic]:
         one, other = first_services.get(name), second_services.get(name)
         if one is None or other is None:
             node, without = (second, first) if one is None else (first, second)
-            message = f"virtual server {name} is missing from {without.file}: it is unavailable after a failover to that node"
+            message = (
+                f"virtual server {name} is missing from {without.describe()}: it is unavailable after a failover to that node"
+            )
             yield node.diagnostic(Severity.WARNING, message, _DECLARE_ON_BOTH, "virtual_server", name)
         else:
             path = ("virtual_server", name)

@@ -30,8 +30,9 @@ from relevo.daemon.balancer.send_resets import ResetSender
 from relevo.daemon.balancer.writer_store import WriterStore
 from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.clock import is_set_within
+from relevo.daemon.cluster.keys import ClusterKeys
 from relevo.daemon.component import Daemon, StepsFuture
-from relevo.daemon.config.server_overrides import ServerOverrides
+from relevo.daemon.config.server_overrides import OverridesChanged, ServerOverrides
 from relevo.daemon.ipc_messages import DryRun, Reload, ReloadSteps
 from relevo.daemon.select_plane import load_in_child, try_load
 from relevo.daemon.trackers.component import TrackersComponent
@@ -45,7 +46,6 @@ from relevo.fsm.events import QuorumChanged, WriterChanged
 from relevo.fsm.reporting import Incident, ProblemLog, Reportable, Reporter, raise_or_clear
 from relevo.host.check_libraries import missing_libraries, types_with_libraries
 from relevo.host.files.check_files import LoadedCheckFiles
-from relevo.host.files.key_files import read_keys
 from relevo.host.network import original_settings
 from relevo.host.network.ping_group_range import PingGroupRange
 from relevo.host.processes import systemd
@@ -157,7 +157,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._cancel_resize()  # the new worker must not receive the response
         # Create the data plane before the fork: importing it in the worker during an upgrade would mix two releases.
         data_plane = registry.make(plane.name, self.daemon.options.runtime, configuration)
-        start = ipc_messages.Start(self._adapted(configuration), plane.reason, state, self._check_files.files)
+        keys = self.daemon.find(ClusterKeys).by_path("lvs_sync_key")
+        start = ipc_messages.Start(self._adapted(configuration), plane.reason, state, self._check_files.files, keys)
         if plane.name in registry.KERNEL_PLANES:
             start = replace(start, settings_record=original_settings.record_path(self.daemon.options.runtime, plane.name))
         return partial(worker.serve, start, data_plane, self.recording)
@@ -184,7 +185,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         if not self.needed:
             self._update_repair(plane_repair.Symbol.SUCCESS)
         self._broadcast_failure()  # other instances may have virtual servers now
-        keys = read_keys(configuration.key_files())
+        keys = self.daemon.find(ClusterKeys).by_path("lvs_sync_key")
         self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "health check files", file_errors, suggested_command="relevo check"))
         self.send(self._check_files.files)  # before the checks that use them start
         response = self.request(lambda number: Reload(number, adapted, keys))
@@ -384,6 +385,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
 
     def _send_overrides(self, overrides: tuple[ServerOverride, ...]) -> None:
         self.send(UseOverrides(overrides))
+        self.daemon.broadcast(OverridesChanged())
 
     def _send_ready(self, servers: tuple[ServerOverride, ...]) -> None:
         self.send(ServersReady(servers))

@@ -14,6 +14,7 @@ from relevo.fsm.check import Result
 from relevo.fsm.events import BlockQuorumChanged, FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.fsm.reporting import Reportable
 from relevo.host.files.check_files import CheckFiles
+from relevo.host.files.key_files import Key
 from relevo.model import Configuration
 from relevo.model.access_lists import AccessListSummary, AccessPart
 from relevo.model.checks import ProbeCheck
@@ -51,6 +52,7 @@ class Start(msgspec.Struct, frozen=True):
     plane_reason: str = ""
     state: BalancerState = msgspec.field(default_factory=BalancerState)
     files: CheckFiles = msgspec.field(default_factory=CheckFiles)
+    keys: dict[str, Key] = {}
     settings_record: Path | None = None
     """The file for the original values of the data plane's sysctls."""
 

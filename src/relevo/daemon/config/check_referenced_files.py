@@ -19,7 +19,7 @@ from relevo.daemon.config.list_references import KeywordPath, checks
 from relevo.errors import HostError
 from relevo.host.files import run_dir
 from relevo.host.files.path_security import ForeignLink, guarded, open_file
-from relevo.host.files.secret_files import read_check_secret, read_key, read_password, read_token
+from relevo.host.files.secret_files import read_check_secret, read_key, read_password, read_token, stray_whitespace
 from relevo.host.sockets.unix_socket import MAX_PATH
 from relevo.model import Configuration, Endpoint
 from relevo.model.configuration import is_url
@@ -85,6 +85,7 @@ def _check_keys(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     daemon, bgp = configuration.global_defs.lvs_sync_daemon, configuration.bgp
     files: dict[KeywordPath, str] = {("global_defs", "lvs_sync_key"): daemon.key_file if daemon is not None else ""}
     files["global_defs", "directors_key"] = configuration.global_defs.directors.key_file
+    files["global_defs", "secondary_key"] = configuration.global_defs.secondary_key_file
     files["bgp", "key"] = bgp.key_file if bgp is not None else ""
     for instance in configuration.vrrp_instances:
         for key in instance.auth_hmac.keys if instance.auth_hmac is not None else ():
@@ -255,13 +256,12 @@ def _check_prefix_list(file: str, path: KeywordPath, prefixes: set[int]) -> Mode
 
 
 def _check_secret(purpose: str, file: str, read: Callable[[str], bytes], path: KeywordPath) -> Iterator[ModelDiagnostic]:
-    """Yield the diagnostics of ``_check_file``, or a note about trailing whitespace, which is an invisible part of the secret."""
+    """Yield the diagnostics of ``_check_file``, or a note about stray whitespace, which is an invisible part of the secret."""
     diagnostics = list(_check_file(purpose, file, read, path))
     yield from diagnostics
     secret = read(file) if file and not diagnostics else b""
-    is_text = secret.isascii() and secret.rstrip().decode("ascii").isprintable()  # random bytes may end in a space by chance
-    if is_text and secret[-1:] in (b" ", b"\t"):
-        message = f"{file} ends with whitespace, which is part of the secret"
+    if stray := stray_whitespace(secret):
+        message = f"{file} {stray}, which is part of the secret"
         yield ModelDiagnostic(Severity.NOTE, message, "remove the whitespace if it is unintended", path)
 
 

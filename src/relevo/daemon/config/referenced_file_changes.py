@@ -83,7 +83,7 @@ def _describe(previous: _State | None, new: _State | None) -> tuple[str, str]:
 
 def _referenced_files(configuration: Configuration) -> Iterator[ReferencedFile]:
     settings, web, tls = configuration.global_defs, configuration.web, configuration.tls
-    mail, sync = settings.mail, settings.lvs_sync_daemon
+    mail = settings.mail
     for purpose, paths in (
         ("web", () if web is None else (web.certificate, web.key, web.read_token, web.write_token)),
         ("mail", (mail.password_file, mail.webhook.removeprefix("file:") if mail.webhook.startswith("file:") else "")),
@@ -91,8 +91,7 @@ def _referenced_files(configuration: Configuration) -> Iterator[ReferencedFile]:
         ("checks", configuration.check_secret_files()),
         ("access", (settings.deny_file, settings.allow_file)),
         ("auth_hmac", configuration.advert_key_files()),
-        ("lvs_sync_key", () if sync is None else (sync.key_file,)),
-        ("directors_key", (configuration.directors.key_file,)),
+        *((keyword, (path,)) for keyword, path in configuration.key_files().items()),
     ):
         yield from (ReferencedFile(purpose, path) for path in paths)
 

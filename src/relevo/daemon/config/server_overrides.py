@@ -12,6 +12,7 @@ releases must be able to read this file: fields of ``ServerOverride`` may be add
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Iterable
 from itertools import islice
@@ -28,7 +29,7 @@ from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reporter
 from relevo.fsm.server_health import MAX_WEIGHT
 from relevo.host.files.state_file import StateName
 from relevo.model import Configuration, Endpoint, ServerMode, ServerOverride, VirtualServer
-from relevo.model.cluster_commands import CommandStamp
+from relevo.model.cluster_commands import AgedOverride, CommandStamp
 from relevo.model.problem_kinds import Kind
 from relevo.non_utf8 import escape_line
 from relevo.observe.resolve import ServerIndex, declared_services, resolve_services
@@ -41,8 +42,14 @@ MAX_LISTED: Final = 20
 """Maximum number of services or servers that an error message lists."""
 STAMP_LIFETIME_S: Final = 60.0
 """Seconds for which the last command for a server is remembered. The command of a peer is rejected as late much sooner."""
+MAX_CLEARED: Final = 10_000
+"""Number of servers whose last ``ready`` command is remembered. Discovered servers could otherwise accumulate."""
 
 Listener = Callable[[tuple[ServerOverride, ...]], None]
+
+
+class OverridesChanged(msgspec.Struct, frozen=True):
+    """The event after a change of ``ServerOverrides.active``."""
 
 
 class ServerOverrides:
@@ -61,6 +68,7 @@ class ServerOverrides:
         self._written: tuple[ServerOverride, ...] = ()  # the overrides in the file, while a write is pending
         self._unknown: list[msgspec.Raw] = []  # entries from a later release, preserved in case it runs here again
         self._stamps: dict[tuple[str, str], CommandStamp] = {}  # of the last command, by service and server
+        self._cleared: dict[tuple[str, str], ServerOverride] = {}  # the servers whose last command was ``ready``
 
     def recover(self, configuration: Configuration) -> None:
         """Load the overrides that a previous run stored."""
@@ -89,7 +97,7 @@ class ServerOverrides:
     ) -> list[ServerOverride]:
         """Apply and return the overrides that the user ``by`` requests. On ``ControlError``, nothing is changed.
 
-        ``stamp`` tells when the command was given; the default is now.
+        Only a command for all nodes has a ``stamp``, which tells when it was given.
         """
         reason = request.reason.strip()
         if len(reason) > schema.MAX_REASON:
@@ -98,14 +106,13 @@ class ServerOverrides:
             raise ControlError(f"invalid weight: expected 0 to {MAX_WEIGHT}")
         selected, at = self.select(request, configuration), time.time()
         self._record_command(selected, stamp or CommandStamp(time.monotonic()))
-        overrides = {(override.service, override.server): override for override in self.active}
+        overrides = {_key(override): override for override in self.active}
         new_overrides = []
         for server in selected:
             override = replace(server, weight=request.weight, keep=request.keep, by=by, at=at, reason=escape_line(reason))
-            new_overrides.append(_merged(overrides.get((override.service, override.server)), override))
-        overrides |= {(override.service, override.server): override for override in new_overrides}
-        # "ready" clears an override, and is not stored.
-        self._use(tuple(override for override in overrides.values() if override.mode is not ServerMode.READY))
+            override = replace(override, all_nodes=stamp is not None)
+            new_overrides.append(_merged(overrides.get(_key(override)), override))
+        self._execute(new_overrides)
         if request.mode is ServerMode.READY:
             self._set_ready(tuple(new_overrides))
         for override in new_overrides:
@@ -113,9 +120,48 @@ class ServerOverrides:
         self._report(ClearProblem(Kind.OVERRIDES_LOST))  # the operator is managing the overrides again
         return new_overrides
 
+    def for_all_nodes(self, after: tuple[str, str]) -> list[AgedOverride]:
+        """Return the commands for all nodes that are in effect, sorted. They include ``ready``, which a peer may have missed."""
+        commands, now = self._last_commands(), time.time()
+        following = (commands[key] for key in sorted(commands) if key > after)
+        return [AgedOverride(command, now - (command.at or 0.0)) for command in following if command.all_nodes]
+
+    def adopt(self, offered: Iterable[AgedOverride], configuration: Configuration, peer: str) -> None:
+        """Apply a peer's result of ``for_all_nodes``. For each server, the later command wins."""
+        commands, now = self._last_commands(), time.time()
+        valid = (aged for aged in offered if 0 <= aged.override.weight <= MAX_WEIGHT and math.isfinite(aged.age_s))
+        adopted = []
+        for theirs in _still_valid(configuration, tuple(_received(aged, now) for aged in valid)):
+            ours = commands.get(_key(theirs))
+            if ours is None or (ours.at or 0.0) < (theirs.at or 0.0):
+                adopted.append(theirs)
+                if str(theirs) != str(ours or ServerMode.READY):
+                    self._log(theirs, f", obtained from {peer}")
+            elif str(ours) == str(theirs):  # 0.2.0 does not store that a command was for all nodes
+                adopted.append(replace(ours, all_nodes=True))
+        self._execute(adopted)
+
+    def _last_commands(self) -> dict[tuple[str, str], ServerOverride]:
+        return self._cleared | {_key(override): override for override in self.active}
+
+    def _execute(self, commands: list[ServerOverride]) -> None:
+        """Make these the last commands of their servers. A server is never both in ``active`` and in ``_cleared``."""
+        active = {_key(override): override for override in self.active}
+        for command in commands:
+            key = _key(command)
+            self._cleared.pop(key, None)
+            if command.mode is ServerMode.READY:
+                active.pop(key, None)
+                self._cleared[key] = command
+            else:
+                active[key] = command
+        for key in list(self._cleared)[:-MAX_CLEARED]:
+            del self._cleared[key]
+        self._use(tuple(active.values()))
+
     def _record_command(self, overrides: list[ServerOverride], stamp: CommandStamp) -> None:
         """Record a command as the last one for its servers. Raise ``ControlError`` if it would undo a later command."""
-        keys = [(override.service, override.server) for override in overrides]
+        keys = [_key(override) for override in overrides]
         for service, server in keys:
             if stamp.precedes(self._stamps.get((service, server), stamp)):
                 raise ControlError(f"nothing was changed: a later command has set {server} of {service}")
@@ -124,9 +170,9 @@ class ServerOverrides:
 
     def write_error_for(self, overrides: list[ServerOverride]) -> str:
         """Return the last write error if the file is out of date for any of these overrides, otherwise an empty string."""
-        servers = {(override.service, override.server) for override in overrides}
+        servers = {_key(override) for override in overrides}
         differing = set(self._written).symmetric_difference(self._to_keep())
-        is_affected = any((override.service, override.server) in servers for override in differing)
+        is_affected = any(_key(override) in servers for override in differing)
         return self._state.write_error(StateName.OVERRIDES) if is_affected else ""
 
     def _save(self) -> None:
@@ -167,6 +213,16 @@ class ServerOverrides:
         )
 
 
+def _key(override: ServerOverride) -> tuple[str, str]:
+    return override.service, override.server
+
+
+def _received(aged: AgedOverride, now: float) -> ServerOverride:
+    """Return a peer's override with its time on this node's clock, and with texts that fit on one line of the log."""
+    override, at = aged.override, now - min(max(aged.age_s, 0.0), now)
+    return replace(override, at=at, by=escape_line(override.by), reason=escape_line(override.reason))
+
+
 def _decode_entries(content: bytes) -> list[msgspec.Raw]:
     content.decode()  # ``Raw`` accepts invalid UTF-8
     return msgspec.json.decode(content, type=list[msgspec.Raw])
@@ -180,8 +236,8 @@ def _merged(before: ServerOverride | None, override: ServerOverride) -> ServerOv
     """Return the effective override. A repetition keeps the author and time; one without a reason keeps the previous reason."""
     if before is None or str(before) != str(override):
         return override
-    override = replace(override, reason=override.reason or before.reason)
-    return before if (before.keep, before.reason) == (override.keep, override.reason) else override
+    override = replace(override, reason=override.reason or before.reason, all_nodes=override.all_nodes or before.all_nodes)
+    return before if replace(override, by=before.by, at=before.at, weight=before.weight) == before else override
 
 
 def _servers_of(request: schema.Server, configuration: Configuration) -> list[tuple[VirtualServer, Endpoint]]:

@@ -28,7 +28,7 @@ from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError, NoResponse, RelevoError
 from relevo.model import PlaneTimeouts, ServerMode, service_table
 from relevo.model.access_lists import AccessListSummary
-from relevo.model.cluster_commands import CommandStamp, Outcome, ReadActivity, SetOverride
+from relevo.model.cluster_commands import CommandStamp, Outcome, ReadActivity, ReadOverrides, SetOverride
 from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.server_activity import ServerActivity
@@ -39,7 +39,7 @@ from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.server_activity import ActivityReader
 from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
-from relevo.wire.cluster_command import fits
+from relevo.wire.cluster_command import first_page, fits
 
 MAX_LISTED: Final = 5
 """Maximum number of prefixes or operations in one log line."""
@@ -288,6 +288,8 @@ async def execute_peer_command(daemon: Daemon, command: CommandReceived) -> None
         case SetOverride(service, server, mode, weight, keep, reason, by):
             request = _ServerFromPeer(service, server, mode, weight, keep, reason, by=escape_line(by), stamp=command.stamp)
             result = await respond(partial(handle, daemon), request)
+        case ReadOverrides(after):
+            result = Outcome(overrides=first_page(daemon.find(BalancerComponent).overrides.for_all_nodes(after)))
         case ReadActivity(service, server, mode):
             query = schema.Server(service, server, mode)
             result = await respond(lambda _: _read_activity(daemon, query), query)

@@ -1,6 +1,6 @@
 """The ``auth_hmac`` key files, with which the VRRP process signs and verifies adverts.
 
-The sandboxed process cannot open files. It reads the keys before entering the sandbox, and each reload message carries them.
+The sandboxed process cannot open files. The supervisor passes the keys at its start, and in each reload message.
 """
 
 from __future__ import annotations
@@ -17,11 +17,6 @@ from relevo.model.problem_kinds import Kind
 from relevo.model.subject import Owners, SubjectKind, owners
 
 
-def key_files(configuration: Configuration) -> tuple[str, ...]:
-    """Return all key files that the VRRP process needs, for adverts, hellos and heartbeats."""
-    return (*configuration.advert_key_files(), *filter(None, (configuration.directors.key_file,)))
-
-
 def advert_keys(
     configuration: Configuration, keys: Mapping[str, Key], previous: Mapping[str, bytes], report: Reporter
 ) -> dict[str, bytes]:
@@ -29,7 +24,7 @@ def advert_keys(
 
     An instance without any usable key is in FAULT.
     """
-    heartbeat_only = {configuration.directors.key_file} - set(configuration.advert_key_files())
+    heartbeat_only = set(configuration.key_files().values()) - set(configuration.advert_key_files())
     usable: dict[str, bytes] = {}
     problems: dict[str, str] = {}
     users: dict[str, Owners] = {}

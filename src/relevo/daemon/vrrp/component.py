@@ -18,19 +18,19 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from relevo.daemon.cluster.keys import ClusterKeys
 from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.control.event_persistence import Recovered
 from relevo.daemon.ipc_messages import DryRun, Reload, Stop
 from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp import ENTRY, worker
-from relevo.daemon.vrrp.auth_hmac_keys import key_files
 from relevo.daemon.vrrp.failover_reasons import FailoverReasons
 from relevo.daemon.vrrp.ipc_messages import CommandOutcomes, FromWorker, LinkCreated, SnapshotResponse, ToWorker
 from relevo.daemon.vrrp.maintenance import MaintenanceStore
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.errors import ControlError, HostError, NoResponse
 from relevo.fsm.reporting import ProblemLog
-from relevo.host.files.key_files import read_keys
+from relevo.host.files.key_files import Key, read_keys
 from relevo.host.network.addresses import AddressTable
 from relevo.host.network.sysctl import Sysctl
 from relevo.host.processes import systemd
@@ -50,6 +50,7 @@ from relevo.node.vrrp.engine import startup_hold_s
 from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
 from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneFailing, PlaneReady, Standby, Synced
 from relevo.node.vrrp.resume_state import ResumeState
+from relevo.node.vrrp.section_digests import SectionDigests
 from relevo.observe.describe_decision import describe_decision
 from relevo.observe.failover_cause import Amended
 from relevo.observe.readiness import may_preempt
@@ -119,7 +120,11 @@ class VrrpComponent(WorkerComponent[ToWorker]):
             hold_s=startup_hold_s(configuration, time.monotonic()) if self.daemon.starting else 0.0,
             handed_over=frozenset(self.handed_over),
         )
-        return partial(worker.serve, configuration, state, tuple(self._node_status.values()), self._port_keeper, self.recording)
+        statuses, keys = tuple(self._node_status.values()), self._keys(configuration)
+        return partial(worker.serve, configuration, state, statuses, keys, self._port_keeper, self.recording)
+
+    def _keys(self, configuration: Configuration) -> dict[str, Key]:
+        return read_keys(configuration.advert_key_files()) | self.daemon.find(ClusterKeys).by_path("directors_key")
 
     def inherited_fds(self) -> list[int]:
         return [sock.fileno() for sock in self._port_keeper.pair]
@@ -129,7 +134,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         self._notify_systemd()
         self.failover_reasons.configure(configuration)
         self.update_standby(configuration)  # first, so that a new instance starts with it
-        keys = read_keys(key_files(configuration))
+        keys = self._keys(configuration)
         return self.request(lambda number: Reload(number, configuration, keys))
 
     def dry_run(self, configuration: Configuration) -> StepsFuture:
@@ -140,7 +145,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         match event:
             case Observation():
                 self.send(event)
-            case ServiceStatus() | HealthSummary() | StepDownReasons():
+            case ServiceStatus() | HealthSummary() | StepDownReasons() | SectionDigests():
                 self._node_status[type(event)] = event
                 self.send(event)
             case PlaneReady():

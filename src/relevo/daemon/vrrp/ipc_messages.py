@@ -49,6 +49,12 @@ class CommandOutcomes(Response, frozen=True, tag=True):
     error: str = ""
 
 
+class PeerAvailable(msgspec.Struct, frozen=True, tag=True):
+    """A peer that supports ``ReadOverrides`` has sent its first hello, or its first after a restart or an interruption."""
+
+    address: str
+
+
 class LinkCreated(msgspec.Struct, frozen=True, tag=True):
     """The worker has created a virtual link, and cannot write that link's settings under /proc/sys."""
 
@@ -64,6 +70,7 @@ FromWorker = (
     | InstanceHandover
     | InstanceNoticed
     | InstanceContested
+    | PeerAvailable
     | PeerChanged
     | PeerDigests
     | PeerWriters

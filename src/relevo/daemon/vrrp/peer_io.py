@@ -14,14 +14,23 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from relevo.daemon.vrrp.ipc_messages import CommandOutcomes
+from msgspec.structs import replace
+
+from relevo.daemon.vrrp.ipc_messages import CommandOutcomes, PeerAvailable
 from relevo.errors import HostError
 from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
 from relevo.fsm.heartbeat import POLL_INTERVAL_S, HeartbeatMachine, PeerLiveness, SendHeartbeat
 from relevo.fsm.reporting import RaiseProblem
 from relevo.host.files.key_files import Key
-from relevo.host.sockets.peer_sockets import HeartbeatSocket, HelloSocket, PeerSocket, PortKeeper, local_address_and_peers
+from relevo.host.sockets.peer_sockets import (
+    HeartbeatSocket,
+    HelloSocket,
+    PeerSocket,
+    PortKeeper,
+    local_address_and_peers,
+    peers_of,
+)
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
 from relevo.model.stored_names import HEARTBEAT_CHANNEL_SUBJECT
@@ -45,6 +54,7 @@ from relevo.observe.failover_cause import Takeovers
 class _Settings(NamedTuple):
     addresses: tuple[str, ...] = ()  # of all directors, this one included
     key: Key = Key()
+    secondary_key: Key = Key()
     heartbeats: bool = False
 
 
@@ -73,23 +83,55 @@ class PeerIo:
         self._settings = _Settings()
         self._hellos: HelloSocket | None = None
         self._own_address = ""  # among the directors; valid while the hello socket is open
+        self._peers_to_report: tuple[str, ...] = ()  # at the next tick, when the engine has the new configuration too
         self._heartbeats: _Heartbeats | None = None
         self._statuses = PublishInstanceStatus(())  # kept for the next ``HeartbeatMachine``: the engine sends only changes
         self._tick_at: float | None = None  # ``None`` without ``directors``
         self._paused: dict[int, float] = {}  # the descriptors that are flooded, and when each is read again
         self._rejected: set[HelloReceived] = set()  # since the last tick: any host can send invalid hellos by the thousand
 
+    @property
+    def keys(self) -> tuple[bytes, bytes]:
+        """The signing key and the secondary key."""
+        return self._settings.key.key, self._settings.secondary_key.key
+
     def configure(self, configuration: Configuration, keys: Mapping[str, Key], now: float) -> None:
-        """Start over if the directors or their key have changed."""
-        directors = configuration.directors
-        settings = _Settings(directors.addresses, keys.get(directors.key_file, Key()), bool(configuration.vrrp_instances))
+        """Adopt the directors and their keys.
+
+        The state of a remaining peer must survive the change: only a peer that is known as a master is fenced.
+        """
+        directors, previous = configuration.directors, self._settings
+        key = keys.get(directors.key_file, Key())
+        secondary_key = keys.get(configuration.global_defs.secondary_key_file, Key())
+        settings = self._settings = _Settings(directors.addresses, key, secondary_key, bool(configuration.vrrp_instances))
         if not directors.addresses:
             self._keeper.release()
-        if settings == self._settings:
+        if settings == previous:
             return
+        if key.error or settings.heartbeats != previous.heartbeats or self._own_address not in settings.addresses:
+            self._start_over(now)
+            return
+        try:
+            self._update_peers_and_keys(settings, now)
+        except OSError:  # opening the sockets again reports the cause
+            self._start_over(now)
+
+    def _update_peers_and_keys(self, settings: _Settings, now: float) -> None:
+        others = peers_of(self._own_address, settings.addresses)
+        if self._hellos is not None:
+            self._hellos.set_peers(others)
+            self._peers_to_report = tuple(others)
+        if self._heartbeats is not None:
+            machine, sock = self._heartbeats
+            sock.set_peers(others)
+            machine.set_keys(*self.keys)
+            self._execute(machine.set_peers(others, now))
+        self._tick_at = now
+
+    def _start_over(self, now: float) -> None:
         hellos, heartbeats = self._hellos, self._heartbeats
-        self._settings, self._hellos, self._heartbeats, self._paused = settings, None, None, {}
-        self._tick_at = now if directors.addresses else None
+        self._hellos, self._heartbeats, self._paused, self._peers_to_report = None, None, {}, ()
+        self._tick_at = now if self._settings.addresses else None
         for sock in (hellos, heartbeats.sock if heartbeats else None):
             if sock is not None:
                 self._epoll.unregister(sock.fileno())
@@ -106,13 +148,13 @@ class PeerIo:
         if self._hellos is None:
             self._hellos, self._own_address = HelloSocket(own, others, self._keeper), own
             self._epoll.register(self._hellos.fileno(), select.EPOLLIN)
-            self._feed(PeersConfigured(tuple(others)))
+            self._peers_to_report = tuple(others)
 
     def read(self, ready: Sequence[int], now: float) -> None:
         if self._hellos is not None and self._hellos.fileno() in ready:
-            datagrams, key = self._receive(self._hellos, now), self._settings.key.key
-            self._receive_hellos(self._hellos.decode(datagrams, key), now)
-            for source, message in self._hellos.decode_commands(datagrams, key):
+            datagrams, keys = self._receive(self._hellos, now), self.keys
+            self._receive_hellos(self._hellos.decode(datagrams, *keys), now)
+            for source, message in self._hellos.decode_commands(datagrams, *keys):
                 self._execute_commands(self.commands.receive(source, message, now))
         if self._heartbeats is not None and self._heartbeats.sock.fileno() in ready:
             for source, payload in self._receive(self._heartbeats.sock, now):
@@ -147,9 +189,12 @@ class PeerIo:
                 self._open(settings, now)
             except HostError as error:
                 self._send(RaiseProblem(Kind.NOT_IN_EFFECT, "directors", str(error), expires_after_s=3 * HELLO_INTERVAL_S))
+        new_peers, self._peers_to_report = self._peers_to_report, ()
+        if new_peers:
+            self._feed(PeersConfigured(new_peers))
         for missed in self._table.overdue(now):
             self._feed(missed)
-        if not self._engine.configuration.virtual_servers:
+        if new_peers or not self._engine.configuration.virtual_servers:
             self._send_hello(now)
 
     # -- hellos ------------------------------------------------------------------------------------------------
@@ -168,7 +213,7 @@ class PeerIo:
 
     def _send_hello(self, now: float) -> None:
         if self._hellos is not None and (state := self.sender.describe(now)).services:
-            hello = self.sender.next_hello(state)
+            hello = self.sender.next_hello(replace(state, sections=self.sender.sections.tags(self._settings.key.key)))
             self.commands.record_hello(hello.number, now)
             self._hellos.send(hello, self._settings.key.key)
 
@@ -190,7 +235,11 @@ class PeerIo:
                 self._send(Log(text))
             for amended in self.takeovers.receive(address, hello, now):  # before the table replaces the previous hello
                 self._send(amended)
+            is_back = self._table.rows[address].down or previous is None or previous.session != hello.session
             self._feed(HelloReceived(address, hello))
+            if is_back and hello.sections and self._settings.key.key:
+                self._send_hello(now)  # a starting peer needs one to request the overrides before it takes over
+                self._send(PeerAvailable(address))
             if previous is None or previous.writers != hello.writers:
                 self._send_peer_writers(now)
             # Only hellos distinguish a dead peer from one whose heartbeats are blocked. A stopping peer sends no heartbeats.
@@ -230,6 +279,7 @@ class PeerIo:
             )
             return
         self._heartbeats = _Heartbeats(HeartbeatMachine(own, others, key, random.SystemRandom().random(), now), sock)
+        self._heartbeats.machine.set_keys(*self.keys)
         self._epoll.register(sock.fileno(), select.EPOLLIN)
         self.set_statuses(self._statuses, now)
 

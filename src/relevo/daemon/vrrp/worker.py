@@ -29,7 +29,7 @@ from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Snaps
 from relevo.daemon.vrrp import ROLE
 from relevo.daemon.vrrp.advert_sockets import AdvertSockets
 from relevo.daemon.vrrp.arp_and_icmp_listeners import Listeners
-from relevo.daemon.vrrp.auth_hmac_keys import advert_keys, key_files
+from relevo.daemon.vrrp.auth_hmac_keys import advert_keys
 from relevo.daemon.vrrp.ipc_messages import SnapshotResponse, ToWorker
 from relevo.daemon.vrrp.netlink_io import NetlinkIo
 from relevo.daemon.vrrp.peer_io import PeerIo
@@ -37,7 +37,7 @@ from relevo.errors import HostError
 from relevo.fsm.base import earliest
 from relevo.fsm.reporting import RaiseProblem, Reportable, process_limits_report
 from relevo.host import libc
-from relevo.host.files.key_files import Key, read_keys
+from relevo.host.files.key_files import Key
 from relevo.host.network.addresses import AddressTable
 from relevo.host.network.interfaces import drain
 from relevo.host.network.neighbour_table import NeighbourTable
@@ -62,6 +62,7 @@ from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState
 from relevo.node.vrrp.resume_state import ResumeState
+from relevo.node.vrrp.section_digests import SectionDigests
 from relevo.observe.cluster_snapshot import members, unreachable_peers
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
 
@@ -74,6 +75,7 @@ def serve(
     configuration: Configuration,
     state: ResumeState,
     statuses: Iterable[NodeStatus],
+    keys: Mapping[str, Key],
     keeper: PortKeeper,
     recording: Memory,
     sock: socket.socket,
@@ -83,7 +85,6 @@ def serve(
     settings = configuration.global_defs.processes.vrrp
     priority = settings.realtime_priority
     limitations = privileges.apply_settings(settings)
-    keys = read_keys(key_files(configuration))
     refused = privileges.enable_realtime(DEFAULT_REALTIME_PRIORITY if priority is None else priority)
     limitations += sandbox.confine(ROLE)
     worker = VrrpWorker(configuration, state, channel, keys, keeper, recording)
@@ -254,7 +255,7 @@ class VrrpWorker:
                 self._send_snapshot(number)
             case Reload():
                 self._reload(message)
-            case ServiceStatus() | HealthSummary() | StepDownReasons():
+            case ServiceStatus() | HealthSummary() | StepDownReasons() | SectionDigests():
                 self.peers.update(message, time.monotonic())
             case SendCommand() | CommandExecuted():
                 self.peers.handle_command(message, time.monotonic())
@@ -277,7 +278,7 @@ class VrrpWorker:
         if not self.engine.configuration.directors.addresses:
             return SnapshotResponse(number, snapshot)
         snapshot = replace(snapshot, refused_commands=dict(self.peers.commands.rejected))
-        nodes = members(self.peers.sender, table, now, offset)
+        nodes = members(self.peers.sender, table, now, offset, self.peers.keys)
         return SnapshotResponse(number, snapshot, nodes, unreachable_peers(table, offset))
 
     def _reload(self, request: Reload) -> None:

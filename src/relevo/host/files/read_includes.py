@@ -12,9 +12,9 @@ import re
 import stat
 from typing import Final
 
-from relevo.config import Included
 from relevo.errors import ConfigurationError
 from relevo.host.files.configuration_file import MAX_CONFIGURATION, read_configuration
+from relevo.model.included_file import Included
 from relevo.non_utf8 import encode_lossless
 
 MAX_ALTERNATIVES: Final = 10_000

@@ -55,6 +55,19 @@ def read_token(path: str) -> str:
     return token.decode("ascii")
 
 
+def stray_whitespace(secret: bytes) -> str:
+    """Describe the whitespace around a secret, such as ``ends with whitespace``; empty if there is none."""
+    text = b"".join(secret.split())
+    if not text.isascii() or not text.decode().isprintable():  # random bytes may begin or end with a space by chance
+        return ""
+    found = []
+    if secret[:1].isspace():
+        found.append("begins with whitespace" if secret.splitlines()[0].strip() else "begins with a blank line")
+    if secret[-1:].isspace():
+        found.append("ends with whitespace" if secret.splitlines()[-1].strip() else "ends with a line of only whitespace")
+    return " and ".join(found)
+
+
 def _read(path: str, description: str, limit: int, *, private: bool = True) -> bytes:
     """Read at most ``limit`` + 1 bytes. If ``private``, the file must be accessible only to its owner."""
     try:

@@ -65,6 +65,13 @@ class PeerSocket:
         except OSError as error:
             raise HostError(f"cannot listen for {self.MESSAGES} on {own}:{self.PORT}: {error.strerror}") from error
 
+    def set_peers(self, peers: Sequence[str]) -> None:
+        """Replace the peers without closing the port, which the remaining ones would take for a dead daemon."""
+        limit_senders(self._socket, peers, _NO_SAMPLE)
+        self._peers = peers
+        for destination in [(address, port) for address, port in self._connected if address not in peers]:
+            self._connected.pop(destination).close()
+
     def fileno(self) -> int:
         return self._socket.fileno()
 
@@ -93,22 +100,22 @@ class HelloSocket(PeerSocket):
             with contextlib.suppress(OSError):  # a peer that misses the hellos reports that itself
                 self._socket.sendto(encode(hello, key, self._own, address), (address, PORT))
 
-    def decode(self, datagrams: Iterable[tuple[str, bytes]], key: bytes) -> list[HelloReceived]:
+    def decode(self, datagrams: Iterable[tuple[str, bytes]], key: bytes, secondary_key: bytes = b"") -> list[HelloReceived]:
         """Return the hellos of peers, or the reasons for rejecting them. An empty datagram is a port probe."""
         of_peers = ((source, data) for source, data in datagrams if data and source in self._peers)
         hellos = ((source, data) for source, data in of_peers if not is_command_message(data))
-        return [HelloReceived(source, decode(data, key, source, self._own)) for source, data in hellos]
+        return [HelloReceived(source, decode(data, key, source, self._own, secondary_key)) for source, data in hellos]
 
     def send_command(self, address: str, message: Command | CommandResponse, key: bytes) -> None:
         with contextlib.suppress(OSError):  # the sender of the command retransmits it, and finally reports the failure
             self._socket.sendto(cluster_command.encode(message, key, self._own, address), (address, PORT))
 
     def decode_commands(
-        self, datagrams: Iterable[tuple[str, bytes]], key: bytes
+        self, datagrams: Iterable[tuple[str, bytes]], key: bytes, secondary_key: bytes
     ) -> list[tuple[str, Command | CommandResponse | Rejection]]:
         """Return the source of each cluster command or response, with the message or the reason for rejecting it."""
         commands = ((source, data) for source, data in datagrams if is_command_message(data) and source in self._peers)
-        return [(source, cluster_command.decode(data, key, source, self._own)) for source, data in commands]
+        return [(source, cluster_command.decode(data, key, source, self._own, secondary_key)) for source, data in commands]
 
 
 class HeartbeatSocket(PeerSocket):
@@ -150,7 +157,11 @@ def local_address_and_peers(directors: Sequence[str]) -> tuple[str, list[str]]:
             "none of the addresses in `directors` belongs to this node",
             hint="list the addresses of all nodes, including this one",
         )
-    return own, [other for other in directors if other != own and _family(other) == _family(own)]
+    return own, peers_of(own, directors)
+
+
+def peers_of(own: str, directors: Sequence[str]) -> list[str]:
+    return [other for other in directors if other != own and _family(other) == _family(own)]
 
 
 def _family(address: str) -> socket.AddressFamily:

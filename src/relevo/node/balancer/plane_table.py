@@ -253,6 +253,7 @@ class PlaneTable:
             ttl=daemon.ttl,
             peers=daemon.peers,
             key_file=daemon.key_file,
+            secondary_key_file=configuration.global_defs.secondary_key_file,
             masters=self.masters,
             vrrp_interfaces=frozenset(name for instance in configuration.vrrp_instances for name in interfaces_of(instance)),
             fullnat_sources=sources,

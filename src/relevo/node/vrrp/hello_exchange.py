@@ -2,6 +2,7 @@
 
     balancer      ``ServiceStatus``    ─┐
     supervisor    ``HealthSummary``    ─┼─▶ ``HelloSender`` ─▶ hello ─▶ the peer table of each peer
+    supervisor    ``SectionDigests``   ─┤
     supervisor    ``StepDownReasons``  ─┘
 
 A node with virtual servers sends one hello for each ``ServiceStatus``. If its balancer hangs, the peers therefore report it as
@@ -20,6 +21,7 @@ from relevo.model.readiness import Readiness
 from relevo.model.reason import Reason
 from relevo.model.stored_names import STEP_DOWN_REASONS_TAG
 from relevo.node.balancer.config_consistency import ServiceStatus
+from relevo.node.vrrp.section_digests import SectionDigests
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.wire.hello import MAX_MASTERS, MAX_NAME, MAX_PREFIXES, MAX_STEP_DOWNS, MAX_TEXT, Hello, StepDownReport, truncate
 
@@ -45,7 +47,7 @@ class StepDownReasons(msgspec.Struct, frozen=True, tag=STEP_DOWN_REASONS_TAG):
     """Why its daemon is stopping, if it is."""
 
 
-NodeStatus = ServiceStatus | HealthSummary | StepDownReasons
+NodeStatus = ServiceStatus | HealthSummary | StepDownReasons | SectionDigests
 
 
 class HelloSender:
@@ -55,6 +57,7 @@ class HelloSender:
         self.services: ServiceStatus | None = None  # until the balancer has sent it
         self.health = HealthSummary()
         self.step_down = StepDownReasons()
+        self.sections = SectionDigests()
         self._sent = 0
         self._context = context
         self._identity = Hello(host, started_at, 0, session=session)
@@ -66,9 +69,11 @@ class HelloSender:
                 self.services = status
             case StepDownReasons() if status != self.step_down:
                 self.step_down = status
+            case SectionDigests() if status != self.sections:
+                self.sections = status
             case HealthSummary():
                 self.health = status
-        return status is self.services or status is self.step_down
+        return status is self.services or status is self.step_down or status is self.sections
 
     def describe(self, now: float) -> Hello:
         """Return this node's state, without the limits of the wire format. Its digests are empty while they are unknown."""

@@ -61,7 +61,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         **_all(no_impact, "router_id no_email_faults no_checker_emails log_unknown_vrids connection_log"),
         **_all(no_impact, "enable_dbus dbus_service_name dbus_no_interface_name"),
         **_all(script, "script_user script_group script_timeout_s script_timeout_action enable_script_security"),
-        "fence_timeout_s": directors,
+        **_all(directors, "fence_timeout_s secondary_key_file"),
         **_all(access, "deny_file allow_file"),
         "lvs_sync_daemon": synchronisation,
     },
@@ -119,5 +119,6 @@ FILE_RULES: Final[dict[str, Rule]] = {
     "auth_hmac": routers.must_match("auth_hmac"),
     "lvs_sync_key": synchronisation,
     "directors_key": directors,
+    "secondary_key": directors,
 }
 """Rules for changed content of a file that the configuration refers to, by the file's purpose."""

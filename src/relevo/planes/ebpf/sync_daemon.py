@@ -84,7 +84,7 @@ class SyncDaemon:
         self._grace.update_servers()
         self._grace_timer: asyncio.TimerHandle | None = None
         # Only with a key.
-        self._key = b""
+        self._key = self._secondary_key = b""
         self._session_settings = _session_settings(task)
         self._peers: SyncPeers | None = None
         self._guard = _new_guard()
@@ -315,6 +315,8 @@ class SyncDaemon:
     def _verified(self, peers: SyncPeers, datagram: bytes, source: str) -> list[bytes]:
         """Verify a datagram; return the IPVS sync messages to import."""
         message = sync_messages.verify(datagram, self._key)
+        if message is sync_messages.MessageDropReason.TAG and self._secondary_key:
+            message = sync_messages.verify(datagram, self._secondary_key)
         verified = isinstance(message, Message)
         if self._guard.count_packet(source, useful=verified, trusted=lambda: self.task.peers, now=time.monotonic()):
             self._limit_senders()
@@ -345,6 +347,12 @@ class SyncDaemon:
 
     def _configure_peers(self) -> None:
         key = get_key(self.task.key_file) if self.task.key_file else b""  # a reload may have changed it
+        self._secondary_key = b""
+        if key and self.task.secondary_key_file:
+            with contextlib.suppress(HostError):  # the supervisor reports it, and sync continues with one key
+                self._secondary_key = get_key(self.task.secondary_key_file)
+        if self._key and self._key == self._secondary_key:  # a rotation loses no message, so the session continues
+            self._key = key
         if key == self._key and (self._peers is None or self._session_settings == _session_settings(self.task)):
             return
         self._session_settings = _session_settings(self.task)

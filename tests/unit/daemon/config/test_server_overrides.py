@@ -65,7 +65,7 @@ def test_damage_at_any_position_affects_at_most_one_override(tmp_path: Path) -> 
     for position in range(len(content)):
         for byte in b'\xff"{}':
             assert len(_intact_entries(content[:position] + bytes([byte]) + content[position + 1 :])) >= 2, (position, byte)
-        assert len(_intact_entries(content[:position])) == content[:position].count(b'""}')
+        assert len(_intact_entries(content[:position])) == content[:position].count(b"false}")
 
 
 def test_entry_of_a_later_release_is_skipped_and_preserved(tmp_path: Path) -> None:
