@@ -126,6 +126,7 @@ def test_starting_node_obtains_the_overrides_of_the_cluster_before_it_preempts(r
     offset = len(rig.log("lb1"))
     rig.start("lb1", plane)
     assert rig.log("lb1")[offset:].partition("Entering MASTER STATE")[0].count("obtained from peer") == 7
+    rig.daemons["lb2"].wait_for_state("BACKUP")
     assert orders(rig, "lb1") == orders(rig, "lb2") == ["drain", *5 * ["maint"]]
     assert {rig.request() for _ in rig.servers} == {rig.servers[0].address}
     assert rig.snapshot("lb1").balancer.directors[1].differs_in == ()
@@ -140,7 +141,7 @@ def test_third_node_joins_under_traffic_and_obtains_the_overrides(rig: DirectRou
     start_pair(rig, "ebpf")
     master, backup = rig.daemons.values()
     send_request(master.run_dir, schema.ClusterServer("all", rig.servers[0].address, ServerMode.MAINT))
-    wait_until(lambda: orders(rig, "lb1"), TIMEOUT_S, "the override is applied")
+    wait_until(lambda: not master.snapshot().balancer.servers[0].in_plane, TIMEOUT_S, "the server is removed")
     with rig.traffic() as results:
         backup.file.write_text(add_third(backup.file.read_text()))
         assert "edited but not loaded" in backup.command("status").stdout

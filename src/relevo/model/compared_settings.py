@@ -96,7 +96,10 @@ class _Extractor:
     def __init__(self, configuration: Configuration, *, with_secrets: bool) -> None:
         self._configuration = configuration
         self._with_secrets = with_secrets
-        self._router_ids = {instance.name: instance.virtual_router_id for instance in configuration.vrrp_instances}
+        router_ids = {instance.name: instance.virtual_router_id for instance in configuration.vrrp_instances}
+        self._group_router_ids = {name: [router_id] for name, router_id in router_ids.items()}  # by instance
+        for group in configuration.sync_groups:
+            self._group_router_ids |= dict.fromkeys(group.members, sorted({router_ids.get(name, 0) for name in group.members}))
         self._node_addresses = set(configuration.directors.addresses)
         for instance in configuration.vrrp_instances:
             self._node_addresses.update((instance.source_address, *instance.unicast_peers))
@@ -135,7 +138,7 @@ class _Extractor:
             "virtual_rules": len(instance.rules),
             "track_script": sorted(each.name for each in instance.tracked if each.kind is TrackerKind.SCRIPT),
             "track_process": sorted(each.name for each in instance.tracked if each.kind is TrackerKind.PROCESS),
-            "vrrp_sync_group": sorted(self._router_ids.get(name, 0) for name in self._configuration.members_with(instance.name)),
+            "vrrp_sync_group": self._group_router_ids[instance.name],
         }
         yield ComparedBlock(Section.INSTANCES, identity, path, settings)
         addresses = {str(vip): "advertised" for vip in instance.addresses}

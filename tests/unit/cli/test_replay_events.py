@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from relevo.cli.events import format_event
 from relevo.cli.replay import events_of
 from relevo.fsm.events import FailoverChanged, QuorumChanged, ServerChanged, WriterChanged
 from relevo.model import Endpoint, Protocol, ServiceKey
@@ -25,6 +26,7 @@ from relevo.node.balancer.select_bgp_routes import RouteChanged
 from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay import Crashed, ReplayEvent
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, PeerChanged, SessionChanged
+from relevo.observe.event_history import Event, EventKind
 
 REASON = text_reason("why")
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.80", 80))
@@ -65,3 +67,7 @@ def test_decision_is_converted_to_an_event(what: Any, event: str) -> None:
     first, second = events_of([ReplayEvent("balancer", 7.0, what)] * 2)
     assert " | ".join(filter(None, (first.kind, first.name, first.server, first.state, first.reason))) == event
     assert (first.number, second.number, first.at, bool(first.structured_reason)) == (1, 2, 7.0, "why" in event)
+
+
+def test_stored_state_is_printed_with_its_label() -> None:
+    assert format_event(Event(number=1, at=0.0, kind=EventKind.DIRECTOR, name="lb2", state="SILENT")).endswith("lb2  UNREACHABLE")

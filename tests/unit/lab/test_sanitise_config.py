@@ -22,7 +22,7 @@ from tests.unit.lab.configurations import MASTER, model
 CORPUS = Path(__file__).parents[2] / "corpus"
 READ_ONLY = {
     *("global_defs.directors_key", "global_defs.lvs_sync_key", "global_defs.deny_file", "global_defs.allow_file"),
-    *("global_defs.iproute_etc_dir", "global_defs.iproute_usr_dir"),
+    *("global_defs.secondary_key", "global_defs.iproute_etc_dir", "global_defs.iproute_usr_dir"),
     *("track_file.file", "auth_hmac.key", "bgp.key", "SSL.ca", "SSL.certificate", "SSL.key", "url.path"),
 }
 REPLACED = {"vrrp_script.script", "MISC_CHECK.misc_path", "bgp.control", "bgp.file"}

@@ -5,9 +5,11 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
+from relevo.model.cluster_commands import Outcome
 from relevo.model.readiness import Readiness
 from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.writer import MAX_CHANGES, MAX_CLAIMS, MAX_TERM, Rank, WriterClaim
+from relevo.wire import cluster_command
 from relevo.wire.hello import MAX_HELLO, MAX_MASTERS, MAX_NAME, MAX_PREFIXES, MAX_TEXT, Hello, StepDownReport, truncate
 from relevo.wire.signed_hello import decode, encode
 
@@ -70,3 +72,11 @@ def test_messages_are_signed():
     for garbage in (encode(hello, b"", *endpoints)[32:-1], b"\xc1", b"\x91" * 1300):
         assert decode(bytes(32) + garbage, b"", *endpoints) == "not readable"
     assert decode(bytes(5000), b"", *endpoints) == "too long"
+
+
+def test_secondary_key_is_accepted_for_hellos_and_commands() -> None:
+    hello, response = Hello("lb1", 1.0, 1), cluster_command.CommandResponse(1, 2, Outcome())
+    for key, is_accepted in (b"old", True), (b"new", True), (b"other", False), (b"", False):
+        assert (decode(encode(hello, key, *ADDRESSES), b"new", *ADDRESSES, b"old") == hello) == is_accepted
+        sent = cluster_command.encode(response, key, *ADDRESSES)
+        assert (cluster_command.decode(sent, b"new", *ADDRESSES, b"old") == response) == is_accepted

@@ -105,24 +105,25 @@ def _check_two(first: Node, second: Node, nodes: Sequence[Node]) -> Iterator[Dia
             yield diagnostic
             if diagnostic.severity is not Severity.NOTE:
                 explained.update(sections)
-    yield from _other_settings(first, second, set(Section) - explained if _have_directors(first, second) else {Section.CHECKS})
+    remaining = set(Section) - explained if _have_directors(first, second) else {Section.CHECKS}
+    yield from _other_settings(first, second, pairs, remaining)
 
 
 def _have_directors(first: Node, second: Node) -> bool:
     return bool(first.configuration.directors.addresses and second.configuration.directors.addresses)
 
 
-def _other_settings(first: Node, second: Node, sections: set[Section]) -> Iterator[Diagnostic]:
+def _other_settings(first: Node, second: Node, pairs: Pairs, sections: set[Section]) -> Iterator[Diagnostic]:
     """Yield the blocks that differ in one of these sections. The messages omit the values, which may be secret."""
-    in_first = defaultdict(list)  # several instances may have one virtual router id
-    for block in compared_blocks(first.configuration, with_secrets=True):
-        in_first[block.section, block.identity].append(block)
+    first_blocks = {(block.section, block.path): block for block in compared_blocks(first.configuration, with_secrets=True)}
+    first_paths: dict[tuple[str, ...], tuple[str, ...]] = {
+        ("vrrp_instance", in_second.name): ("vrrp_instance", in_first.name) for in_first, in_second in pairs
+    }
     for block in compared_blocks(second.configuration, with_secrets=True):
-        candidates = in_first[block.section, block.identity]
-        if block.section not in sections or not candidates:
+        counterpart = first_blocks.get((block.section, first_paths.get(block.path, block.path)))
+        if block.section not in sections or counterpart is None:
             continue
-        differing = min((block.differences(candidate) for candidate in candidates), key=len)
-        if differing:
+        if differing := block.differences(counterpart):
             listed = ", ".join(differing[:MAX_LISTED]) + (", …" if differing[MAX_LISTED:] else "")
             subject = {Section.CHECKS: "the health checks of ", Section.SERVERS: "the settings of "}.get(block.section, "")
             message = f"{' '.join(block.path)} differs from the one in {first.describe()} in {subject}{listed}"
@@ -176,22 +177,18 @@ def _router_ids(first: Node, second: Node) -> Iterator[Diagnostic]:
 def _instances(first: Node, second: Node, pairs: Pairs, nodes: Sequence[Node]) -> Iterator[Diagnostic]:
     yield from _unpaired(first, second, {in_first.name for in_first, _ in pairs})
     yield from _unpaired(second, first, {in_second.name for _, in_second in pairs})
+    priorities = [{instance.name: instance.priority for instance in node.configuration.vrrp_instances} for node in nodes]
     for in_first, in_second in pairs:
         one = Side(first, in_first, ("vrrp_instance", in_first.name))
         other = Side(second, in_second, ("vrrp_instance", in_second.name))
         yield from _compare(shared_settings.INSTANCE_SETTINGS, one, other, f"'{in_second.name}'")
         yield from _priorities(one, other)
+        low, high = sorted((in_first.priority, in_second.priority))
+        if any(low < of_node.get(in_first.name, low) < high for of_node in priorities):  # a weight must pass only the next node
+            continue
         for own, peer in (one, other), (other, one):
-            if _has_node_between(own.block, peer.block, nodes):  # a failover needs only the next node
-                continue
             for weight in ineffective_weights(own.block, peer.block):
                 yield own.node.diagnostic(weight.severity, weight.message, weight.hint, *weight.path, keyword=weight.keyword)
-
-
-def _has_node_between(one: VrrpInstance, other: VrrpInstance, nodes: Sequence[Node]) -> bool:
-    low, high = sorted((one.priority, other.priority))
-    instances = (instance for node in nodes for instance in node.configuration.vrrp_instances)
-    return any(instance.name == one.name and low < instance.priority < high for instance in instances)
 
 
 def _priorities(first: Side[VrrpInstance], second: Side[VrrpInstance]) -> Iterator[Diagnostic]:

@@ -13,6 +13,8 @@ from relevo.model import Configuration, GlobalDefs, VrrpInstance
 from relevo.model.configuration import Directors
 from relevo.node.vrrp.inputs import HelloReceived
 from relevo.node.vrrp.peer_table import PeerTable
+from relevo.node.vrrp.section_digests import SectionDigests
+from relevo.observe.cluster_snapshot import members
 from relevo.wire.hello import Hello
 
 OWN, PEER, THIRD = "10.0.0.1", "10.0.0.2", "10.0.0.3"
@@ -77,3 +79,14 @@ def test_new_or_returning_peer_gets_an_immediate_hello_if_it_can_share_overrides
     assert is_greeted(5, 9)
     node.configure((OWN, PEER), "")
     assert not is_greeted(6, 10)
+
+
+def test_changed_digests_are_sent_at_once_and_compared_under_both_keys(node: Node) -> None:
+    node.configure((OWN, PEER), "new", "old")
+    node.io._hellos.send.reset_mock()
+    for _ in range(2):
+        node.io.update(SectionDigests((b"a", b"b")), 0.0)
+    (sent,) = node.io._hellos.send.call_args_list
+    assert sent.args[0].sections == SectionDigests((b"a", b"b")).tags(b"new")
+    node.table.rows[PEER].store(Hello("lb2", 0.0, 1, sections=SectionDigests((b"x", b"b")).tags(b"old")), 0.0)
+    assert [each.differs_in for each in members(node.io.sender, node.table, 0.0, 0.0, node.io.keys)] == [None, ("directors",)]

@@ -75,6 +75,12 @@ def test_secret_affects_the_digests_only_with_a_key(secret: str) -> None:
     assert not differing(secret, "other", key=b"")
 
 
+def test_sync_group_on_one_node_is_a_difference() -> None:
+    text = TEXT + "vrrp_instance W { ; interface eth0 ; virtual_router_id 52 ; virtual_ipaddress { ; 192.0.2.3 ; } ; } ;"
+    grouped = digests(text + "vrrp_sync_group G { ; group { ; V ; W ; } ; }")
+    assert digests(text).differing(grouped.tags(KEY), [KEY]) == ("vrrp_instance",)
+
+
 def test_digests_of_secrets_are_sent_only_under_a_key() -> None:
     assert digests(TEXT).tags(b"") == ()
     assert set(digests(TEXT).tags(KEY)).isdisjoint(digests(TEXT).tags(b"another key"))
