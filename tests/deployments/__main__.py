@@ -8,7 +8,7 @@ import sys
 from tests.deployments.deployments import DEPLOYMENTS
 from tests.deployments.options import OPTIONS
 from tests.deployments.runner import KERNELS, run
-from tests.deployments.scenario import FAULT_SCENARIOS, PLANES, Scenario
+from tests.deployments.scenario import FAULT_SCENARIOS, PLANES, Scenario, with_outages
 
 
 def main() -> int:
@@ -22,7 +22,8 @@ def main() -> int:
     deployment = DEPLOYMENTS[arguments.deployment]
     if arguments.plane not in deployment.planes:
         parser.error(f"the data planes of this deployment are: {', '.join(deployment.planes)}")
-    faults = {event for each in FAULT_SCENARIOS if each.deployment == arguments.deployment for event in each.events}
+    scenarios = (*FAULT_SCENARIOS, *with_outages(0))
+    faults = {event for each in scenarios if each.deployment == arguments.deployment for event in each.events}
     valid = [*deployment.events, *sorted(faults.difference(deployment.events)), *(f"+{option}" for option in OPTIONS)]
     if not set(arguments.words) <= set(valid):
         parser.error(f"the events and options of this deployment are: {', '.join(valid)}")

@@ -31,7 +31,14 @@ WATCHDOG_S: Final = 11.0
 """The time in which the daemon replaces a stopped worker."""
 
 
+def _serve_steadily(observer: Observer) -> None:
+    """Failures beside a successful monitor, and those of UDP, might be forged unless the usual successes are lost."""
+    with observer.step("clients arrive steadily", observe_s=2 * RECONCILE_INTERVAL_S + 2):
+        pass
+
+
 def lost_route(site: Site, observer: Observer) -> None:
+    _serve_steadily(observer)
     with observer.step("the nodes lose their default route", can_serve=False, may_end=site.all_servers):
         site.configure_nodes("ip route del default")
 
@@ -58,7 +65,7 @@ def deleted_servers(site: Site, observer: Observer) -> None:
 
 
 def proxy_header_expected(site: Site, observer: Observer) -> None:
-    with observer.step("the servers expect a PROXY header", can_serve=False, may_end=site.all_servers):
+    with observer.step("the servers expect a PROXY header", can_serve=False, may_end=site.all_servers, needs_critical=False):
         for server in site.servers:
             server.listen_options = "proxy_protocol"
             server.kill()
@@ -66,6 +73,7 @@ def proxy_header_expected(site: Site, observer: Observer) -> None:
 
 
 def lost_udp_replies(site: Site, observer: Observer) -> None:
+    _serve_steadily(observer)
     with observer.step("the nodes drop UDP replies to the clients", can_serve=False):
         site.configure_nodes(f"iptables -t mangle -A POSTROUTING -p udp -d {CLIENTS}.0/24 -j DROP")
 

@@ -41,14 +41,18 @@ class KnownFailure:
         return violation.symptom in self.symptoms and violation.step in (*self.steps, *self.possible_steps)
 
 
-KNOWN_FAILURES: Final = (
-    # -- status and repairs ------------------------------------------------------------------------------------------------
+KNOWN_FAILURES: Final[Sequence[KnownFailure]] = (
     KnownFailure(
-        "one blocked host counts as an outage", [Symptom.FALSE_ALARM], ["a blocked host tries to connect"], planes=["ebpf"]
+        "the outcomes of clients may be incomplete on ipvs",
+        [Symptom.NOT_REPORTED],
+        steps=[],
+        possible_steps=[
+            "the nodes lose their default route",
+            "the nodes drop UDP replies to the clients",
+            "the servers expect a PROXY header",
+        ],
+        planes=["ipvs"],
     ),
-    KnownFailure("one successful monitor hides an outage", [Symptom.NOT_REPORTED], ["the nodes lose their default route"]),
-    KnownFailure("UDP has no outage detection", [Symptom.NOT_REPORTED], ["the nodes drop UDP replies to the clients"]),
-    KnownFailure("failures after the handshake are not detected", [Symptom.NOT_REPORTED], ["the servers expect a PROXY header"]),
 )
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from relevo.errors import ControlError
 from relevo.model.active_problem import Problem
-from relevo.model.problem_kinds import Level
+from relevo.model.problem_kinds import Kind, Level
 from relevo.observe.health import health_of
 from tests.deployments import rules
 from tests.deployments.clients import Activity, Client, Session
@@ -50,6 +50,15 @@ class Status(NamedTuple):
                 levels.add(problem.level)
         return levels
 
+    def reports_outage(self, step: Step, client: Client) -> bool:
+        levels = self.levels_for(client)
+        return Level.CRITICAL in levels if step.needs_critical else bool(levels)
+
+    def is_not_serving(self, client: Client) -> bool:
+        """Whether the service of this client has the critical problem that its clients fail."""
+        wanted = (Kind.CLIENTS_NOT_SERVED, Level.CRITICAL, client.service_name)
+        return any((problem.kind, problem.level, problem.subject) == wanted for problem in self.problems)
+
 
 class Observer:
     def __init__(self, site: Site) -> None:
@@ -71,6 +80,10 @@ class Observer:
     @property
     def now(self) -> float:
         return time.monotonic() - self._started
+
+    @property
+    def problems(self) -> tuple[Problem, ...]:
+        return self._statuses[-1].problems
 
     def close(self) -> None:
         self._stopped.set()
@@ -112,13 +125,13 @@ class Observer:
         if step.can_serve and elapsed_s < (step.detection_s or 0) + rules.MARGIN_S + STABLE_S:
             return False
         majorities = [client for client in self._site.clients if client.is_majority and client.name in failing]
-        return not any(self._may_still_be_reported(client, elapsed_s - step.observe_s - STABLE_S) for client in majorities)
+        return not any(self._may_still_be_reported(step, client, elapsed_s - step.observe_s - STABLE_S) for client in majorities)
 
-    def _may_still_be_reported(self, client: Client, outage_s: float) -> bool:
+    def _may_still_be_reported(self, step: Step, client: Client, outage_s: float) -> bool:
         levels = self._statuses[-1].levels_for(client)
         if any(attempt.succeeded for attempt in self._recent_attempts() if attempt.client == client.name):
             return not levels and outage_s < rules.PARTIAL_LIMIT_S
-        return Level.CRITICAL not in levels and outage_s < rules.STATUS_LIMIT_S
+        return not self._statuses[-1].reports_outage(step, client) and outage_s < rules.STATUS_LIMIT_S
 
     # -- new connections -----------------------------------------------------------------------------------------------
 
@@ -235,7 +248,7 @@ class Observer:
         while not self._stopped.wait(1.0):
             name, problems = self._problems_of_master()
             self._statuses.append(Status(self.now, problems))
-            kinds = [problem.kind.value for problem in problems]
+            kinds = [f"{problem.kind.value} ({problem.level.value})" for problem in problems]
             description = f"  master: {name}; problems: {', '.join(kinds) or 'none'}"
             if description != last_description:
                 self._note(description)
@@ -249,15 +262,23 @@ class Observer:
                     return node.machine.name, health_of(snapshot, every_subject=True).problems
         return "none", ()
 
+    def _judge_served_service(self, step: Step, client: Client, statuses: list[Status]) -> None:
+        """The outage of one service does not excuse a critical problem of another."""
+        own = [attempt for attempt in self._attempts if attempt.client == client.name]
+        wrong = [status.at for status in statuses if status.is_not_serving(client) and rules.is_false_alarm(status.at, own)]
+        if wrong and not step.can_serve:
+            self.violations.append(Violation(step.name, Symptom.FALSE_ALARM, client.name, f"at {wrong[0]:.1f} s"))
+
     def _judge_status(self, step: Step, begun_at: float) -> None:
         statuses = [status for status in self._statuses if status.at >= begun_at]
         for client in self._site.clients:
             if client.is_majority:
                 with_problem = [status.at for status in statuses if status.levels_for(client)]
-                with_critical = [status.at for status in statuses if Level.CRITICAL in status.levels_for(client)]
+                with_critical = [status.at for status in statuses if status.reports_outage(step, client)]
                 attempts = [attempt for attempt in self._attempts_since(begun_at) if attempt.client == client.name]
                 for detail in rules.unreported_outages(attempts, with_problem, with_critical):
                     self.violations.append(Violation(step.name, Symptom.NOT_REPORTED, client.name, detail))
+                self._judge_served_service(step, client, statuses)
         # An interruption can be too short for any client to fail. A problem about it must be gone by the end of the step.
         if step.detection_s is not None or not step.can_serve:
             statuses = statuses[-1:]

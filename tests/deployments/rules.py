@@ -58,6 +58,8 @@ class Step:
     """The servers whose connections Relevo ends on purpose."""
     observe_s: float = 0.0
     """The time that Relevo may take to react to the change. The step lasts at least this long."""
+    needs_critical: bool = True
+    """Whether an outage must be critical. Otherwise the guide allows a warning, which has the same time limit."""
 
 
 class Attempt(NamedTuple):

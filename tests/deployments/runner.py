@@ -14,7 +14,7 @@ import msgspec
 
 from relevo.host import libc
 from relevo.lab.namespaces import mount_private_bpffs
-from tests.deployments import events, faults, pools, repairs, switchovers
+from tests.deployments import events, faults, outages, pools, repairs, switchovers
 from tests.deployments.deployments import DEPLOYMENTS
 from tests.deployments.observer import Observer
 from tests.deployments.options import OPTIONS, PORT_REUSE_S
@@ -75,7 +75,9 @@ def _play(scenario: Scenario, site: Site, report: Report) -> None:
                 return
             observer.open_sessions()
             (event,) = (
-                getattr(module, name) for module in (events, faults, pools, repairs, switchovers) if hasattr(module, name)
+                getattr(module, name)
+                for module in (events, faults, outages, pools, repairs, switchovers)
+                if hasattr(module, name)
             )
             if (loss := event(site, observer)) is not None:
                 report.losses.append(loss)

@@ -8,9 +8,13 @@ from typing import Final
 
 from tests.deployments.deployments import DEPLOYMENTS
 from tests.deployments.options import OPTIONS
+from tests.deployments.outages import visible_outages
 
 PLANES: Final = ("ipvs", "ebpf", "proxy", "none")
 """The deployment without virtual servers has the data plane "none"."""
+OUTAGES_PER_SITE: Final = {"ipvs": 10, "ebpf": 9, "proxy": 8}
+"""All sites together have 200 outages, 80 of them on ``ipvs``."""
+OUTAGE_OPTIONS: Final = ("sync", "heartbeats", "vmac", "firewall", "no_timestamps")
 
 
 @dataclass(frozen=True)
@@ -18,7 +22,7 @@ class Scenario:
     deployment: str
     plane: str
     events: tuple[str, ...]
-    """The names of functions in ``events``, ``faults``, ``pools``, ``repairs`` or ``switchovers``."""
+    """The names of functions in ``events``, ``faults``, ``outages``, ``pools``, ``repairs`` or ``switchovers``."""
     options: tuple[str, ...] = ()
     linux: str = ""
     """The version of a user-mode kernel. By default, ``ipvs`` runs on 6.1, and the other data planes on the host's kernel."""
@@ -63,6 +67,22 @@ def generate(seed: int, *, full: bool) -> list[Scenario]:
                 events = sorted(events, key=used.count)[:2]
             used += events
             scenarios.append(Scenario(name, plane, tuple(events), tuple(option for option in OPTIONS if option not in omitted)))
+    return scenarios
+
+
+def with_outages(seed: int) -> list[Scenario]:
+    """Return a scenario for each deployment on each data plane, with each of its outages in a random order, and some repeated."""
+    scenarios = []
+    for name, deployment in DEPLOYMENTS.items():
+        for plane in deployment.planes:
+            if plane == "none":
+                continue
+            rng = Random(f"outages {name} {plane} {seed}")
+            events = visible_outages(name, plane)
+            events += rng.choices(events, k=OUTAGES_PER_SITE[plane] - len(events))
+            rng.shuffle(events)
+            options = tuple(option for option in OUTAGE_OPTIONS if rng.random() < 0.5)
+            scenarios.append(Scenario(name, plane, ("monitor_and_stranger", *events), options))
     return scenarios
 
 

@@ -15,7 +15,7 @@ from scapy.layers.l2 import GRE, Ether
 
 from relevo.host.network.inspect_firewall_and_routing import survey_host_network
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import ClientHandshakes, Handshakes, ServerState, ServiceEntry, ServiceState
+from relevo.model.service_table import ClientOutcomes, Handshakes, ServerState, ServiceEntry, ServiceState
 from relevo.planes.ebpf import libbpf, syscall
 from relevo.planes.ipvs import handshake_filters, handshake_maps, handshakes
 from relevo.planes.ipvs.handshakes import HandshakeObserver
@@ -93,8 +93,10 @@ class Node:
         self.send(self.segment(address=addresses[self.family], port=port, source=source), **options)
         return self
 
-    def reply(self, flags, offset=1, **options):
-        header = TCP(sport=self.port, dport=self.client_port, flags=flags, ack=self.client_port * 999 + offset)
+    def reply(self, flags, offset=1, sequence=70, data=b"", **options):
+        header = (
+            TCP(sport=self.port, dport=self.client_port, flags=flags, seq=sequence, ack=self.client_port * 999 + offset) / data
+        )
         self.send(ip(VIRTUAL[self.family], self.client) / header, **options)
         return self
 
@@ -129,11 +131,52 @@ def test_nat_results_are_counted_once_for_their_service_and_server(node, family)
     node.arrive(family).translate(SECOND).reply("RA").reply("RA").receive()
     node.arrive(family, 443).translate().reply("RA")
     assert node.counters() == [Handshakes(2), Handshakes(refused=1, confirmed=1), Handshakes(refused=1)]
-    assert [state.clients for state in node.read()] == [ClientHandshakes(4, 3, 1), ClientHandshakes(1, 1, 0)]
+    assert [state.clients for state in node.read()] == [ClientOutcomes(4, 3, 1, 1), ClientOutcomes(1, 1, 0, 1)]
     assert asyncio.run(node.observer.failing_servers()) == [
         (node.table[0].service.key, second.endpoint),
         (node.table[1].service.key, first.endpoint),
     ]
+
+
+@families
+def test_connection_that_the_server_ends_first_and_without_data_is_counted_once(node, family):
+    def count_after(flags, client_flags="A", sequence=71, data=b""):
+        node.arrive(family).translate().reply("SA").receive()
+        node.receive(client_flags)
+        node.reply(flags, sequence=sequence, data=data).reply("R", sequence=sequence)
+        return [each.ended_without_data for each in node.read()[0].servers]
+
+    node.use(service(server(SERVER[family]), server(SECOND[family], forwarding=Forwarding.TUN), family=family))
+    assert count_after("FA", "FA") == count_after("FA", sequence=72) == count_after("FA", data=b"x") == [0, None]
+    assert [count_after(flags)[0] for flags in ("FA", "RA", "R")] == [1, 2, 3]
+
+
+def test_only_failures_of_an_address_that_was_served_are_known(node):
+    node.arrive().translate().reply("SA").receive()
+    for client in (CLIENT[4], SECOND[4]):
+        node.arrive(client=client).translate().age(1000)
+        node.arrive(client=client, step=0).age(2000)
+        assert node.read()[0].clients.known_failed == 1
+
+
+@families
+def test_udp_flow_is_completed_by_its_first_reply(node, family):
+    def request(port, service_port=80):
+        node.send(ip(CLIENT[family], VIRTUAL[family]) / UDP(sport=port, dport=service_port), "relevo_in")
+
+    def reply(port):
+        node.send(ip(VIRTUAL[family], CLIENT[family]) / UDP(sport=80, dport=port) / bytes(20))
+        return node.read()[1].clients
+
+    direct = service(server(SERVER[family], forwarding=Forwarding.DR), family=family, port=81, protocol=Protocol.UDP)
+    node.use(*(service(server(SERVER[family]), family=family, protocol=each) for each in (Protocol.TCP, Protocol.UDP)), direct)
+    for port in (1, 1, 2):
+        request(port)
+    request(3, 81)
+    assert reply(3) == ClientOutcomes(2)
+    assert reply(1) == reply(3) == ClientOutcomes(2, completed=1, replies=1)
+    assert reply(1) == ClientOutcomes(2, completed=1, replies=2)
+    assert [state.clients for state in node.read()[::2]] == [ClientOutcomes(), None]
 
 
 def test_unrelated_segments_end_no_handshake(node):
@@ -142,7 +185,7 @@ def test_unrelated_segments_end_no_handshake(node):
     node.receive(proto=17)
     node.receive(source=SECOND[4])
     node.send(node.segment(offset=5, address=SERVER[4], port=8080))
-    assert (node.counters(), node.read()[0].clients) == ([NOTHING], ClientHandshakes(1, 1, 0))
+    assert (node.counters(), node.read()[0].clients) == ([NOTHING], ClientOutcomes(1, 1, 0))
     node.receive("R", 65536, options=[IPOption_NOP()] * 4)
     assert node.counters() == [Handshakes(1)]
 
@@ -184,7 +227,7 @@ def test_dr_server_is_identified_once_its_mac_address_is_known_and_unique(node, 
     connect(SERVER_MAC)
     connect(OTHER_MAC)
     run("ip", f"neighbour delete {SERVER[family]} dev eth0")
-    assert (node.counters(), node.read()[0].clients) == ([Handshakes(1), None], ClientHandshakes(3, 3, 3))
+    assert (node.counters(), node.read()[0].clients) == ([Handshakes(1), None], ClientOutcomes(3, 3, 3))
     run("ip", *(f"neighbour replace {each[family]} lladdr {OTHER_MAC} dev eth0" for each in (SERVER, SECOND)))
     assert node.counters() == [None, None]
     node.arrive(family).translate(VIRTUAL, 80, mac=OTHER_MAC).reply("RA")
@@ -277,7 +320,7 @@ def test_remote_and_local_clients_are_observed_on_an_interface_without_ethernet_
         with socket.socket(socket.AF_INET6 if family == 6 else socket.AF_INET) as client:
             client.setblocking(False)
             client.connect_ex((VIRTUAL[family], 80))
-            wait_until(lambda: node.read()[0].clients == ClientHandshakes(2, 1, 0), 10, "both SYNs are counted")
+            wait_until(lambda: node.read()[0].clients == ClientOutcomes(2, 1, 0), 10, "both SYNs are counted")
 
 
 def filters():

@@ -92,6 +92,9 @@ def test_new_connection_entry_has_the_expected_fields(director: Director, family
     assert (entry.server, entry.generation) == (director.number(key), director.server(key).generation)
     wanted = ConnectionFlag.ACTIVE | ConnectionFlag.HANDSHAKE
     wanted |= {FULLNAT: ConnectionFlag.FULLNAT, DR: ConnectionFlag.NO_OUTPUT, TUN: ConnectionFlag.NO_OUTPUT}.get(method, 0)
+    wanted |= ConnectionFlag.ANSWERED_TWICE  # for TCP, CONNECTION_INCOMPLETE
+    if method not in (DR, TUN):
+        wanted |= ConnectionFlag.STREAM  # for TCP, CONNECTION_NO_DATA
     assert entry.flags == wanted
     assert director.traffic(key).connections == 1
 

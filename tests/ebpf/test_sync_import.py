@@ -80,6 +80,8 @@ def synced_fields(found: tuple[int, Any]) -> tuple[Any, ...]:
     _, held = found
     ends = (bytes(held.client.bytes), bytes(held.virtual.bytes), held.client_port, held.virtual_port)
     origin = ConnectionFlag.FOREIGN | ConnectionFlag.ODD  # the latter is TEMPLATE_OF_IMPORTS in a template
+    if held.state == TcpState.ESTABLISHED:
+        origin |= ConnectionFlag.STREAM  # CONNECTION_NO_DATA, which only the node that saw the handshake has
     return (*ends, held.protocol, held.state, held.flags & ~origin, held.server, bool(held.master))
 
 

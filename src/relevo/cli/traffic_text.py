@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relevo.observe.snapshot import BalancerSnapshot, ServerSnapshot, TrafficRates, Usage
+from relevo.observe.snapshot import BalancerSnapshot, ServerSnapshot, ServiceSnapshot, TrafficRates, Usage
 from relevo.observe.usage import RESOURCE_LABELS
 
 
@@ -23,6 +23,14 @@ def format_share(server: ServerSnapshot) -> str:
 def format_usage(usage: Usage) -> str:
     limit = "" if usage.fraction is None else f" of {usage.limit} ({usage.fraction:.0%})"
     return f"{usage.used}{limit}, peak {usage.peak}"
+
+
+def format_success_rate(service: ServiceSnapshot) -> str:
+    if service.recent_attempts is None:
+        return "not measured"
+    if service.success_rate is None:
+        return "no recent attempts"
+    return f"{service.success_rate:.1%} ({service.recent_attempts} attempted)"
 
 
 def rate_lines(rates: TrafficRates | None, *, all_replies: bool = True) -> list[str]:

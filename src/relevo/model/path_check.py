@@ -1,4 +1,4 @@
-"""The requests and results of the two diagnostic tools that show why a service has no successful clients.
+"""The requests and results of the two diagnostic tools that show why the clients of a service fail.
 
     path check      sends a SYN to a real server as the data plane would send a client's     ``PathTarget`` ─▶ ``PathResult``
     client sample   captures a few SYNs of clients, and looks up how this node treats them   ``ServiceKey`` ─▶ ``ClientSample``
@@ -64,12 +64,14 @@ class ClientSample(msgspec.Struct, frozen=True, kw_only=True):
     """The clients of a service that sent a SYN during a capture."""
 
     service: ServiceKey
+    connections: int = 0
     addresses: int = 0
     """The number of different client addresses. SYNs without the options of a TCP stack are not counted."""
     subnet: str = ""
-    """The subnet of this node that contains all of these addresses, if there is one."""
+    """The subnet of this node that contains all of the failing addresses, if there is one."""
     are_failing: bool = False
-    """Whether they behave like TCP stacks that cannot connect. A SYN flood or a port scan does not."""
+    """Whether some behave like TCP stacks that cannot connect. A SYN flood or a port scan does not."""
+    failing_addresses: int = 0
     are_answered: bool = False
     """Whether this node has sent a SYN-ACK to most of them."""
     fault: ReasonKind | None = None

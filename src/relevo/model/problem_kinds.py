@@ -235,9 +235,10 @@ class Kind(enum.StrEnum):
     ``uthreshold``. Add servers or raise the threshold. With hashing, also set ``sh-fallback`` or ``mh-fallback``. If
     another program has removed the servers from IPVS, add them again or restart the daemon."""
     CLIENTS_NOT_SERVED = "clients_not_served", "is not serving its clients"
-    """Clients arrive, but none completes a TCP handshake, although the health checks pass. The usual causes are a wrong return
-    route (NAT), a missing VIP on the servers (DR, TUN), and this node's firewall or routes. Fix the cause that the problem names;
-    ``relevo explain`` on the virtual server repeats the path check. It is a warning if the clients might be forged."""
+    """Most new TCP connections or UDP flows fail, or a server sends no data, although the health checks pass. The usual causes
+    are a wrong return route (NAT), a missing VIP on the servers (DR, TUN), and this node's firewall or routes. Fix the cause that
+    the problem names; ``relevo explain`` on the virtual server repeats the path check. It is a warning if the failing clients
+    might be forged or banned."""
     HANDSHAKES_FAILING = "handshakes_failing", "passes its health checks, but TCP handshakes of clients with it fail"
     """Clients cannot connect to this real server, although they can connect to the other servers. The health check takes another
     path, so it does not detect a missing VIP (DR, TUN) or a wrong return route (NAT). Fix the cause that the problem names, and

@@ -242,6 +242,23 @@ class ReasonKind(enum.StrEnum):
         "clients_unanswered",
         "their SYNs reach this node, which sends no reply; check its outbound firewall, its gateway and the data plane",
     )
+    FEW_CLIENTS_FAIL = (
+        "few_clients_fail",
+        "the attempts of one or two client addresses fail; the servers probably block them, or have no route to them",
+    )
+    ACL_OR_RETURN_ROUTE = (
+        "acl_or_return_route",
+        "the servers respond neither to these clients nor to the path check; an ACL blocks both, or the return route is wrong",
+    )
+    NO_UDP_REPLIES = (
+        "no_udp_replies",
+        "most UDP requests get no reply; check the servers' return route, and the firewall and routes of this node",
+    )
+    SERVER_DOES_NOT_REPLY = "server_does_not_reply", "{} replies to no UDP request; check its return route and its port"
+    ENDS_WITHOUT_DATA = (
+        "ends_without_data",
+        "{} ends nearly all connections without sending data; it may expect a PROXY header, or reject the clients",
+    )
     # -- why a path check cannot run
     NEEDS_NET_RAW = "needs_net_raw", "the daemon does not have CAP_NET_RAW"
     NOT_TCP = "not_tcp", "only TCP services can be checked"

@@ -17,6 +17,7 @@ import enum
 import operator
 from collections.abc import Callable, Iterator
 from ipaddress import ip_address, ip_network
+from typing import Final
 
 import msgspec
 from msgspec.structs import astuple
@@ -161,6 +162,9 @@ RetainedServers = frozenset[ServerKey]
 
 # -- observation ------------------------------------------------------------------------------------------------------
 
+TRANSLATING: Final = frozenset((Forwarding.NAT, Forwarding.FULLNAT))
+"""The forwarding methods whose replies pass this node."""
+
 
 class Traffic(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The traffic counters of a service or a server. Snapshots, rates and the data planes take their counters from this list."""
@@ -202,20 +206,25 @@ class Handshakes(msgspec.Struct, frozen=True, gc=False):
         return self if min(increase) < 0 else Handshakes(*increase)
 
 
-class ClientHandshakes(msgspec.Struct, frozen=True, gc=False):
-    """The TCP handshakes of a service's clients, whatever their server. A retransmitted SYN is not counted again."""
+class ClientOutcomes(msgspec.Struct, frozen=True, gc=False):
+    """The attempts of a service's clients: new TCP connections and UDP flows. A retransmitted SYN is not counted again."""
 
     arrived: int = 0
-    """SYNs that have reached the node, including those that its firewall has then dropped."""
+    """Attempts that the data plane has seen. On ``ipvs``, they include those that the firewall has then dropped."""
     forwarded: int = 0
-    """SYNs that were passed to a server."""
+    """Attempts that were passed to a server."""
     completed: int = 0
-    """Handshakes that the client has continued, which shows that it has received the reply."""
+    """TCP handshakes that the client has completed with a server, and UDP flows that have received a reply."""
+    known_failed: int = 0
+    """Handshakes that a server has refused or ignored, of client addresses that have completed one before."""
+    replies: int = 0
+    """A number that grows while data is sent to clients; 0 if the data plane cannot distinguish data from other packets."""
 
-    def since(self, earlier: ClientHandshakes) -> ClientHandshakes:
+    def since(self, earlier: ClientOutcomes) -> ClientOutcomes:
         """Return the increase since an ``earlier`` reading; all of the counts if they were reset in between."""
-        increase = tuple(map(operator.sub, astuple(self), astuple(earlier)))
-        return self if min(increase) < 0 else ClientHandshakes(*increase)
+        if self.arrived < earlier.arrived:
+            return self
+        return ClientOutcomes(*(max(0, new - old) for new, old in zip(astuple(self), astuple(earlier), strict=True)))
 
 
 class ServerState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -239,6 +248,8 @@ class ServerState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Traffic counters of the server."""
     handshakes: Handshakes | None = None
     """TCP handshakes since the server was last added; ``None`` if the data plane cannot count them."""
+    ended_without_data: int | None = None
+    """TCP connections that the server has ended first, without having sent data; ``None`` if the data plane cannot see that."""
 
 
 class LimitedSource(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -290,8 +301,8 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Why the service cannot accept connections; empty if it can."""
     flood_protection: FloodProtectionState | None = msgspec.field(default=None, name="shield")
     """State of SYN flood protection and per-source limits; ``None`` if they are not configured."""
-    clients: ClientHandshakes | None = None
-    """TCP handshakes of the service's clients; ``None`` if the data plane does not count them."""
+    clients: ClientOutcomes | None = None
+    """Attempts of the service's clients; ``None`` if the data plane does not count them."""
     counters_frozen: bool = False
     """Whether the kernel has stopped updating the traffic counters of the service and its servers."""
 

@@ -51,7 +51,7 @@ class RangePorts:
         if not (ports := self.ports(service)):
             return
         single = replace(service, first_port=0, last_port=0, port_range=title(service), refused={}, flood_protection=None)
-        single = replace(single, **_NO_TRAFFIC)
+        single = replace(single, recent_attempts=None, success_rate=None, **_NO_TRAFFIC)
         servers = [replace(server, **_NO_SERVER_COUNTERS) for server in service.servers]
         for port in ports:
             yield replace(single, port=port, servers=tuple(_at_port(server, port) for server in servers))

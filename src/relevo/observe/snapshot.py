@@ -516,6 +516,10 @@ class ServiceSnapshot(Traffic, frozen=True, kw_only=True, gc=False):
     """State of SYN flood protection and per-source limits; ``None`` if they are not configured."""
     rates: TrafficRates | None = None
     """Current traffic of the service; ``None`` until its counters have been read twice."""
+    recent_attempts: int | None = None
+    """New TCP connections or UDP flows in about the last ten seconds; ``None`` if their outcomes are not measured."""
+    success_rate: float | None = None
+    """Share of ``recent_attempts`` that succeeded, from 0 to 1; ``None`` if there were none, or if it is not measured."""
     usage: Usage | None = None
     """Total ``usage`` of the servers. It has a limit if every server that receives connections has a ``uthreshold``."""
     servers: tuple[ServerSnapshot, ...] = ()

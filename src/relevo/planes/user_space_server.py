@@ -21,6 +21,7 @@ class Server:
         "bytes_out",
         "connections",
         "ended_at",
+        "ended_without_data",
         "entry",
         "failed",
         "half_open",
@@ -47,6 +48,7 @@ class Server:
         self.failed = 0
         self.refused = 0
         self.half_open = 0  # updated only before the table is read
+        self.ended_without_data = 0
         self.bytes_in = 0
         self.bytes_out = 0
         self.ended_at = -math.inf  # when its most recent connection ended

@@ -24,6 +24,7 @@ from relevo.model.port_ranges import MAX_EXPANDED_PORTS
 from relevo.model.service_table import (
     AddServer,
     AddService,
+    ClientOutcomes,
     Connection,
     DeleteServer,
     DeleteService,
@@ -68,6 +69,9 @@ class Service(msgspec.Struct):
     refused: Counter[str] = msgspec.field(default_factory=Counter)
     total: int = 0
     """Total connections. Servers count every attempt, so their sum may be higher."""
+    completed: int = 0
+    """UDP flows whose first reply was sent to the client, or the successful TCP handshakes of removed servers."""
+    udp_replies: int = 0
     removed_bytes_in: int = 0
     """Bytes to and from removed servers, so that the totals of a service never decrease."""
     removed_bytes_out: int = 0
@@ -242,6 +246,7 @@ class ServiceTable:
 
     def _end_connections(self, service: Service, server: Server) -> None:
         self._on_removed(server)  # first, so that its connections add their last bytes
+        service.completed += server.handshakes().succeeded
         service.removed_bytes_in += server.bytes_in
         service.removed_bytes_out += server.bytes_out
 
@@ -414,6 +419,7 @@ def _scheduler(entry: ServiceEntry) -> Scheduler:
 
 
 def _service_state(service: Service) -> ServiceState:
+    is_tcp = service.entry.key.protocol is Protocol.TCP
     servers = tuple(
         ServerState(
             server=server.entry,
@@ -423,7 +429,8 @@ def _service_state(service: Service) -> ServiceState:
             persistent=server.templates,
             overloaded=server.overloaded,
             half_open=server.half_open,
-            handshakes=server.handshakes() if service.entry.key.protocol is Protocol.TCP else None,
+            handshakes=server.handshakes() if is_tcp else None,
+            ended_without_data=server.ended_without_data if is_tcp else None,
             traffic=Traffic(connections=server.total, bytes_in=server.bytes_in, bytes_out=server.bytes_out),
         )
         for server in reversed(service.servers)
@@ -434,5 +441,13 @@ def _service_state(service: Service) -> ServiceState:
         bytes_in=service.removed_bytes_in + sum(server.bytes_in for server in counted),
         bytes_out=service.removed_bytes_out + sum(server.bytes_out for server in counted),
     )
-    refused, error = dict(service.refused), service.listen_error
-    return ServiceState(service=service.entry, servers=servers, traffic=traffic, refused=refused, listen_error=error)
+    completed = service.completed + sum(server.handshakes().succeeded for server in counted if server.attempts)
+    replies = traffic.bytes_out if is_tcp else service.udp_replies
+    return ServiceState(
+        service=service.entry,
+        servers=servers,
+        traffic=traffic,
+        refused=dict(service.refused),
+        listen_error=service.listen_error,
+        clients=ClientOutcomes(service.total, service.total, completed, replies=replies),
+    )

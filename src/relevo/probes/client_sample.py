@@ -4,7 +4,8 @@ The counters of a data plane do not include clients that the firewall drops, and
 capture shows both: a TCP stack sends options, and repeats an unanswered SYN after a second with the same sequence number. Nothing
 is sent to a client, and no payload is read.
 
-``sample_clients`` blocks, and returns nothing without CAP_NET_RAW.
+A second capture shows whether established connections still carry data. Both functions block, and return nothing
+without CAP_NET_RAW.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from relevo.errors import HostError
 from relevo.host.network.inspect_firewall_and_routing import FirewallSurvey, survey_firewall_for
 from relevo.host.network.local_addresses import local_addresses, local_networks
 from relevo.host.network.next_hop import is_unresolved, route_to
-from relevo.host.sockets.socket_filter import accept_handshakes
+from relevo.host.sockets.socket_filter import accept_established, accept_handshakes
 from relevo.host.sockets.tcp_capture import Captured, TcpCapture
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.path_check import ClientSample
@@ -63,6 +64,23 @@ def sample_clients(services: Sequence[ServiceKey]) -> list[ClientSample]:
         return []
 
 
+def services_carrying_data(services: Sequence[ServiceKey]) -> list[ServiceKey]:
+    """Return the services of which a client acknowledges new data. Unlike a reply, that is also visible with DR and TUN."""
+    waiting = {key.endpoint for key in services}
+    if not waiting:
+        return []
+    first: dict[tuple[Endpoint, Endpoint], int] = {}  # the acknowledgement number, by client and service
+    with contextlib.suppress(OSError, HostError), contextlib.closing(TcpCapture(accept_established(waiting))) as capture:
+        for segment, *_ in capture.read(COLLECT_S + FOLLOW_S):
+            if segment.destination not in waiting:
+                continue
+            start = first.setdefault((segment.source, segment.destination), segment.acknowledged)
+            if 1 < (segment.acknowledged - start) % 2**32 < 2**31:  # a FIN counts as one byte
+                waiting.remove(segment.destination)
+                capture.set_filter(accept_established(waiting))
+    return [key for key in services if key.endpoint not in waiting]
+
+
 def _capture(services: set[Endpoint]) -> dict[Endpoint, list[_Attempt]]:
     """Return the attempts of each service that has received any SYN."""
     by_service: dict[Endpoint, list[_Attempt]] = {}
@@ -99,19 +117,28 @@ def _capture(services: set[Endpoint]) -> dict[Endpoint, list[_Attempt]]:
 def _evaluate(key: ServiceKey, attempts: Sequence[_Attempt]) -> ClientSample:
     if not attempts:
         return ClientSample(service=key)
-    clients = {ip_address(attempt.syn.source.address) for attempt in attempts}
     firewall, has_vip = survey_firewall_for(key.endpoint), key.endpoint.address in local_addresses()
-    findings = Counter(_find_fault(attempt, firewall, has_vip=has_vip) for attempt in attempts)
+    repeated = [attempt for attempt in attempts if attempt.is_repeated]
+    unanswered = [attempt for attempt in attempts if not attempt.is_answered]
+    suspects = repeated or unanswered or attempts  # without the clients that succeed, as far as those are known
+    findings = Counter(_find_fault(attempt, firewall, has_vip=has_vip) for attempt in suspects)
     fault, may_be_ban = findings.most_common(1)[0][0]
-    is_rejected = (
-        fault is ReasonKind.FIREWALL_DROPS and firewall.rejects and len(attempts) > 1
-    )  # such a client does not retransmit
+    failing: Sequence[_Attempt] = ()
+    if len(repeated) >= MIN_REPEATED * len(attempts):
+        failing = repeated
+        if fault is ReasonKind.NO_ROUTE_TO_CLIENTS:
+            failing = [each for each in unanswered if _find_fault(each, firewall, has_vip=has_vip)[0] is fault]
+    elif fault is ReasonKind.FIREWALL_DROPS and firewall.rejects and len(unanswered) > 1:
+        failing = unanswered  # a rejected client does not retransmit
+    clients = [ip_address(attempt.syn.source.address) for attempt in suspects]
     return ClientSample(
         service=key,
-        addresses=len(clients),
+        connections=len(attempts),
+        addresses=len({attempt.syn.source.address for attempt in attempts}),
         subnet=next((str(network) for network in local_networks() if all(client in network for client in clients)), ""),
-        are_failing=is_rejected or sum(attempt.is_repeated for attempt in attempts) >= MIN_REPEATED * len(attempts),
-        are_answered=2 * sum(attempt.is_answered for attempt in attempts) > len(attempts),
+        are_failing=bool(failing),
+        failing_addresses=len({attempt.syn.source.address for attempt in failing}),
+        are_answered=2 * sum(attempt.is_answered for attempt in suspects) > len(suspects),
         fault=fault,
         may_be_ban=may_be_ban,
     )

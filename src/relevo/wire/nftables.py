@@ -6,7 +6,9 @@ A message is a ``struct nfgenmsg`` followed by attributes, whose numbers are in 
 
 from __future__ import annotations
 
+import itertools
 import struct
+import sys
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
@@ -89,6 +91,8 @@ _NFTA_CMP_OP, _NFTA_CMP_DATA = 2, 3
 _NFTA_DATA_VALUE: Final = 1
 _NFT_PAYLOAD_LINK_HEADER, _NFT_PAYLOAD_NETWORK_HEADER, _NFT_PAYLOAD_TRANSPORT_HEADER = 0, 1, 2
 _NFTA_META_KEY, _NFT_META_L4PROTO = 2, 16
+_LOOPBACK: Final = {4: (1).to_bytes(4, sys.byteorder), 6: b"lo\0"}
+"""The values of NFT_META_IIF and NFT_META_IIFNAME for a local packet."""
 _NFTA_CT_KEY, _NFT_CT_SOURCES = 2, (8, 19, 21)  # NFT_CT_SRC, _SRC_IP, _SRC_IP6
 _NFTA_EXTENSION_NAME: Final = 1
 _SELECTIVE_EXTENSIONS: Final = frozenset(
@@ -170,7 +174,16 @@ def effect_on(rule: Message, address: bytes, port: int) -> RuleEffect:
         extension = read_text(fields.get(_NFTA_EXTENSION_NAME)) if name in ("match", "target") else name
         tests_source |= extension in _SELECTIVE_EXTENSIONS
         rejects |= extension.lower() == "reject"
-    return RuleEffect(tests_source, rejects)
+    return RuleEffect(tests_source or _tests_interface(rule), rejects)
+
+
+def _tests_interface(rule: Message) -> bool:
+    """Whether a rule tests the input interface, as a firewall zone does. A test for lo treats all remote clients alike."""
+    for (name, fields), (next_name, next_fields) in itertools.pairwise(expressions_of(rule)):
+        loopback = _LOOPBACK.get(read_number(fields.get(_NFTA_META_KEY))) if name == "meta" else None
+        if loopback and not (next_name == "cmp" and read_constant(next_fields.get(_NFTA_CMP_DATA)).startswith(loopback)):
+            return True
+    return False
 
 
 def comment_of(rule: Message) -> str:

@@ -46,10 +46,10 @@ def test_health_lines_do_not_scroll_out_of_the_terminal(
         status.status([], standalone_mode=False)
     printed = capsys.readouterr().out
     assert printed.count("\n") < height  # the shell prompt needs a line too
-    assert (height >= 16) == ("10.0.0.1:80" in printed)  # the full output, if it fits
+    assert (height >= 17) == ("10.0.0.1:80" in printed)  # the full output, if it fits
     with pytest.raises(SystemExit):
         status.status(["--all"], standalone_mode=False)
-    assert (capsys.readouterr().out.count("\n"), "\\x1b" in printed) == (15, False)
+    assert (capsys.readouterr().out.count("\n"), "\\x1b" in printed) == (16, False)
 
 
 def shown(*servers: Any, balancer: Any = None, of_node: Any = None, **changes: Any) -> Snapshot:
@@ -86,6 +86,7 @@ def test_columns_are_aligned_and_unmeasured_values_are_not_zero() -> None:
         "TCP 192.0.2.80:80 wrr: UP for 30 s, 1/2 servers up (weight 1, quorum 1)\n"
         "  connections/s: 20.0 new, refusals not measured\n"
         "  in: 4.2k bytes/s, 100 packets/s; out: not measured\n"
+        "  success rate: not measured\n"
         "  server                   state  weight  active half-open     total   new/s share/exp  last check\n"
         "  10.0.0.1:80              UP          1       3         -        70    20.0     31%/-  none\n"
         "  10.0.0.2:80              MAINT       0       0         -         0       -       -/-  "
@@ -96,7 +97,7 @@ def test_columns_are_aligned_and_unmeasured_values_are_not_zero() -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "first", "count"),
     [
-        ("", 4, "13 problems: 1 critical, 12 warning", 29),
+        ("", 4, "13 problems: 1 critical, 12 warning", 30),
         ("-p", 4, "13 problems: 1 critical, 12 warning", 16),
         ("mails", 3, "1 problem: 1 warning", 3),
         ("lb2", 0, "no problems with lb2, but 13 elsewhere; see relevo status --problems", 3),
@@ -207,7 +208,7 @@ DETAILS = [  # a snapshot, and the lines that differ from those of ``shown()``
 @pytest.mark.parametrize(("snapshot", "expected"), DETAILS, ids=[expected[:40] for _, expected in DETAILS])
 def test_optional_detail_is_shown_only_when_it_applies(snapshot: Snapshot, expected: str) -> None:
     usual = details(shown(balancer={"check_lateness_s": status.CHECK_DELAY_THRESHOLD_S}))
-    assert (" | ".join(line for line in details(snapshot) if line not in usual), len(usual)) == (expected, 13)
+    assert (" | ".join(line for line in details(snapshot) if line not in usual), len(usual)) == (expected, 14)
 
 
 def test_port_range_is_merged_except_for_a_differing_port() -> None:
@@ -215,14 +216,18 @@ def test_port_range_is_merged_except_for_a_differing_port() -> None:
     real = server(1, active=5, half_open=2, connections=7, handshakes=Handshakes(1, 6, 9), usage=usage, rates=rates)
     virtual = service(real, name="[g]:0", group="g", refused={"full": 11}, rates=TrafficRates(connections=40), usage=usage)
     ports = [replace(virtual, servers=(replace(real, port=n),), port=n, listen_error="x" * (n == 84)) for n in range(80, 88)]
+    for index, attempts, rate in ((1, 6, 0.5), (2, 2, 1.0), (4, 0, None)):
+        ports[index] = replace(ports[index], recent_attempts=attempts, success_rate=rate)
     lines = details(node(*ports))
+    assert "success rate: no recent attempts" in lines
     assert [line.split()[1][11:] for line in lines if line.startswith("TCP")] == ["80-83", "84", "85", "86", "87"]
     assert details(node(*(replace(virtual, port=n) for n in range(80, 84))))[-1].split()[0] == "10.0.0.1:80"
     partly_measured = node(*ports[:3], replace(ports[3], servers=(server(1, port=83),)))
     assert details(partly_measured)[-1].split()[3:7] == ["9", "6", "21", "30.0"]
-    assert lines[10:15] == [
+    assert lines[10:16] == [
         "connections/s: 160.0 new, refusals not measured",
         "in: not measured; out: not measured",
+        "success rate: 62.5% (8 attempted)",
         "connections refused: 44 full",
         "server state weight active half-open total new/s share/exp last check",
         "10.0.0.1:0 UP 1 12 8 28 40.0 25%/- handshakes: 24 failed, 36 refused; none",

@@ -121,7 +121,7 @@ def service_metrics(virtual):
     yield series(
         "relevo_service", labels, virtual, up=1, available=1, sorry=0, standby=0, weight="live_weight", quorum="quorum",
         connections_total="connections", incoming_packets_total="packets_in", outgoing_packets_total="packets_out",
-        servers=len(virtual.servers), servers_up=len(virtual.servers),
+        servers=len(virtual.servers), servers_up=len(virtual.servers), success_ratio="success_rate",
     )  # fmt: skip
     yield series_by("relevo_service_connections_refused_total", f"{labels},", "reason", virtual.refused)
     yield series_by("relevo_service_info", f"{labels},", "service_name", {virtual.display_name: 1})
@@ -231,6 +231,7 @@ def service_lines(virtual):
         f"(weight {virtual.live_weight}, quorum {virtual.quorum})"
     )
     yield from rate_lines(virtual.rates)
+    yield f"success rate: {virtual.success_rate:.1%} ({virtual.recent_attempts} attempted)"
     yield from (f"connection limit: {usage_text(virtual.usage)}", f"connections refused: {listed(virtual.refused)}")
     yield "server state weight active half-open total new/s share/exp last check"
     for real in virtual.servers:
@@ -309,10 +310,12 @@ def test_every_figure_of_the_dashboard_has_the_value_of_its_source():
         "Not sent to any server Servers up 3/3 Virtual servers up: 2/2"
     )
     assert shown("/", "TCP 192.0.2.80:80").partition(" 2/2 up ")[2] == (
-        f"{SHOP.rates.connections} {established(WEB1, WEB2)} {bandwidth(SHOP.rates.bytes_in)} {SHOP.rates.refused}"
+        f"{SHOP.rates.connections} {100 * SHOP.success_rate} % {established(WEB1, WEB2)} "
+        f"{bandwidth(SHOP.rates.bytes_in)} {SHOP.rates.refused}"
     )
     assert shown("/service?name=shop", "totals") == (
-        f"New connections/s {SHOP.rates.connections} Total: {SHOP.connections} {traffic(SHOP.rates, WEB1, WEB2)} "
+        f"New connections/s {SHOP.rates.connections} Total: {SHOP.connections} · Success rate: {100 * SHOP.success_rate} % "
+        f"{traffic(SHOP.rates, WEB1, WEB2)} "
         f"Refused connections/s {SHOP.rates.refused} Not sent to any server Servers up 2/2 Weight {SHOP.live_weight}, "
         f"quorum {SHOP.quorum} Connection limit {limit(SHOP.usage, tile)}"
     )

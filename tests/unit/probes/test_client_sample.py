@@ -2,6 +2,7 @@
 
 import errno
 import socket
+from contextlib import closing
 from functools import partial
 from ipaddress import ip_network
 from types import SimpleNamespace
@@ -10,7 +11,8 @@ from unittest.mock import Mock
 import pytest
 
 from relevo.host.network.inspect_firewall_and_routing import FirewallSurvey
-from relevo.host.sockets.tcp_capture import Captured
+from relevo.host.sockets.socket_filter import accept_established
+from relevo.host.sockets.tcp_capture import Captured, TcpCapture
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.path_check import ClientSample
 from relevo.model.reason import ReasonKind as Cause
@@ -91,25 +93,54 @@ def test_only_incoming_syns_with_the_options_of_a_tcp_stack_are_clients(host):
         syn(destination=client(9)),
     )
     assert (host.sample(*others), host.now) == (None, 1.2)
-    assert host.sample(syn(option_bytes=8)) == ClientSample(service=KEY, addresses=0, are_failing=False, are_answered=False)
+    assert host.sample(syn(option_bytes=8)) == ClientSample(service=KEY, connections=0)
     with_ecn = syn(3, flags=tcp.SYN | 0xC0)
-    assert host.sample(syn(), with_ecn, syn(4, at=1.3)) == ClientSample(service=KEY, addresses=2, subnet="10.0.0.0/29")
+    assert host.sample(syn(), with_ecn, syn(4, at=1.3)) == ClientSample(
+        service=KEY, connections=2, addresses=2, subnet="10.0.0.0/29"
+    )
     assert (host.filters, host.now) == ([({VIP.address}, {80}), ({VIP.address}, {1002, 1003})], 2.5)
-    assert host.sample(*map(syn, range(40))) == ClientSample(service=KEY, addresses=32)
+    assert host.sample(*map(syn, range(40))) == ClientSample(service=KEY, connections=32, addresses=32)
 
 
 def test_clients_are_failing_if_an_eighth_retransmit_their_syn(host):
     assert host.sample(syn(), syn(at=0.8), syn(at=1, sequence=8)).are_failing
     assert not host.sample(syn(at=1), syn(at=1.75)).are_failing
     assert not host.sample(syn(), syn(at=1, sequence=8)).are_failing
-    assert [host.sample(*map(syn, range(count)), syn(at=2)).are_failing for count in (8, 9)] == [True, False]
+    assert [host.sample(*map(syn, range(count)), syn(at=2)).failing_addresses for count in (8, 9)] == [1, 0]
 
 
-def test_answers_and_faults_are_those_of_most_clients(host):
+def test_answers_and_faults_are_those_of_the_clients_that_fail(host):
     host.firewall = FirewallSurvey(True, False, False)
-    sample = host.sample(syn(1), syn(2), syn(3), answer(2), answer(3))
-    assert (sample.are_answered, sample.fault, sample.may_be_ban) == (True, None, False)
-    assert not host.sample(syn(1), syn(2), answer(2), answer(1, tcp.SYN)).are_answered
+    served = (syn(2), syn(9), answer(2), answer(9))
+    sample = host.sample(syn(1), *served)
+    assert (sample.are_answered, sample.fault, sample.subnet) == (False, Cause.FIREWALL_DROPS, "10.0.0.0/29")
+    sample = host.sample(syn(1), *served, syn(9, at=1))
+    assert (sample.are_answered, sample.fault, sample.subnet) == (True, None, "")
+    assert not host.sample(syn(1), answer(1, tcp.SYN)).are_answered
+
+
+def test_all_clients_without_a_route_are_failing_if_some_retransmit(host):
+    host.route_errors = dict.fromkeys(("10.0.0.1", "10.0.0.2"), errno.ENETUNREACH)
+    assert host.sample(syn(1), syn(2), syn(3)).failing_addresses == 0
+    assert host.sample(syn(1), syn(2), syn(3), syn(1, at=1)).failing_addresses == 2
+
+
+@pytest.mark.parametrize(
+    ("number", "acknowledged", "has_data"), [(2, 1, True), (2, 0, False), (2, 2**32 - 9, False), (3, 1, False)]
+)
+def test_connection_carries_data_if_its_client_acknowledges_more_than_a_fin(host, number, acknowledged, has_data):
+    host.sample()
+    host.packets = [syn(acknowledged=2**32 - 1), *[syn(number, acknowledged=acknowledged)] * 2]
+    assert client_sample.services_carrying_data([KEY]) == [KEY] * has_data
+
+
+@pytest.mark.usefixtures("lone_host")
+def test_filter_for_established_connections_passes_only_the_segments_of_clients_after_their_syn():
+    with socket.create_server(("127.0.0.9", 0)) as listener:
+        service = Endpoint(*listener.getsockname())
+        with closing(TcpCapture(accept_established([service]))) as capture, socket.create_connection(listener.getsockname()):
+            segment = next(capture.read(30)).segment
+    assert (segment.destination, segment.flags) == (service, tcp.ACK)
 
 
 def test_rejected_clients_are_failing_without_a_retransmission(host):

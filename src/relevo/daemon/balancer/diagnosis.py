@@ -38,14 +38,16 @@ class Diagnostics:
 
     async def diagnose(self, request: StartDiagnosis) -> Diagnosed:
         """Run the diagnosis that the balancer has started. The balancer limits the rate."""
-        from relevo.probes.client_sample import sample_clients
+        from relevo.probes.client_sample import sample_clients, services_carrying_data
 
-        paths, samples = await asyncio.gather(
-            self._check(request.targets), in_daemon_thread(partial(sample_clients, request.sampled))
+        paths, samples, carrying_data = await asyncio.gather(
+            self._check(request.targets),
+            in_daemon_thread(partial(sample_clients, request.sampled)),
+            in_daemon_thread(partial(services_carrying_data, request.sampled)),
         )
         if any(sample.fault for sample in samples):
             await asyncio.sleep(COUNTER_DELAY_S)
-        return Diagnosed(tuple(paths), tuple(samples))
+        return Diagnosed(tuple(paths), tuple(samples), tuple(carrying_data))
 
     async def check_on_request(
         self, table: Sequence[ServiceState], services: Collection[ServiceKey], local_vips: frozenset[str] | None

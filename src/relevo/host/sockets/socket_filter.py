@@ -24,6 +24,7 @@ from collections.abc import Collection, Sequence
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
+from relevo.model import Endpoint
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.wire import ndp, tcp, vrrp
 
@@ -192,6 +193,22 @@ def accept_handshakes(addresses: Collection[str], ports: Collection[int]) -> lis
         _REJECT,
         *_require_any(_LOAD_MEMORY, (0, 1), suffixes),
         *_require_any(_LOAD_HALF + _INDEXED, (_SOURCE_PORT, _DESTINATION_PORT), ports),
+        _ACCEPT,
+    ]
+
+
+def accept_established(services: Collection[Endpoint]) -> list[Instruction]:
+    """Return a filter that passes the segments without SYN or RST to an address and to a port of these services."""
+    if not services:
+        return [_REJECT]
+    suffixes = {int.from_bytes(ip_address(service.address).packed[-4:]) for service in services}
+    return [
+        *_require_tcp(),
+        Instruction(_LOAD_BYTE + _INDEXED, 0, 0, _TCP_FLAGS),
+        Instruction(_JUMP_ANY_BIT, 0, 1, tcp.SYN | tcp.RST),
+        _REJECT,
+        *_require_any(_LOAD_MEMORY, (1,), suffixes),
+        *_require_any(_LOAD_HALF + _INDEXED, (_DESTINATION_PORT,), {service.port for service in services}),
         _ACCEPT,
     ]
 

@@ -51,6 +51,7 @@ class Balancer:
     def _assemble(self, services: Services, table: PlaneTable, consistency: ConsistencyCheck, routes: BgpRoutes) -> None:
         self.services, self.table, self.consistency, self.routes = services, table, consistency, routes
         self.passive_checks, self.traffic = PassiveChecks(services), TrafficMonitor(services)
+        self.outages = OutageMonitor(services)
         # Each component that accepts an input gets it, in this order: routes are evaluated after the table has been recorded.
         self._components: tuple[Component[Effect], ...] = (
             services,
@@ -58,7 +59,7 @@ class Balancer:
             RouteAnnouncer(routes, services, table, consistency),
             self.passive_checks,
             self.traffic,
-            OutageMonitor(services),
+            self.outages,
         )
 
     def copy(self) -> Balancer:

@@ -89,7 +89,7 @@ class CountersRead(msgspec.Struct, frozen=True, tag="CountersRead"):
     denies_clients: bool = False
     """Whether its deny list has entries."""
     discarded: int = 0
-    """A number that changes whenever this host drops packets, for example in its firewall."""
+    """The packets that this host has dropped, for example in its firewall."""
 
 
 class Diagnosed(msgspec.Struct, frozen=True, tag="Diagnosed"):
@@ -97,6 +97,8 @@ class Diagnosed(msgspec.Struct, frozen=True, tag="Diagnosed"):
 
     paths: tuple[PathResult, ...] = ()
     samples: tuple[ClientSample, ...] = ()
+    carrying_data: tuple[ServiceKey, ...] = ()
+    """The sampled services of which an established connection has delivered data to its client."""
 
 
 class HandshakesFailing(msgspec.Struct, frozen=True, tag="HandshakesFailing"):

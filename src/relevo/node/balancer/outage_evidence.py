@@ -1,325 +1,381 @@
-"""Collects the evidence that one TCP service serves no client, and derives a cause and a level from it.
-
-An outage is critical only with evidence that forged packets alone cannot produce:
-
-- The path check fails with every server that it tests.
-- A setting of this node stops clients, whatever their address.
-- Clients retransmit their SYNs, and the service was serving steadily until then, or has never served a client.
-
-Failing clients without such evidence are a warning.
-"""
+"""Keeps the recent outcomes and the last diagnosis of one service, and derives the ``Evidence`` for its verdict from them."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
-from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
 
 import msgspec
 
-from relevo.model import Forwarding
-from relevo.model.path_check import TIMEOUT_CAUSES, ClientSample, PathResult, PathStatus
+from relevo.model import Forwarding, Protocol
 from relevo.model.problem_kinds import Level
-from relevo.model.reason import ReasonKind
-from relevo.model.service_table import ClientHandshakes, Handshakes, ServiceState
-from relevo.node.balancer.inputs import CountersRead, Diagnosed
-from relevo.node.balancer.traffic_problems import MIN_HANDSHAKES, mostly_fail
+from relevo.model.reason import Reason, ReasonKind
+from relevo.model.service_table import Handshakes, ServiceState
+from relevo.node.balancer.outage_causes import Findings
+from relevo.node.balancer.outage_verdict import Evidence, judge
+from relevo.node.balancer.outcomes import Interval, is_counted, measure, usual_rate
+from relevo.node.balancer.traffic_problems import mostly_fail
 
-REPEAT_S: Final = 9.0
-"""Minimum time between two path checks of a service, because clients can cause a suspicion at any time."""
-STEADY_CLIENTS: Final = 10
-STEADY_S: Final = 20.0
-"""For this long after two intervals with that many successes, the absence of successes is evidence."""
+REPEAT_S: Final = 8.0
+"""Minimum time between two diagnoses of the same failures, because clients can cause a suspicion at any time."""
 LIFETIME_S: Final = 30.0
 """Evidence expires unless it is renewed within this time, for example because the clients have given up."""
-RETRANSMISSIONS_S: Final = 10.0
-"""For this long, a retransmitted SYN may belong to a connection that the data plane has already counted."""
-FEW_ADDRESSES, MANY_ADDRESSES = 3, 10
-"""If a setting may be a ban, fewer than a few dropped clients are no problem, and many at once are critical."""
-MAX_SYNS: Final = 8
-SYN_BYTES: Final = {False: (57, 64), True: (77, 84)}
-"""The packets per connection, and their mean size by whether they are IPv6, if clients send nothing but SYNs."""
-
-_TRANSLATING: Final = frozenset((Forwarding.NAT, Forwarding.FULLNAT))
-_NONE: Final = Handshakes()
+HISTORY: Final = 6
+"""The intervals that are kept, which cover 20 to 30 s."""
+RETRANSMITTING: Final = 3
+"""The last intervals, whose failed attempts may still be retransmitting often."""
+SUSPECT_SHARE: Final = 1 / 3
+"""The share of failures, or of lost successes, that starts a diagnosis. An outage usually begins within an interval."""
+ONE_SERVER_SHARE: Final = 3 / 4
+"""Up to this share of failures, a failing server beside a working one is left to its checks and to ``handshakes_failing``."""
+MIN_FAILURES: Final = 3
+SEVERAL_ADDRESSES, MANY_ADDRESSES = 3, 10
+"""The second number applies if a ban may explain the failures, and no successes were lost."""
+SILENCE_S, SILENCE_FOR_FEW_S = 4.5, 7.0
+"""The time without a success after which no client counts as served, if several addresses fail, and if fewer do."""
+MONITOR_PERIOD_S: Final = 65.0
+"""The same after a critical problem has had a success, so that a monitor does not change the level at each of its attempts."""
+FLOOD_FACTOR: Final = 4
+"""Unanswered UDP flows at more than this multiple of the usual rate are not only the usual clients and their retries."""
 
 
 class Verdict(NamedTuple):
-    """The likely cause and the level of an outage."""
-
-    cause: ReasonKind
+    cause: Reason
     level: Level
-    by_path_check: bool = False
-
-
-class _Interval(NamedTuple):
-    """The increase of a service's counters between two readings."""
-
-    connections: int
-    handshakes: Handshakes | None
-    succeeded: int
-    """At most this many clients have connected."""
-    has_only_syns: bool = False
-    """Whether the packets have the size of SYNs. This is used only beside a count of half-open connections."""
-    has_other_traffic: bool = False
-    """Whether there are more packets than the failing handshakes explain."""
-
-    @classmethod
-    def between(cls, earlier: ServiceState | None, state: ServiceState) -> _Interval:
-        earlier = earlier or ServiceState(service=state.service)
-        before = {server.server.endpoint: server for server in earlier.servers}
-        pairs = [(server, before.get(server.server.endpoint)) for server in state.servers]
-        handshakes = [new.handshakes.since((old and old.handshakes) or _NONE) for new, old in pairs if new.handshakes]
-        total = sum(handshakes, _NONE) if len(handshakes) == len(pairs) else None
-        if state.clients is not None:
-            if state.clients.arrived:
-                return cls._of_clients(state.clients.since(earlier.clients or ClientHandshakes()), total, earlier, state)
-            total = None  # the clients may use an interface that is not observed
-        half_open = [new.half_open - ((old and old.half_open) or 0) for new, old in pairs if new.half_open is not None]
-        connections = max(0, state.traffic.connections - earlier.traffic.connections)
-        packets, size = state.traffic.packets_in - earlier.traffic.packets_in, state.traffic.bytes_in - earlier.traffic.bytes_in
-        smallest, largest = SYN_BYTES[state.service.key.is_ipv6]
-        has_only_syns = 0 < packets <= MAX_SYNS * connections and smallest * packets <= size <= largest * packets
-        succeeded = connections if total is None else total.succeeded
-        # NAT counts a success at the server's reply, even if that never reaches the client.
-        if packets > 0 and all(server.server.forwarding in _TRANSLATING for server in state.servers):
-            succeeded = min(succeeded, max(0, state.traffic.packets_out - earlier.traffic.packets_out))
-            if 0 < sum(half_open) <= connections:
-                succeeded = min(succeeded, connections - sum(half_open))
-        return cls(connections, total, succeeded, has_only_syns=has_only_syns and bool(half_open))
-
-    @classmethod
-    def _of_clients(
-        cls, new: ClientHandshakes, total: Handshakes | None, earlier: ServiceState, state: ServiceState
-    ) -> _Interval:
-        """Use the observed handshakes. The traffic counters of IPVS are up to two seconds older, so they only supplement them."""
-        connections = new.forwarded
-        if new.arrived and not new.forwarded:  # IPVS also counts the SYNs that it could not send
-            connections = max(0, state.traffic.connections - earlier.traffic.connections)
-        answered = connections if total is None else total.succeeded + total.refused
-        has_requests = state.traffic.packets_in - earlier.traffic.packets_in > MAX_SYNS * connections
-        has_replies = state.traffic.packets_out - earlier.traffic.packets_out > MAX_SYNS * answered
-        return cls(connections, total, new.completed, has_other_traffic=has_requests or has_replies)
 
 
 class _Failures(msgspec.Struct):
-    """The connections of a service since its last successful client."""
+    """The totals of consecutive intervals with many failures. For TCP, an interval without attempts does not end them."""
 
+    latest: Interval
     last_at: float
-    connections: int = 0
-    handshakes: Handshakes = _NONE
-    is_estimate: bool = False
-    """Whether only the size of their packets suggests that they have failed."""
-    has_other_traffic: bool = False
-    """Whether established connections carried data when the latest of them began."""
+    intervals: int = 0
+    count: int = 0
+    of_known_clients: int = 0
+    handshakes: Handshakes = Handshakes()
 
 
 class ServiceEvidence(msgspec.Struct, gc=False):
-    """The findings about one service. ``verdict`` is set while it has an outage."""
+    """The history of one service. ``verdict`` is set while it has a problem."""
 
+    terminates: bool = False
+    state: ServiceState | None = None
+    """The last reading; ``None`` until there is traffic, which saves memory."""
+    intervals: tuple[Interval, ...] = ()
+    """Empty while the service is idle."""
     verdict: Verdict | None = None
     diagnosed_at: float = -math.inf
     has_served: bool = False
 
-    _state: ServiceState | None = None  # at the last reading; ``None`` until there is traffic, which saves memory
-    _checked_at: float = -math.inf
     _served_at: float = -math.inf
-    _last_succeeded: int = 0
-    _steady_at: float = -math.inf
     _refused_at: float = -math.inf
-    _verdict_at: float = -math.inf
+    _usual_per_s: float = 0.0
+    _has_fallen: bool = False  # whether the successes of the last interval are well below ``_usual_per_s``
+    _is_urgent: bool = False  # failures have just begun, or nothing explains a fall of the successes yet
+    _has_monitor: bool = False
     _failures: _Failures | None = None
-    _is_suspect: bool = False
-    # Some servers drop the path check although they serve clients. A check beside successful clients finds that out.
-    _check_passes: bool | None = None
-    _needs_calibration: bool = False
-    _is_flooded: bool = False
-
-    @classmethod
-    def starting_at(cls, state: ServiceState) -> ServiceEvidence:
-        has_served = any(server.handshakes and server.handshakes.succeeded for server in state.servers)
-        return cls(has_served=has_served, _state=state if _has_had_clients(state) else None)
-
-    @property
-    def needs_diagnosis(self) -> bool:
-        return self._is_suspect or self._needs_calibration or self.verdict is not None
-
-    @property
-    def needs_path_check(self) -> bool:
-        return self._failures is not None or self._needs_calibration
-
-    def is_due(self, now: float, *, even_if_idle: bool) -> bool:
-        """Whether to start a diagnosis after the reading at ``now``."""
-        if not (self.needs_diagnosis or (even_if_idle and self._served_at < now)):
-            return False
-        return now - (self._checked_at if self.needs_path_check else self.diagnosed_at) >= REPEAT_S
-
-    def begin_diagnosis(self, now: float) -> None:
-        self._checked_at = now if self.needs_path_check else self._checked_at
-        self.diagnosed_at, self._is_suspect = now, False
+    _findings: Findings | None = None
+    _found_at: float = -math.inf
+    _sampled_s: float = 0.0  # the length of the interval that contains the sample
+    _are_uncounted: bool = False  # most failures in that sample are in no counter, for example because of the firewall
+    _addresses: int = 0  # the most failing addresses in one sample
+    _path_has_passed: bool = False
+    _harmless: ReasonKind | None = None  # a fault that was found while the usual clients were served, such as a server's ACL
 
     def reset(self) -> None:
         """Discard the evidence of an outage."""
-        self.verdict, self._failures, self._is_suspect = None, None, False
+        self.verdict = self._failures = self._findings = None
+        self._is_urgent = self._has_monitor = False
+        self._addresses = 0
+
+    def restart(self, state: ServiceState) -> None:
+        """Evaluate only what happens after this reading."""
+        self.reset()
+        self.intervals = ()
+        self.state = state if _has_had_clients(state) else None
+        self.has_served |= state.clients is not None and state.clients.completed > 0
 
     # -- counters ----------------------------------------------------------------------------------------------
 
-    def update(self, state: ServiceState, now: float) -> None:
-        """Record a reading of the counters."""
-        if self._state is None and not _has_had_clients(state) and not state.refused and self.verdict is None:
+    def update(self, state: ServiceState, seconds: float, discarded: int, now: float) -> None:
+        """Record a reading. The host has ``discarded`` some packets in the ``seconds`` since the previous one."""
+        earlier = self.state
+        if not self.intervals and not _has_changed(earlier, state):
             return
-        earlier, self._state = self._state, state
+        self.state = state
         if state.refused != (earlier.refused if earlier else {}):
             self._refused_at = now
-        has_changed = earlier is None or (earlier.traffic, earlier.clients) != (state.traffic, state.clients)
-        if has_changed or self._failures is not None:
-            self._count(_Interval.between(earlier, state), now)
-        if self.diagnosed_at <= self._served_at < now and self._was_steady(now):
-            self._is_suspect = True  # the clients of a busy service have just stopped succeeding, or arriving
-        if now - max(self._verdict_at, self._failures.last_at if self._failures else -math.inf) > LIFETIME_S:
-            self.verdict = self._failures = None
+        new = measure(earlier, state, seconds)
+        self._count_successes(new, state, now)
+        self._count_failures(new, now)
+        if self.verdict is None or not self._has_fallen:  # an outage keeps the rate from before it
+            self._usual_per_s = usual_rate(self.intervals)
+        self._has_fallen = new.completed_per_s < (1 - SUSPECT_SHARE) * self._usual_per_s
+        has_stopped = not new.completed and any(each.completed for each in self.intervals[-1:])
+        self.intervals = (*self.intervals, new)[-HISTORY:]
+        if self._has_fallen and self.verdict is None:
+            self._is_urgent |= has_stopped or self._failures is not None or self.may_lose_clients(discarded)
+        if self.verdict is None and self._failures is None and all(each == Interval(each.seconds) for each in self.intervals):
+            self.intervals = ()
 
-    def _count(self, new: _Interval, now: float) -> None:
-        succeeded = new.succeeded
-        # The half-open connections stop growing when the first ones expire, so an outage then continues by this estimate.
-        is_estimate = bool(succeeded) and new.has_only_syns and self.verdict is not None
-        if succeeded and not is_estimate:
-            was_flooded, self._is_flooded = self._is_flooded, new.handshakes is not None and new.handshakes.failed > succeeded
-            if self.verdict is not None and self.verdict.by_path_check:
-                self._check_passes, self._needs_calibration = None, True
-            elif self._check_passes is None and was_flooded and self._is_flooded:  # one such interval also begins an outage
-                self._needs_calibration = True
-            if succeeded + (self._last_succeeded if now - self._served_at < REPEAT_S else 0) >= STEADY_CLIENTS:
-                self._steady_at = now
-            self.has_served, self._served_at, self._last_succeeded = True, now, succeeded
+    def _count_successes(self, new: Interval, state: ServiceState, now: float) -> None:
+        if new.completed or new.carries_data:
+            self.has_served = True
+            self._served_at = now
+            self._has_monitor |= self._is_critical
+        elif state.clients is not None and sum(server.active for server in state.servers) > state.clients.arrived:
+            self.has_served = True  # these connections are from a peer or from a previous daemon
+
+    def _count_failures(self, new: Interval, now: float) -> None:
+        if self._findings is not None and self._are_uncounted:
+            return
+        if new.failed > SUSPECT_SHARE * new.attempts:
+            if self._failures is None:
+                # The successes of the first interval are usually from before the fault.
+                self._failures = _Failures(new, now, handshakes=Handshakes(succeeded=-new.handshakes.succeeded))
+                self._is_urgent = True
+            self._failures.latest = new
+            self._failures.last_at = now
+            self._failures.intervals += 1
+        if self._failures is None:
+            return
+        # Unanswered UDP keepalives with pauses between them must not add up.
+        if self._failures.last_at < now and (new.attempts or self._is_udp):
             self.reset()
             return
-        if new.connections:
-            self._failures = self._failures or _Failures(now)
-            self._failures.last_at, self._failures.is_estimate, self._is_suspect = now, is_estimate, True
-            self._failures.has_other_traffic = new.has_other_traffic
-        if self._failures is not None:
-            self._failures.connections += new.connections
-            self._failures.handshakes += new.handshakes or _NONE
+        self._failures.count += new.failed
+        self._failures.of_known_clients += new.known_failed
+        self._failures.handshakes += new.handshakes
+
+    @property
+    def _latest(self) -> Interval:
+        return self.intervals[-1] if self.intervals else Interval(1.0)
+
+    @property
+    def _is_critical(self) -> bool:
+        return self.verdict is not None and self.verdict.level is Level.CRITICAL
+
+    @property
+    def _is_counted(self) -> bool:
+        return self.state is not None and is_counted(self.state)
+
+    @property
+    def _is_udp(self) -> bool:
+        return self.state is not None and self.state.service.key.protocol is Protocol.UDP
 
     # -- diagnosis ---------------------------------------------------------------------------------------------
 
-    def conclude(self, state: ServiceState, result: Diagnosed, read: CountersRead, now: float) -> None:
-        """Evaluate a diagnosis. The counters must have been read after it ended."""
-        key = state.service.key
-        paths = [path for path in result.paths if path.service == key]
-        sample = next((sample for sample in result.samples if sample.service == key), None)
-        statuses = {path.status for path in paths}
-        if PathStatus.VERIFIED in statuses:
-            self._check_passes = True
-        if self._served_at >= self.diagnosed_at:
-            if statuses == {PathStatus.FAILED} and self._served_at == now and self._needs_calibration:
-                self._check_passes = False
-            self._needs_calibration &= not paths
+    def may_lose_clients(self, discarded: int) -> bool:
+        """Whether the packets that the host has discarded could be a suspicious share of the attempts."""
+        return discarded > SUSPECT_SHARE * (discarded + self._latest.completed)
+
+    @property
+    def needs_diagnosis(self) -> bool:
+        has_new_failures = self._failures is not None and self._failures.last_at > self.diagnosed_at
+        return self._is_urgent or has_new_failures or (self.verdict is not None and self._findings is not None)
+
+    @property
+    def needs_path_check(self) -> bool:
+        return self._failures is not None
+
+    def is_due(self, now: float, discarded: int) -> bool:
+        """Whether to start a diagnosis after the reading at ``now``."""
+        if not (self.needs_diagnosis or (discarded and self.may_lose_clients(discarded))):
+            return False
+        return self._is_urgent or now - self.diagnosed_at >= REPEAT_S
+
+    def begin_diagnosis(self, now: float) -> None:
+        self.diagnosed_at = now
+        self._is_urgent = False
+
+    def conclude(self, findings: Findings, now: float) -> None:
+        """Record a diagnosis. The counters must have been read after it ended."""
+        counted = sum(each.failed for each in self.intervals[-RETRANSMITTING:])
+        are_uncounted = findings.sample is not None and findings.sample.connections - self._latest.completed > 2 * counted
+        if are_uncounted:  # they reach no server, and the counted failures are those of others, such as a blocked stranger
+            self._failures = None
+            findings = findings._replace(paths=())
+        elif self._failures is not None and not findings.paths:  # the failures have begun meanwhile, and the path check is due
             return
-        self._needs_calibration = False
-        if self._failures is not None and not paths:  # the first clients have arrived meanwhile, and the path check is due
+        self.has_served |= findings.carries_data
+        if findings.some_path_passes:
+            self._path_has_passed = True
+        previous = self._findings
+        if self.verdict is not None and previous is not None and findings.sample is None and not self._latest.attempts:
+            # Without clients, only the path check can show whether the fault lasts.
+            if previous.path_fault and not findings.path_fault:
+                self.reset()
+            elif findings.path_fault and self._is_critical:
+                self._found_at = now
             return
-        verdict = self._by_path_check(paths, sample, now) if statuses == {PathStatus.FAILED} else None
-        if verdict is None and self._failures is not None and now - self._failures.last_at <= RETRANSMISSIONS_S:
-            verdict = self._of_forwarded_clients(self._failures, state, paths, sample, read, now)
-        elif verdict is None and sample is not None and now - self._refused_at > STEADY_S:
-            protection = state.flood_protection
-            is_restricted = read.denies_clients or bool(protection and (protection.up or protection.limited_sources))
-            verdict = self._of_dropped_clients(sample, now, is_restricted=is_restricted)
-        if verdict is not None and not self._is_ban(sample, statuses):
-            self.verdict, self._verdict_at = verdict, now
-        elif self.verdict is not None and (
-            self.verdict.by_path_check or (sample and sample.addresses and not sample.are_failing)
-        ):
+        self._findings = findings
+        self._found_at = now
+        self._are_uncounted = are_uncounted
+        self._sampled_s = self._latest.seconds
+        if self.verdict is None:
+            self._addresses = 0
+        if findings.sample is not None:
+            failing = findings.sample.failing_addresses if self._latest.completed else findings.sample.addresses
+            self._addresses = max(self._addresses, failing)
+        self._note_harmless_fault(findings)
+
+    def _note_harmless_fault(self, findings: Findings) -> None:
+        fault = self._fault(findings)
+        is_unaffected = (self._latest.completed or findings.carries_data) and not self._has_fallen and not self._is_critical
+        if fault is None and findings.some_path_passes:
+            self._harmless = None
+        elif is_unaffected and fault not in (None, ReasonKind.FIREWALL_DROPS):  # which rule drops a client is not known
+            self._harmless = fault
+
+    # -- evidence ----------------------------------------------------------------------------------------------
+
+    def decide(self, now: float) -> None:
+        """Set the verdict."""
+        if not self.intervals and self._findings is None:
+            return
+        renewed_at = max(self._found_at, self._failures.last_at if self._failures else -math.inf)
+        if (self._failures or self._findings) and now - renewed_at > LIFETIME_S:
             self.reset()
+        evidence, kind = Evidence(), ReasonKind.NO_UDP_REPLIES
+        if self._is_udp and self._failures is not None:
+            evidence = self._of_udp(self._failures, now)
+        elif self._findings is not None:
+            evidence = self._of_tcp(self._findings, now)
+            kind = self._cause(self._findings, evidence)
+        silence = self._silent_server()
+        level = judge(evidence._replace(server_sends_no_data=silence is not None))
+        cause = Reason(kind) if evidence.most_fail else silence
+        self.verdict = Verdict(cause, level) if cause and level else None
+        if not evidence.most_fail:  # these findings say nothing about later failures
+            self._findings = None
+            self._has_monitor = False
 
-    def _is_ban(self, sample: ClientSample | None, statuses: set[PathStatus]) -> bool:
-        """Whether the servers may only be rejecting a few addresses, while they serve others on established connections."""
-        if self._failures is None or not self._failures.has_other_traffic:
+    def _silent_server(self) -> Reason | None:
+        """Name a server that has sent no data in the last intervals with attempts, of which there must be at least two."""
+        busy = [each.silent_servers for each in reversed(self.intervals) if each.attempts]
+        for server in busy[0] if busy else ():
+            length = next((index for index, servers in enumerate(busy) if server not in servers), len(busy))
+            if length > 1 and sum(servers[server] for servers in busy[:length]) >= MIN_FAILURES:
+                kind = ReasonKind.SERVER_DOES_NOT_REPLY if self._is_udp else ReasonKind.ENDS_WITHOUT_DATA
+                return Reason(kind, (str(server),))
+        return None
+
+    def _serves_none(self, now: float, *, several_addresses: bool) -> bool:
+        if self._has_monitor:
+            return now - self._served_at >= MONITOR_PERIOD_S
+        return now - self._served_at >= (SILENCE_S if several_addresses else SILENCE_FOR_FEW_S)
+
+    def _of_udp(self, failures: _Failures, now: float) -> Evidence:
+        """No diagnosis shows whether datagrams are forged, so only the loss of the usual successes can be critical."""
+        latest = failures.latest
+        is_lasting = failures.intervals > 1 and failures.count >= MIN_FAILURES
+        is_flood = latest.forwarded > FLOOD_FACTOR * self._usual_per_s * latest.seconds
+        return Evidence(
+            most_fail=is_lasting and latest.failed > latest.completed,
+            serves_none=self._serves_none(now, several_addresses=True),
+            several_addresses=True,
+            has_lost_successes=self._has_fallen and self._is_counted and not is_flood,
+        )
+
+    def _of_tcp(self, findings: Findings, now: float) -> Evidence:
+        may_be_ban = findings.may_be_ban and findings.node_fault(are_forwarded=self._are_forwarded) is not None
+        several = self._addresses >= (MANY_ADDRESSES if may_be_ban and not self._has_fallen else SEVERAL_ADDRESSES)
+        if self.terminates and self._failures is not None:  # the servers see only the address of the proxy
+            several = True
+        is_confirmed = self._is_confirmed(findings, several_addresses=several)
+        count = max(self._failures.count if self._failures else 0, findings.sample.connections if findings.sample else 0)
+        is_ban = may_be_ban and self._addresses < SEVERAL_ADDRESSES and not self._has_fallen
+        is_relevant = is_confirmed or (count >= MIN_FAILURES and not is_ban)
+        return Evidence(
+            most_fail=is_relevant and self._are_most(findings, now) and self._are_real(findings),
+            is_confirmed=is_confirmed,
+            serves_none=not findings.carries_data and self._serves_none(now, several_addresses=several),
+            several_addresses=several,
+            has_lost_successes=self._has_fallen or not self.has_served,
+        )
+
+    @property
+    def _are_forwarded(self) -> bool:
+        """Whether most of the failing clients have been passed to a server."""
+        if self._failures is None:
             return False
-        if self._check_passes and PathStatus.FAILED in statuses:
+        latest = self._failures.latest
+        return 2 * (latest.forwarded - latest.completed) >= latest.failed
+
+    def _are_most(self, findings: Findings, now: float) -> bool:
+        """Whether the failures are most of the attempts, including those that no counter has."""
+        if self._has_fallen and findings.node_fault(are_forwarded=True):  # a busy monitor can have half of the attempts
+            return True
+        if not self._are_forwarded and now - self._refused_at <= LIFETIME_S:  # the problem is ``clients_refused``
             return False
-        return sample is None or (sample.fault is None and sample.addresses < FEW_ADDRESSES)
+        if self._failures is not None:
+            latest = self._failures.latest
+            share = ONE_SERVER_SHARE if findings.path_fault and findings.some_path_passes else 1 / 2
+            return latest.failed > share * latest.attempts
+        if findings.sample is None or not self._are_uncounted or (findings.is_restricted and findings.sample.fault is None):
+            return False
+        return findings.sample.connections > 2 * self._latest.completed_per_s * self._sampled_s
 
-    def _by_path_check(self, paths: Sequence[PathResult], sample: ClientSample | None, now: float) -> Verdict | None:
-        """Return the verdict for a check that has failed with all servers, unless they may only be dropping the check."""
-        if self._failures is None or self._check_passes is False:
-            return None
-        are_real = mostly_fail(self._failures.handshakes) or not self.has_served
-        if sample is not None:
-            are_real = sample.are_failing or (sample.addresses > 0 and (are_real or self._was_steady(now)))
-        is_renewed = self.verdict is not None and self.verdict.by_path_check
-        if not (are_real or is_renewed or self._check_passes):
-            return None
-        return Verdict(_most_common_cause(paths), Level.CRITICAL, by_path_check=True)
+    def _are_real(self, findings: Findings) -> bool:
+        """Whether something other than forged SYNs or a scan is failing."""
+        sample = findings.sample
+        if sample is not None and sample.are_failing:
+            return True
+        if self._failures is None:
+            return False
+        path_fails = findings.path_fault not in (None, self._harmless) and not findings.some_path_passes
+        if self.terminates or (path_fails and self._path_has_passed):
+            return True
+        if sample is not None and not sample.addresses:
+            return False
+        # A client that is refused, or gives up within a second, does not retransmit.
+        return mostly_fail(self._failures.handshakes) or (path_fails and not self.has_served)
 
-    def _of_forwarded_clients(
-        self,
-        failures: _Failures,
-        state: ServiceState,
-        paths: Sequence[PathResult],
-        sample: ClientSample | None,
-        read: CountersRead,
-        now: float,
-    ) -> Verdict | None:
-        """Return the verdict for clients that reach a server, if the path check does not explain their failure."""
-        if failures.connections < MIN_HANDSHAKES:
-            return None
-        methods = {Forwarding.FULLNAT if read.terminates else server.server.forwarding for server in state.servers}
-        statuses = {path.status for path in paths}
-        if PathStatus.FAILED in statuses:
-            cause = _most_common_cause(paths)
-        elif PathStatus.VERIFIED in statuses:
-            cause = ReasonKind.REPLIES_LOST if failures.handshakes.succeeded else ReasonKind.SERVERS_IGNORE_CLIENTS
-        else:
-            cause = TIMEOUT_CAUSES[min(methods)]
-        if sample is None or read.terminates:  # XDP hides clients from a capture, and those of a proxy have connected to it
-            is_failing = mostly_fail(failures.handshakes) and failures.handshakes.confirmed >= MIN_HANDSHAKES
-            return Verdict(cause, self._level(now) if read.terminates else Level.WARNING) if is_failing else None
-        if not sample.are_failing:
-            return None
-        if sample.fault is ReasonKind.NO_ROUTE_TO_CLIENTS and methods <= _TRANSLATING:
-            return Verdict(sample.fault, self._level(now, may_be_ban=True) if sample.may_be_ban else Level.CRITICAL)
-        if methods == {Forwarding.NAT} and _shares_subnet(sample, state):
-            return Verdict(ReasonKind.CLIENTS_IN_SERVER_SUBNET, Level.CRITICAL)
-        if failures.is_estimate:
-            return Verdict(cause, self.verdict.level if self.verdict else Level.WARNING)
-        is_confirmed = statuses >= {PathStatus.FAILED, PathStatus.VERIFIED}  # all clients are hashed to the failing servers
-        return Verdict(cause, Level.CRITICAL if is_confirmed else self._level(now))
+    def _fault(self, findings: Findings) -> ReasonKind | None:
+        """The firewall is only assumed to drop a SYN that has disappeared, so the path check takes precedence over it."""
+        node_fault = findings.node_fault(are_forwarded=self._are_forwarded)
+        if node_fault is ReasonKind.FIREWALL_DROPS and findings.path_fault is not ReasonKind.NO_RETURN_ROUTE:
+            return findings.path_fault or node_fault
+        return node_fault or findings.path_fault
 
-    def _of_dropped_clients(self, sample: ClientSample, now: float, *, is_restricted: bool) -> Verdict | None:
-        """Return the verdict for clients whose SYNs arrive but open no connection."""
-        if not sample.are_failing or (is_restricted and sample.fault is None):
-            return None
-        if sample.fault is None:
-            return Verdict(ReasonKind.REPLIES_LOST if sample.are_answered else ReasonKind.CLIENTS_UNANSWERED, self._level(now))
-        if sample.addresses >= MANY_ADDRESSES or not (sample.may_be_ban or is_restricted):
-            return Verdict(sample.fault, Level.CRITICAL)
-        is_ban = sample.addresses < FEW_ADDRESSES and sample.fault is not ReasonKind.NO_ROUTE_TO_CLIENTS
-        return None if is_ban else Verdict(sample.fault, self._level(now, may_be_ban=True))
+    def _is_confirmed(self, findings: Findings, *, several_addresses: bool) -> bool:
+        fault = self._fault(findings)
+        if fault is None:
+            return findings.shares_subnet and self._are_forwarded and not self.has_served
+        if fault is self._harmless:
+            return False
+        if fault is not findings.path_fault:
+            return not findings.may_be_ban
+        # A server's ACL can reject the path check along with strangers. With NAT, its source is not that of the health checks.
+        if self._path_has_passed or not self.has_served or self._are_known():
+            return True
+        return several_addresses and (self._has_fallen or Forwarding.NAT not in findings.methods)
 
-    def _level(self, now: float, *, may_be_ban: bool = False) -> Level:
-        """Return the level for failing clients that might be forged, or banned from a service that is otherwise idle."""
-        has_never_worked = not self.has_served and not may_be_ban
-        stays_critical = self.verdict is not None and self.verdict.level is Level.CRITICAL
-        return Level.CRITICAL if stays_critical or has_never_worked or self._was_steady(now) else Level.WARNING
+    def _are_known(self) -> bool:
+        """Whether most failures are those of addresses that were served before. This is assumed if they are not counted."""
+        if self._failures is None or not self._is_counted:
+            return True
+        handshakes = self._failures.handshakes
+        return 2 * self._failures.of_known_clients > handshakes.failed + handshakes.refused
 
-    def _was_steady(self, now: float) -> bool:
-        return now - self._steady_at <= STEADY_S
+    def _cause(self, findings: Findings, evidence: Evidence) -> ReasonKind:
+        fault = self._fault(findings)
+        if fault is not None and (evidence.is_confirmed or fault is not findings.path_fault):
+            return fault
+        if 0 < self._addresses < SEVERAL_ADDRESSES and self._are_forwarded and not (findings.shares_subnet or self._are_known()):
+            return ReasonKind.FEW_CLIENTS_FAIL
+        if fault is ReasonKind.NO_RETURN_ROUTE:
+            return ReasonKind.ACL_OR_RETURN_ROUTE
+        latest = self._failures.latest if self._failures else self._latest
+        servers_respond = 2 * (latest.handshakes.succeeded - latest.completed) > latest.failed
+        return fault or findings.likely_cause(are_forwarded=self._are_forwarded, servers_respond=servers_respond)
 
 
 def _has_had_clients(state: ServiceState) -> bool:
-    return bool(state.traffic.connections or (state.clients and state.clients.arrived))
+    return bool(state.traffic.connections or state.refused or (state.clients and state.clients.arrived))
 
 
-def _most_common_cause(paths: Sequence[PathResult]) -> ReasonKind:
-    causes = [path.reason.kind for path in paths if path.status is PathStatus.FAILED and path.reason is not None]
-    return max(ReasonKind, key=causes.count)
-
-
-def _shares_subnet(sample: ClientSample, state: ServiceState) -> bool:
-    """Whether the servers reply to the clients directly, because both are in one subnet."""
-    addresses = (ip_address(server.server.endpoint.address) for server in state.servers)
-    return bool(sample.subnet) and all(address in ip_network(sample.subnet) for address in addresses)
+def _has_changed(earlier: ServiceState | None, state: ServiceState) -> bool:
+    if earlier is None:
+        return _has_had_clients(state)
+    return (earlier.traffic, earlier.clients, earlier.refused) != (state.traffic, state.clients, state.refused)

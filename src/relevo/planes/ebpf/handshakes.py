@@ -1,4 +1,4 @@
-"""Reads the counters and notifications of passive health detection, which ``bpf/handshake.h`` writes."""
+"""Reads the counters and notifications of passive health detection, which ``bpf/handshake.h`` and ``bpf/outcome.h`` write."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from struct import Struct
 from typing import Final
 
 from relevo.model import Protocol
-from relevo.model.service_table import Handshakes, ServerKey
-from relevo.planes.ebpf.layout import HandshakesValue, RefusalsValue
+from relevo.model.service_table import TRANSLATING, ClientOutcomes, Handshakes, ServerKey, Traffic
+from relevo.planes.ebpf.layout import HandshakesValue, OutcomesValue, RefusalsValue
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import Server, Service
 from relevo.planes.ebpf.mmap_array import MmapArray
@@ -19,21 +19,23 @@ from relevo.planes.interface import RejectReason
 
 NOTIFICATION_SIZE: Final = 4
 """A record in ``failure_ring`` is the slot of a server."""
-_VALUE: Final = Struct("<4Q8x2I")
+_VALUE: Final = Struct("<5Q8x2I")
 """``HandshakesValue`` without its times. For ten thousand servers, this is much faster than reading each field."""
 
 
 class HandshakeCounters:
-    """The handshakes of an instance's servers, and the refused connections of its services."""
+    """The handshakes of an instance's servers, and the outcomes and refused connections of its services."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._handshakes = MmapArray(instance.maps["handshakes"], HandshakesValue)
         self._refusals = MmapArray(instance.maps["refusals"], RefusalsValue)
+        self._outcomes = MmapArray(instance.maps["outcomes"], OutcomesValue)
         self._servers: dict[int, ServerKey] = {}  # the latest server in each slot
 
     def add_service(self, service: Service) -> None:
         _clear(self._refusals[service.number])
+        _clear(self._outcomes[service.number])
 
     def add_server(self, service: Service, server: Server) -> None:
         """Start the counters of a new or returning server at 0."""
@@ -43,16 +45,23 @@ class HandshakeCounters:
     def adopt_server(self, service: Service, server: Server) -> None:
         self._servers[server.number] = (service.entry.key, server.entry.endpoint)
 
-    def read(self, service: Service, server: Server) -> tuple[Handshakes | None, int]:
-        """Return a server's handshakes, and the half-open connections that the last sweep found."""
+    def read(self, service: Service, server: Server) -> tuple[Handshakes | None, int, int | None]:
+        """Return a server's handshakes, the half-open connections that the last sweep found, and those ended without data."""
         if service.entry.key.protocol is not Protocol.TCP:
-            return None, 0
-        *results, half_open, census = _VALUE.unpack(self._handshakes[server.number])
+            return None, 0, None
+        *results, without_data, half_open, census = _VALUE.unpack(self._handshakes[server.number])
         if census != self._instance.census.done:  # the sweep writes nothing for a server that has none
             half_open = 0
         for slot in server.inherited:
             half_open += self.read(service, slot)[1]
-        return Handshakes(*results), half_open
+        return Handshakes(*results), half_open, without_data if server.entry.forwarding in TRANSLATING else None
+
+    def outcomes(self, service: Service, traffic: Traffic) -> ClientOutcomes:
+        """Return the outcomes of a service's clients. The programs count a client only when they forward it."""
+        value = self._outcomes[service.number]
+        if service.entry.key.protocol is Protocol.TCP:
+            return ClientOutcomes(value.arrived, value.arrived, value.completed, value.known_failed)
+        return ClientOutcomes(traffic.connections, traffic.connections, value.answered, replies=traffic.packets_out)
 
     def refused(self, service: Service) -> dict[str, int]:
         """Return the counters of refused connections that are not 0, by reason."""

@@ -16,7 +16,7 @@ from typing import Final
 from relevo.schedulers.base import fold
 from relevo.schedulers.source_hash import hash32
 
-LAYOUT_VERSION: Final = 15
+LAYOUT_VERSION: Final = 16
 SNAT_FROM_VIP: Final = 0xFFFF
 BUCKET_SLOTS: Final = 8
 SEGMENT_BUCKETS: Final = 16_384
@@ -231,11 +231,18 @@ class HandshakesValue(_Value):
         ("failed", c_uint64),
         ("refused", c_uint64),
         ("confirmed", c_uint64),
+        ("ended_without_data", c_uint64),
         ("waiting_since", c_uint32),
         ("notified_at", c_uint32),
         ("half_open", c_uint32),
         ("census", c_uint32),
     ]
+
+
+class OutcomesValue(_Value):
+    """The TCP handshakes and the answered UDP flows of a service's clients."""
+
+    _fields_ = [("arrived", c_uint64), ("completed", c_uint64), ("known_failed", c_uint64), ("answered", c_uint64)]
 
 
 class RefusalsValue(_Value):

@@ -274,6 +274,7 @@ RENAMED: Final[dict[int, dict[str, str]]] = {
     12: {},
     13: {},
     14: {},
+    15: {},
 }
 """Old names of the kept maps, by the layout version that used them."""
 

@@ -29,7 +29,7 @@ RESIZE_AT: Final = 0.75
 MAX_LIST_ENTRIES: Final = 1 << 26
 """``server_lists`` does not grow beyond this size (512 MiB), so that a mistake in a reload cannot exhaust the host's memory."""
 _RESIZABLE: Final = {
-    "services": ("services", "service_index", "service_groups", "refusals", "guards", "limits"),
+    "services": ("services", "service_index", "service_groups", "refusals", "outcomes", "guards", "limits"),
     "servers": ("servers", "traffic", "handshakes", "nat_servers"),
     "server_lists": ("server_lists",),
     "snat_addresses": ("snat_addresses",),

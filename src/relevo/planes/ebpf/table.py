@@ -620,16 +620,19 @@ class Table:
                 traffic=counted,
                 half_open=half_open,
                 handshakes=handshakes,
+                ended_without_data=without_data,
             )
-            for server, counted, (handshakes, half_open) in zip(service.servers, traffic, passive, strict=True)
+            for server, counted, (handshakes, half_open, without_data) in zip(service.servers, traffic, passive, strict=True)
         ]
         unlisted = [*service.retained.values(), *(slot for server in service.all_servers() for slot in server.inherited)]
         # Removed servers are included, so that the totals never decrease.
         parts: list[Traffic | Counters] = [*traffic, *(self._traffic(slot.number) for slot in unlisted), service.value.former]
+        total = total_traffic(parts)
         return ServiceState(
             service=service.entry,
             servers=tuple(reversed(servers)),
-            traffic=total_traffic(parts),
+            traffic=total,
+            clients=self.handshakes.outcomes(service, total),
             refused=self.handshakes.refused(service),
             listen_error=NO_SPACE if service.dirty else "",
             flood_protection=self._flood_protection.state(service.number, service.value.flags),

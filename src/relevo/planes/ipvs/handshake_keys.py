@@ -6,10 +6,11 @@ import socket
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from relevo.model import Forwarding, ServiceKey
+from relevo.model import Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import ServerEntry, ServerKey, ServiceEntry
 
 _MARK_IPV4, _MARK_IPV6, _MAC, _TUNNEL, _LOCAL = range(0x10000, 0x10005)
+_UDP: Final = 0x20000
 _GOLDEN_RATIO: Final = 0x9E3779B97F4A7C15
 _MASK: Final = 2**64 - 1
 
@@ -35,6 +36,8 @@ class Keys:
         """The servers of each key. The key of a service has none."""
         self.services: dict[ServiceKey, int] = {}
         """The services whose counters include all of their clients."""
+        self.udp: set[int] = set()
+        """The keys of the UDP services, whose servers are not identified."""
         self._addresses = addresses
         self._uncounted: set[int] = set()
         for service, servers in table:
@@ -45,6 +48,9 @@ class Keys:
     def _add_service(self, service: ServiceEntry, servers: Iterable[ServerEntry]) -> None:
         service_key = self.services[service.key] = _service_key(service.key)
         self.all[service_key] = []
+        if service.key.protocol is Protocol.UDP:
+            self.udp.add(service_key)
+            return
         for server in servers:
             name = (service.key, server.endpoint)
             if service.key.mark and self._addresses.is_local(server.endpoint.address):
@@ -78,7 +84,8 @@ class Keys:
 def _service_key(service: ServiceKey) -> int:
     if service.mark:
         return _key(0, service.mark, _MARK_IPV6 if service.is_ipv6 else _MARK_IPV4)
-    return _key(0, _number(service.endpoint.address), service.endpoint.port)
+    offset = _UDP if service.protocol is Protocol.UDP else 0
+    return _key(0, _number(service.endpoint.address), offset + service.endpoint.port)
 
 
 def _key(service_key: int, address: int, port: int) -> int:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from relevo.errors import PlaneError
 from relevo.host.processes import privileges
-from relevo.model.service_table import ClientHandshakes, Handshakes
+from relevo.model.service_table import ClientOutcomes, Handshakes
 from relevo.planes.ebpf.libbpf import Object
 from relevo.planes.ebpf.mmap_array import MmapArray
 from relevo.planes.ebpf.object_paths import IPVS_HANDSHAKES, object_file
@@ -23,6 +23,7 @@ from relevo.planes.ebpf.syscall import Map, program_id
 TIMEOUT_MS: Final = 3000
 """A handshake without a result has failed after this time. The programs have the same constant."""
 _NOTIFICATION_SIZE: Final = 4
+_CLIENT_UNKNOWN, _CLIENT_SERVED_BEFORE = 0, 1
 
 
 class Record(Structure):
@@ -31,7 +32,8 @@ class Record(Structure):
         ("next", c_uint32),
         ("notified_at", c_uint32),
         ("waiting_since", c_uint32),
-        ("counters", c_uint64 * 4),
+        ("has_replied", c_uint32),
+        ("counters", c_uint64 * 5),
     )
 
 
@@ -41,17 +43,23 @@ class Handshake(Structure):
         ("sequence", c_uint32),
         ("virtual", c_uint32),
         ("begun_at", c_uint32),
+        ("open_flow", c_uint32),
+        ("server_sequence", c_uint32),
         ("service", c_uint16),
         ("server", c_uint16),
         ("is_waiting", c_uint8),
         ("is_forwarded", c_uint8),
         ("is_port_known", c_uint8),
-        ("is_client_known", c_uint8),
+        ("client", c_uint8),
     )
 
 
 class _Bucket(Structure):
     _fields_ = (("next", c_uint64),)
+
+
+class _Flag(Structure):
+    _fields_ = (("is_set", c_uint64),)
 
 
 class Program(NamedTuple):
@@ -73,6 +81,7 @@ class HandshakeMaps:
         self.ring = RingBuffer(self.maps["notifications"], _NOTIFICATION_SIZE)
         self._records = MmapArray(self.maps["records"], Record)
         self._buckets = MmapArray(self.maps["buckets"], _Bucket)
+        self._observes_udp = MmapArray(self.maps["observes_udp"], _Flag)
         self._numbers: dict[int, int] = {}  # by key
         self._highest = 0
         # A number is reused only when no handshake waits for it, so that a new server never gets the failures of another.
@@ -81,6 +90,8 @@ class HandshakeMaps:
         # The results of ``expire``, by number. This process cannot add to the shared counters atomically.
         self._failed: Counter[int] = Counter()
         self._confirmed: Counter[int] = Counter()
+        self._known_failed: Counter[int] = Counter()
+        self._replies: Counter[int] = Counter()  # how often ``has_replied`` was found set
 
     def close(self) -> None:
         self.ring.close()
@@ -100,6 +111,12 @@ class HandshakeMaps:
                 self._link(key, number)
         return len(keys) - len(self._numbers)
 
+    def set_udp(self, *, is_observed: bool) -> None:
+        """Call this when the UDP services change. It discards the flows, whose records may now belong to other services."""
+        self._observes_udp[0].is_set = is_observed
+        flows = self.maps["udp_flows"].mapped()
+        flows[:] = bytes(len(flows))
+
     def _allocate(self) -> int:
         if self._free:
             return self._free.pop()
@@ -114,7 +131,7 @@ class HandshakeMaps:
     def _link(self, key: int, number: int) -> None:
         record, bucket = self._records[number], self._bucket(key)
         memoryview(record).cast("B")[:] = bytes(Record(key, bucket.next))
-        del self._failed[number], self._confirmed[number]
+        del self._failed[number], self._confirmed[number], self._known_failed[number], self._replies[number]
         bucket.next = self._numbers[key] = number  # last, because the programs can now find the record
 
     def _unlink(self, key: int) -> None:
@@ -125,16 +142,27 @@ class HandshakeMaps:
         previous.next = self._records[number].next
         self._released.add(number)
 
-    def of_service(self, key: int) -> ClientHandshakes | None:
-        number = self._numbers.get(key)
-        return None if number is None else ClientHandshakes(*self._records[number].counters[:3])
-
-    def of_server(self, key: int) -> Handshakes | None:
+    def of_service(self, key: int) -> ClientOutcomes | None:
         number = self._numbers.get(key)
         if number is None:
             return None
-        succeeded, failed, refused, confirmed = self._records[number].counters
-        return Handshakes(succeeded, failed + self._failed.get(number, 0), refused, confirmed + self._confirmed.get(number, 0))
+        record = self._records[number]
+        if record.has_replied:
+            record.has_replied = False
+            self._replies[number] += 1
+        arrived, forwarded, completed, known_failed, _ = record.counters
+        known_failed += self._known_failed.get(number, 0)
+        return ClientOutcomes(arrived, forwarded, completed, known_failed, self._replies.get(number, 0))
+
+    def of_server(self, key: int) -> tuple[Handshakes, int] | tuple[None, None]:
+        """Return the handshakes of a server, and the connections that it has ended without data."""
+        number = self._numbers.get(key)
+        if number is None:
+            return None, None
+        succeeded, failed, refused, confirmed, without_data = self._records[number].counters
+        failed += self._failed.get(number, 0)
+        confirmed += self._confirmed.get(number, 0)
+        return Handshakes(succeeded, failed, refused, confirmed), without_data
 
     def notified_keys(self) -> list[int]:
         """Remove the pending notifications, and return the keys of their records."""
@@ -153,8 +181,10 @@ class HandshakeMaps:
                 continue
             handshake.is_waiting = False
             self._failed[handshake.server] += 1
-            if handshake.is_port_known and handshake.is_client_known:
+            if handshake.is_port_known and handshake.client != _CLIENT_UNKNOWN:
                 self._confirmed[handshake.server] += 1
+            if handshake.client == _CLIENT_SERVED_BEFORE:
+                self._known_failed[handshake.service] += 1
         self._free |= self._released - awaited
         self._released &= awaited
 

@@ -1,4 +1,4 @@
-"""Observes how the TCP handshakes of clients end, which IPVS does not count, with eBPF programs that only read packets.
+"""Observes how the attempts of clients end, which IPVS does not count, with eBPF programs that only read packets.
 
 The observation is optional, so its failures never affect the table. What it cannot count is ``None``, and the log and the status
 give the cause.
@@ -19,8 +19,8 @@ from msgspec.structs import replace
 from relevo.errors import HostError, PlaneError
 from relevo.host.network.local_addresses import local_addresses
 from relevo.host.network.neighbour_table import mac_addresses
-from relevo.model import Forwarding, Protocol
-from relevo.model.service_table import ServerKey, ServiceState
+from relevo.model import Forwarding, Protocol, ServiceKey
+from relevo.model.service_table import TRANSLATING, ServerKey, ServerState, ServiceState
 from relevo.planes.interface import PlaneEvent
 from relevo.planes.ipvs import handshake_filters
 from relevo.planes.ipvs.handshake_filters import Filters
@@ -53,8 +53,10 @@ class HandshakeObserver:
             self._load_error = _cause(error)
 
     def update(self, table: Sequence[ServiceState], floating: frozenset[str]) -> list[ServiceState]:
-        """Observe the TCP services of ``table`` from now on, and return it with their counters. This blocks."""
-        entries = [(state.service, [each.server for each in state.servers]) for state in table if _is_tcp(state)]
+        """Observe the services of ``table`` from now on, and return it with their counters. This blocks."""
+        entries = [(state.service, [each.server for each in state.servers]) for state in table if _is_observed(state)]
+        if all(service.key.protocol is Protocol.UDP for service, _ in entries):
+            entries = []  # the counters of IPVS show most UDP outages, without the cost of the filters
         if self._observation is None:
             self._set_notes([_note(self._load_error)] if entries and self._load_error else [])
             return list(table)
@@ -63,7 +65,7 @@ class HandshakeObserver:
                 self._set_notes(self._observation.update(entries, floating))
             except _ERRORS as error:
                 self._set_notes([f"cannot update the observation of handshakes: {_cause(error)}"])
-            return [self._observation.with_counters(state) if _is_tcp(state) else state for state in table]
+            return [self._observation.with_counters(state) if _is_observed(state) else state for state in table]
 
     def _set_notes(self, notes: Sequence[str]) -> None:
         for note in notes:
@@ -134,19 +136,26 @@ class _Observation:
 
     def _set_keys(self, table: Table, addresses: Addresses) -> None:
         if (table, addresses) != (self._table, self._addresses) or self._without_room:
+            previous = self._keys
             self._keys = Keys(table, addresses)
             self._without_room = self.maps.set_keys(self._keys.all)
+            if self._keys.udp != previous.udp:
+                self.maps.set_udp(is_observed=bool(self._keys.udp))
             self._table, self._addresses = table, addresses
 
     def with_counters(self, state: ServiceState) -> ServiceState:
         if not self._filters.attached:
             return state
         key = state.service.key
-        servers = tuple(
-            replace(server, handshakes=self.maps.of_server(self._keys.servers.get((key, server.server.endpoint), 0)))
-            for server in state.servers
-        )
-        return replace(state, servers=servers, clients=self.maps.of_service(self._keys.services.get(key, 0)))
+        clients = self.maps.of_service(self._keys.services.get(key, 0))
+        if clients is not None and key.protocol is Protocol.UDP:
+            clients = replace(clients, forwarded=state.traffic.connections)
+        return replace(state, servers=tuple(self._server_with_counters(key, each) for each in state.servers), clients=clients)
+
+    def _server_with_counters(self, key: ServiceKey, state: ServerState) -> ServerState:
+        handshakes, without_data = self.maps.of_server(self._keys.servers.get((key, state.server.endpoint), 0))
+        sees_replies = state.server.forwarding in TRANSLATING
+        return replace(state, handshakes=handshakes, ended_without_data=without_data if sees_replies else None)
 
     def notified_servers(self) -> list[ServerKey]:
         notified = [self._keys.all[key] for key in self.maps.notified_keys() if key in self._keys.all]
@@ -170,8 +179,11 @@ def limitations() -> list[str]:
     return [_note(handshake_filters.INGRESS_QDISC, f" on {link.name}") for link in links if link.index in blocked]
 
 
-def _is_tcp(state: ServiceState) -> bool:
-    return state.service.key.protocol is Protocol.TCP
+def _is_observed(state: ServiceState) -> bool:
+    key = state.service.key
+    if key.protocol is Protocol.UDP:
+        return bool(key.endpoint.port) and all(each.server.forwarding in TRANSLATING for each in state.servers)
+    return key.protocol is Protocol.TCP
 
 
 def _note(cause: str, scope: str = "") -> str:

@@ -175,6 +175,7 @@ class NativeBackend:
             if needs_ack:
                 relay.assignment.server.needs_ack = True
             if state == _ENDED:
+                relay.assignment.server.ended_without_data += detail
                 del relays[client]
                 relay.closed = True
                 owner.relay_closed(relay)

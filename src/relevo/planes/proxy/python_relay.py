@@ -232,6 +232,7 @@ class Relay:
         "address",
         "assignment",
         "client",
+        "client_has_ended",
         "closed",
         "connect_by",
         "connected",
@@ -242,6 +243,7 @@ class Relay:
         "port",
         "seen",
         "server",
+        "server_ended_first",
         "started",
         "tried",
         "up",
@@ -260,6 +262,8 @@ class Relay:
         self.connected = False
         self.connect_by = 0.0
         self.closed = False
+        self.client_has_ended = False
+        self.server_ended_first = False
         self.watched = False
         self.seen = self.started = owner.now
         self.failure: EndReason | None = None
@@ -317,6 +321,8 @@ class Relay:
     def on_client(self, mask: int) -> None:
         self.seen = self.owner.now
         self.up.record(mask)
+        if mask & EPOLLRDHUP:
+            self.client_has_ended = True
         if self.connected:
             self._on_event(mask, self.up, self.down)
 
@@ -335,6 +341,8 @@ class Relay:
                 return
             self.connected = True
             self._resume(self.up, self.down)  # the preface, and what the client sent in the meantime
+        if mask & EPOLLRDHUP and not self.client_has_ended:
+            self.server_ended_first = True
         self._on_event(mask, self.down, self.up)
 
     def _on_event(self, mask: int, incoming: Flow, outgoing: Flow) -> None:
@@ -402,6 +410,8 @@ class Relay:
             return
         self.closed = True
         self.update_counters()
+        if self.server_ended_first and not self.down.total:
+            self.assignment.server.ended_without_data += 1
         if self.owner.log.enabled:
             self.outcome = self.failure or EndReason.CLOSED, self.up.total, self.down.total
         for flow in (self.up, self.down):

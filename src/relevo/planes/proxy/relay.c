@@ -50,7 +50,7 @@ struct report {
 	int32_t descriptor; /* of a pair's client */
 	uint8_t state;
 	uint8_t needs_ack; /* the server needs the final handshake ACK immediately: see ``delay_acks`` */
-	uint16_t detail; /* the mask of an EVENT, the errno of a pair that has FAILED */
+	uint16_t detail; /* the mask of an EVENT, the errno of a pair that has FAILED, or whether its server has ENDED it without data */
 	uint64_t up, down; /* bytes since the last report */
 	double seen;
 	uint64_t end_reason, total_up, total_down; /* of a pair that has ENDED */
@@ -98,6 +98,7 @@ struct pair {
 	uint64_t call; /* the last call that reported this pair, and the index of that report */
 	int32_t report_index;
 	uint8_t connected, used, watched, was_full, eager, delays_acks, lingering, end_reason;
+	uint8_t client_has_ended, server_ended_first;
 };
 
 struct loop {
@@ -413,6 +414,7 @@ static void end(struct loop *loop, struct pair *pair, int failed)
 		reset(pair->up.sink); /* may be -1 */
 	}
 	struct report *last = report(loop, pair, ENDED);
+	last->detail = pair->server_ended_first && !pair->down.begun;
 	last->end_reason = pair->end_reason;
 	last->total_up = pair->up.total;
 	last->total_down = pair->down.total;
@@ -505,6 +507,8 @@ static int on_event(struct loop *loop, struct pair *pair, int descriptor, uint32
 	int is_client = descriptor == pair->up.source;
 	struct flow *from = is_client ? &pair->up : &pair->down, *to = is_client ? &pair->down : &pair->up;
 	int had_response = pair->down.begun;
+	if (is_client && mask & EPOLLRDHUP)
+		pair->client_has_ended = 1;
 	if (!pair->connected) {
 		if (is_client)
 			return 0;
@@ -520,6 +524,8 @@ static int on_event(struct loop *loop, struct pair *pair, int descriptor, uint32
 		pair->connected_at = pair->seen;
 		forward(loop, pair, to, from); /* the preface, and what the client sent in the meantime */
 	}
+	if (mask & EPOLLRDHUP && !pair->client_has_ended)
+		pair->server_ended_first = 1;
 	if (mask & SOURCE_EVENTS)
 		forward(loop, pair, from, to);
 	if (mask & EPOLLOUT && blocked(to))

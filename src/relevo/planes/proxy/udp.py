@@ -200,6 +200,9 @@ class UdpListener:
                     data = session.socket.recv(MAX_DATAGRAM)
                     replies.append((session, len(data)))
                     listener.sendto(data, session.client)
+                    self.service.udp_replies += 1
+                    if not session.from_server:
+                        self.service.completed += 1
             except ConnectionRefusedError:
                 refused.append(session)
             except OSError:

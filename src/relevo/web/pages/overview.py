@@ -33,6 +33,7 @@ SORT_KEYS: Final[SortKeys[ServiceRow]] = {
     "name": lambda row: natural_key(row.name),
     "servers": lambda row: row.of.servers_up,
     "rate": lambda row: row.of.rates and row.of.rates.connections,
+    "success": lambda row: row.of.success_rate,
     "open": lambda row: row.of.established,
     "traffic": lambda row: row.of.rates and row.of.rates.bytes_in,
     "refused": lambda row: row.of.rates and row.of.rates.refused,

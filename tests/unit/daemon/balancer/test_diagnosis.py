@@ -51,10 +51,11 @@ def balancer(tmp_path, monkeypatch):
 async def test_diagnosis_waits_for_the_counters_only_after_it_has_found_a_fault(balancer, monkeypatch, targets, fault, at_s):
     samples = (ClientSample(service=LARGE), ClientSample(service=KEY, fault=fault))
     monkeypatch.setattr("relevo.probes.client_sample.sample_clients", {(LARGE, KEY): samples}.get)
+    monkeypatch.setattr("relevo.probes.client_sample.services_carrying_data", {(LARGE, KEY): [KEY]}.get)
     sent = asyncio.Queue()
     balancer.send = sent.put_nowait
     balancer.handle_message(StartDiagnosis(targets, (LARGE, KEY)))
-    assert (await sent.get(), elapsed_s()) == (Diagnosed(targets, samples), at_s)
+    assert (await sent.get(), elapsed_s()) == (Diagnosed(targets, samples, (KEY,)), at_s)
 
 
 @on_virtual_clock

@@ -1,218 +1,392 @@
-"""The decision that a service serves no client, from its counters and the results of a diagnosis."""
+"""The success rate and the problem of a service, from its counters and the results of a diagnosis."""
+
+import itertools
+from collections import Counter
 
 import pytest
 from msgspec.structs import replace
 
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, VirtualAddress, VrrpInstance
+from relevo.model.checks import DnsCheck, UdpCheck
 from relevo.model.path_check import ClientSample, PathResult, PathStatus
-from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import ClientHandshakes, Handshakes, Traffic
+from relevo.model.problem_kinds import Level
+from relevo.model.reason import Reason
+from relevo.model.reason import ReasonKind as Cause
+from relevo.model.service_table import AddServer, ClientOutcomes, FloodProtectionState, Handshakes, Traffic
 from relevo.node.balancer.effects import ReconcileTable, StartDiagnosis
-from relevo.node.balancer.inputs import CountersRead, Diagnosed
+from relevo.node.balancer.inputs import CountersRead, Diagnosed, TableReconciled
+from relevo.node.balancer.outage_verdict import Evidence, judge
 from relevo.node.balancer.outages import OutageMonitor
 from relevo.node.vrrp.effects import LocalAddresses
-from tests.unit.node.balancer.scenario import VIP, Scenario, at, server, service
+from tests.unit.node.balancer.scenario import TIMING, VIP, Scenario, at, server, service
 
 KEY = ServiceKey(Protocol.TCP, VIP)
-PASSES, FAILS = (PathStatus.VERIFIED, None), (PathStatus.FAILED, Reason(ReasonKind.NO_RETURN_ROUTE))
-CANNOT_RUN = (PathStatus.NOT_VERIFIED, Reason(ReasonKind.NEEDS_NET_RAW))
+CRITICAL, WARNING = Level.CRITICAL, Level.WARNING
+PASSES, FAILS = (PathStatus.VERIFIED, None), (PathStatus.FAILED, Reason(Cause.NO_RETURN_ROUTE))
+CANNOT_RUN = (PathStatus.NOT_VERIFIED, Reason(Cause.NEEDS_NET_RAW))
 BARE_SYNS = ClientSample(service=KEY)
-CONNECTING = ClientSample(service=KEY, addresses=1)
-FAILING = replace(CONNECTING, are_failing=True)
-DROPPED = replace(FAILING, fault=ReasonKind.FIREWALL_DROPS)
+IMPATIENT = ClientSample(service=KEY, connections=12, addresses=3)
+SEVERAL = replace(IMPATIENT, are_failing=True, failing_addresses=3)
+FEW = replace(SEVERAL, addresses=2, failing_addresses=2)
+NO_ROUTE = replace(SEVERAL, fault=Cause.NO_ROUTE_TO_CLIENTS)
+DROPPED = replace(FEW, fault=Cause.FIREWALL_DROPS)
 BANNED = replace(DROPPED, may_be_ban=True)
-NO_RETURN_ROUTE = (Level.CRITICAL, ReasonKind.NO_RETURN_ROUTE)
-UNCONFIRMED = (Level.WARNING, ReasonKind.SERVERS_IGNORE_CLIENTS)
+NO_RETURN_ROUTE = (CRITICAL, Cause.NO_RETURN_ROUTE)
+CHECK = {"timing": TIMING, "connect": at(1), "connect_timeout_s": 1.0}
 
 
 class Node(Scenario):
     """A service whose counters the test advances. A diagnosis finds ``path`` and ``sample``; ``problem`` is the raised one."""
 
-    def __init__(self, path=PASSES, sample=None, *, forwarding=Forwarding.NAT, servers=2, is_ipvs=False, **changes):
-        super().__init__(service(*(server(number, forwarding=forwarding) for number in range(1, servers + 1))), **changes)
-        self.path, self.sample, self.is_ipvs, self.paths = path, sample, is_ipvs, {}
-        self.handshakes, self.traffic, self.half_open, self.discarded, self.denies = Handshakes(), Traffic(), 0, 0, False
+    def __init__(self, path=PASSES, sample=None, *, forwarding=Forwarding.NAT, protocol=Protocol.TCP, check=None, **changes):
+        servers = [server(number, *filter(None, [check]), forwarding=forwarding) for number in (1, 2)]
+        super().__init__(service(*servers, protocol=protocol), **changes)
+        self.wait(1)
+        self.monitor = OutageMonitor(self.host.balancer.services)
+        self.path, self.sample, self.paths = path, sample, {}
+        self.carries_data, self.plane, self.overrides = False, {}, {}
+        self.counts, self.now = Counter(), 0
         self.problem, self.ever, self.diagnoses = None, set(), []
         self.run(1)
 
-    def run(self, intervals, *, served=0, failing=0, forged=0, dropped=0, replies_lost=0):
-        """In each interval of five seconds, count these connections. A diagnosis lasts for half as many again."""
+    def having(self, **attributes):
+        vars(self).update(attributes)
+        return self
+
+    def steady(self):
+        return self.run(2, served=20)
+
+    def quiet(self):
+        return self.run(1, served=1).run(2)
+
+    def run(self, intervals, **counts):
+        """In each interval of five seconds, count these clients. A diagnosis lasts for half as many again."""
         for _ in range(intervals):
-            for seconds, share in ((5.0, 1), (2.5, 0.5)):
-                self.wait(seconds)
-                self._count(*(int(number * share) for number in (served, failing, forged, replies_lost)))
-                self.discarded += dropped
-                if (started := self._read()) is None:
-                    break
+            started = self._read(5.0, counts)
+            while started:
                 self.diagnoses.append(started)
                 ends = [target.server.endpoint for target in started.targets]
                 paths = tuple(PathResult(KEY, end, *self.paths.get(end, self.path)) for end in ends)
-                self.host.recorder.receive(Diagnosed(paths, (self.sample,) if self.sample else ()), self.host.now)
+                self.feed(Diagnosed(paths, (self.sample,) if self.sample else (), (KEY,) * self.carries_data))
+                started = self._read(2.5, {name: count // 2 for name, count in counts.items()})
         return self
 
-    def _count(self, served, failing, forged, lost):
-        self.handshakes += Handshakes(served + lost, failing + forged, 0, failing)
-        self.half_open += failing + forged + lost
-        old, syns = self.traffic, 3 * (failing + lost)
-        self.traffic = Traffic(
-            connections=old.connections + served + failing + forged + lost,
-            packets_in=old.packets_in + 10 * served + syns + forged,
-            bytes_in=old.bytes_in + 1000 * served + 60 * syns + 40 * forged,
-            packets_out=old.packets_out + served + lost,
-        )
+    def _read(self, seconds, counts):
+        """``failing`` clients were served before, unlike ``strangers``. The firewall stops ``filtered`` and ``dropped``."""
+        self.now += seconds
+        self.counts.update(counts)
+        total = self.counts
+        completed = total["served"] + total["empty"]
+        confirmed = total["failing"] + total["strangers"]
+        handshakes = Handshakes(completed + total["replies_lost"], confirmed + total["forged"], 0, confirmed)
+        forwarded = handshakes.succeeded + handshakes.failed
+        requests, replies = forwarded + total["requests"], total["served"] + total["replies"]
+        traffic = Traffic(connections=forwarded, packets_in=requests, bytes_in=requests, packets_out=replies, bytes_out=replies)
+        clients = ClientOutcomes(forwarded + total["filtered"], forwarded, completed, total["failing"], total["replies"])
+        (table,) = self.host.table.values()
+        first = {"handshakes": handshakes, "traffic": traffic, "ended_without_data": total["empty"], "active": total["synced"]}
+        second = {"traffic": Traffic(connections=total["second"])}
+        servers = tuple(replace(state, **fields) for state, fields in zip(table.servers, (first, second), strict=False))
+        refused = {"no_destination": total["refused"]} if total["refused"] else {}
+        self.state = replace(replace(table, servers=servers, traffic=traffic, clients=clients, refused=refused), **self.overrides)
+        return self.feed(CountersRead((self.state,), discarded=total["dropped"], **self.plane))
 
-    def _read(self):
-        table = self.host.table[KEY]
-        counted = [(self.handshakes, self.half_open)] + [(Handshakes(), 0)] * len(table.servers)
-        servers = tuple(
-            state if self.is_ipvs else replace(state, handshakes=handshakes, half_open=half_open)
-            for state, (handshakes, half_open) in zip(table.servers, counted, strict=False)
-        )
-        state = replace(table, servers=servers, traffic=self.traffic)
-        if self.is_ipvs:
-            begun = self.traffic.connections
-            state = replace(state, clients=ClientHandshakes(begun, begun, begun - self.half_open))
-        effects = self.host.recorder.receive(
-            CountersRead((state,), denies_clients=self.denies, discarded=self.discarded), self.host.now
-        )
+    def feed(self, observed):
+        effects = self.monitor.receive(observed, self.now)
         for effect in effects:
-            if isinstance(effect, RaiseProblem | ClearProblem) and effect.kind is Kind.CLIENTS_NOT_SERVED:
+            if isinstance(effect, RaiseProblem | ClearProblem):
                 self.problem = (effect.level, effect.reason.kind) if isinstance(effect, RaiseProblem) else None
                 self.ever |= {self.problem} - {None}
         return next((effect for effect in effects if isinstance(effect, StartDiagnosis)), None)
 
+    @property
+    def levels(self):
+        return {level for level, _ in self.ever}
 
-@pytest.mark.parametrize("sample", [FAILING, CONNECTING, None], ids=["retransmitting", "impatient", "XDP"])
-@pytest.mark.parametrize("served", [0, 20], ids=["never worked", "worked"])
-def test_failed_path_check_is_critical_after_one_interval_until_a_client_succeeds(sample, served):
-    node = Node(FAILS, sample).run(2, served=served).run(1, served=served // 4, failing=served).run(1, failing=20)
-    assert (node.problem, len(node.table())) == (NO_RETURN_ROUTE, 2)
-    assert node.run(1, served=1, failing=19).problem is None
+    @property
+    def successes(self):
+        return self.monitor.successes(self.state)
+
+
+def udp(**options):
+    return Node(protocol=Protocol.UDP, **options)
+
+
+def test_verdict_is_critical_with_two_of_three_signs_and_never_for_few_addresses_beside_served_clients():
+    for each in map(Evidence._make, itertools.product((False, True), repeat=len(Evidence._fields))):
+        level = judge(each)
+        assert (level is not None) == (each.most_fail or each.server_sends_no_data)
+        signs = [each.is_confirmed, each.several_addresses and each.has_lost_successes]
+        assert (level is CRITICAL) == (each.most_fail and (any(signs) if each.serves_none else all(signs)))
+
+
+# -- outages -------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("sample", [SEVERAL, FEW, IMPATIENT, None], ids=["several", "few", "impatient", "XDP"])
+@pytest.mark.parametrize("served", [0, 1, 20], ids=["never worked", "quiet", "steady"])
+def test_failed_path_check_is_critical_after_one_interval_each_time_until_clients_succeed(sample, served):
+    node = Node(FAILS, sample).run(2, served=served)
+    for _ in range(2):
+        assert node.run(1, failing=20).problem == NO_RETURN_ROUTE
+        assert node.run(1, served=14, failing=7).problem is None
 
 
 def test_problem_without_clients_lasts_until_the_path_check_passes():
-    node = Node(FAILS, FAILING).run(1, failing=20)
-    node.sample = None
+    node = Node(FAILS, replace(FEW, connections=1)).run(1, failing=1).having(sample=None)
     assert node.run(20).problem == NO_RETURN_ROUTE
-    node.path = PASSES
-    assert node.run(2).problem is None
+    assert node.having(path=PASSES).run(2).problem is None
 
 
-def test_healthy_and_idle_services_are_not_diagnosed():
-    assert not Node().run(10).diagnoses
-    assert not Node().run(10, served=20, dropped=5).diagnoses
-
-
-@pytest.mark.parametrize("path", [PASSES, FAILS, CANNOT_RUN], ids=["passes", "servers drop it", "no CAP_NET_RAW"])
-@pytest.mark.parametrize("served", [0, 1, 20])
-def test_forged_syns_cause_no_problem_and_few_probes(path, served):
-    node = Node(path, None if path is CANNOT_RUN else BARE_SYNS, forwarding=Forwarding.DR, servers=10).run(1, served=1)
-    node.run(10, served=served, forged=100_000).run(10, forged=100_000)
-    assert not node.ever
-    assert 0 < sum(len(diagnosis.targets) for diagnosis in node.diagnoses) <= 3 * 11
-
-
-def test_retransmitting_clients_are_critical_for_a_service_that_has_never_worked():
-    assert Node(PASSES, FAILING).run(1, failing=20).problem == (Level.CRITICAL, ReasonKind.SERVERS_IGNORE_CLIENTS)
-
-
-def test_imitated_clients_of_a_quiet_service_are_a_warning_at_most():
-    assert Node(PASSES, FAILING).run(1, served=4, replies_lost=20).run(10, replies_lost=20).ever == {
-        (Level.WARNING, ReasonKind.REPLIES_LOST)
-    }
-    assert Node(PASSES, FAILING).run(1, served=4).run(10, failing=20).ever == {UNCONFIRMED}
-    assert Node(CANNOT_RUN).run(2, served=20).run(10, failing=20).ever == {(Level.WARNING, ReasonKind.NO_RETURN_ROUTE)}
-
-
-def test_path_check_that_fails_beside_successful_clients_is_not_trusted():
-    node = Node(FAILS, FAILING).run(3, served=2, failing=20).run(5, failing=20)
-    assert node.ever == {(Level.WARNING, ReasonKind.NO_RETURN_ROUTE)}
-
-
-def test_outage_during_a_flood_is_detected_if_the_path_check_has_passed_before():
-    node = Node(PASSES, BARE_SYNS).run(4, served=20, forged=100_000)
-    node.path = FAILS
-    assert node.run(1, failing=20, forged=100_000).problem == NO_RETURN_ROUTE
-
-
-def test_clients_that_are_all_hashed_to_a_broken_server_are_an_outage():
-    node = Node(PASSES, FAILING).run(1, served=1)
-    node.paths = {at(1): FAILS}
-    assert node.run(1, failing=20).problem == NO_RETURN_ROUTE
-
-
-@pytest.mark.parametrize(
-    ("sample", "forwarding", "problem"),
-    [
-        (
-            replace(FAILING, fault=ReasonKind.NO_ROUTE_TO_CLIENTS),
-            Forwarding.NAT,
-            (Level.CRITICAL, ReasonKind.NO_ROUTE_TO_CLIENTS),
-        ),
-        (replace(FAILING, fault=ReasonKind.NO_ROUTE_TO_CLIENTS), Forwarding.DR, UNCONFIRMED),
-        (replace(FAILING, subnet="10.0.0.0/24"), Forwarding.NAT, (Level.CRITICAL, ReasonKind.CLIENTS_IN_SERVER_SUBNET)),
-        (replace(FAILING, subnet="10.1.0.0/24"), Forwarding.NAT, UNCONFIRMED),
-        (DROPPED, Forwarding.NAT, UNCONFIRMED),
-    ],
-)
-def test_cause_of_forwarded_clients_that_fail_although_the_path_check_passes(sample, forwarding, problem):
-    assert Node(PASSES, sample, forwarding=forwarding).run(1, served=1).run(3, failing=20).ever == {problem}
-
-
-def test_steady_service_whose_replies_stop_reaching_the_clients_stays_critical():
-    node = Node(PASSES, FAILING).run(2, served=20).run(1, replies_lost=20)
-    for _ in range(20):
-        assert node.problem == (Level.CRITICAL, ReasonKind.REPLIES_LOST)
-        node.half_open -= 20  # the first half-open connections expire
-        node.run(1, replies_lost=20)
+@pytest.mark.parametrize("kind", ["replies_lost", "dropped"], ids=["counted", "proxy"])
+@pytest.mark.parametrize("monitor", [2, 10])
+def test_monitor_does_not_hide_a_lost_route(kind, monitor):
+    node = Node(sample=NO_ROUTE).steady()
+    for _ in range(10):
+        assert node.run(1, served=monitor, **{kind: 20 - monitor}).problem == (CRITICAL, Cause.NO_ROUTE_TO_CLIENTS)
     assert node.run(1, served=20).problem is None
 
 
-def test_direct_routing_without_counters_per_server_is_suspected_by_the_handshakes_of_its_clients():
-    node = Node(FAILS, FAILING, forwarding=Forwarding.DR, is_ipvs=True).run(3, served=20)
-    assert not node.diagnoses
-    assert node.run(1, failing=20).problem == NO_RETURN_ROUTE
+def test_outage_beside_a_monitor_is_a_warning_without_a_confirmation_or_lost_successes():
+    assert Node(sample=SEVERAL).steady().run(3, served=2, strangers=18).ever == {(WARNING, Cause.SERVERS_IGNORE_CLIENTS)}
+    assert Node(sample=NO_ROUTE).run(3, served=2, dropped=18).ever == {(WARNING, Cause.NO_ROUTE_TO_CLIENTS)}
+    assert Node(sample=replace(NO_ROUTE, failing_addresses=2)).steady().run(3, served=2, failing=18).levels == {WARNING}
+    assert not Node(sample=SEVERAL).steady().run(3, served=10, strangers=10).ever
 
 
-@pytest.mark.parametrize(("served", "dropped"), [(0, 20), (20, 20), (20, 0)])
-def test_firewall_that_drops_every_client_is_critical_until_its_evidence_expires(served, dropped):
-    node = (
-        Node(sample=DROPPED).run(2, served=served).run(1, served=served // 10, dropped=served and dropped).run(1, dropped=dropped)
-    )
-    assert node.problem == node.run(10, dropped=dropped).problem == (Level.CRITICAL, ReasonKind.FIREWALL_DROPS)
-    node.sample = None
-    assert node.run(7).problem is None
+def test_stranger_in_the_counters_does_not_hide_clients_that_the_firewall_drops():
+    node = Node(sample=replace(BANNED, failing_addresses=3)).steady()
+    for strangers in (2, 0, 2, 0):
+        assert node.run(1, served=2, strangers=strangers, dropped=40).problem == (WARNING, Cause.FIREWALL_DROPS)
 
 
-def test_ban_is_a_problem_only_if_it_stops_several_clients_and_none_succeeds():
-    assert not Node(sample=BANNED).run(2, served=20).run(10, dropped=20).ever
-    assert not Node(sample=replace(BANNED, addresses=30)).run(10, served=2, dropped=20).ever
-    for addresses, level in ((9, Level.WARNING), (10, Level.CRITICAL)):
-        assert Node(sample=replace(BANNED, addresses=addresses)).run(10, dropped=20).ever == {(level, ReasonKind.FIREWALL_DROPS)}
-    for sample in (FAILING, DROPPED):
-        node = Node(sample=sample).run(2, served=20)
-        node.denies = True
-        assert not node.run(10, dropped=20).ever
+def test_rare_monitor_changes_the_level_only_once():
+    node = Node(FAILS, FEW).run(1, failing=20).run(1, served=1, failing=20)
+    assert node.having(ever={node.problem}).run(9, failing=20).levels == {WARNING}
+    assert node.run(2, failing=20).problem == NO_RETURN_ROUTE
 
 
-def test_constant_drops_beside_an_idle_service_are_sampled_about_once_a_minute():
-    node = Node().run(24, dropped=1)
-    earlier = len(node.diagnoses)
-    assert len(node.run(120, dropped=1).diagnoses) - earlier in (10, 11)
-    assert not any(diagnosis.targets for diagnosis in node.diagnoses)
+@pytest.mark.parametrize(("kind", "cause"), [("strangers", Cause.SERVERS_IGNORE_CLIENTS), ("replies_lost", Cause.REPLIES_LOST)])
+@pytest.mark.parametrize(("before", "level"), [((), CRITICAL), ((4, 4), CRITICAL), ((3, 50), WARNING)])
+def test_unconfirmed_outage_is_critical_if_the_service_was_steady_or_has_never_worked(kind, cause, before, level):
+    node = Node(sample=SEVERAL)
+    for served in before:
+        node.run(1, served=served)
+    assert node.run(10, **{kind: 20}).ever == {(level, cause)}
+
+
+def test_outage_during_a_flood_is_detected_if_the_path_check_has_passed_before():
+    node = Node(PASSES, BARE_SYNS).run(4, served=20, forged=100_000).having(path=FAILS)
+    assert node.run(2, failing=20, forged=100_000).problem == NO_RETURN_ROUTE
+
+
+def test_one_broken_server_is_an_outage_only_if_it_gets_nearly_all_clients():
+    assert Node(PASSES, FEW).having(paths={at(1): FAILS}).quiet().run(1, failing=20).problem == NO_RETURN_ROUTE
+    assert not Node(PASSES, SEVERAL).having(paths={at(1): FAILS}).steady().run(3, served=4, failing=12).ever
+
+
+@pytest.mark.parametrize(
+    ("path", "sample", "forwarding", "problem"),
+    [
+        (PASSES, NO_ROUTE, Forwarding.NAT, (CRITICAL, Cause.NO_ROUTE_TO_CLIENTS)),
+        (PASSES, NO_ROUTE, Forwarding.DR, (WARNING, Cause.SERVERS_IGNORE_CLIENTS)),
+        (PASSES, replace(FEW, subnet="10.0.0.0/24"), Forwarding.NAT, (WARNING, Cause.CLIENTS_IN_SERVER_SUBNET)),
+        (PASSES, replace(FEW, subnet="10.1.0.0/24"), Forwarding.NAT, (WARNING, Cause.FEW_CLIENTS_FAIL)),
+        (PASSES, DROPPED, Forwarding.NAT, (WARNING, Cause.FEW_CLIENTS_FAIL)),
+        (FAILS, SEVERAL, Forwarding.DR, NO_RETURN_ROUTE),
+        (FAILS, SEVERAL, Forwarding.NAT, (WARNING, Cause.ACL_OR_RETURN_ROUTE)),
+        (CANNOT_RUN, None, Forwarding.DR, (WARNING, Cause.NO_VIP_ON_SERVER)),
+    ],
+)
+def test_cause_and_level_for_new_clients_of_a_quiet_service(path, sample, forwarding, problem):
+    assert Node(path, sample, forwarding=forwarding).quiet().run(3, strangers=20).ever == {problem}
+
+
+def test_first_client_in_the_subnet_of_nat_servers_is_critical():
+    node = Node(sample=replace(FEW, connections=1, subnet="10.0.0.0/24"))
+    assert node.run(1, strangers=1).problem == (CRITICAL, Cause.CLIENTS_IN_SERVER_SUBNET)
+
+
+@pytest.mark.parametrize(("served", "counts"), [(0, {"dropped": 20}), (20, {"dropped": 20}), (20, {}), (1, {"filtered": 20})])
+def test_firewall_that_drops_every_client_is_critical_until_its_evidence_expires(served, counts):
+    node = Node(sample=DROPPED).run(2, served=served).run(1, **counts)
+    assert node.problem == node.run(10, **counts).problem == (CRITICAL, Cause.FIREWALL_DROPS)
+    assert node.having(sample=None).run(3).problem
+    assert node.run(3).problem is None
+
+
+def test_failed_connections_of_the_proxy_need_no_sample():
+    node = Node(CANNOT_RUN).having(plane={"terminates": True})
+    node.monitor = OutageMonitor(node.host.balancer.services)
+    assert node.run(1).steady().run(1, forged=20).problem == (CRITICAL, Cause.SERVICE_PORT_FILTERED)
+
+
+@pytest.mark.parametrize("clients", [None, ClientOutcomes()], ids=["no observer", "other interface"])
+@pytest.mark.parametrize(("forwarding", "problem"), [(Forwarding.NAT, NO_RETURN_ROUTE), (Forwarding.DR, None)])
+def test_traffic_counters_alone_show_missing_replies_but_no_success_rate(clients, forwarding, problem):
+    node = Node(FAILS, FEW, forwarding=forwarding).having(overrides={"clients": clients}).steady()
+    assert (node.successes, node.run(1, strangers=20).problem) == ((None, None), problem)
 
 
 def test_problem_ends_when_the_vip_moves_or_the_health_checks_explain_it():
     instance = VrrpInstance(name="VI_1", interface="eth0", virtual_router_id=1, addresses=(VirtualAddress(address=VIP.address),))
-    node = Node(FAILS, FAILING, vrrp_instances=(instance,))
+    node = Node(FAILS, FEW, vrrp_instances=(instance,))
     assert node.run(1, failing=20).problem
     node.host.recorder.receive(LocalAddresses(frozenset(), frozenset()), node.host.now)
     assert node.run(1).problem is None
-    node = Node(FAILS, FAILING).run(1, failing=20)
-    node.dead = {at(1), at(2)}
-    assert node.run(2).problem is None
+    node = Node(FAILS, FEW).run(1, failing=20).having(dead={at(1), at(2)})
+    assert node.wait(15).run(1).problem is None
+
+
+def test_problem_ends_at_once_when_all_servers_are_replaced():
+    node = Node(FAILS, FEW).run(1, failing=20)
+    old = node.state.servers[0]
+    new = replace(old, server=replace(old.server, endpoint=at(3)))
+    for servers, problem in (((old, new), NO_RETURN_ROUTE), ((new,), None)):
+        node.feed(TableReconciled((replace(node.state, servers=servers),), (AddServer(KEY, new.server),)))
+        assert node.problem == problem
+    assert node.successes == (0, None)
+
+
+# -- failures that are no outage -----------------------------------------------------------------------------------------
+
+
+def test_healthy_and_idle_services_are_not_diagnosed():
+    assert not Node().run(10).diagnoses
+    assert not Node().run(3, served=20, strangers=10, dropped=10).run(3, served=5).diagnoses
+    assert not Node().having(plane={"counts_refusals": False}).run(3, served=20, dropped=1000).diagnoses
+    assert len(Node().steady().run(10).diagnoses) == 1
+
+
+@pytest.mark.parametrize("path", [PASSES, FAILS, CANNOT_RUN], ids=["passes", "servers drop it", "no CAP_NET_RAW"])
+@pytest.mark.parametrize(
+    "sample", [BARE_SYNS, replace(NO_ROUTE, are_failing=False, failing_addresses=0), None], ids=["bare", "options", "XDP"]
+)
+@pytest.mark.parametrize("served", [0, 20])
+def test_forged_syns_cause_no_problem_and_few_probes(path, sample, served):
+    node = Node(path, sample).quiet().run(5, served=served, forged=100_000).run(5, forged=100_000)
+    assert not node.ever
+    assert 5 <= len(node.diagnoses) <= (11 if served else 5)  # more while the successes have just fallen
+
+
+@pytest.mark.parametrize("path", [PASSES, FAILS], ids=["ban", "ACL"])
+@pytest.mark.parametrize("before", [{"served": 20}, {"served": 1}, {"synced": 50}])
+def test_stranger_beside_an_idle_pool_is_a_warning_from_its_third_attempt(path, before):
+    node = Node(path, replace(FEW, connections=1)).run(2, **before)
+    assert not node.run(2, strangers=1).ever
+    assert node.run(5, strangers=1).ever == {(WARNING, Cause.FEW_CLIENTS_FAIL)}
+
+
+def test_stranger_of_a_service_without_clients_is_not_critical():
+    assert Node(PASSES, FEW).run(5, strangers=6).levels == {WARNING}
+
+
+def test_data_on_established_connections_shows_that_clients_are_served():
+    assert Node(FAILS, FEW).having(carries_data=True).steady().run(5, failing=20).levels == {WARNING}
+    assert Node(sample=DROPPED).steady().run(5, dropped=20, replies=2).levels == {WARNING}
+
+
+def test_path_check_that_fails_beside_the_usual_successes_is_not_trusted_until_it_passes():
+    node = Node(FAILS, SEVERAL).run(3, served=20, failing=40).run(5, served=10, failing=40)
+    assert node.ever == {(WARNING, Cause.ACL_OR_RETURN_ROUTE)}
+    assert (
+        node.having(path=PASSES).run(2, served=10, failing=40).having(path=FAILS).run(2, served=2, failing=40).problem
+        == NO_RETURN_ROUTE
+    )
+
+
+@pytest.mark.parametrize(("addresses", "levels"), [(2, set()), (3, {WARNING}), (9, {WARNING}), (10, {CRITICAL})])
+def test_possible_ban_is_critical_only_for_many_addresses_while_none_is_served(addresses, levels):
+    sample = replace(BANNED, addresses=addresses, failing_addresses=addresses)
+    assert Node(sample=sample).run(3, dropped=20).levels == levels
+    assert (
+        Node(sample=replace(sample, may_be_ban=False)).having(plane={"denies_clients": True}).run(3, dropped=20).levels == levels
+    )
+    assert CRITICAL not in Node(sample=sample).run(3, served=2, dropped=20).levels
+
+
+def test_ban_of_the_only_client_is_a_warning():
+    assert Node(sample=BANNED).steady().run(10, dropped=20).ever == {(WARNING, Cause.FIREWALL_DROPS)}
+
+
+def test_clients_that_relevo_rejects_are_no_outage():
+    assert Node(sample=SEVERAL).steady().run(2).ever == {(CRITICAL, Cause.CLIENTS_UNANSWERED)}
+    assert not Node(sample=SEVERAL).steady().run(2, refused=20).ever
+    assert not Node(sample=SEVERAL).having(plane={"denies_clients": True}).steady().run(2).ever
+    protected = {"flood_protection": FloodProtectionState(up=True, above=1)}
+    assert not Node(sample=SEVERAL).having(overrides=protected).steady().run(2).ever
+
+
+def test_constant_drops_beside_an_idle_service_are_sampled_about_once_a_minute():
+    node = Node().run(24, dropped=2)
+    earlier = len(node.diagnoses)
+    assert len(node.run(120, dropped=2).diagnoses) - earlier in (10, 11)
+    assert not any(diagnosis.targets for diagnosis in node.diagnoses)
+
+
+# -- data and replies ----------------------------------------------------------------------------------------------------
+
+
+def test_server_that_nearly_always_ends_without_data_is_a_warning_after_two_intervals():
+    node = Node().steady().run(2, empty=15, served=5).run(1, empty=16, served=4)
+    assert not node.ever
+    assert node.run(1, empty=20).problem == (WARNING, Cause.ENDS_WITHOUT_DATA)
+    assert (node.successes, node.diagnoses) == ((40, 0.1), [])
+    assert node.run(1, served=20).run(2, empty=1).problem is None
+    assert node.run(1).run(1, empty=1).problem
+    assert node.run(3).problem is None
+
+
+@pytest.mark.parametrize(
+    ("counts", "level"),
+    [({"forged": 80}, CRITICAL), ({"forged": 81}, WARNING), ({"forged": 18, "served": 2}, WARNING), ({"requests": 20}, CRITICAL)],
+    ids=["usual clients", "flood", "monitor", "established flows"],
+)
+def test_udp_service_that_stops_replying_is_a_problem_after_two_intervals(counts, level):
+    node = udp().steady()
+    assert not node.run(1, **counts).ever
+    assert node.run(1, **counts).problem == node.run(9, **counts).problem == (level, Cause.NO_UDP_REPLIES)
+    assert (node.run(1, served=20).problem, node.diagnoses) == (None, [])
+
+
+@pytest.mark.parametrize(
+    ("check", "forwarding", "is_measured"),
+    [
+        (UdpCheck(**CHECK), Forwarding.NAT, False),
+        (UdpCheck(**CHECK, require_reply=True), Forwarding.NAT, True),
+        (DnsCheck(**CHECK), Forwarding.NAT, True),
+        (DnsCheck(**CHECK), Forwarding.DR, False),
+    ],
+)
+def test_udp_service_that_has_never_replied_is_one_way_unless_its_check_expects_a_reply(check, forwarding, is_measured):
+    node = udp(check=check, forwarding=forwarding).run(3, forged=20)
+    assert (node.levels, node.successes) == (({WARNING}, (40, 0)) if is_measured else (set(), (None, None)))
+
+
+def test_udp_keepalives_and_answered_streams_are_no_failures():
+    assert not udp().quiet().run(2, requests=1).run(1).run(2, requests=1).run(3, requests=50, replies=1).ever
+
+
+def test_one_udp_server_without_replies_is_a_warning():
+    assert udp().run(3, served=10, forged=10, second=10).ever == {(WARNING, Cause.SERVER_DOES_NOT_REPLY)}
+
+
+def test_udp_outage_from_traffic_counters_is_a_warning_and_icmp_errors_are_no_replies():
+    node = udp().having(overrides={"clients": None}).steady()
+    assert (node.successes, node.run(2, forged=20).levels) == ((40, 1), {WARNING})
+    assert not udp().having(overrides={"clients": None}).run(2, forged=20, replies=2).run(3, forged=20).ever
+
+
+def test_success_rate_covers_two_intervals_and_includes_refused_clients():
+    node = Node()
+    assert node.successes == (0, None)
+    assert node.run(1, served=99).run(2, served=13, strangers=1, empty=2, refused=4).successes == (40, 0.65)
+    assert node.run(2).successes == (0, None)
+    assert node.having(overrides={"counters_frozen": True}).run(1).successes == (None, None)
+
+
+# -- the schedule of diagnoses -------------------------------------------------------------------------------------------
 
 
 class Monitor(OutageMonitor):
@@ -237,7 +411,7 @@ class Monitor(OutageMonitor):
             replace(each, handshakes=Handshakes(failed=1), **{name: values[index] for name, values in counts.items()})
             for index, each in enumerate(self.table[KEY].servers)
         )
-        self.table[KEY] = replace(self.table[KEY], servers=servers, traffic=Traffic(connections=9))
+        self.table[KEY] = replace(self.table[KEY], servers=servers, clients=ClientOutcomes(9, 9))
 
 
 def test_pause_between_samples_of_idle_services_doubles_up_to_60_s_while_packets_are_discarded():

@@ -91,6 +91,7 @@ def instance(*, server_lists: int = 1 << 16, snat_addresses: int = 256) -> Insta
         "servers": (layout.ServerValue, SERVERS),
         "traffic": (layout.Counters, SERVERS),
         "handshakes": (layout.HandshakesValue, SERVERS),
+        "outcomes": (layout.OutcomesValue, SERVICES),
         "refusals": (layout.RefusalsValue, SERVICES),
         "server_lists": (ctypes.c_uint32, server_lists),
         "snat_addresses": (layout.Address, snat_addresses),

@@ -15,7 +15,7 @@ from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceK
 from relevo.model.service_table import (
     AddServer,
     AddService,
-    ClientHandshakes,
+    ClientOutcomes,
     DeleteServer,
     EditServer,
     EditService,
@@ -54,13 +54,13 @@ def table(plane: IpvsPlane, *operations: Operation) -> dict[ServiceEntry, list[S
 
 def test_handshakes_are_observed_only_for_configured_services(monkeypatch):
     def count(observer, states, floating):
-        return [ServiceState(service=state.service, clients=ClientHandshakes()) for state in states]
+        return [ServiceState(service=state.service, clients=ClientOutcomes()) for state in states]
 
     monkeypatch.setattr("relevo.planes.ipvs.handshakes.HandshakeObserver.update", count)
     plane = IpvsPlane()
     plane.set_configured(frozenset([WEB]))
     table(plane, AddService(ServiceEntry(key=WEB)), AddService(ServiceEntry(key=DNS)))
-    assert {state.service.key: state.clients for state in asyncio.run(plane.observe())} == {WEB: ClientHandshakes(), DNS: None}
+    assert {state.service.key: state.clients for state in asyncio.run(plane.observe())} == {WEB: ClientOutcomes(), DNS: None}
     plane.set_configured(frozenset([WEB]), observes_handshakes=False)
     assert [state.clients for state in asyncio.run(plane.observe())] == [None, None]
 

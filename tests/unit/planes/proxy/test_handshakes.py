@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable
 
 from relevo.model import Endpoint
-from relevo.model.service_table import Handshakes, ServerEntry, ServerKey
+from relevo.model.service_table import ClientOutcomes, Handshakes, ServerEntry, ServerKey
 from tests.unit.planes.proxy.harness import SERVERS, Backend, ProxyProcess, closed_port_server, dial, echo, greeting
 
 
@@ -24,6 +24,18 @@ def test_refusing_server_is_counted_and_reported(plane: ProxyProcess, backend: C
     attempts = refusing.traffic.connections
     assert (working.handshakes, refusing.handshakes) == (Handshakes(succeeded=4), Handshakes(0, 0, attempts, attempts))
     assert failing_servers(plane) == [(key, closed.endpoint)]
+    assert plane.service(key).clients == ClientOutcomes(4, 4, 4, replies=8)
+
+
+def test_only_a_server_that_ends_first_and_without_data_is_counted(plane: ProxyProcess, backend: Callable[..., Backend]) -> None:
+    key = plane.serve(backend(lambda sock: sock.sendall(sock.recv(9).strip())).entry)
+    for request, total in ((b"", 0), (b"data", 0), (b" ", 1)):
+        with dial(key) as sock:
+            sock.sendall(request)
+            if not request:
+                sock.shutdown(socket.SHUT_WR)
+            assert sock.recv(9, socket.MSG_WAITALL) == request.strip()
+        assert plane.wait_idle(key).servers[0].ended_without_data == total
 
 
 def test_silent_server_is_reported_before_the_attempt_times_out(plane: ProxyProcess) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.service_table import DeleteService
+from relevo.model.service_table import ClientOutcomes, DeleteService
 from relevo.planes.proxy.ipc_messages import Unserved, pack
 from tests.support.waiting import wait_until
 from tests.unit.planes.proxy.harness import SERVERS, DatagramBackend, ProxyProcess, closed_port_server
@@ -46,6 +46,7 @@ def test_udp_session_keeps_its_server_per_source_port(plane: ProxyProcess, serve
         assert [exchange(one, key)[:1] for _ in range(3)] == [b"B"] * 3
         assert [exchange(two, key)[:1] for _ in range(3)] == [b"A"] * 3
     assert {(c.state, c.protocol) for c in plane.connections()} == {("UDP", UDP)}
+    assert plane.service(key).clients == ClientOutcomes(2, 2, 2, replies=6)
 
 
 def test_datagrams_of_every_size_keep_their_boundaries(plane: ProxyProcess, servers: list[DatagramBackend]) -> None:

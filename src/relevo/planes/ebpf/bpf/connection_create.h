@@ -277,7 +277,7 @@ INLINE void fill_connection(const struct settings *settings, const struct packet
 		if (is_active_state(c->state))
 			c->flags |= CONNECTION_ACTIVE;
 		if (is_half_open(c->state))
-			c->flags |= CONNECTION_HANDSHAKE;
+			c->flags |= attempt_flags(c);
 	} else {
 		c->state = STATE_UDP;
 	}
@@ -310,8 +310,10 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 		return DROP_TABLE_FULL;
 	work->slot_id = slot_id;
 	count_connection(server_number);
-	if (work->fresh.flags & CONNECTION_HANDSHAKE)
+	if (work->fresh.flags & CONNECTION_HANDSHAKE) {
 		count_syn(settings, &work->fresh.server, p->now);
+		COUNT_OUTCOME(&work->fresh, arrived);
+	}
 	if (unlikely(p->flags & SETTING_LIMITS) && is_answered(&work->fresh))
 		record_close(&work->fresh);
 	if (unlikely(p->flags & SETTING_LOG))

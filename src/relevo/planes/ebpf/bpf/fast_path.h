@@ -152,8 +152,12 @@ INLINE int route_fast(frame_t *frame, const void *ip, struct packet *p, const st
 }
 
 /* Counts the packet, and updates its connection. */
-INLINE void account(const void *ip, const struct settings *s, struct packet *p, __u32 slot_id, struct connection *e, enum direction direction)
+INLINE void account(frame_t *frame, const void *ip, const struct settings *s, struct packet *p, __u32 slot_id, struct connection *e,
+		    enum direction direction)
 {
+	const struct tcphdr *tcp = ip + p->l4 - ETHERNET;
+	struct packet *shared;
+
 	count_traffic(e->server, direction, p->length);
 	read_headers(ip, p);
 	if (likely(is_plain(p, e, direction))) {
@@ -161,7 +165,9 @@ INLINE void account(const void *ip, const struct settings *s, struct packet *p, 
 		refresh(s, e, e->state, p->now);
 		if (direction == TO_SERVER && s->flags & SETTING_SYNC)
 			maybe_sync(slot_id, 0, p->now);
-	} else if (share_packet(ip, s, p)) {
+	} else if ((shared = share_packet(ip, s, p))) {
+		if (direction == TO_CLIENT && (void *)(tcp + 1) <= frame_end(frame))
+			shared->l4_length = tcp->doff * 4; /* only read for TCP, by `track_server_outcome` */
 		advance(slot_id, direction);
 	}
 	read_headers(ip, p);
@@ -206,7 +212,7 @@ INLINE int fast_to_server(frame_t *frame, const void *ip, const struct settings 
 		if (!fits_mtu(frame, p, &route, overhead))
 			return XDP_PASS;
 	}
-	account(ip, settings, p, slot_id, e, TO_SERVER);
+	account(frame, ip, settings, p, slot_id, e, TO_SERVER);
 	if (s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN)
 		return send_rewritten(frame, &route, decrement_ttl(frame, p) ?: overhead ? add_outer_headers(frame, p, s) : GO_ON);
 	t.destination = in_family(p, &s->address);
@@ -236,7 +242,7 @@ INLINE int fast_to_client(frame_t *frame, const void *ip, const struct settings 
 		return NOT_FAST;
 	if (!route_fast(frame, ip, p, &e->virtual, &e->client, 0, &route))
 		return XDP_PASS;
-	account(ip, settings, p, slot_id, e, TO_CLIENT);
+	account(frame, ip, settings, p, slot_id, e, TO_CLIENT);
 	t.source = in_family(p, &e->virtual);
 	t.source_port = e->virtual_port;
 	t.destination = in_family(p, &e->client);

@@ -11,6 +11,7 @@
  * Only a SYN that this node has forwarded sets CONNECTION_HANDSHAKE, so synced connections are never counted.
  */
 #pragma once
+#include "outcome.h"
 #include "source_state.h"
 #include "sync_export.h"
 
@@ -90,24 +91,6 @@ INLINE void count_syn(const struct settings *s, const __u32 *server, __u32 now)
 		notify_failure(s, h, server, now);
 }
 
-/* Changes the flags of the entry in slot `slot_id` under its lock. Returns the previous flags, or 0 for a free slot. */
-INLINE __u32 change_flags(__u32 slot_id, __u16 clear, __u16 set)
-{
-	__u32 bucket = slot_id / BUCKET_SLOTS, slot = slot_id % BUCKET_SLOTS, was = 0;
-	struct bucket *b = bucket_at(bucket);
-	struct bpf_spin_lock *lock = lock_of(bucket);
-
-	if (!b || !lock)
-		return 0;
-	bpf_spin_lock(lock);
-	if (b->tag[slot]) {
-		was = b->slot[slot].flags;
-		b->slot[slot].flags = (was & ~clear) | set;
-	}
-	bpf_spin_unlock(lock);
-	return was;
-}
-
 /* Counts the enum handshake_result of the connection in slot `slot_id`, unless it already has one. */
 GLOBAL int end_handshake(__u32 slot_id, __u32 result, __u32 now)
 {
@@ -131,6 +114,8 @@ GLOBAL int end_handshake(__u32 slot_id, __u32 result, __u32 now)
 	}
 	if (is_confirmed(e, flags, result))
 		ADD(h->confirmed, 1);
+	if (is_known(fold_address(&e->client)))
+		COUNT_OUTCOME(e, known_failed);
 	if (result == HANDSHAKE_REFUSED) {
 		ADD(h->refused, 1);
 		notify_failure(settings, h, &e->server, now);
@@ -159,14 +144,16 @@ GLOBAL int repeat_syn(__u32 slot_id, __u32 now)
 	if (!e || !settings)
 		return 0;
 	delay = idle(settings, e, now);
-	if (!is_half_open(e->state))
-		change_flags(slot_id, HANDSHAKE_FLAGS, CONNECTION_HANDSHAKE);
-	else if (e->flags & CONNECTION_RETRANSMITTED && delay >= retransmission_delay(settings))
+	if (!is_half_open(e->state)) {
+		change_flags(slot_id, HANDSHAKE_FLAGS, attempt_flags(e));
+		COUNT_OUTCOME(e, arrived);
+	} else if (e->flags & CONNECTION_RETRANSMITTED && delay >= retransmission_delay(settings)) {
 		return 1;
-	else if (!(e->flags & CONNECTION_HANDSHAKE))
+	} else if (!(e->flags & CONNECTION_HANDSHAKE)) {
 		return 0;
-	else if (delay >= retransmission_delay(settings) && delay <= settings->hz + settings->hz / 4)
+	} else if (delay >= retransmission_delay(settings) && delay <= settings->hz + settings->hz / 4) {
 		change_flags(slot_id, 0, CONNECTION_RETRANSMITTED);
+	}
 	count_syn(settings, &e->server, now);
 	return 0;
 }

@@ -1,12 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Counts the results of the TCP handshakes that the kernel's IPVS forwards. These tc programs never change or drop a packet.
+ * Counts the outcomes of the connections that the kernel's IPVS forwards. These tc programs never change or drop a packet.
  * They belong to the ipvs data plane; planes/ipvs/handshake_maps.py has the other side of the maps.
  *
  *     ingress   the client's SYN                starts a handshake, and identifies the service
  *     egress    the same sequence number        identifies the server: by address (NAT), outer address (TUN) or MAC address (DR)
  *     egress    SYN-ACK, reset or ICMP error    the server has accepted or refused; not visible with DR and TUN
  *     ingress   the client's next segment       completes the handshake
+ *     egress    the server's FIN or reset       ends the connection without data, if its sequence number follows the SYN-ACK's
+ *
+ * A UDP flow arrives with its first datagram, and is completed by its first reply.
  *
  * All maps are arrays, so the daemon needs no bpf(2) after loading. There are no locks: a collision or a race loses or repeats
  * the result of one handshake.
@@ -22,13 +25,15 @@
 #define LATE_RETRANSMISSION_MS 1250
 #define NOTIFICATION_INTERVAL_MS 1000
 #define MAX_FIRST_WINDOW 65535
+#define MAC_BITS 0xffffffffffffULL /* the first six bytes of a little-endian word */
 #define GOLDEN_RATIO 0x9e3779b97f4a7c15ULL
 
-enum { SYN = 0x02, RST = 0x04, ACK = 0x10 };
+enum { FIN = 0x01, SYN = 0x02, RST = 0x04, ACK = 0x10 };
 enum { ICMP_UNREACHABLE = 3, ICMP_FRAGMENTATION_NEEDED = 4, ICMPV6_UNREACHABLE = 1, ICMP_LENGTH = 8 };
 enum { FRAGMENT_OFFSET = 0x1fff, GRE_HAS_CHECKSUM = 0x80, GUE_MAX_WORDS = 0x1f };
 /* The last part of a key that has no port. */
 enum { KEY_MARK_IPV4 = 0x10000, KEY_MARK_IPV6, KEY_MAC, KEY_TUNNEL, KEY_LOCAL };
+#define KEY_UDP 0x20000 /* added to the port */
 
 static __u64 (*coarse_time_ns)(void) = (void *)BPF_FUNC_ktime_get_coarse_ns;
 
@@ -38,12 +43,13 @@ struct record {
 	__u32 next;
 	__u32 notified_at;
 	__u32 waiting_since; /* the first SYN since the server's last success, or 0 */
+	__u32 has_replied; /* a UDP service has sent a reply since the daemon cleared this */
 	union {
 		struct {
-			__u64 arrived, forwarded, completed;
+			__u64 arrived, forwarded, completed, known_failed;
 		};
 		struct {
-			__u64 succeeded, failed, refused, confirmed;
+			__u64 succeeded, failed, refused, confirmed, ended_without_data;
 		};
 	};
 };
@@ -53,11 +59,22 @@ struct handshake {
 	__u32 sequence;
 	__u32 virtual; /* the low half of the key of the VIP and port */
 	__u32 begun_at;
+	__u32 open_flow; /* `flow` from the SYN-ACK until either end closes, otherwise 0 */
+	__u32 server_sequence; /* of that SYN-ACK */
 	__u16 service, server;
 	__u8 is_waiting; /* the server's result is not counted yet; the daemon clears this after TIMEOUT_MS */
 	__u8 is_forwarded;
 	__u8 is_port_known; /* a handshake has completed on this port, so this one is no port scan */
-	__u8 is_client_known; /* the client has completed a handshake or retransmitted as TCP does, so it is not forged */
+	__u8 client; /* enum client_evidence */
+};
+
+/* What shows that the address of a client is not forged. */
+enum client_evidence { CLIENT_UNKNOWN, CLIENT_SERVED_BEFORE, CLIENT_RETRANSMITS };
+
+struct udp_flow {
+	__u32 flow;
+	__u16 service;
+	__u16 is_answered;
 };
 
 #define ARRAY(name, value_type, entries)                                                                              \
@@ -72,6 +89,8 @@ struct handshake {
 ARRAY(records, struct record, RECORDS);
 ARRAY(buckets, __u64, 1 << BUCKET_BITS); /* the first record of each chain */
 ARRAY(handshakes, struct handshake, 1 << HANDSHAKE_BITS); /* by flow */
+ARRAY(udp_flows, struct udp_flow, 1 << HANDSHAKE_BITS); /* by flow */
+ARRAY(observes_udp, __u64, 1);
 ARRAY(flows, __u64, 1 << BUCKET_BITS); /* by the sequence number of the SYN, which no forwarding method changes */
 ARRAY(known, __u64, 1 << BUCKET_BITS); /* the clients and ports of completed handshakes */
 
@@ -234,6 +253,14 @@ INLINE void count_success(struct handshake *h)
 	server->waiting_since = 0;
 }
 
+INLINE void count_known_failure(const struct handshake *h)
+{
+	struct record *service = record_at(h->service);
+
+	if (service && h->client == CLIENT_SERVED_BEFORE)
+		COUNT(service->known_failed);
+}
+
 INLINE void count_refusal(struct handshake *h)
 {
 	struct record *server = stop_waiting(h);
@@ -242,6 +269,7 @@ INLINE void count_refusal(struct handshake *h)
 	if (!server)
 		return;
 	COUNT(server->refused);
+	count_known_failure(h);
 	if (h->is_port_known)
 		COUNT(server->confirmed);
 	notify(server, h->server);
@@ -254,7 +282,8 @@ INLINE void count_timeout(struct handshake *h)
 	if (!server)
 		return;
 	COUNT(server->failed);
-	if (h->is_port_known && h->is_client_known)
+	count_known_failure(h);
+	if (h->is_port_known && h->client != CLIENT_UNKNOWN)
 		COUNT(server->confirmed);
 }
 
@@ -296,26 +325,25 @@ GLOBAL int on_client_syn(__u32 flow, __u32 sequence, __u64 client, __u64 virtual
 	*by_sequence = flow;
 	age = now - h->begun_at;
 	if (h->flow == flow && h->sequence == sequence) {
-		if (age >= RETRANSMISSION_MS && age <= LATE_RETRANSMISSION_MS)
-			h->is_client_known = 1;
+		if (h->client == CLIENT_UNKNOWN && age >= RETRANSMISSION_MS && age <= LATE_RETRANSMISSION_MS)
+			h->client = CLIENT_RETRANSMITS;
 		return 0;
 	}
 	if (age >= TIMEOUT_MS) /* the result of a younger handshake in this slot stays unknown */
 		count_timeout(h);
 	*h = (struct handshake){.flow = flow, .sequence = sequence, .virtual = key_of(0, virtual, port), .begun_at = now};
 	h->is_port_known = is_known(h->virtual);
-	h->is_client_known = is_known(mix(client));
+	h->client = is_known(mix(client)) ? CLIENT_SERVED_BEFORE : CLIENT_UNKNOWN;
 	assign_service(h, find_endpoint(0, virtual, port));
 	return 0;
 }
 
 /* A reset also shows that the client has received a SYN-ACK: that is how a half-open health check ends. */
-GLOBAL int on_client_continues(__u32 flow, __u32 sequence, __u64 client)
+NOINLINE int on_client_continues(struct handshake *h, __u32 sequence, __u64 client)
 {
-	struct handshake *h = find_handshake(flow);
 	struct record *service;
 
-	if (!h || !follows_syn(h, sequence))
+	if (!follows_syn(h, sequence))
 		return 0;
 	h->flow = 0;
 	service = record_at(h->service);
@@ -323,8 +351,10 @@ GLOBAL int on_client_continues(__u32 flow, __u32 sequence, __u64 client)
 		return 0;
 	COUNT(service->completed);
 	count_success(h);
-	mark_known(h->virtual);
-	mark_known(mix(client));
+	if (!h->is_port_known)
+		mark_known(h->virtual);
+	if (h->client != CLIENT_SERVED_BEFORE)
+		mark_known(mix(client));
 	return 0;
 }
 
@@ -334,9 +364,11 @@ GLOBAL int on_forwarded_syn(__u32 sequence, __u64 mark_key, __u64 address, __u32
 	__u64 *flow = slot_at(&flows, mix(sequence), BUCKET_BITS);
 	struct handshake *h = flow && *flow ? find_handshake(*flow) : 0;
 	struct record *service, *server;
+	__u32 now;
 
 	if (!h || h->sequence != sequence)
 		return 0;
+	now = h->is_forwarded ? now_ms() : h->begun_at; /* the first SYN has only just arrived */
 	if (!h->is_forwarded) {
 		if (mark_key) /* IPVS also prefers the service of a mark */
 			assign_service(h, find_record(mark_key));
@@ -354,14 +386,14 @@ GLOBAL int on_forwarded_syn(__u32 sequence, __u64 mark_key, __u64 address, __u32
 	if (!server || !h->is_waiting)
 		return 0;
 	if (!server->waiting_since)
-		server->waiting_since = now_ms();
-	else if (now_ms() - server->waiting_since >= RETRANSMISSION_MS)
+		server->waiting_since = now;
+	else if ((__s32)(now - server->waiting_since) >= RETRANSMISSION_MS)
 		notify(server, h->server);
 	return 0;
 }
 
 /* The SYN for a server on this node never leaves, so a reply that `is_local` identifies that server. */
-GLOBAL int on_reply(__u32 flow, __u32 acknowledged, __u32 is_refusal, __u32 is_local)
+GLOBAL int on_reply(__u32 flow, __u32 sequence, __u32 acknowledged, __u32 is_refusal, __u32 is_local)
 {
 	struct handshake *h = find_handshake(flow);
 	struct record *service = h ? record_at(h->service) : 0;
@@ -374,11 +406,68 @@ GLOBAL int on_reply(__u32 flow, __u32 acknowledged, __u32 is_refusal, __u32 is_l
 		if (server)
 			assign_server(h, service, server);
 	}
-	if (is_refusal)
+	if (is_refusal) {
 		count_refusal(h);
-	else
-		count_success(h);
+		return 0;
+	}
+	count_success(h);
+	h->open_flow = flow;
+	h->server_sequence = sequence;
 	return 0;
+}
+
+/* Returns the handshake of a connection at its first FIN or reset. */
+INLINE struct handshake *close_connection(__u32 flow)
+{
+	struct handshake *h = slot_at(&handshakes, flow, HANDSHAKE_BITS);
+
+	if (!h || h->open_flow != flow)
+		return 0;
+	h->open_flow = 0;
+	return h;
+}
+
+/* -- UDP flows ------------------------------------------------------------------------------------------------------ */
+
+INLINE int has_udp_services(void)
+{
+	__u64 *is_set = slot_at(&observes_udp, 0, 0);
+
+	return is_set && *is_set;
+}
+
+GLOBAL int on_udp_request(__u32 flow, __u64 virtual, __u32 port)
+{
+	struct udp_flow *f = slot_at(&udp_flows, flow, HANDSHAKE_BITS);
+	struct record *service;
+	__u32 number;
+
+	if (!f || f->flow == flow)
+		return 0;
+	number = find_record(key_of(0, virtual, KEY_UDP + port));
+	service = record_at(number);
+	if (!service)
+		return 0;
+	*f = (struct udp_flow){.flow = flow, .service = number};
+	COUNT(service->arrived);
+	return 0;
+}
+
+/* Returns whether the datagram is a reply of a service. */
+INLINE int on_udp_reply(__u32 flow)
+{
+	struct udp_flow *f = slot_at(&udp_flows, flow, HANDSHAKE_BITS);
+	struct record *service = f && f->flow == flow ? record_at(f->service) : 0;
+
+	if (!service)
+		return 0;
+	if (!service->has_replied) /* an unchanged cache line stays shared */
+		service->has_replied = 1;
+	if (!f->is_answered) {
+		f->is_answered = 1;
+		COUNT(service->completed);
+	}
+	return 1;
 }
 
 /* -- packets -------------------------------------------------------------------------------------------------------- */
@@ -415,6 +504,10 @@ INLINE int parse(struct __sk_buff *skb, __u32 offset, __u32 ethertype, struct da
 		return 0;
 	}
 	d->payload = bytes_at(skb, d->payload_offset, sizeof(*d->payload), buffer);
+	if (unlikely(!d->payload) && d->protocol == IPPROTO_UDP) { /* a datagram can be shorter than the union */
+		__builtin_memset(buffer, 0, sizeof(*d->payload));
+		d->payload = bpf_skb_load_bytes(skb, d->payload_offset, buffer, sizeof(struct udphdr)) ? 0 : buffer;
+	}
 	return d->payload != 0;
 }
 
@@ -462,11 +555,31 @@ INLINE struct ends ends_of_reply(const struct datagram *d)
 INLINE void on_client_segment(struct ends ends, __u32 flags, __u32 sequence)
 {
 	__u32 flow = flow_of(ends);
+	struct handshake *h;
 
-	if (unlikely(flags == SYN))
-		on_client_syn(flow, sequence, ends.client, ends.virtual, be16(ends.virtual_port));
-	else if (unlikely(find_handshake(flow)))
-		on_client_continues(flow, sequence, ends.client);
+	if (unlikely(flags != ACK)) {
+		if (flags == SYN)
+			on_client_syn(flow, sequence, ends.client, ends.virtual, be16(ends.virtual_port));
+		if (flags & SYN)
+			return;
+		close_connection(flow);
+	}
+	h = find_handshake(flow);
+	if (unlikely(h))
+		on_client_continues(h, sequence, ends.client);
+}
+
+/* Handles a FIN or reset that leaves this node. */
+INLINE void on_server_end(const struct __sk_buff *skb, const struct datagram *d, __u32 sequence)
+{
+	struct handshake *h = close_connection(flow_of(ends_of_reply(d)));
+	struct record *server;
+
+	if (!h || sequence != h->server_sequence + 1 || skb->len > d->payload_offset + (d->payload->tcp.length >> 4) * 4)
+		return;
+	server = record_at(h->server);
+	if (server)
+		COUNT(server->ended_without_data);
 }
 
 INLINE __u64 join_words(__u32 first, __u32 second)
@@ -494,22 +607,26 @@ INLINE void on_local_segment(struct __sk_buff *skb, const struct datagram *d, __
 /* Handles a TCP segment that leaves this node for `address` and `port`. */
 INLINE void on_outgoing_segment(struct __sk_buff *skb, const struct datagram *d, __u64 address, __u32 port)
 {
-	__u32 flags = d->payload->tcp.flags & (SYN | RST | ACK), is_local = !skb->ingress_ifindex, sequence;
-	__u64 mac = 0, mark_key = 0;
+	__u32 flags = d->payload->tcp.flags & (FIN | SYN | RST | ACK), is_local = !skb->ingress_ifindex, sequence;
+	__u64 buffer, mark_key = 0;
+	const __u64 *start;
 
 	if (likely(flags == ACK && !is_local))
 		return;
 	sequence = be32(d->payload->tcp.sequence);
 	if (flags == (SYN | ACK) || flags == (RST | ACK))
-		on_reply(flow_of(ends_of_reply(d)), be32(d->payload->tcp.acknowledged), flags & RST, is_local);
+		on_reply(flow_of(ends_of_reply(d)), sequence, be32(d->payload->tcp.acknowledged), flags & RST, is_local);
+	if (flags & (FIN | RST))
+		on_server_end(skb, d, sequence);
 	if (is_local)
 		on_local_segment(skb, d, flags, sequence);
 	if (flags != SYN)
 		return;
 	if (skb->mark)
 		mark_key = key_of(0, skb->mark, d->is_ipv6 ? KEY_MARK_IPV6 : KEY_MARK_IPV4);
-	bpf_skb_load_bytes(skb, 0, &mac, ETH_ALEN); /* without an Ethernet header, these bytes match no server */
-	on_forwarded_syn(sequence, mark_key, address, port, mac);
+	start = bytes_at(skb, 0, sizeof(buffer), &buffer); /* without an Ethernet header, these bytes match no server */
+	if (start)
+		on_forwarded_syn(sequence, mark_key, address, port, *start & MAC_BITS);
 }
 
 INLINE int observe_ingress(struct __sk_buff *skb, __u32 offset)
@@ -517,8 +634,12 @@ INLINE int observe_ingress(struct __sk_buff *skb, __u32 offset)
 	__u64 buffer[sizeof(struct ipv6hdr) / 8];
 	struct datagram d;
 
-	if (parse(skb, offset, skb->protocol, &d, buffer) && d.protocol == IPPROTO_TCP)
-		on_client_segment(ends_of_request(&d), d.payload->tcp.flags & (SYN | RST | ACK), be32(d.payload->tcp.sequence));
+	if (!parse(skb, offset, skb->protocol, &d, buffer))
+		return TC_ACT_UNSPEC;
+	if (likely(d.protocol == IPPROTO_TCP))
+		on_client_segment(ends_of_request(&d), d.payload->tcp.flags & (FIN | SYN | RST | ACK), be32(d.payload->tcp.sequence));
+	else if (d.protocol == IPPROTO_UDP && has_udp_services())
+		on_udp_request(flow_of(ends_of_request(&d)), d.destination, be16(d.payload->tcp.destination_port));
 	return TC_ACT_UNSPEC;
 }
 
@@ -534,7 +655,9 @@ INLINE int observe_egress(struct __sk_buff *skb, __u32 offset)
 		on_outgoing_segment(skb, &d, destination, be16(d.payload->tcp.destination_port));
 	} else if (is_unreachable_error(&d)) {
 		if (parse(skb, d.payload_offset + ICMP_LENGTH, skb->protocol, &d, buffer) && d.protocol == IPPROTO_TCP)
-			on_reply(flow_of(ends_of_request(&d)), be32(d.payload->tcp.sequence) + 1, 1, 0);
+			on_reply(flow_of(ends_of_request(&d)), 0, be32(d.payload->tcp.sequence) + 1, 1, 0);
+	} else if (d.protocol == IPPROTO_UDP && has_udp_services() && on_udp_reply(flow_of(ends_of_reply(&d)))) {
+		return TC_ACT_UNSPEC;
 	} else if (parse_tunnel(skb, &d, buffer) && d.protocol == IPPROTO_TCP) {
 		on_outgoing_segment(skb, &d, destination, KEY_TUNNEL);
 	}

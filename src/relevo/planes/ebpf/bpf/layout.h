@@ -10,7 +10,7 @@
 #pragma once
 #include <linux/bpf.h>
 
-#define LAYOUT_VERSION 15
+#define LAYOUT_VERSION 16
 
 struct address {
 	__u64 half[2];
@@ -42,6 +42,10 @@ enum connection_flag {
 	CONNECTION_ODD = 1 << 14,      /* UDP: the firewall last accepted a datagram in an odd period (netfilter_admit.h) */
 	CONNECTION_DOUBTED = 1 << 15,  /* UDP: a firewall recheck has started, and no datagram has passed it yet */
 };
+
+/* A TCP connection has another use for two flags of UDP (outcome.h). */
+#define CONNECTION_INCOMPLETE CONNECTION_ANSWERED_TWICE
+#define CONNECTION_NO_DATA CONNECTION_STREAM
 
 #define SNAT_FROM_VIP 0xffff /* in `snat_address`, with CONNECTION_OWN_ADDRESS: the VIP replaces the client's address */
 
@@ -182,10 +186,17 @@ struct server {
 struct handshakes {          /* of a server, by server index */
 	__u64 succeeded, failed, refused;
 	__u64 confirmed;         /* the failed and refused ones that neither a port scan nor a forged source explains */
+	__u64 ended_without_data; /* connections that the server has ended first, before it had sent any data */
 	__u32 waiting_since;     /* jiffies: the first SYN since the last successful handshake; 0: none */
 	__u32 notified_at;       /* jiffies */
 	__u32 half_open;         /* connections that the sweep has found … */
 	__u32 census;            /* … in the census with this number */
+};
+
+struct outcomes {            /* of the clients of a service, by service index (outcome.h) */
+	__u64 arrived, completed; /* TCP handshakes */
+	__u64 known_failed;      /* the failed and refused ones of clients in `known_clients` */
+	__u64 answered;          /* UDP flows with a reply */
 };
 
 struct refusals {            /* new connections that had a server but were dropped, by service index */

@@ -112,6 +112,14 @@ struct {
 	TYPE(value, struct refusals);
 } refusals SEC(".maps"); /* by service */
 
+struct {
+	NUMBER(type, BPF_MAP_TYPE_ARRAY);
+	NUMBER(map_flags, BPF_F_MMAPABLE);
+	NUMBER(max_entries, 1);
+	TYPE(key, __u32);
+	TYPE(value, struct outcomes);
+} outcomes SEC(".maps"); /* by service */
+
 /* Fingerprints of the clients, and of the VIPs and ports, that have completed a handshake. A collision replaces the older one. */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_ARRAY);

@@ -204,6 +204,7 @@ GLOBAL int count_udp_reply(__u32 slot_id)
 		return 0;
 	}
 	e->flags |= CONNECTION_ASSURED;
+	COUNT_OUTCOME(e, answered);
 	if (unlikely(p->flags & SETTING_LIMITS) && is_short_flow(e))
 		record_close(e);
 	return 0;
@@ -250,7 +251,8 @@ INLINE void forget_sequence(struct connection *e)
 INLINE int is_plain(const struct packet *p, const struct connection *e, enum direction direction)
 {
 	if (p->protocol == IPPROTO_TCP)
-		return e->state == STATE_ESTABLISHED && (p->tcp_flags & (TCP_RST | TCP_SYN | TCP_FIN | TCP_ACK)) == TCP_ACK;
+		return e->state == STATE_ESTABLISHED && (p->tcp_flags & (TCP_RST | TCP_SYN | TCP_FIN | TCP_ACK)) == TCP_ACK &&
+		       (direction == TO_SERVER || !(e->flags & CONNECTION_NO_DATA));
 	return direction == TO_SERVER || e->flags & CONNECTION_STREAM;
 }
 
@@ -287,6 +289,7 @@ GLOBAL int advance(__u32 slot_id, __u32 direction)
 			next = next_tcp_state(s, state, p->tcp_flags, view);
 			if (is_half_open(state) || is_half_open(next))
 				track_handshake(p, slot_id, e, direction);
+			track_outcome(p, slot_id, e, direction);
 			if (direction == TO_SERVER)
 				next = check_client_sequence(p, e, next);
 		} else {
