@@ -18,6 +18,7 @@ from relevo.model import ServerMode
 from relevo.observe.event_history import EventKind
 from tests.netns.maintenance_rig import DIRECTORS, DOWNLOAD, TIMEOUT_S, DirectRoutingPair, await_hellos, plane
 from tests.scale import sized
+from tests.support.clients import counting_results
 from tests.support.daemon import Daemon, write_key
 from tests.support.two_switch_pair import YIELD, TwoSwitchPair
 from tests.support.waiting import wait_until
@@ -71,7 +72,7 @@ def open_synchronised_download(rig: DirectRoutingPair) -> socket.socket:
         table = send_request(rig.daemons["lb2"].run_dir, schema.Connections(limit=10_000)).connections
         return any(connection.client.port == sock.getsockname()[1] for connection in table)
 
-    wait_until(backup_has_it, TIMEOUT_S, "the backup has the connection")
+    wait_until(backup_has_it, TIMEOUT_S, "the backup has the connection", interval_s=0.2)
     return sock
 
 
@@ -92,7 +93,7 @@ def test_key_rotation_loses_no_connection_and_moves_no_vip(tmp_path: Path, plane
         start_synchronised_pair(rig, plane)
         master, backup = rig.daemons.values()
         before, old, downloads = transitions(rig), tmp_path / "key", []
-        with rig.traffic() as results:
+        with counting_results(rig.request, 0.2) as results:
             for number, order in enumerate([(backup, master), (master, backup)][: sized(1, 2)]):
                 new = write_key(tmp_path / f"key-{number}")
                 for _ in rotate(order, old, new):
@@ -100,6 +101,7 @@ def test_key_rotation_loses_no_connection_and_moves_no_vip(tmp_path: Path, plane
                     assert_commands_reach_both_nodes(rig)
                     await_heartbeats(backup)
                 old = new
+            wait_until(lambda: len(results) >= len(rig.servers), TIMEOUT_S, "every server has replied")
         assert results.keys() == {server.address for server in rig.servers}, results
         assert transitions(rig) == before
         for daemon in master, backup:
