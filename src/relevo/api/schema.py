@@ -12,6 +12,7 @@ if it modifies state, to ``_SLOW_REQUESTS`` if it is slow, and to ``daemon.web.c
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Sequence
 from typing import Any, Final, Generic, TypeVar, get_args
 
@@ -117,6 +118,69 @@ class ReloadPrevious(_Request[Reloaded], frozen=True, tag="reloadformer"):
     """
 
     with_impact: bool = False
+
+
+class VerificationResult(enum.StrEnum):
+    """How a verified reload has ended."""
+
+    APPLIED = "applied"
+    """Every node has the new configuration."""
+    REFUSED = "refused"
+    """No node has applied the change."""
+    ROLLED_BACK = "rolled back"
+    """Every node has the previous configuration again."""
+    INCOMPLETE = "incomplete"
+    """The configuration of some node is unknown, or differs from that of the others."""
+
+
+class Verification(msgspec.Struct):
+    """The state of a verified reload."""
+
+    change: int = 0
+    """Identifies the reload."""
+    progress: list[str] = []
+    """One line for each phase that a node has entered."""
+    result: VerificationResult | None = None
+    """``None`` until the reload has ended."""
+    reason: str = ""
+    """The cause of the result."""
+
+    def describe(self) -> str:
+        return f"{str(self.result).capitalize()}: {self.reason}"
+
+
+class VerifiedReload(_Request[Verification], frozen=True, tag="verifiedreload"):
+    """Start a reload that is refused or rolled back if it fails. With ``wait``, respond only when it has ended."""
+
+    all_nodes: bool = False
+    wait: bool = False
+
+
+class ReloadProgress(_Request[Verification], frozen=True, tag="reloadprogress"):
+    """Return the state of a verified reload that this daemon has started."""
+
+    change: int
+
+
+class SharedFile(msgspec.Struct, frozen=True):
+    """The digests of a file's text in the new, the running and earlier configurations; empty where it is not included."""
+
+    path: str
+    new: str
+    running: str
+    earlier: list[str] = []
+    is_main: bool = False
+
+
+class SharedFiles(msgspec.Struct, frozen=True):
+    """The addresses of the peers, and the files of this node's configuration."""
+
+    peers: list[str]
+    files: list[SharedFile]
+
+
+class PrepareCopy(_Request[SharedFiles], frozen=True, tag="preparecopy"):
+    """List the files for ``relevo reload --copy``, unless a reload of all nodes would be refused before its trials."""
 
 
 class ReloadPlan(msgspec.Struct, frozen=True):
@@ -501,6 +565,9 @@ Request = (
     | Settings
     | Reload
     | ReloadPrevious
+    | VerifiedReload
+    | ReloadProgress
+    | PrepareCopy
     | Plan
     | Stop
     | Plane
@@ -541,7 +608,7 @@ def changes(request: _Request[Any]) -> bool:
         case Table():
             return bool(request.operations or request.zero or request.zero_all or request.timeouts != PlaneTimeouts())
         case _:
-            return isinstance(request, Reload | ReloadPrevious | Stop | Failover | Server | TestAlert)
+            return isinstance(request, Reload | ReloadPrevious | VerifiedReload | Stop | Failover | Server | TestAlert)
 
 
 _SLOW_REQUESTS: Final = (
@@ -552,6 +619,8 @@ _SLOW_REQUESTS: Final = (
     Sync,
     Reload,
     ReloadPrevious,
+    ReloadProgress,
+    PrepareCopy,
     Plan,
     Record,
     ClusterServer,
@@ -563,6 +632,6 @@ def response_timeout_s(request: _Request[Any]) -> float:
     """Return the response timeout for a request, in seconds."""
     if isinstance(request, Events):
         return RESPONSE_TIMEOUT_S + request.wait_s
-    if isinstance(request, Connections | Trace | Failover):
+    if isinstance(request, Connections | Trace | Failover | VerifiedReload):
         return LISTING_TIMEOUT_S + LONG_TIMEOUT_S
     return LONG_TIMEOUT_S if isinstance(request, _SLOW_REQUESTS) else RESPONSE_TIMEOUT_S

@@ -26,12 +26,15 @@ from relevo.observe.plan_text import pluralise
 
 
 @click.command()
+@click.option("--verify", is_flag=True, help="Refuse a change whose trials fail, and roll back if a service stops working.")
+@click.option("--all-nodes", is_flag=True, help="Verify on every node, the backups first; roll back all if one fails.")
+@click.option("--copy", is_flag=True, help="With --all-nodes: first copy the file and its includes to the peers with ssh.")
 @click.option(
     "--rollback", cls=RenamedOption, deprecated_flag="--former", is_flag=True, help="Roll back to the previous configuration."
 )
 @click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
-def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
+def reload(*, verify: bool, all_nodes: bool, copy: bool, rollback: bool, as_json: bool, run_dir: str | None) -> None:
     """Reload the configuration file, or roll back the last reload.
 
     Print a summary, the file's errors and warnings, the changed settings and the operations that were applied. If the file has a
@@ -40,7 +43,19 @@ def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
     is printed, but does not change the exit status. Use relevo plan for a dry run.
 
     --rollback does not change the file. Fix the file before the next reload or restart, which reads it again.
+
+    --verify and --all-nodes exit 0 if the change is in effect, 1 if it was refused or rolled back, and 7 if the result on some
+    node is unknown or different. The daemon completes the verification if the command is interrupted. A restart does not load a
+    rejected file until that file changes, but a plain reload does.
     """
+    if copy and not all_nodes:
+        raise click.UsageError("--copy requires --all-nodes")
+    if verify or all_nodes:
+        if rollback:
+            raise click.UsageError("--rollback cannot be combined with --verify or --all-nodes")
+        from relevo.cli.verified_reload import reload_verified  # imported lazily: a plain reload must start quickly
+
+        sys.exit(reload_verified(run_dir, all_nodes=all_nodes, copy=copy, as_json=as_json))
     request = schema.ReloadPrevious(with_impact=True) if rollback else schema.Reload(with_impact=True)
     try:
         reloaded = request_daemon(run_dir, request)

@@ -23,6 +23,8 @@ import msgspec
 from relevo.alerts.log_output import Journal
 from relevo.api.schema import Plan, Reloaded, ReloadPlan
 from relevo.daemon.clock import Clock
+from relevo.daemon.config.load_protocol import LoadResult, SourceFiles
+from relevo.daemon.config.rollback_store import PreviousConfiguration, RollbackStore
 from relevo.daemon.control.history_store import HistoryStore
 from relevo.daemon.ipc_messages import ReloadSteps
 from relevo.daemon.options import Options, apply_options
@@ -30,7 +32,7 @@ from relevo.daemon.sandbox import Role
 from relevo.daemon.state_store import StateStore
 from relevo.daemon.status_sources import StatusSources
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Incident, RaiseProblem, Reportable, internal_error, raise_or_clear
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, Reportable, internal_error, raise_or_clear
 from relevo.host.background_tasks import start_background_task
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
@@ -150,6 +152,10 @@ class Daemon:
         self.plane = Choice("", "")
         self.history_store = HistoryStore()
         self.state = StateStore(options.state, options.runtime, self.report)
+        self.rollback_store = RollbackStore(self.state)
+        self.reload_lock = asyncio.Lock()
+        self.plain_reloads = 0  # the reloads and rollbacks that were not part of a verified reload
+        self.ignored_errors = options.ignored_errors  # those of the configuration in use
         self.restored_lists: Mapping[str, str] = {}  # after a rollback: the stored copy that replaces each prefix list
         self.problems = ProblemRegistry()
         self.clock = Clock()
@@ -224,6 +230,30 @@ class Daemon:
 
     async def plan(self, request: Plan) -> ReloadPlan:
         raise NotImplementedError
+
+    async def read_candidate(self, file: str | SourceFiles) -> LoadResult:
+        """Read a configuration for a reload. The result's ``error`` is set if this daemon cannot use it."""
+        raise NotImplementedError
+
+    async def plan_candidate(self, candidate: LoadResult, lists: Mapping[str, str], *, run_checks: bool) -> ReloadPlan:
+        """``lists`` has the stored copies that would replace prefix lists."""
+        raise NotImplementedError
+
+    async def apply_unconfirmed(self, candidate: LoadResult) -> Reloaded:
+        """Apply the candidate of a verified reload, or raise ``ControlError``. The caller holds ``reload_lock``."""
+        raise NotImplementedError
+
+    async def restore_fallback(self, fallback: PreviousConfiguration) -> Reloaded:
+        """Undo ``apply_unconfirmed``, or raise ``ControlError``. The caller holds ``reload_lock``."""
+        raise NotImplementedError
+
+    def report_rejected_file(self) -> bool:
+        """Raise or clear the problem that a restart would not load the file. Return whether it is raised."""
+        reason = self.rollback_store.rejection()
+        self.report(raise_or_clear(Kind.VERIFICATION_FAILED, self.options.file, reason, suggested_command="relevo plan"))
+        if reason:
+            self.report(ClearProblem(Kind.ROLLED_BACK))
+        return bool(reason)
 
     def stop(self, at_stop: PlaneAtStop | None = None) -> None:
         """Stop gracefully; a second request stops immediately."""

@@ -51,6 +51,7 @@ from relevo.daemon.protection_problems import ProtectionProblems
 from relevo.daemon.publish_problems import ProblemsComponent
 from relevo.daemon.sandbox import Role, supervisor_capabilities
 from relevo.daemon.trackers.component import TrackersComponent
+from relevo.daemon.verification.component import VerifiedReloads
 
 COMPONENTS: Final = (
     ComponentSpec("PID files", PidFiles),
@@ -61,6 +62,7 @@ COMPONENTS: Final = (
     ComponentSpec("dumps", DumpsComponent),
     ComponentSpec("alerts", AlertsComponent, roles=(mail.ROLE,)),  # also sends the alerts that the others raise while stopping
     ComponentSpec("scheduled reload", ScheduledReload),
+    ComponentSpec("verified reloads", VerifiedReloads),
     ComponentSpec("data plane cleanup", PlaneCleanup),  # before all that change sysctls or the data plane
     ComponentSpec("membership reports", LocalIgmpReports),
     ComponentSpec("firewall", Firewall),  # its rules must stay until their VIPs are removed

@@ -1,4 +1,4 @@
-"""The operations that a node can request from its peers (``relevo server --all-nodes``), and their results.
+"""The operations that a node can request from its peers (``--all-nodes``), and their results.
 
 These values are sent between releases, and are encoded by position. A new field must go at the end, with a default.
 """
@@ -11,6 +11,7 @@ import msgspec
 
 from relevo.model.server_activity import ServerActivity
 from relevo.model.services import ServerMode, ServerOverride
+from relevo.model.verified_reload import NodeProgress, ReloadCommand
 
 
 class SetOverride(msgspec.Struct, frozen=True, array_like=True, tag="override"):
@@ -46,7 +47,7 @@ class ReadOverrides(msgspec.Struct, frozen=True, array_like=True, tag="overrides
     after: tuple[str, str] = ("", "")
 
 
-PeerOperation = SetOverride | ReadActivity | ReadOverrides
+PeerOperation = SetOverride | ReloadCommand | ReadActivity | ReadOverrides
 
 
 class AgedOverride(msgspec.Struct, frozen=True, array_like=True):
@@ -64,6 +65,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True):
     write_error: str = ""
     activity: ServerActivity | None = None
     overrides: tuple[AgedOverride, ...] = ()
+    reload: NodeProgress | None = None
 
 
 class PeerOutcome(msgspec.Struct, frozen=True):

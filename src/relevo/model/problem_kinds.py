@@ -50,6 +50,13 @@ class Kind(enum.StrEnum):
         "fix the file and reload",
     )
     """An operator ran ``relevo reload --rollback``, which restores the previous configuration but does not change the file."""
+    VERIFICATION_FAILED = (
+        "verification_failed",
+        "did not pass verification; the previous configuration stays active, also after a restart",
+        "fix the file and reload",
+    )
+    """``relevo reload --verify`` or ``--all-nodes`` refused the file, rolled it back or was interrupted. A restart loads the file
+    again once it has changed. A plain ``relevo reload`` applies it without verification."""
     CONFIG_ERRORS = "file_faulty", "was loaded with errors; the invalid parts are ignored", "fix the file and reload"
     """The configuration file has a non-fatal error, such as an unknown keyword or a value that is out of range."""
     NOT_IN_EFFECT = "not_in_force", "is not in effect", "fix the cause and reload"

@@ -44,7 +44,7 @@ Form = Mapping[str, Sequence[str]]
 class Change(NamedTuple):
     """The request that a form describes, and the label of its confirmation button."""
 
-    request: schema.Server | schema.Failover | schema.Reload | schema.TestAlert
+    request: schema.Server | schema.Failover | schema.VerifiedReload | schema.TestAlert
     button: str
 
 
@@ -61,7 +61,7 @@ def parse_form(form: Form) -> Change | None:
         case {"do": "failover" | "back" as action, "instance": instance}:
             return Change(schema.Failover(instance, back=action == "back"), BUTTONS[action])
         case {"do": "reload"}:
-            return Change(schema.Reload(), BUTTONS["reload"])
+            return Change(schema.VerifiedReload(wait=True), BUTTONS["reload"])
         case {"do": "alert"}:
             return Change(schema.TestAlert(), BUTTONS["alert"])
     return None
@@ -79,7 +79,7 @@ def prompt_for(change: Change, snapshot: Snapshot) -> Sentence:
             return Sentence("Fail over {instance} from {node} to another node?", instance=instance, node=node)
         case schema.Failover(instance=instance):
             return Sentence("Allow {node} to become master of {instance} again?", instance=instance, node=node)
-        case schema.Reload():
+        case schema.VerifiedReload():
             return Sentence("Reload the configuration of {node}?", node=node)
     return Sentence("Send a test alert from {node}?", node=node)
 

@@ -121,9 +121,13 @@ class Actions:
                 # The old ``known`` is passed on, so that the confirmation page can report that the state has changed.
                 again = [(name, value) for name, values in form.items() if name not in ("once", "sure") for value in values]
                 return RedirectResponse(f"/change?{urlencode([*again, ('back', back)])}", HTTPStatus.SEE_OTHER)
-            await self._send_once(once, msgspec.structs.replace(change.request, by=client_description(request)))
+            response = await self._send_once(once, msgspec.structs.replace(change.request, by=client_description(request)))
         except ControlError as error:
             return self._layout.error_page(request, "Change", HTTPStatus.CONFLICT, str(error), back)
+        if isinstance(change.request, schema.VerifiedReload):
+            report = msgspec.json.decode(response, type=schema.Verification)
+            if report.result is not schema.VerificationResult.APPLIED:
+                return self._layout.error_page(request, "Change", HTTPStatus.CONFLICT, report.describe(), back)
         if self._result(once) != _Result():
             return RedirectResponse(f"/change?{urlencode({'result': once, 'back': back})}", HTTPStatus.SEE_OTHER)
         return RedirectResponse(back, HTTPStatus.SEE_OTHER)
@@ -155,7 +159,7 @@ class Actions:
         return self._layout.static_page(request, "Change applied on all nodes", "result", **values)
 
     async def _plan(self, change: Change, *, run_checks: bool = False) -> schema.ReloadPlan | None:
-        is_reload = isinstance(change.request, schema.Reload)
+        is_reload = isinstance(change.request, schema.VerifiedReload)
         return await send_request(self._daemon, schema.Plan(run_checks=run_checks)) if is_reload else None
 
     async def _is_confirmed(self, change: Change, form: Form) -> bool:
@@ -168,14 +172,14 @@ class Actions:
         impact = impact_of(change, await self._cache.snapshot()) if plan is None else impact_of_plan(plan)
         return form["known"] == [impact.fingerprint]
 
-    async def _send_once(self, key: str, request: schema.Request) -> None:
+    async def _send_once(self, key: str, request: schema.Request) -> bytes:
         """Send a request, unless one with this idempotency key was sent: then wait for the result of that one."""
         task = self._done.get(key) or asyncio.ensure_future(self._daemon.request(request))
         if key:
             self._done[key] = task
             if len(self._done) > MAX_IDEMPOTENCY_KEYS:
                 del self._done[next(iter(self._done))]
-        await asyncio.shield(task)  # a browser that disconnects does not cancel the change
+        return await asyncio.shield(task)  # a browser that disconnects does not cancel the change
 
 
 def _describe_result(result: schema.NodeResult) -> Sentence:
@@ -210,6 +214,8 @@ def impact_of_plan(plan: ReloadPlan) -> ImpactPreview:
         sentences.append(Sentence("The reload would be rejected: {reason}", reason=plan.refused))
     elif not plan.changes:
         sentences.append(Sentence("The file matches the running configuration."))
+    else:
+        sentences.append(Sentence("The reload is verified for about 10 s, and rolled back if a service stops working."))
     digest = blake2b(msgspec.json.encode((plan.refused, plan.changes, plan.findings)), digest_size=8)
     return ImpactPreview(sentences, digest.hexdigest())
 

@@ -92,8 +92,10 @@ def first_page(overrides: Iterable[AgedOverride]) -> tuple[AgedOverride, ...]:
 def encode(message: Command | CommandResponse, key: bytes, sender: str, receiver: str) -> bytes:
     """Return the signed datagram for a message; ``sender`` and ``receiver`` are IP addresses."""
     if isinstance(message, CommandResponse):
-        activity = message.outcome.activity
-        message = replace(message, outcome=replace(_truncated(message.outcome), activity=activity and _truncated(activity)))
+        outcome = _truncated(message.outcome)
+        activity, reload = outcome.activity, outcome.reload
+        outcome = replace(outcome, activity=activity and _truncated(activity), reload=reload and _truncated(reload))
+        message = replace(message, outcome=outcome)
     return sign(_MARKER + _encode(message), key, sender, receiver)
 
 

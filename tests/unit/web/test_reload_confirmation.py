@@ -18,6 +18,7 @@ TOKEN = "t" * 32
 
 
 class DaemonWithPlan(FakeDaemon):
+    result = schema.VerificationResult.APPLIED
     plan = schema.ReloadPlan(
         findings=[f"f:3: error: {EVIL}"],
         consequences=[Consequence(Impact.NOT_KNOWN, ("V",), Reason(ReasonKind.MUST_AGREE, ("advert_int",)))],
@@ -25,6 +26,8 @@ class DaemonWithPlan(FakeDaemon):
 
     async def request(self, request):
         response = await super().request(request)
+        if isinstance(request, schema.VerifiedReload) and request.wait:
+            return msgspec.json.encode(schema.Verification(1, result=self.result, reason=EVIL))
         return msgspec.json.encode(self.plan) if isinstance(request, schema.Plan) else response
 
 
@@ -54,5 +57,14 @@ def test_file_edited_after_the_prompt_requires_a_new_confirmation():
     reloads = []
     for daemon.plan in (schema.ReloadPlan(findings=["another"]), DaemonWithPlan.plan):
         writer(daemon)("/do", "POST", f"do=reload&sure=yes&known={known}".encode())
-        reloads.append(sum(isinstance(request, schema.Reload) for request in daemon.requests))
+        reloads.append(sum(isinstance(request, schema.VerifiedReload) for request in daemon.requests))
     assert reloads == [0, 1]
+
+
+def test_reload_that_is_rolled_back_shows_the_cause():
+    daemon = DaemonWithPlan()
+    assert writer(daemon)("/do", "POST", b"do=reload&sure=yes").status == 303
+    daemon.result = schema.VerificationResult.ROLLED_BACK
+    assert "Rolled back: &lt;script" in writer(daemon)("/do", "POST", b"do=reload&sure=yes").body
+    assert not rejection_reason(schema.VerifiedReload(), Web(write_token="/t"))
+    assert rejection_reason(schema.VerifiedReload(all_nodes=True), Web(write_token="/t"))

@@ -30,6 +30,7 @@ from relevo.node.balancer.inputs import (
     MasterInstances,
     PeerDigests,
     PeerWriters,
+    RunChangedChecks,
     ServersReady,
     UseConfiguration,
     UseOverrides,
@@ -233,6 +234,7 @@ ToWorker = (
     | UseConfiguration
     | UseOverrides
     | ServersReady
+    | RunChangedChecks
     | Observation
     | TakeSnapshot
     | Reload

@@ -47,7 +47,7 @@ _decode_result: Final = decoder(LoadResult)
 
 
 def load_in_child(
-    file: str, config_id: str | None, *, strict: bool, snmp: bool = False, includes_required: bool = False
+    file: str | SourceFiles, config_id: str | None, *, strict: bool, snmp: bool = False, includes_required: bool = False
 ) -> LoadResult:
     """Read and compile ``file`` in child processes, and wait for the result."""
     try:

@@ -16,6 +16,7 @@ import hashlib
 import os
 import time
 from functools import cached_property
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -26,7 +27,7 @@ from relevo.daemon.config.referenced_file_changes import MAX_READ, content_diges
 from relevo.daemon.state_store import StateStore
 from relevo.errors import ControlError
 from relevo.host.files.open_regular_file import open_regular
-from relevo.host.files.state_file import StateName
+from relevo.host.files.state_file import StateFile, StateName
 from relevo.model import Configuration
 from relevo.non_utf8 import decode_lossless, encode_lossless
 from relevo.wire.damaged_json import intact_objects
@@ -47,6 +48,29 @@ class Version(msgspec.Struct, frozen=True):
     lists: dict[str, str] = {}  # the file name of the copy of each prefix list
 
 
+class Unconfirmed(msgspec.Struct, frozen=True):
+    """A file that a verified reload has read but not confirmed. While it is unchanged, a daemon starts with ``fallback``."""
+
+    texts: dict[str, str]  # digests by path
+    lists: dict[str, str]
+    fallback: Version
+    reason: str = "the daemon stopped during the verification"
+
+    @property
+    def changes_texts(self) -> bool:
+        return self.texts != _stored_digests(self.fallback)
+
+    @property
+    def changes_lists(self) -> bool:
+        return not self.lists.items() <= (self.fallback.referenced or {}).items()
+
+    def applies_to(self, texts: SourceFiles, configuration: Configuration) -> bool:
+        """The lists count only if they were the whole change: a routine update of one must not release a rejected text."""
+        if source_digests(texts) != self.texts:
+            return False
+        return self.changes_texts or (self.changes_lists and self.lists == _list_digests(configuration))
+
+
 class _Format(msgspec.Struct, frozen=True):
     """The part of an index that is read first, because a later release may structure the rest differently."""
 
@@ -56,6 +80,7 @@ class _Format(msgspec.Struct, frozen=True):
 class _Index(_Format, frozen=True):
     present: Version | None = None
     former: Version | None = None
+    unconfirmed: Unconfirmed | None = None
 
 
 class PreviousConfiguration(msgspec.Struct, frozen=True):
@@ -78,7 +103,7 @@ class RollbackStore:
         self._state = state
         self._loss = ""  # why the previous daemon's index is incomplete
 
-    def store(self, texts: SourceFiles, configuration: Configuration) -> str:
+    def store(self, texts: SourceFiles, configuration: Configuration, *, is_confirmed: bool = True) -> str:
         """Store a configuration that comes into use. Return why rollback is unavailable, or an empty string.
 
         The current configuration becomes the previous one only if the new model or a referenced file differs. A reload for a
@@ -94,7 +119,7 @@ class RollbackStore:
             new = replace(new, used_at=present.used_at)
         elif present is not None:
             previous = present
-        self._write(_Index(present=new, former=previous))
+        self._write(_Index(present=new, former=previous, unconfirmed=None if is_confirmed else self._index.unconfirmed))
         return ""
 
     def previous(self) -> PreviousConfiguration:
@@ -120,7 +145,58 @@ class RollbackStore:
 
     def record_rollback(self) -> None:
         """Record a rollback. The target remains the previous configuration, so a second rollback does not restore the bad one."""
-        self._write(replace(self._index, present=self._index.former))
+        former, unconfirmed = self._index.former, self._index.unconfirmed
+        if former is not None and unconfirmed is not None:
+            unconfirmed = replace(unconfirmed, fallback=former)
+        self._write(_Index(present=former, former=former, unconfirmed=unconfirmed))
+
+    # -- verified reloads --------------------------------------------------------------------------------------
+
+    def record_unconfirmed(self, texts: SourceFiles, configuration: Configuration) -> None:
+        """Record a file before its verification. Raise ``ControlError`` unless the current configuration survives a crash."""
+        present = self._index.present
+        if present is None:
+            raise ControlError(f"cannot verify a change without a stored configuration: {self._refusal()}")
+        unconfirmed = Unconfirmed(source_digests(texts), _list_digests(configuration), present)
+        self._write(replace(self._index, unconfirmed=unconfirmed))
+        if error := self._state.write_error(StateName.ROLLBACK_INDEX):
+            raise ControlError(f"cannot prepare the rollback: {error}")
+        if not all(map(self._is_on_disk, _copies_in(_Index(present=present)))):
+            raise ControlError(f"cannot prepare the rollback: a copy of the running configuration is missing in {self.directory}")
+
+    def confirm(self) -> None:
+        self._write(replace(self._index, unconfirmed=None))
+
+    def reject(self, reason: str) -> None:
+        if unconfirmed := self._index.unconfirmed:
+            self._write(replace(self._index, unconfirmed=replace(unconfirmed, reason=reason)))
+
+    def rejection(self) -> str:
+        """Return why a restart would not load the file; empty if it would."""
+        unconfirmed = self._index.unconfirmed
+        return unconfirmed.reason if unconfirmed and (unconfirmed.changes_texts or unconfirmed.changes_lists) else ""
+
+    def fallback(self) -> PreviousConfiguration:
+        """Return the configuration that was in use before the unconfirmed one."""
+        assert self._index.unconfirmed is not None
+        return self._restorable(self._index.unconfirmed.fallback)
+
+    def record_fallback(self) -> None:
+        assert self._index.unconfirmed is not None
+        self._write(replace(self._index, present=self._index.unconfirmed.fallback))
+
+    def changed_references(self) -> list[str]:
+        """Return the referenced files whose content has changed since the current configuration came into use."""
+        referenced = self._index.present.referenced if self._index.present else None
+        return [path for path, digest in (referenced or {}).items() if content_digest(path) != digest]
+
+    def known_texts(self) -> list[dict[str, str]]:
+        """Return the ``source_digests`` of the current, the previous and the unconfirmed configuration."""
+        index = self._index
+        stored = [_stored_digests(version) if version else {} for version in (index.present, index.former)]
+        return [*stored, index.unconfirmed.texts if index.unconfirmed else {}]
+
+    # -- the index and the copies ------------------------------------------------------------------------------
 
     def _restorable(self, version: Version) -> PreviousConfiguration:
         in_use = (self._index.present or version).referenced or {}
@@ -173,7 +249,9 @@ class RollbackStore:
     def _write(self, index: _Index) -> None:
         before, self._index = self._index, index
         if index != before:  # the index is written first, so that it never lists a deleted copy
-            self._state.write(StateName.ROLLBACK_INDEX, msgspec.json.encode(index))
+            # A stale index is ignored, but one that lacks only the progress of a verification still has the right fallback.
+            invalidates = index.unconfirmed is None or index.unconfirmed.fallback not in (before.present, _fallback_of(before))
+            self._state.write(StateName.ROLLBACK_INDEX, msgspec.json.encode(index), invalidates=invalidates)
         needed = _copies_in(index)
         for name in sorted(_copies_in(before)):
             with contextlib.suppress(ControlError):  # a damaged copy is reported before a rollback needs it, and is not deleted
@@ -214,6 +292,57 @@ class RollbackStore:
         return decode_lossless(content)
 
 
+def read_fallback(state: Path, runtime: Path, texts: SourceFiles, configuration: Configuration) -> SourceFiles | None:
+    """Return the texts that replace an unconfirmed file at startup. Raise ``ControlError`` if they are damaged.
+
+    This changes no file, because the daemon cannot report a repair yet.
+    """
+    file = StateFile(state, runtime, StateName.ROLLBACK_INDEX)
+    file.recover()
+    try:
+        unconfirmed = None if file.is_stale() else _decode_index(file.read() or b"{}").unconfirmed
+    except (OSError, ValueError, RecursionError):  # the state store reports it
+        return None
+    if unconfirmed is None or not unconfirmed.applies_to(texts, configuration):
+        return None
+
+    def text(name: str) -> str:
+        with contextlib.suppress(OSError):
+            content = StateFile(state, runtime, _path_of(name)).read()
+            if content is not None and name.startswith(f"{_digest(content)}-"):
+                return decode_lossless(content)
+        raise ControlError(f"the stored copy {state / _path_of(name)} is missing or damaged")
+
+    return SourceFiles([replace(copy, text=copy.text and text(copy.text)) for copy in unconfirmed.fallback.copies.files])
+
+
+def text_digest(text: str) -> str:
+    return _digest(encode_lossless(text))
+
+
+def source_digests(texts: SourceFiles) -> dict[str, str]:
+    """Return the digest of the main file and of each included file, by absolute path."""
+    return {os.path.abspath(file.path): text_digest(file.text) for file in _own_files(texts)}
+
+
+def _stored_digests(version: Version) -> dict[str, str]:
+    return {os.path.abspath(copy.path): copy.text.partition("-")[0] for copy in _own_files(version.copies)}
+
+
+def _own_files(texts: SourceFiles) -> list[SourceFile]:
+    """Omit the failed includes, and the files of the host, such as the names of its routing tables."""
+    return [*texts.files[:1], *(file for file in texts.files[1:] if file.including and not file.error)]
+
+
+def _list_digests(configuration: Configuration) -> dict[str, str]:
+    settings = configuration.global_defs
+    return {path: content_digest(path) for path in (settings.deny_file, settings.allow_file) if path}
+
+
+def _fallback_of(index: _Index) -> Version | None:
+    return index.unconfirmed.fallback if index.unconfirmed else None
+
+
 def _decode_index(content: bytes) -> _Index:
     if (version := msgspec.json.decode(content, type=_Format).format) > FORMAT:
         return _Index(version)
@@ -232,7 +361,7 @@ def _text_digests(copies: SourceFiles) -> list[str]:
 
 
 def _copies_in(index: _Index) -> set[str]:
-    versions = [version for version in (index.present, index.former) if version]
+    versions = [version for version in (index.present, index.former, _fallback_of(index)) if version]
     texts = {copy.text for version in versions for copy in version.copies.files if copy.text}
     return texts | {name for version in versions for name in version.lists.values()}
 

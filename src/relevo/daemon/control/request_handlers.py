@@ -24,6 +24,7 @@ from relevo.daemon.component import Daemon
 from relevo.daemon.connection_log.component import ConnectionLogComponent
 from relevo.daemon.control import planned_failover
 from relevo.daemon.mail.component import AlertsComponent
+from relevo.daemon.verification.component import VerifiedReloads
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError, NoResponse, RelevoError
 from relevo.model import PlaneTimeouts, ServerMode, service_table
@@ -32,6 +33,7 @@ from relevo.model.cluster_commands import CommandStamp, Outcome, ReadActivity, R
 from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.server_activity import ServerActivity
+from relevo.model.verified_reload import ReloadCommand
 from relevo.node.vrrp.command_exchange import CommandExecuted, CommandReceived
 from relevo.non_utf8 import escape_line
 from relevo.observe.chart_history import ChartSamples
@@ -47,7 +49,7 @@ MAX_LISTED: Final = 5
 
 async def handle(daemon: Daemon, request: Request) -> Any:
     """Handle a request, or raise ``ControlError``. Requests that change state are logged with the requester."""
-    if not schema.changes(request):
+    if not schema.changes(request) or isinstance(request, schema.VerifiedReload):  # that is logged when it ends
         return await dispatch(request, daemon)
     action = _describe(request)
     try:
@@ -145,6 +147,21 @@ async def _reload(request: schema.Reload | schema.ReloadPrevious, daemon: Daemon
     if isinstance(outcome, str):  # why the file was rejected
         raise ControlError(outcome)
     return outcome
+
+
+@dispatch.register
+async def _verified_reload(request: schema.VerifiedReload, daemon: Daemon) -> schema.Verification:
+    return await daemon.find(VerifiedReloads).begin(request, _requester(request))
+
+
+@dispatch.register
+async def _reload_progress(request: schema.ReloadProgress, daemon: Daemon) -> schema.Verification:
+    return daemon.find(VerifiedReloads).progress(request.change)
+
+
+@dispatch.register
+async def _prepare_copy(_: schema.PrepareCopy, daemon: Daemon) -> schema.SharedFiles:
+    return await daemon.find(VerifiedReloads).prepare_copy()
 
 
 @dispatch.register
@@ -290,6 +307,8 @@ async def execute_peer_command(daemon: Daemon, command: CommandReceived) -> None
             result = await respond(partial(handle, daemon), request)
         case ReadOverrides(after):
             result = Outcome(overrides=first_page(daemon.find(BalancerComponent).overrides.for_all_nodes(after)))
+        case ReloadCommand() as reload:
+            result = Outcome(reload=daemon.find(VerifiedReloads).participant.execute(reload))
         case ReadActivity(service, server, mode):
             query = schema.Server(service, server, mode)
             result = await respond(lambda _: _read_activity(daemon, query), query)

@@ -40,7 +40,7 @@ READ_OR_CHANGE: Final = (schema.Connections, schema.Access)
 """Requests that read or change state, depending on their arguments."""
 HISTORY: Final = (schema.Events, schema.Rates, schema.Charts)
 READ: Final = (*READ_OR_CHANGE, *HISTORY, schema.Status, schema.Settings, schema.Trace, schema.Sync, schema.Plan)
-CHANGE: Final = (*READ_OR_CHANGE, schema.Reload, schema.Failover, schema.Server, schema.TestAlert)
+CHANGE: Final = (*READ_OR_CHANGE, schema.Reload, schema.VerifiedReload, schema.Failover, schema.Server, schema.TestAlert)
 MAX_CALLS: Final = 64
 
 
@@ -51,6 +51,8 @@ def rejection_reason(request: Request, web: Web | None) -> str:
         return "this request is not allowed through the web process"
     if changes and not may_change:
         return "changes are disabled: the web block has no write_token"
+    if isinstance(request, schema.VerifiedReload) and request.all_nodes:
+        return "only this node can be reloaded through the web process"
     if isinstance(request, schema.Plan) and (request.file or request.former):
         return "only the daemon's own configuration file can be planned through the web process"
     if isinstance(request, schema.Plan) and request.run_checks and not may_change:  # that sends packets to servers

@@ -39,6 +39,10 @@ class UseOverrides(msgspec.Struct, frozen=True, tag="Orders"):
     overrides: tuple[ServerOverride, ...] = msgspec.field(default=(), name="orders")
 
 
+class RunChangedChecks(msgspec.Struct, frozen=True, tag="RunChangedChecks"):
+    """A verified reload waits for the checks that have no result yet, so they skip their warm-up."""
+
+
 class ServersReady(msgspec.Struct, frozen=True, tag="ServersReady"):
     """An operator has run ``relevo server … ready`` for these servers, whether or not they had an override."""
 
@@ -152,6 +156,7 @@ Input = (
     | MasterInstances
     | UseOverrides
     | ServersReady
+    | RunChangedChecks
     | RestoredState
     | LocalAddresses
     | Observation

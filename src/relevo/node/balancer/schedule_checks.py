@@ -215,6 +215,13 @@ class Checks:
             runner.machine.reconfigure(runner.check.timing, at)
             self._schedule(runner)
 
+    def probe_changed(self, now: float) -> None:
+        """Probe the checks that have no result with their current settings as soon as the rate limit allows."""
+        start_times = count(now, 1 / EDITED_PER_S)
+        for runner in self.runners.values():
+            if runner.lacks_result:
+                self.probe_early(runner.leader or runner, next(start_times))
+
     def _schedule(self, runner: CheckRunner) -> None:
         due = runner.machine.deadline()
         if due is not None:

@@ -41,7 +41,16 @@ from relevo.node.balancer.effects import (
     ServiceFound,
     StartProbe,
 )
-from relevo.node.balancer.inputs import CountersRead, Input, PeerWriters, ProbeFinished, RestoredState, ServersReady, UseOverrides
+from relevo.node.balancer.inputs import (
+    CountersRead,
+    Input,
+    PeerWriters,
+    ProbeFinished,
+    RestoredState,
+    RunChangedChecks,
+    ServersReady,
+    UseOverrides,
+)
 from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner, Checks
 from relevo.node.balancer.single_writer import WriterSelection, rank_of
 from relevo.node.balancer.writer_problems import WriterProblems, problems_of, report_problems
@@ -64,6 +73,7 @@ class Services:
         RestoredState,
         PeerWriters,
         ServersReady,
+        RunChangedChecks,
         CountersRead,
     )
 
@@ -153,6 +163,9 @@ class Services:
             case PeerWriters() | ServersReady() | CountersRead():
                 self._pass_to_writers(observed, now)
                 return self._choose_writers(self.writers, now)
+            case RunChangedChecks():
+                self.checks.probe_changed(now)
+                return []
             case RestoredState():
                 self._restored = observed
                 return []

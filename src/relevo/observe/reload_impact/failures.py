@@ -47,6 +47,8 @@ class PredictedFailures:
         self.failed_trials: list[str] = []
         self._servers = servers_by_name(snapshot)
         self._working = {service.name for service in snapshot.balancer.services if is_working(service)}
+        # With ``ha_suspend``, a node without the VIP need not reach the servers.
+        self._suspended = {name for (name, _), server in self._servers.items() if any(each.suspended for each in server.checks)}
         self._rechecked: set[ServerName] = set()
         self._failing: set[ServerName] = set()
         self._unreachable: set[ServerName] = set()
@@ -57,7 +59,7 @@ class PredictedFailures:
             self._rechecked.add(name)
             result = results.get(check)
             _, reason = assess(check, results)
-            if result is None or reason.kind != ReasonKind.CHECK_FAILS:
+            if result is None or reason.kind != ReasonKind.CHECK_FAILS or service.name in self._suspended:
                 continue
             self._failing.add(name)
             if not service.single_writer and result.failure is not Failure.ROLE:  # a replica is meant to fail
@@ -66,7 +68,7 @@ class PredictedFailures:
     def add_paths(self, results: Mapping[ChangedPath, PathResult]) -> None:
         for path, result in results.items():
             name = path.service, path.server
-            if result.status is PathStatus.FAILED and name not in self._unreachable:
+            if result.status is PathStatus.FAILED and name not in self._unreachable and path.service not in self._suspended:
                 self._unreachable.add(name)
                 self._add_failed_trial(name, f"the path check: {result.reason}")
 

@@ -1,0 +1,39 @@
+"""Starts the daemon with the previous configuration if its file is one that a verified reload has not confirmed."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from relevo.daemon.config.load_protocol import SourceFiles
+from relevo.daemon.config.reader_process import load_in_child
+from relevo.daemon.config.rollback_store import read_fallback
+from relevo.daemon.options import Options
+from relevo.errors import ControlError
+from relevo.model import Configuration
+
+
+class Startup(NamedTuple):
+    options: Options
+    configuration: Configuration
+    texts: SourceFiles
+    is_fallback: bool = False
+
+
+def select_startup(options: Options, configuration: Configuration, texts: SourceFiles) -> Startup:
+    """This precedes the supervisor, because a configuration takes effect from the setup of its process."""
+    try:
+        fallback = read_fallback(options.state, options.runtime, texts, configuration)
+    except ControlError as error:
+        cause = str(error)
+    else:
+        if fallback is None:
+            return Startup(options, configuration, texts)
+        loaded = load_in_child(fallback, options.config_id, strict=False, snmp=options.snmp)
+        cause = loaded.error or loaded.blocking
+        if not cause:
+            texts.clear()
+            return Startup(replace(options, ignored_errors=loaded.ignored_errors), loaded.configuration, loaded.texts, True)
+    note = f"{options.file} did not pass verification, but was loaded because the previous configuration is unusable: {cause}"
+    return Startup(replace(options, notes=(*options.notes, note)), configuration, texts)

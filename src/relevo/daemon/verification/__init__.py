@@ -1,0 +1,6 @@
+"""Verified reloads: ``relevo reload --verify`` and ``--all-nodes``.
+
+component       receives the requests of clients and peers
+coordinator     on the node of the command: leads one node, or all of them, through a change
+participant     on every node: executes the phases of ``fsm.verified_reload``
+"""

@@ -1,0 +1,241 @@
+"""Executes the phases of a verified reload (``fsm.verified_reload``) on this node.
+
+The file is read once, so the configuration that is applied is the one that was planned. From then until its confirmation, it is
+recorded as unconfirmed on disk, so a daemon that restarts in any phase uses the previous configuration.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from relevo.daemon.balancer.component import BalancerComponent
+from relevo.daemon.clock import is_set_within
+from relevo.daemon.cluster.keys import ClusterKeys
+from relevo.daemon.component import Daemon
+from relevo.daemon.config.load_protocol import LoadResult
+from relevo.daemon.config.referenced_file_changes import content_digests
+from relevo.errors import ControlError, RelevoError
+from relevo.fsm.reporting import internal_error
+from relevo.fsm.verified_reload import FINAL, Symbol, VerifiedReloadMachine
+from relevo.model import Configuration
+from relevo.model.compared_settings import Section
+from relevo.model.reason import ReasonKind
+from relevo.model.verified_reload import NodeProgress, Phase, ReloadAction, ReloadCommand
+from relevo.node.balancer.inputs import RunChangedChecks
+from relevo.node.vrrp.section_digests import SectionDigests, configuration_digests
+from relevo.non_utf8 import escape_line
+from relevo.observe.event_history import EventKind, EventState
+from relevo.observe.plan_text import MORE
+from relevo.observe.reload_impact.rolling import advert_obstacle, channel_obstacle
+from relevo.observe.reload_verdict import ReloadWatch, Verdict, receives_clients
+from relevo.severity import Severity
+
+POLL_S: Final = 0.2
+"""Seconds between two snapshots, and between two commands of the coordinator."""
+OTHER_RELOAD: Final = "another reload has replaced the configuration"
+
+
+def now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def require_verifiable(daemon: Daemon, candidate: LoadResult, *, all_nodes: bool) -> None:
+    """Raise ``ControlError`` for a file that needs another procedure. Such a file is not recorded as rejected."""
+    if candidate.error:
+        raise ControlError(candidate.error)
+    previous, new = daemon.configuration, candidate.configuration
+    if previous.directors.addresses and (obstacle := advert_obstacle(previous, new)):
+        raise ControlError(obstacle)
+    if all_nodes and (obstacle := channel_obstacle(previous, new, daemon.rollback_store.changed_references())):
+        raise ControlError(obstacle)
+
+
+class Participant:
+    """Takes part in one change at a time."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        self._daemon = daemon
+        self._change: _Change | None = None
+
+    def execute(self, command: ReloadCommand, *, all_nodes: bool = True) -> NodeProgress:
+        change = self._change
+        if change is not None and change.number == command.change:
+            return change.execute(command.action)
+        if change is not None and not change.is_finished:
+            return NodeProgress(reason=f"a reload by {change.by} is in progress")
+        if self._daemon.starting or self._daemon.stopping:
+            return NodeProgress(reason="the daemon is starting or stopping")
+        if command.action is not ReloadAction.PLAN:
+            return NodeProgress()
+        self._change = _Change(self._daemon, command, all_nodes=all_nodes)
+        return self._change.execute(command.action)
+
+
+class _Change:
+    def __init__(self, daemon: Daemon, command: ReloadCommand, *, all_nodes: bool) -> None:
+        self.number, self.by = command.change, escape_line(command.by)
+        self._daemon = daemon
+        self._all_nodes = all_nodes
+        self._machine = VerifiedReloadMachine(now())
+        self._progress = NodeProgress()
+        self._plain_reloads = daemon.plain_reloads
+        self._candidate = LoadResult()
+        self._referenced: dict[str, str] = {}
+        self._changes_access = False
+        self._watch: ReloadWatch | None = None
+        self._is_recorded = self._is_applied = self.is_finished = False
+        self._has_command = asyncio.Event()
+        daemon.start_task(self._run(), "verified reload")
+
+    def execute(self, action: ReloadAction) -> NodeProgress:
+        machine, before = self._machine, self._machine.phase
+        machine.renew_lease(now())
+        self._detect_other_reload()
+        match action:
+            case ReloadAction.APPLY:
+                machine.receive(Symbol.APPLY)
+            case ReloadAction.CONFIRM:
+                machine.receive(Symbol.CONFIRM)
+            case ReloadAction.ABORT:
+                machine.receive(Symbol.ABORT)
+        if machine.phase is not before:
+            self._has_command.set()
+        if machine.phase in FINAL:
+            self._finish()  # the result is stored before it is reported
+        return replace(self._progress, phase=machine.phase, reason="; ".join(machine.reasons))
+
+    async def _run(self) -> None:
+        machine = self._machine
+        while machine.phase not in FINAL and not self._daemon.stopping:
+            phase = machine.phase
+            try:
+                verdict = await self._work(phase)
+            except RelevoError as error:
+                verdict = Verdict(Symbol.FAILED, str(error))
+            except Exception as error:  # the change must still be rolled back
+                self._daemon.report(internal_error("verified reload failed", error))
+                verdict = Verdict(Symbol.FAILED, f"internal error: {error!r}")
+            self._detect_other_reload()
+            if machine.phase is phase:  # otherwise a command has made the result obsolete
+                machine.receive(*verdict)
+            machine.expire(now())
+        self._candidate, self._watch = LoadResult(), None  # they are large
+        if machine.phase in FINAL:
+            self._finish()
+
+    async def _work(self, phase: Phase) -> Verdict:
+        match phase:
+            case Phase.PLANNING:
+                await self._plan()
+            case Phase.APPLYING:
+                await self._apply()
+            case Phase.ROLLING_BACK:
+                await self._roll_back()
+            case _:
+                return await self._observe()
+        return Verdict(Symbol.PASSED)
+
+    async def _plan(self) -> None:
+        daemon = self._daemon
+        async with daemon.reload_lock:
+            self._plain_reloads = daemon.plain_reloads
+            candidate = self._candidate = await daemon.read_candidate(daemon.options.file)
+            require_verifiable(daemon, candidate, all_nodes=self._all_nodes)
+            if self.is_finished:
+                return
+            self._referenced = content_digests(candidate.configuration)
+            self._is_recorded = True
+            daemon.rollback_store.record_unconfirmed(candidate.texts, candidate.configuration)
+        if candidate.ignored_errors and not daemon.ignored_errors:  # a misspelt keyword would look like a removal on purpose
+            raise ControlError(candidate.ignored_errors)
+        plan = await daemon.plan_candidate(candidate, {}, run_checks=True)
+        rejections = [line for line in plan.rejections if line not in plan.existing_problems]
+        _require_none(plan.problems, rejections, plan.outages, plan.failed_trials)
+        self._changes_access = any(each.reason.kind == ReasonKind.CHANGES_ACCESS for each in plan.consequences or ())
+        self._progress = NodeProgress(
+            changes=len(plan.changes),
+            is_active=receives_clients(await daemon.snapshot(age_s=1.0)),
+            sections_before=self._section_tags(daemon.configuration),
+            sections_after=self._section_tags(candidate.configuration),
+        )
+
+    def _section_tags(self, configuration: Configuration) -> tuple[int, ...]:
+        if not self._all_nodes:
+            return ()
+        digests = configuration_digests(configuration, with_secrets=True)
+        key = self._daemon.find(ClusterKeys).loaded["directors_key"].key
+        return SectionDigests(tuple(digests[section] for section in Section), has_secrets=True).tags(key)
+
+    async def _apply(self) -> None:
+        daemon = self._daemon
+        async with daemon.reload_lock:
+            if self._detect_other_reload():
+                return
+            before, previous = (await daemon.snapshot()).require("director", "balancer"), daemon.configuration
+            for path, digest in content_digests(self._candidate.configuration).items():
+                if digest != self._referenced[path]:
+                    raise ControlError(f"{path} has changed since the trials")
+            self._is_applied = True
+            reloaded = await daemon.apply_unconfirmed(self._candidate)
+        _require_none(reloaded.problems)
+        daemon.find(BalancerComponent).send(RunChangedChecks())
+        self._watch = ReloadWatch(before, previous, daemon.configuration, now(), changes_access=self._changes_access)
+
+    async def _observe(self) -> Verdict:
+        """Judge the next snapshot. A command that changes the phase ends the wait."""
+        has_command = await is_set_within(self._has_command, POLL_S)
+        self._has_command.clear()
+        if self._watch is None or (has_command and self._machine.phase not in (Phase.VERIFYING, Phase.VERIFIED)):
+            return Verdict(Symbol.PENDING)
+        snapshot = await self._daemon.snapshot()
+        if self._detect_other_reload():  # the snapshot may be of another configuration
+            return Verdict(Symbol.PENDING)
+        return self._watch.judge(snapshot, now())
+
+    async def _roll_back(self) -> None:
+        daemon = self._daemon
+        async with daemon.reload_lock:
+            if self._detect_other_reload() or not self._is_applied:
+                return
+            fallback = daemon.rollback_store.fallback()
+            reloaded = await daemon.restore_fallback(fallback)
+        daemon.find(BalancerComponent).send(RunChangedChecks())
+        _require_none(reloaded.problems, [f"the rollback cannot restore {path}" for path in fallback.unrestorable])
+
+    def _detect_other_reload(self) -> bool:
+        has_happened = self._daemon.plain_reloads != self._plain_reloads
+        if has_happened:
+            self._machine.receive(Symbol.OTHER_RELOAD, OTHER_RELOAD)
+        return has_happened
+
+    def _finish(self) -> None:
+        if self.is_finished:
+            return
+        self.is_finished = True
+        daemon, phase = self._daemon, self._machine.phase
+        if phase is Phase.CONFIRMED:
+            daemon.rollback_store.confirm()
+            state, text = EventState.DONE, self.by
+        else:
+            reason = "; ".join(self._machine.reasons) or "the change did not succeed on all nodes"
+            state = EventState.REFUSED if phase is Phase.NOT_APPLIED else EventState.FAILED
+            text = f"{self.by}: {phase}: {reason}"
+            if self._is_recorded and not self._detect_other_reload():
+                daemon.rollback_store.reject(reason)
+                daemon.report_rejected_file()
+        action = "reload --all-nodes" if self._all_nodes else "reload --verify"
+        daemon.log(f"request: {action}: {state}, by {text}", Severity.NOTICE)
+        daemon.history_store.add(EventKind.REQUEST, action, state, text)
+
+
+def _require_none(*groups: Sequence[str]) -> None:
+    """Raise ``ControlError`` with the first failure of each group, if there is any."""
+    listed = [failures[0] for failures in groups if failures]
+    if omitted := sum(map(len, groups)) - len(listed):
+        listed.append(MORE.format(omitted))
+    if listed:
+        raise ControlError("; ".join(listed))

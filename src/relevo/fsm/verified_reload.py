@@ -1,0 +1,89 @@
+"""The state machine of one verified reload on one node. ``daemon.verification.participant`` does the work of each phase.
+
+    PLANNING ─▶ PLANNED ─▶ APPLYING ─▶ VERIFYING ◀─▶ VERIFIED ─▶ CONFIRMED
+        └──────────┤           └───────────┼────────────┘
+                   ▼                       ▼
+              NOT_APPLIED             ROLLING_BACK ─▶ ROLLED_BACK
+
+Invariants:
+
+1. A change is applied only after its trials have passed, and is confirmed only while it is verified.
+2. An applied change that is not confirmed is rolled back. The node needs no message for that: its lease expires.
+3. A plain reload takes precedence, and is never rolled back.
+4. A final phase never changes, so a late or repeated command has no effect.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping
+from typing import Final
+
+from relevo.model.verified_reload import Phase
+
+LEASE_S: Final = 15.0
+"""Seconds without a command after which the coordinator is considered lost. An absent peer delays its commands by about 4 s."""
+
+PLANNING, PLANNED, APPLYING, VERIFYING, VERIFIED, ROLLING_BACK, CONFIRMED, NOT_APPLIED, ROLLED_BACK, ABANDONED = Phase
+FINAL: Final = (CONFIRMED, NOT_APPLIED, ROLLED_BACK, ABANDONED)
+
+
+class Symbol(enum.Enum):
+    # The result of the work of the current phase.
+    PASSED = enum.auto()
+    PENDING = enum.auto()
+    FAILED = enum.auto()
+    # The commands of the coordinator. An expired lease counts as ABORT.
+    APPLY = enum.auto()
+    CONFIRM = enum.auto()
+    ABORT = enum.auto()
+    # A reload or rollback that is not part of this change.
+    OTHER_RELOAD = enum.auto()
+
+
+TRANSITIONS: Final[Mapping[tuple[Phase, Symbol], Phase]] = {
+    (PLANNING, Symbol.PASSED): PLANNED,
+    (PLANNING, Symbol.FAILED): NOT_APPLIED,
+    (PLANNING, Symbol.ABORT): NOT_APPLIED,
+    (PLANNED, Symbol.APPLY): APPLYING,
+    (PLANNED, Symbol.ABORT): NOT_APPLIED,
+    (APPLYING, Symbol.PASSED): VERIFYING,
+    (APPLYING, Symbol.FAILED): ROLLING_BACK,
+    (APPLYING, Symbol.ABORT): ROLLING_BACK,
+    (VERIFYING, Symbol.PASSED): VERIFIED,
+    (VERIFYING, Symbol.FAILED): ROLLING_BACK,
+    (VERIFYING, Symbol.ABORT): ROLLING_BACK,
+    (VERIFIED, Symbol.PENDING): VERIFYING,  # for example, a backup has become master
+    (VERIFIED, Symbol.FAILED): ROLLING_BACK,
+    (VERIFIED, Symbol.ABORT): ROLLING_BACK,
+    (VERIFIED, Symbol.CONFIRM): CONFIRMED,
+    (ROLLING_BACK, Symbol.PASSED): ROLLED_BACK,
+    (ROLLING_BACK, Symbol.FAILED): ABANDONED,
+    **{(phase, Symbol.OTHER_RELOAD): ABANDONED for phase in Phase if phase not in FINAL},
+}
+"""Any other pair leaves the phase unchanged."""
+
+
+class VerifiedReloadMachine:
+    """``reasons`` lists the failures that have changed the phase."""
+
+    def __init__(self, now: float) -> None:
+        self.phase = PLANNING
+        self.reasons: list[str] = []
+        self._lease_ends = now + LEASE_S
+
+    def receive(self, symbol: Symbol, reason: str = "") -> None:
+        following = TRANSITIONS.get((self.phase, symbol))
+        if following is not None:
+            self.phase = following
+            if reason:
+                self.reasons.append(reason)
+
+    def renew_lease(self, now: float) -> None:
+        """Record a command. It cannot revive an expired lease, because the other nodes may have rolled back."""
+        self.expire(now)
+        self._lease_ends = now + LEASE_S
+
+    def expire(self, now: float) -> None:
+        if now >= self._lease_ends:
+            self.receive(Symbol.ABORT, f"the coordinating node has sent no command for {LEASE_S:g} s")

@@ -1,0 +1,48 @@
+"""Finds the changes that cannot be applied to one node after the other, and gives the procedure for each."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from relevo.model import Configuration, VrrpInstance
+from relevo.model.shared_settings import INSTANCE_SETTINGS
+
+
+def advert_obstacle(previous: Configuration, new: Configuration) -> str:
+    """Return why an old and a new node would reject each other's adverts, or an empty string."""
+    for after in new.vrrp_instances:
+        for before in previous.vrrp_instances:
+            if _is_same_router(before, after) and (keyword := _incompatible_keyword(before, after)):
+                return (
+                    f"{keyword} of {after.name} cannot change node by node, because two nodes would be master: "
+                    "reload all nodes at the same time with reload_time_file"
+                )
+    return ""
+
+
+def channel_obstacle(previous: Configuration, new: Configuration, changed_files: Collection[str]) -> str:
+    """Return why the commands that confirm or abort a change might not arrive after it, or an empty string."""
+    if set(previous.directors.addresses) != set(new.directors.addresses):
+        return "directors cannot change with --all-nodes: run relevo reload --verify on each node, the backups first"
+    if previous.directors.key_file != new.directors.key_file or new.directors.key_file in changed_files:
+        return "directors_key cannot change with --all-nodes: rotate it with secondary_key, and run relevo reload on each node"
+    return ""
+
+
+def _is_same_router(before: VrrpInstance, after: VrrpInstance) -> bool:
+    """A renamed instance is recognised by its VIPs."""
+    return before.name == after.name or (bool(before.addresses) and before.addresses == after.addresses)
+
+
+def _incompatible_keyword(before: VrrpInstance, after: VrrpInstance) -> str:
+    for setting in INSTANCE_SETTINGS:
+        if setting.severity != "error" or not setting.applies(before, after):
+            continue
+        if setting.value is not None and setting.value(before) != setting.value(after):
+            return setting.keywords
+        # The other conflicts depend on the addresses of two different nodes.
+        if setting.conflict is None or setting.keywords != "auth_hmac":
+            continue
+        if setting.conflict(before, after) or setting.conflict(after, before):
+            return setting.keywords
+    return ""

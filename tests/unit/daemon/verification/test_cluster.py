@@ -1,0 +1,209 @@
+"""The coordinator and three participants on a virtual clock, with a fault at each command."""
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.api import schema
+from relevo.daemon.config.load_protocol import LoadResult
+from relevo.daemon.verification import coordinator, participant
+from relevo.daemon.verification.coordinator import Coordinator
+from relevo.daemon.verification.participant import Participant
+from relevo.host.files.key_files import Key
+from relevo.model import Configuration, GlobalDefs
+from relevo.model.cluster_commands import Outcome, PeerOutcome
+from relevo.model.verified_reload import NodeProgress, Phase, ReloadAction, ReloadCommand
+from relevo.wire import cluster_command, hello
+from tests.unit.observe.snapshots import DOWN, PEER, node, router, server, service
+from tests.unit.virtual_time import elapsed_s, on_virtual_clock
+
+OLD, NEW = Configuration(), Configuration(global_defs=GlobalDefs(mh_table_size=251))
+
+
+@pytest.fixture(autouse=True)
+def _fewer_polls(monkeypatch):
+    for module in coordinator, participant:
+        monkeypatch.setattr(module, "POLL_S", 1.0)
+
+
+class Node:
+    """Replaces a daemon and its components. ``on_command`` runs before each command of a peer."""
+
+    starting = stopping = breaks = is_cut_off = False
+    plain_reloads, ignored_errors, differs_in = 0, "", ()
+    configuration, candidate, plan, reloaded = OLD, LoadResult(NEW), schema.ReloadPlan(), schema.Reloaded()
+    options = SimpleNamespace(file="file")
+    log = send = report = report_rejected_file = on_command = staticmethod(lambda *_: None)
+    history_store = SimpleNamespace(add=log)
+
+    def __init__(self, name, nodes):
+        self.name, self.nodes, self.applied, self.unrestorable = name, nodes, [], []
+        self.loaded = {"directors_key": Key(b"k")}
+        self.reload_lock, self.participant = asyncio.Lock(), Participant(self)
+        self.rollback_store = Mock(changed_references=list, fallback=lambda: self)
+
+    def find(self, _):
+        return self
+
+    def start_task(self, work, _):
+        return asyncio.create_task(work)
+
+    async def snapshot(self, age_s=0.0):
+        health = DOWN if self.breaks and self.configuration is NEW else {}
+        peers = tuple(replace(PEER, name=each.name, differs_in=each.differs_in) for each in self.nodes)
+        role = router(state="MASTER" if self.name == "a" else "BACKUP")
+        return node(
+            service(server(1, **health)), balancer={"directors": peers}, router_id=self.name, cluster_commands=True, **role
+        )
+
+    async def read_candidate(self, _):
+        return self.candidate
+
+    async def plan_candidate(self, *_, run_checks):
+        assert run_checks
+        return self.plan
+
+    async def apply_unconfirmed(self, candidate):
+        self.configuration = candidate.configuration
+        self.applied.append(elapsed_s())
+        return self.reloaded
+
+    async def restore_fallback(self, _):
+        self.configuration = OLD
+        return schema.Reloaded()
+
+    async def send_to_peers(self, command, _, peers=()):
+        others = [each for each in self.nodes if each is not self and (not peers or each.name in peers)]
+        return [PeerOutcome(each.name, each.name, await each.respond(command)) for each in others]
+
+    async def respond(self, command):
+        await asyncio.sleep(0)
+        self.on_command(command)
+        return Outcome("unreachable") if self.is_cut_off else Outcome(reload=self.participant.execute(command))
+
+    async def reload(self):
+        leader = Coordinator(self, self.participant, "anna", all_nodes=True)
+        await leader.run()
+        return leader.report.describe()
+
+
+def cluster():
+    nodes = []
+    nodes += [Node(name, nodes) for name in "abc"]
+    return nodes
+
+
+def changed(nodes):
+    return "".join(each.name for each in nodes if each.configuration is NEW)
+
+
+@on_virtual_clock
+async def test_backups_are_verified_before_the_master_and_a_second_change_follows():
+    a, b, c = nodes = cluster()
+    assert (await a.reload(), changed(nodes)) == ("Applied: verified on a, b, c", "abc")
+    assert b.applied[0] + 4 <= c.applied[0] + 2 <= a.applied[0] <= elapsed_s() - 8
+    assert await b.reload() == "Applied: verified on b, a, c"
+    assert [(each.rollback_store.confirm.call_count, each.rollback_store.reject.called) for each in nodes] == [(2, False)] * 3
+
+
+@pytest.mark.parametrize(
+    ("attribute", "value", "result", "is_rejected"),
+    [
+        ("is_cut_off", True, "Refused: c: unreachable", False),
+        ("differs_in", None, "Refused: c runs an older release", False),
+        ("starting", True, "Refused: c: the daemon is starting", False),
+        ("candidate", LoadResult(error="fatal"), "Refused: c: fatal", False),
+        ("candidate", LoadResult(NEW, ignored_errors="typo"), "Refused: c: typo", True),
+        ("candidate", LoadResult(OLD), "Refused: the files of a and c differ in global_defs:", True),
+        ("plan", schema.ReloadPlan(outages=["x"], failed_trials=["y", "z"]), "Refused: c: x; y; and 1 more", True),
+        ("plan", schema.ReloadPlan(problems=["x"], rejections=["y", "z"], existing_problems=["y"]), "Refused: c: x; z", True),
+        ("reloaded", schema.Reloaded(problems=["port in use"]), "Rolled back: c: port in use", True),
+        ("reloaded", None, "Rolled back: c: internal error", True),
+        ("breaks", True, "Rolled back: c: [192.0.2.80]:tcp:80 has no real server", True),
+    ],
+)
+@on_virtual_clock
+async def test_failure_on_a_backup_leaves_the_master_unchanged(attribute, value, result, is_rejected):
+    a, _, c = nodes = cluster()
+    setattr(c, attribute, value)
+    assert (await a.reload()).startswith(result)
+    assert (changed(nodes), a.applied, c.rollback_store.reject.called) == ("", [], is_rejected)
+
+
+@pytest.mark.parametrize(
+    ("action", "result", "expected"),
+    [("plan", "Refused", ""), ("apply", "Incomplete", ""), ("confirm", "Incomplete: the change is not confirmed on c", "ab")],
+)
+@on_virtual_clock
+async def test_node_that_is_cut_off_rolls_back_by_itself(action, result, expected):
+    a, _, c = nodes = cluster()
+    c.on_command = lambda command: command.action == action and setattr(c, "is_cut_off", True)
+    assert (await a.reload()).startswith(result)
+    await asyncio.sleep(11)
+    assert changed(nodes) == expected
+
+
+@on_virtual_clock
+async def test_short_silence_is_tolerated():
+    a, _, c = cluster()
+    c.on_command = lambda _: setattr(c, "is_cut_off", 3 < elapsed_s() < 8)
+    assert (await a.reload()).startswith("Applied")
+
+
+@on_virtual_clock
+async def test_plain_reload_is_not_rolled_back():
+    a, b, c = nodes = cluster()
+    c.on_command = lambda command: command.action == "apply" and setattr(b, "plain_reloads", 1)
+    assert (await a.reload()).startswith("Incomplete: b: another reload")
+    assert (changed(nodes), b.rollback_store.reject.called) == ("b", False)
+
+
+@on_virtual_clock
+async def test_rollback_that_cannot_restore_a_file_is_incomplete():
+    a, b, _ = cluster()
+    a.breaks, b.unrestorable = True, ["password"]
+    assert (await a.reload()).endswith("no complete rollback is confirmed on b")
+
+
+@on_virtual_clock
+async def test_list_that_changes_after_the_trials_is_not_applied(tmp_path):
+    a, b, _ = nodes = cluster()
+    for each in nodes:
+        each.candidate = LoadResult(Configuration(global_defs=GlobalDefs(deny_file=str(tmp_path / "list"))))
+    b.on_command = lambda command: command.action == "apply" and (tmp_path / "list").touch()
+    assert ((await a.reload()).endswith("list has changed since the trials"), b.applied) == (True, [])
+
+
+@on_virtual_clock
+async def test_two_operators_at_once_do_not_mix_their_changes():
+    a, b, _ = nodes = cluster()
+    results = await asyncio.gather(a.reload(), b.reload())
+    assert ([result.endswith("is in progress") for result in results], changed(nodes)) == ([True, True], "")
+
+
+@on_virtual_clock
+async def test_existing_difference_and_existing_errors_are_accepted():
+    a, b, _ = cluster()
+    b.configuration, b.ignored_errors = OLD, "typo"
+    b.candidate = LoadResult(OLD, ignored_errors="typo")
+    a.configuration = NEW
+    assert (await a.reload()).startswith("Applied")
+
+
+@on_virtual_clock
+async def test_repeated_commands_have_no_effect():
+    a, b, _ = cluster()
+    commands = []
+    b.on_command = commands.append
+    await a.reload()
+    commands.append(replace(commands[0], action=ReloadAction.ABORT))
+    assert {b.participant.execute(command).phase for command in commands} == {Phase.CONFIRMED}
+    assert b.participant.execute(ReloadCommand(1, ReloadAction.APPLY)) == NodeProgress()
+
+
+def test_response_with_a_long_reason_fits_in_a_datagram():
+    response = cluster_command.CommandResponse(1, 1, Outcome(reload=NodeProgress(reason="x" * 5000)))
+    assert len(cluster_command.encode(response, b"k", "192.0.2.1", "192.0.2.2")) < hello.MAX_HELLO

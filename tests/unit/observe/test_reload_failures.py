@@ -1,0 +1,144 @@
+"""The failures that a plan predicts, and those that a verified reload observes."""
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.config import compile_text
+from relevo.fsm.check import Failure, Result
+from relevo.model.active_problem import Problem
+from relevo.model.path_check import PathResult, PathStatus
+from relevo.model.problem_kinds import Kind, Level
+from relevo.observe.reload_impact.checks import changed_checks
+from relevo.observe.reload_impact.failures import PredictedFailures
+from relevo.observe.reload_impact.paths import changed_paths, path_impact
+from relevo.observe.reload_impact.rolling import advert_obstacle, channel_obstacle
+from relevo.observe.reload_verdict import ReloadWatch
+from relevo.observe.snapshot import SourceSnapshot, TrackerSnapshot, TrafficRates, WorkerSnapshot
+from tests.unit.observe.snapshots import AWAITED, DOWN, REFUSED, node, router, server, service
+
+TEXT = """
+global_defs { directors 192.0.2.1 192.0.2.2 \n directors_key file:/key }
+vrrp_instance VI_1 { interface eth0 \n virtual_router_id 51 \n virtual_ipaddress { 192.0.2.80/24 } }
+virtual_server 192.0.2.80 80 {
+    protocol TCP
+    lb_algo rr
+    real_server 10.0.0.1 80 { weight 1 \n TCP_CHECK { retry 1 } }
+    real_server 10.0.0.2 80 { weight 1 \n TCP_CHECK { retry 2 } }
+}
+"""
+
+
+def edited(old="", new=""):
+    return compile_text(TEXT.replace(old, new), "file").configuration
+
+
+OLD, FIRST_CHECK = edited(), edited("retry 1", "retry 3")
+PASSED = replace(AWAITED, awaited=False)
+
+
+def state(first=None, balancer=None, **changes):
+    servers = server(1, **{"checks": (PASSED,)} | (first or {})), server(2, checks=(PASSED,))
+    return node(service(*servers, **changes), balancer=balancer)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "before", "failure", "expected"),
+    [
+        ("retry ", "retry 1", state(), Failure.REFUSED, (1, 2)),
+        ("retry ", "retry 1", state(), None, (0, 0)),
+        ("retry ", "retry 1", state(DOWN), None, (0, 0)),
+        ("retry ", "retry 1", state(), Failure.ROLE, (1, 0)),
+        ("retry ", "retry 1", state(DOWN, up=False), Failure.REFUSED, (0, 1)),
+        ("retry 2", "retry 3", state(), Failure.REFUSED, (0, 1)),
+        ("retry 2", "retry 3", state(DOWN), Failure.REFUSED, (1, 1)),
+        ("retry 2", "retry 3", state({"override": "drain"}), Failure.REFUSED, (1, 1)),
+        ("lb_algo rr", "delay_loop 9\nmax_unavailable 50%", state(), Failure.REFUSED, (0, 2)),
+        ("lb_algo rr", "delay_loop 9\nsingle_writer", state(), Failure.REFUSED, (1, 0)),
+        ("retry ", "retry 1", state({"checks": (replace(PASSED, suspended=True),)}), Failure.REFUSED, (0, 0)),
+        ("weight 1", "weight 0", state(), None, (1, 0)),
+        ("lb_algo rr", "quorum 2", state(), None, (0, 0)),
+        ("lb_algo rr", "quorum 2", state(DOWN), None, (1, 0)),
+        ("lb_algo rr", "quorum 2\nhysteresis 1", state(DOWN), None, (0, 0)),
+        ("weight 1", "weight 0", state({"weight": 2, "override": "weight 2"}), None, (0, 0)),
+        ("lb_algo rr", "quorum 2\ndelay_loop 9\nbackup_real_server 10.0.0.3 80 { }", state(), Failure.REFUSED, (0, 2)),
+        ("80/24", "81/24", state(), None, (1, 0)),
+        ("192.0.2.80", "192.0.2.81", state(), None, (0, 0)),
+    ],
+)
+def test_plan_counts_new_outages_and_failed_trials(old, new, before, failure, expected):
+    configuration, failures = edited(old, new), PredictedFailures(before)
+    changed = changed_checks(OLD, configuration, other_tls_files=False)
+    failures.add_checks(changed, {each.check: Result(failure) for each in changed})
+    assert (len(list(failures.outages(OLD, configuration))), len(failures.failed_trials)) == expected
+
+
+@pytest.mark.parametrize(("status", "impacts"), list(zip(PathStatus, (["harmless"], ["happens"], []), strict=True)))
+def test_changed_forwarding_method_gets_a_path_check(status, impacts):
+    new, failures = edited("lb_algo rr", "lb_kind DR"), PredictedFailures(state())
+    results = {path: PathResult(path.key, path.server, status) for path in changed_paths(OLD, new)}
+    failures.add_paths(results)
+    assert ([each.impact for each in path_impact(results)], list(changed_paths(OLD, FIRST_CHECK))) == (impacts * 2, [])
+    assert any(failures.outages(OLD, new)) == bool(failures.failed_trials) == (status is PathStatus.FAILED)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "keyword"),
+    [
+        ("id 51", "id 52", "virtual_router_id"),
+        ("VI_1 {", "VI_2 { advert_int 2\n", "advert_int"),
+        ("id 51", f"id 51\nauth_hmac {{\nkey 1 hex:{'ab' * 32}\nactive_key 1\n}}", "auth_hmac"),
+        ("192.0.2.2", "192.0.2.3", "directors"),
+        ("/key", "/other", "directors_key"),
+        ("id 51", "id 51\npriority 7", ""),
+    ],
+)
+def test_change_that_cannot_be_made_node_by_node_is_named(old, new, keyword):
+    configuration = edited(old, new)
+    assert (advert_obstacle(OLD, configuration) or channel_obstacle(OLD, configuration, ())).partition(" ")[0] == keyword
+    assert channel_obstacle(OLD, OLD, ["/key"])
+
+
+def with_role(**changes):
+    return replace(state(), **router(**changes))
+
+
+FAILING = {"checks": (replace(REFUSED, up=True, failures=1),)}
+BUSY = state(rates=TrafficRates(connections=10), success_rate=1.0, recent_attempts=100)
+UNSERVED = replace(state(), raised_problems=(Problem.of(Level.WARNING, Kind.CLIENTS_NOT_SERVED, "shop", "no data"),))
+SILENT = replace(state(), workers=(WorkerSnapshot(role="balancer", pid=2, restarts=0, since_at=0, answered=False),))
+NEW_SOURCE = SourceSnapshot(service=service().name, source="dns", servers=0, changed_at=None)
+DENIED = {"packets": {"drop_denied": 3}}
+VERDICTS = {
+    "master": (state(), state(), "PASSED", 8),
+    "backup": (with_role(state="BACKUP"), with_role(state="BACKUP"), "PASSED", 2),
+    "new master": (with_role(state="BACKUP"), state(), "PASSED", 9),
+    "removed service": (state(), node(), "PASSED", 8),
+    "service down": (state(), state(up=False), "FAILED", 1),
+    "service already down": (state(up=False), state(up=False), "PASSED", 8),
+    "critical problem": (state(), state(critical_problem="clients_refused"), "FAILED", 1),
+    "changed check fails": (state(), state(FAILING), "FAILED", 1),
+    "server already down": (state(DOWN), state(FAILING), "PASSED", 8),
+    "server in maintenance": (state(), state(FAILING | {"override": "maint"}), "PASSED", 8),
+    "no check result": (state(), state({"checks": (AWAITED,)}), "FAILED", 60),
+    "down until checked": (state(), state({"checks": (AWAITED,)}, up=False), "FAILED", 60),
+    "no script result": (state(), with_role(trackers=(TrackerSnapshot(kind="script", name="S", weight=0),)), "FAILED", 60),
+    "unresponsive worker": (state(), SILENT, "FAILED", 60),
+    "down until discovered": (state(), replace(state(up=False), sources=(NEW_SOURCE,)), "FAILED", 60),
+    "fault": (state(), with_role(state="FAULT"), "FAILED", 2),
+    "existing fault": (with_role(state="FAULT"), with_role(state="FAULT"), "PASSED", 2),
+    "clients fail": (BUSY, state(success_rate=0.49, recent_attempts=3), "FAILED", 1),
+    "some clients fail": (BUSY, state(success_rate=0.5, recent_attempts=3), "PASSED", 15),
+    "too few attempts": (BUSY, state(success_rate=0.0, recent_attempts=2), "PASSED", 8),
+    "clients denied": (BUSY, state(balancer=DENIED, connections=19), "FAILED", 4),
+    "clients refused": (BUSY, state(refused={"full": 3}), "FAILED", 4),
+    "other clients denied": (BUSY, state(balancer=DENIED, connections=40), "PASSED", 8),
+    "new warning": (state(), UNSERVED, "FAILED", 1),
+    "existing warning": (UNSERVED, UNSERVED, "PASSED", 8),
+}
+
+
+@pytest.mark.parametrize(("before", "after", "symbol", "second"), VERDICTS.values(), ids=VERDICTS)
+def test_verdict_and_its_time(before, after, symbol, second):
+    watch = ReloadWatch(before, OLD, FIRST_CHECK, 100.0, changes_access=True)
+    verdicts = [watch.judge(after, 100.0 + each).symbol.name for each in range(1, second + 1)]
+    assert verdicts == [*["PENDING"] * (second - 1), symbol]
