@@ -34,6 +34,8 @@ GROUPS: Final = (
     Group("simulation", ("tests/sim",), processes=2, parts=3),
     Group("writer", ("tests/sim/test_single_writer.py",), processes=2),
     Group("netns", ("tests/netns",), processes=4, parts=2),
+    Group("changes", ("tests/netns/test_verified_changes.py", "tests/uml/test_verified_changes.py")),
+    Group("interrupted-changes", ("tests/netns/test_interrupted_changes.py",)),
     Group("interop", ("tests/interop",), processes=4),
     Group("configurations", ("tests/interop/test_config_vs_keepalived.py",), processes=2),
     Group("failover", ("tests/interop/test_failover_vs_keepalived.py",)),

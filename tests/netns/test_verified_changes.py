@@ -1,0 +1,169 @@
+"""``relevo reload --all-nodes`` under traffic: mistakes are refused or rolled back, and correct changes are accepted.
+
+``pytest -s`` prints the duration and the result of each change.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from relevo.api import schema
+from relevo.api.client import send_request
+from relevo.model.problem_kinds import Kind
+from relevo.planes import ipvs
+from tests.netns.change_cluster import SERVER_WITHOUT_VIP, SERVERS, ChangeCluster, server_block
+from tests.scale import sized
+from tests.support.daemon import LIMIT_S
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+
+TIME_LIMIT_S = sized(LIMIT_S, 20.0)
+"""Only a full run has a host that is idle enough for a measurement."""
+TRACK_SCRIPT = ("#instance", "track_script {\n S \n}")
+
+# Each change is a list of old and new texts.
+MISTAKES = {
+    "check path": ("/health", "/healht"),
+    "check password": ("password=right", "password=wrong"),
+    "check port": ("#check", "connect_port 81"),
+    "check address": ("#check", "connect_ip 10.74.0.99"),
+    "check protocol": ("HTTP_GET", "SSL_GET"),
+    "status code": ("#url", "status_code 204"),
+    "digest": ("#url", f"digest {'0' * 32}"),
+    "regex": ("#url", "regex healthy"),
+    "virtual host": ("#service", "virtualhost wrong.example"),
+    "check script": ("#server", "MISC_CHECK {\n misc_path /bin/false \n}"),
+    "server address": (SERVERS[1], "10.74.0.21"),
+    "server without the VIP": ("#service", server_block(SERVER_WITHOUT_VIP)),
+    "service port": (" 80 {", " 88 {"),
+    "tunnel": ("lb_kind DR", "lb_kind TUN"),
+    "NAT": ("lb_kind DR", "lb_kind NAT"),
+    "weight": ("weight 1", "weight 0"),
+    "check type": ("#server", "REDIS_CHECK {\n}"),
+    "advert interval": ("#instance", "advert_int 10"),
+    "VRRP password": ("#instance", "authentication {\n auth_type PASS \n auth_pass secret \n}"),
+    "VIP": ("10.74.0.9/32", "10.74.0.90/32"),
+    "router ID": ("virtual_router_id 74", "virtual_router_id 47"),
+    "tracked script": ("#top", "vrrp_script S {\n script /bin/false \n}", *TRACK_SCRIPT),
+    "connection limit": ("#server", "uthreshold 1"),
+    "deny list": (),
+}
+VISIBLE_ONLY_TO_CLIENTS = ("connection limit", "deny list")
+CORRECT = {
+    "new server": ("#service", server_block(SERVERS[2]), "warmup 0", "warmup 300"),
+    "weight": ("weight 1", "weight 2"),
+    "scheduler": ("wrr", "wlc"),
+    "check path": ("/health?password=right", "/"),
+    "check interval": ("delay_loop 30", "delay_loop 20"),
+    "check timeout": ("connect_timeout 3", "connect_timeout 4"),
+    "status code": ("#url", "status_code 200"),
+    "second check": ("#server", "TCP_CHECK {\n}"),
+    "check script": ("#server", "MISC_CHECK {\n misc_path /bin/true \n}"),
+    "quorum": ("#service", "quorum 2"),
+    "sorry server": ("#service", f"sorry_server {SERVERS[2]} 80"),
+    "connection limit": ("#server", "uthreshold 10000"),
+    "name": ("#service", "name shop"),
+    "second VIP": ("10.74.0.9/32", "10.74.0.9/32\n10.74.0.10/32"),
+    "priority": ("priority 100", "priority 110"),
+    "tracked script": ("#top", "vrrp_script S {\n script /bin/true \n}", *TRACK_SCRIPT),
+    "removed service": (
+        "virtual_server 10.74.0.9 8080",
+        "#",
+        " lb_kind FULLNAT",
+        "#",
+        " lb_kind NAT",
+        "#",
+        " real_server 10.74.0.13",
+        "#",
+    ),
+    "persistence": ("#service", "persistence_timeout 5"),
+    "drained server": (f"{SERVERS[0]} 80 {{\n        weight 1", f"{SERVERS[0]} 80 {{\nweight 0"),
+    "inhibit on failure": ("#server", "inhibit_on_failure"),
+}
+
+
+@pytest.fixture(params=sized(["ebpf"], ["ebpf", "ipvs"]))
+def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ChangeCluster]:
+    if request.param == "ebpf":
+        request.getfixturevalue("ebpf")
+    elif reason := ipvs.unavailable_reason():
+        pytest.skip(reason)
+    with ChangeCluster(tmp_path, request.param, 2) as built:
+        built.start()
+        yield built
+
+
+def edit(cluster: ChangeCluster, replacements: tuple[str, ...]) -> None:
+    text = cluster.text
+    for old, new in zip(replacements[::2], replacements[1::2], strict=True):
+        text = text.replace(old, new)
+    assert text != cluster.text or not replacements
+    cluster.write(text)
+
+
+def reload_under_traffic(cluster: ChangeCluster, name: str) -> tuple[schema.Verification, Counter[str], float]:
+    """Return the result, the failed requests and the duration. The start of a command takes seconds in a user-mode kernel."""
+    master = cluster.nodes["lb1"]
+
+    def has_traffic() -> bool:
+        rates = master.snapshot().balancer.services[0].rates
+        return rates is not None and rates.connections > 2
+
+    with cluster.traffic() as results:
+        wait_until(has_traffic, LIMIT_S, "the master measures traffic")
+        started = time.monotonic()
+        report = send_request(master.run_dir, schema.VerifiedReload(all_nodes=True, wait=True))
+        duration_s = time.monotonic() - started
+    del results["ok"]
+    sys.stdout.write(f"{name:24} {duration_s:4.1f} s, {results.total():2} failed requests. {report.describe()}\n")
+    return report, results, duration_s
+
+
+def test_mistakes_are_refused_or_rolled_back_on_all_nodes(cluster: ChangeCluster) -> None:
+    durations = {}
+    for name in sized(["check path", "deny list"], list(MISTAKES)):
+        if name == "deny list":
+            if "# deny_file" in cluster.text:
+                continue
+            cluster.write("10.74.0.48/28\n", "denied")
+        edit(cluster, MISTAKES[name])
+        with cluster.connect() as held, cluster.connect():
+            report, failed, durations[name] = reload_under_traffic(cluster, name)
+            assert report.result in ("refused", "rolled back"), (name, report)
+            if name not in VISIBLE_ONLY_TO_CLIENTS:
+                assert (failed, cluster.request(held)) == ({}, None), name
+        cluster.start()  # waits until both nodes have their roles and serve clients
+    assert all(Kind.VERIFICATION_FAILED in cluster.problems(node) for node in cluster.nodes)
+    assert max(durations.values()) <= TIME_LIMIT_S, durations
+
+
+@pytest.mark.full
+def test_check_accepts_at_least_twenty_of_the_mistakes(tmp_path: Path, ebpf: None) -> None:
+    with ChangeCluster(tmp_path, "ebpf", 2) as cluster:
+        node, detected = cluster.nodes["lb1"], []
+        for name, replacements in MISTAKES.items():
+            edit(cluster, replacements)
+            if node.host.start([*node.program, "check", "-i", "lb1", node.file]).wait(LIMIT_S):
+                detected.append(name)
+    assert len(MISTAKES) - len(detected) >= 20, detected
+
+
+def test_correct_changes_are_accepted_and_lose_no_request(cluster: ChangeCluster) -> None:
+    durations = {}
+    with cluster.connect() as held:
+        # Each change also undoes the one before it. The new server is last, because its removal would end its connections.
+        for name in sized(["new server"], list(reversed(CORRECT))):
+            edit(cluster, CORRECT[name])
+            report, failed, durations[name] = reload_under_traffic(cluster, name)
+            assert (report.result, failed) == ("applied", {}), (name, report)
+            assert report.progress.index("lb2: verified") < report.progress.index("lb1: applying")
+        assert cluster.request(held) is None
+    assert all(send_request(daemon.run_dir, schema.Plan()).changes == [] for daemon in cluster.nodes.values())
+    assert max(durations.values()) <= TIME_LIMIT_S, durations

@@ -1,0 +1,16 @@
+"""Verified reloads of two nodes on the ``ipvs`` data plane."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.kernel import PYTEST, CommandResult
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
+
+
+@pytest.mark.full
+@pytest.mark.uml(*PYTEST, "tests/netns/test_verified_changes.py", "-k", "ipvs")
+def test_mistakes_are_undone_and_correct_changes_are_accepted(ran: CommandResult) -> None:
+    assert ran.status == 0, ran.output[-6000:]
+    assert "2 passed" in ran.output, ran.output[-6000:]
