@@ -61,7 +61,7 @@
         group: relevo
         mode: "0640"
         validate: relevo check %s
-      notify: Reload the configuration
+      register: configuration
 
     - name: Enable and start the service
       ansible.builtin.systemd:
@@ -80,11 +80,12 @@
         state: restarted
       when: not versions.stdout_lines[0].endswith((versions.stdout_lines[1:] | join | from_json).version)
 
-  handlers:
-    - name: Reload the configuration
-      ansible.builtin.systemd:
-        name: relevo
-        state: reloaded
+    - name: Reload the configuration, and roll back if a service stops working
+      # A rejected file stays in edited_files, so it stops every run. Releases without that field cannot verify.
+      vars:
+        status: "{{ versions.stdout_lines[1:] | join | from_json }}"
+      ansible.builtin.command: relevo reload {{ '--verify' if 'edited_files' in status else '' }}
+      when: status.edited_files | length > 0 if 'edited_files' in status else configuration is changed
 
   post_tasks:
     - name: Wait until the node is master or has all connections of the master

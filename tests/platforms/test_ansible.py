@@ -141,7 +141,7 @@ def test_playbook_installs_a_pair_is_idempotent_and_applies_only_a_valid_configu
         assert re.findall(r"fatal: \[(\w+).*failed to validate.*fastest", output) == ["lb2"], output
         assert site.run(f"cat {CONFIGURATION}") == files
 
-        assert changed_nodes(site.play(package, "-e", "relevo_scheduler=wlc")) == ["lb2", "lb1"]
+        assert changed_nodes(site.play(package, "-e", "relevo_scheduler=wlc")) == ["lb2", "lb2", "lb1", "lb1"]  # write, reload
         site.run("relevo status --listing | grep wlc")
     assert site.run("systemctl show -p MainPID relevo") == daemons
 
