@@ -50,6 +50,8 @@ CLUSTERS = dict(documented())
 def files_of(name: str) -> list[str]:
     """Return the file of every director of a cluster."""
     text, *others = CLUSTERS[name]
+    if nodes := dict.fromkeys(re.findall(r"^ *(@[\w-]+) ", text, re.M)):
+        return [re.sub(r"^ *@.*\n", "", text.replace(f"{node} ", ""), flags=re.M) for node in nodes]
     model = compile_text(text, name).configuration
     if not others and model.vrrp_instances:
         return [text, generate_peer(text, name).text]
