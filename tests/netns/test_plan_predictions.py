@@ -133,7 +133,9 @@ class Pair:
 
     def relevo(self, *words: str) -> str:
         argv = [sys.executable, "-m", "relevo", *words, "--run-dir", str(self.cluster.run_dir(self.master))]
-        return subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=True).stdout
+        done = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+        assert done.returncode == (7 if "would stop working" in done.stdout else 0), done.stdout
+        return done.stdout
 
     def connect(self) -> socket.socket | None:
         """Return a connection on which a server has responded, or ``None``."""
