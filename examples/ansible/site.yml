@@ -85,7 +85,7 @@
       vars:
         status: "{{ versions.stdout_lines[1:] | join | from_json }}"
       ansible.builtin.command: relevo reload {{ '--verify' if 'edited_files' in status else '' }}
-      when: status.edited_files | length > 0 if 'edited_files' in status else configuration is changed
+      when: (status.edited_files | length > 0 if 'edited_files' in status else configuration is changed)
 
   post_tasks:
     - name: Wait until the node is master or has all connections of the master
