@@ -40,7 +40,7 @@ class FakeDaemon(Daemon):
     def find(self, kind: type[Any]) -> Any:
         return self.keys if kind is ClusterKeys else self.other
 
-    def reload(self, *, previous: bool = False) -> Any:
+    def reload(self, *, previous: bool = False, with_impact: bool = False) -> Any:
         self.reloads += 1
         self.reloaded.set()
         return asyncio.sleep(0, "")

@@ -107,7 +107,7 @@ def test_only_the_state_store_is_given_the_state_directory() -> None:
     """Other code could create a kind of file that is not a ``StateName``, and that the fault tests therefore do not cover."""
     sources = (Path(relevo.__file__).parent / "daemon").rglob("*.py")
     users = [path.name for path in sources for _ in re.findall(r"options\.state\b", path.read_text())]
-    assert sorted(users) == ["component.py", "host_setup.py", "options.py", "supervisor.py"]
+    assert sorted(users) == ["component.py", "host_setup.py", "options.py", "rejected_file.py", "supervisor.py"]
 
 
 @pytest.mark.parametrize("is_changed", [False, True])

@@ -78,9 +78,9 @@ class _Format(msgspec.Struct, frozen=True):
 
 
 class _Index(_Format, frozen=True):
+    unconfirmed: Unconfirmed | None = None
     present: Version | None = None
     former: Version | None = None
-    unconfirmed: Unconfirmed | None = None
 
 
 class PreviousConfiguration(msgspec.Struct, frozen=True):
