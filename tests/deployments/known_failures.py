@@ -49,7 +49,6 @@ KNOWN_FAILURES: Final[Sequence[KnownFailure]] = (
         possible_steps=[
             "the nodes lose their default route",
             "the nodes drop UDP replies to the clients",
-            "the servers expect a PROXY header",
         ],
         planes=["ipvs"],
     ),
