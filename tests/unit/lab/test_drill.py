@@ -168,6 +168,7 @@ def test_expectations_are_derived_from_configuration(tmp_path: Path) -> None:
         (service,) = files.services
         heavy, light = (server.endpoint for server in service.real_servers)
         assert files.preferred_master.name == "director-2"
+        assert files.first_checks_wait_s() == 0, "only a node with directors waits"
         assert files.removal_bound_s(service) == pytest.approx(0.1 + 2 * (3 + 1) + 1 + SLACK_S)
         assert (files.takeover_bound_s(), files.shutdown_bound_s()) == pytest.approx((0.361 + SLACK_S, 0.1 + SLACK_S), abs=0.01)
         assert [subject.split()[0] for subject in expected.server_subjects({light}, up=False)] == ["Realserver"]

@@ -13,6 +13,7 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, Service, is_fwmark_service, service_kind, uses_ipv6
 from relevo.model import Check, Endpoint, Forwarding, Protocol, RealServer, VirtualServer, VrrpInstance
 from relevo.model.vrrp import SyncGroup
+from relevo.node.balancer.schedule_checks import FIRST_CHECK_S
 
 SLACK_S: Final = 3.0
 """Added to every time limit, to allow for a busy host."""
@@ -149,6 +150,12 @@ class Expectations:
         """Longest time that a director may take to replace a master of lower priority."""
         delays_s = (instance.preempt_delay_s for director in self.directors for instance in director.model.vrrp_instances)
         return max(delays_s) + self.takeover_bound_s()
+
+    def first_checks_wait_s(self) -> float:
+        """Longest time that the preferred master waits for its health checks after a start, before it preempts."""
+        if not self.preferred_master.model.directors.addresses:
+            return 0.0
+        return FIRST_CHECK_S + self.warmup_s() + SLACK_S
 
     def sync_wait_s(self) -> float:
         """Longest time that the preferred master may wait for connection sync before it preempts."""

@@ -117,6 +117,7 @@ class FailoverSteps(Steps):
         def revive() -> str:
             self._fail_back(partial(self.cluster.revive_director, preferred))
             bound_s = self.expectations.preemption_bound_s() + self.expectations.sync_wait_s()
+            bound_s += self.expectations.first_checks_wait_s()
             took_s = self.context.wait(f"{preferred.name} is master", lambda: self.context.master() is preferred, bound_s)
             time.sleep(AFTER_S)
             return f"{preferred.name} is master after {took_s:.1f} s"
