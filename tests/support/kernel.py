@@ -113,7 +113,10 @@ def emulated_kernel() -> Kernel:
 
 def _download(suite: str, package: str) -> Path:
     root = DOWNLOADS / f"{suite}-{package}"
-    subprocess.run([Path(__file__).with_name("download-kernel"), suite, package, root], timeout=LIMIT_S, check=True)
+    command = [Path(__file__).with_name("download-kernel"), suite, package, root]
+    if "PYTEST_XDIST_WORKER" in os.environ:  # only the main process of pytest has a route to the package mirror
+        command = ["nsenter", "--net", f"--target={os.getppid()}", *command]
+    subprocess.run(command, timeout=LIMIT_S, check=True)
     return root
 
 
