@@ -142,6 +142,11 @@ def series(metrics: str, pattern: str) -> list[str]:
     return [line for line in metrics.splitlines() if re.match(pattern, line)]
 
 
+def has_rates(service: dict) -> bool:
+    """The rates are null until the second reading of the counters. Early releases do not have the key."""
+    return all(each.get("rates", {}) is not None for each in (service, service["servers"][0]))
+
+
 def busy_port(node: Node) -> socket.socket:
     with node.network.inside("director"):
         return socket.create_server((VIP, PORTS[1]))
@@ -161,6 +166,7 @@ def health_checks(node: Node) -> Iterator[str]:
     # The first check of A starts after a random delay, so it may follow the failed check of B.
     wait_until(lambda: node.services()[0]["servers"][0]["checks"][0]["state"] == "up", TIMEOUT_S, "the check of A has passed")
     yield f"B fails: clients reach {sorted({node.server_of(PORTS[0]) for _ in range(4)})}"
+    wait_until(lambda: has_rates(node.services()[0]), TIMEOUT_S, "the rates are known")
     services = [each | {"refused": {}} for each in node.services()]  # whether a client came before the first server varies
     yield from labelled("B fails", node.exit_status("status"), node.exit_status("status", "-j"), *facts(services))
     yield from labelled("running", node.exit_status("stop"))
