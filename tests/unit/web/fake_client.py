@@ -62,6 +62,7 @@ class FakeDaemon:
             schema.Failover: schema.FailoverResult(True, (schema.MovedInstance("V", (), "192.0.2.2", EVIL),)),
             schema.Trace: schema.TraceReport(Trace(by=TraceDecision.NO_SERVICE)),
             schema.Server: schema.ServersSet([]),
+            schema.VerifiedReload: schema.Verification(result=schema.VerificationResult.APPLIED),
             schema.ClusterServer: schema.ServersSet(nodes=[schema.NodeResult("lb1"), schema.NodeResult("lb2", error=EVIL)]),
         }
         kind = type(request)

@@ -101,7 +101,7 @@ def test_cross_site_request_with_cookie_is_rejected(headers, status):
     client = FakeClient(daemon, AccessPolicy(READER, WRITER), cookie=f"relevo_token={WRITER}")
     assert client(f"{BASE}/reload", "POST", **headers).status == status
     assert client("/do", "POST", b"do=reload&sure=yes", **headers).status == (303 if status == 200 else status)
-    assert [type(request) for request in daemon.requests] == [schema.Reload] * 2 * (status == 200)
+    assert [type(request) for request in daemon.requests] == [schema.Reload, schema.VerifiedReload] * (status == 200)
 
 
 @pytest.mark.parametrize(("host", "status"), [("127.0.0.1:9165", 403), ("upstream", 421)])
