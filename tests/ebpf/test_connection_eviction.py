@@ -227,7 +227,8 @@ def test_only_local_port_is_taken_from_an_entry_that_no_longer_needs_it(
     for kind in (kind for kind in (*EVICTED, *KEPT) if not kind.flags & Flag.TEMPLATE and not kind.fin_segments):
         director.run(first)
         ((slot, entry),) = director.entries()
-        director.change(slot, flags=entry.flags | kind.flags, **fields_of(director, kind))
+        flags = entry.flags & ~int(Flag.STREAM)  # a new TCP entry has this bit, with another meaning
+        director.change(slot, flags=flags | kind.flags, **fields_of(director, kind))
         assert (director.run(second)[0] == REDIRECT) == (kind in yielding), kind
         assert director.connection().client_port == port_to_network(2 if kind in yielding else 1)
         director.delete_all()
