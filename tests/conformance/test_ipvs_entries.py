@@ -128,11 +128,12 @@ def test_both_ends_of_a_busy_connection_are_reset_during_a_slow_listing(rig, met
 
     async def reset():
         sender = ResetSender(print)
-        async with asyncio.TaskGroup() as tasks:
+        async with asyncio.timeout(2 * REPLY_S), asyncio.TaskGroup() as tasks:
             while True:
                 connections = await plane.ended_connections()
                 tasks.create_task(sender.reset(connections))
-                if not connections[0].is_pattern:
+                # A call that coincides with the end of the listing has no pattern left, and the next one has the result.
+                if connections and not connections[0].is_pattern:
                     break
 
     monkeypatch.setattr(listing, "read", read_slowly)
