@@ -41,18 +41,7 @@ class KnownFailure:
         return violation.symptom in self.symptoms and violation.step in (*self.steps, *self.possible_steps)
 
 
-KNOWN_FAILURES: Final[Sequence[KnownFailure]] = (
-    KnownFailure(
-        "the outcomes of clients may be incomplete on ipvs",
-        [Symptom.NOT_REPORTED],
-        steps=[],
-        possible_steps=[
-            "the nodes lose their default route",
-            "the nodes drop UDP replies to the clients",
-        ],
-        planes=["ipvs"],
-    ),
-)
+KNOWN_FAILURES: Final[Sequence[KnownFailure]] = ()
 
 
 class Comparison(NamedTuple):
