@@ -32,7 +32,7 @@ async def _cancel_other_tasks() -> None:
 
 class IpvsDirector(BlockingPlane):
     def _run(self, call: Callable[[], Any]) -> Any:
-        """No task or thread outlasts the call, because a thread would keep the namespace alive."""
+        """No task or thread survives the call, because a thread would keep the namespace alive."""
         loop = _event_loop_of(self.plane)
         with self.network.inside("director"), ThreadPoolExecutor() as threads:
             loop.set_default_executor(threads)

@@ -18,7 +18,7 @@ from tests.deployments.site import CLIENTS, Site
 from tests.support.waiting import wait_until
 
 CLIENTS_PER_MONITOR: Final = 10
-"""The attempts of the remote clients for each one of the monitor, and of the stranger."""
+"""The attempts of the remote clients for each one of the monitor, and of the blocked client."""
 ROUND_S: Final = 0.8
 RECOVERY_S: Final = 5.0
 """The time in which cached routes and neighbours expire."""
@@ -26,7 +26,7 @@ SERVING_S: Final = 10.0
 """The time for which clients are served before each outage."""
 
 
-def monitor_and_stranger(site: Site, observer: Observer) -> None:
+def monitor_and_blocked_client(site: Site, observer: Observer) -> None:
     """From now on, a monitor in the VIP's LAN and a host that a firewall blocks connect to the main service."""
     main = site.clients[0]
     monitor = site.add_machine("watcher", front=site.address(51))
@@ -34,7 +34,7 @@ def monitor_and_stranger(site: Site, observer: Observer) -> None:
         _run(_servers(site), f"ip route add {monitor.address} via {site.vip}")
     hides_clients = site.has_source_nat or "FULLNAT" in site.nodes[0].text
     _run(_nodes(site) if hides_clients else _servers(site), f"iptables -I INPUT -s {site.remote.address} -j DROP")
-    with observer.step("a monitor and a blocked stranger connect", observe_s=STATUS_LIMIT_S):
+    with observer.step("a monitor and a blocked client connect", observe_s=STATUS_LIMIT_S):
         site.round_s = ROUND_S
         site.clients = [client for client in site.clients if client.is_majority]
         period_s = CLIENTS_PER_MONITOR * ROUND_S / len(site.serving)

@@ -82,7 +82,7 @@ def with_outages(seed: int) -> list[Scenario]:
             events += rng.choices(events, k=OUTAGES_PER_SITE[plane] - len(events))
             rng.shuffle(events)
             options = tuple(option for option in OUTAGE_OPTIONS if rng.random() < 0.5)
-            scenarios.append(Scenario(name, plane, ("monitor_and_stranger", *events), options))
+            scenarios.append(Scenario(name, plane, ("monitor_and_blocked_client", *events), options))
     return scenarios
 
 

@@ -1,4 +1,4 @@
-"""Every outage of the remote clients is a problem within 15 s, beside a monitor that succeeds and a stranger that is blocked."""
+"""Every outage of the remote clients is a problem within 15 s, beside a monitor that succeeds and a client that is blocked."""
 
 import pytest
 

@@ -192,7 +192,7 @@ class ServiceEvidence(msgspec.Struct, gc=False):
         """Record a diagnosis. The counters must have been read after it ended."""
         counted = sum(each.failed for each in self.intervals[-RETRANSMITTING:])
         are_uncounted = findings.sample is not None and findings.sample.connections - self._latest.completed > 2 * counted
-        if are_uncounted:  # they reach no server, and the counted failures are those of others, such as a blocked stranger
+        if are_uncounted:  # they reach no server, and the counted failures are those of others, such as a blocked client
             self._failures = None
             findings = findings._replace(paths=())
         elif self._failures is not None and not findings.paths:  # the failures have begun meanwhile, and the path check is due
@@ -346,7 +346,7 @@ class ServiceEvidence(msgspec.Struct, gc=False):
             return False
         if fault is not findings.path_fault:
             return not findings.may_be_ban
-        # A server's ACL can reject the path check along with strangers. With NAT, its source is not that of the health checks.
+        # A server's ACL can reject the path check as it does other clients. With NAT, the health checks have another source.
         if self._path_has_passed or not self.has_served or self._are_known():
             return True
         return several_addresses and (self._has_fallen or Forwarding.NAT not in findings.methods)

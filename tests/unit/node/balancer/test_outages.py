@@ -73,12 +73,12 @@ class Node(Scenario):
         return self
 
     def _read(self, seconds, counts):
-        """``failing`` clients were served before, unlike ``strangers``. The firewall stops ``filtered`` and ``dropped``."""
+        """``failing`` clients were served before, unlike ``unknown_clients``. The firewall stops ``filtered`` and ``dropped``."""
         self.now += seconds
         self.counts.update(counts)
         total = self.counts
         completed = total["served"] + total["empty"]
-        confirmed = total["failing"] + total["strangers"]
+        confirmed = total["failing"] + total["unknown_clients"]
         handshakes = Handshakes(completed + total["replies_lost"], confirmed + total["forged"], 0, confirmed)
         forwarded = handshakes.succeeded + handshakes.failed
         requests, replies = forwarded + total["requests"], total["served"] + total["replies"]
@@ -149,16 +149,16 @@ def test_monitor_does_not_hide_a_lost_route(kind, monitor):
 
 
 def test_outage_beside_a_monitor_is_a_warning_without_a_confirmation_or_lost_successes():
-    assert Node(sample=SEVERAL).steady().run(3, served=2, strangers=18).ever == {(WARNING, Cause.SERVERS_IGNORE_CLIENTS)}
+    assert Node(sample=SEVERAL).steady().run(3, served=2, unknown_clients=18).ever == {(WARNING, Cause.SERVERS_IGNORE_CLIENTS)}
     assert Node(sample=NO_ROUTE).run(3, served=2, dropped=18).ever == {(WARNING, Cause.NO_ROUTE_TO_CLIENTS)}
     assert Node(sample=replace(NO_ROUTE, failing_addresses=2)).steady().run(3, served=2, failing=18).levels == {WARNING}
-    assert not Node(sample=SEVERAL).steady().run(3, served=10, strangers=10).ever
+    assert not Node(sample=SEVERAL).steady().run(3, served=10, unknown_clients=10).ever
 
 
-def test_stranger_in_the_counters_does_not_hide_clients_that_the_firewall_drops():
+def test_blocked_client_in_the_counters_does_not_hide_clients_that_the_firewall_drops():
     node = Node(sample=replace(BANNED, failing_addresses=3)).steady()
-    for strangers in (2, 0, 2, 0):
-        assert node.run(1, served=2, strangers=strangers, dropped=40).problem == (WARNING, Cause.FIREWALL_DROPS)
+    for unknown_clients in (2, 0, 2, 0):
+        assert node.run(1, served=2, unknown_clients=unknown_clients, dropped=40).problem == (WARNING, Cause.FIREWALL_DROPS)
 
 
 def test_rare_monitor_changes_the_level_only_once():
@@ -167,7 +167,9 @@ def test_rare_monitor_changes_the_level_only_once():
     assert node.run(2, failing=20).problem == NO_RETURN_ROUTE
 
 
-@pytest.mark.parametrize(("kind", "cause"), [("strangers", Cause.SERVERS_IGNORE_CLIENTS), ("replies_lost", Cause.REPLIES_LOST)])
+@pytest.mark.parametrize(
+    ("kind", "cause"), [("unknown_clients", Cause.SERVERS_IGNORE_CLIENTS), ("replies_lost", Cause.REPLIES_LOST)]
+)
 @pytest.mark.parametrize(("before", "level"), [((), CRITICAL), ((4, 4), CRITICAL), ((3, 50), WARNING)])
 def test_unconfirmed_outage_is_critical_if_the_service_was_steady_or_has_never_worked(kind, cause, before, level):
     node = Node(sample=SEVERAL)
@@ -200,12 +202,12 @@ def test_one_broken_server_is_an_outage_only_if_it_gets_nearly_all_clients():
     ],
 )
 def test_cause_and_level_for_new_clients_of_a_quiet_service(path, sample, forwarding, problem):
-    assert Node(path, sample, forwarding=forwarding).quiet().run(3, strangers=20).ever == {problem}
+    assert Node(path, sample, forwarding=forwarding).quiet().run(3, unknown_clients=20).ever == {problem}
 
 
 def test_first_client_in_the_subnet_of_nat_servers_is_critical():
     node = Node(sample=replace(FEW, connections=1, subnet="10.0.0.0/24"))
-    assert node.run(1, strangers=1).problem == (CRITICAL, Cause.CLIENTS_IN_SERVER_SUBNET)
+    assert node.run(1, unknown_clients=1).problem == (CRITICAL, Cause.CLIENTS_IN_SERVER_SUBNET)
 
 
 @pytest.mark.parametrize(("served", "counts"), [(0, {"dropped": 20}), (20, {"dropped": 20}), (20, {}), (1, {"filtered": 20})])
@@ -226,7 +228,7 @@ def test_failed_connections_of_the_proxy_need_no_sample():
 @pytest.mark.parametrize(("forwarding", "problem"), [(Forwarding.NAT, NO_RETURN_ROUTE), (Forwarding.DR, None)])
 def test_traffic_counters_alone_show_missing_replies_but_no_success_rate(clients, forwarding, problem):
     node = Node(FAILS, FEW, forwarding=forwarding).having(overrides={"clients": clients}).steady()
-    assert (node.successes, node.run(1, strangers=20).problem) == ((None, None), problem)
+    assert (node.successes, node.run(1, unknown_clients=20).problem) == ((None, None), problem)
 
 
 def test_problem_ends_when_the_vip_moves_or_the_health_checks_explain_it():
@@ -254,7 +256,7 @@ def test_problem_ends_at_once_when_all_servers_are_replaced():
 
 def test_healthy_and_idle_services_are_not_diagnosed():
     assert not Node().run(10).diagnoses
-    assert not Node().run(3, served=20, strangers=10, dropped=10).run(3, served=5).diagnoses
+    assert not Node().run(3, served=20, unknown_clients=10, dropped=10).run(3, served=5).diagnoses
     assert not Node().having(plane={"counts_refusals": False}).run(3, served=20, dropped=1000).diagnoses
     assert len(Node().steady().run(10).diagnoses) == 1
 
@@ -272,14 +274,14 @@ def test_forged_syns_cause_no_problem_and_few_probes(path, sample, served):
 
 @pytest.mark.parametrize("path", [PASSES, FAILS], ids=["ban", "ACL"])
 @pytest.mark.parametrize("before", [{"served": 20}, {"served": 1}, {"synced": 50}])
-def test_stranger_beside_an_idle_pool_is_a_warning_from_its_third_attempt(path, before):
+def test_blocked_client_beside_an_idle_pool_is_a_warning_from_its_third_attempt(path, before):
     node = Node(path, replace(FEW, connections=1)).run(2, **before)
-    assert not node.run(2, strangers=1).ever
-    assert node.run(5, strangers=1).ever == {(WARNING, Cause.FEW_CLIENTS_FAIL)}
+    assert not node.run(2, unknown_clients=1).ever
+    assert node.run(5, unknown_clients=1).ever == {(WARNING, Cause.FEW_CLIENTS_FAIL)}
 
 
-def test_stranger_of_a_service_without_clients_is_not_critical():
-    assert Node(PASSES, FEW).run(5, strangers=6).levels == {WARNING}
+def test_blocked_client_of_a_service_without_clients_is_not_critical():
+    assert Node(PASSES, FEW).run(5, unknown_clients=6).levels == {WARNING}
 
 
 def test_data_on_established_connections_shows_that_clients_are_served():
@@ -381,7 +383,7 @@ def test_udp_outage_from_traffic_counters_is_a_warning_and_icmp_errors_are_no_re
 def test_success_rate_covers_two_intervals_and_includes_refused_clients():
     node = Node()
     assert node.successes == (0, None)
-    assert node.run(1, served=99).run(2, served=13, strangers=1, empty=2, refused=4).successes == (40, 0.65)
+    assert node.run(1, served=99).run(2, served=13, unknown_clients=1, empty=2, refused=4).successes == (40, 0.65)
     assert node.run(2).successes == (0, None)
     assert node.having(overrides={"counters_frozen": True}).run(1).successes == (None, None)
 
