@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import threading
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -20,6 +19,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.interface import Refused
 from tests.ebpf.rig import Hosts
+from tests.support.socket_thread import socket_thread
 
 PORT = 8080
 DATA = bytes(range(32))
@@ -98,19 +98,15 @@ class Topology(Hosts):
             outer = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IPIP)
             inner = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
 
-        def decapsulate() -> None:
+        def decapsulate(outer: socket.socket) -> None:
             with contextlib.suppress(OSError):
                 while packet := outer.recv(1 << 16):
                     within = IP(packet[20:])
                     del within.payload.chksum  # the client left it to checksum offload
                     inner.sendto(bytes(within), (VIRTUAL[4], 0))
 
-        threading.Thread(target=decapsulate, daemon=True).start()
-        try:
+        with inner, socket_thread(outer, decapsulate):
             yield
-        finally:
-            outer.close()
-            inner.close()
 
     def send(self, family: int, limit_s: float = REPLY_S) -> bytes:
         """Send data from the client to the virtual service and return the bytes that the server reads.

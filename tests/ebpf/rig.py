@@ -22,6 +22,7 @@ from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.wire.rtnetlink import NODAD
 from tests.blocking_plane import BlockingPlane
 from tests.support.network import Network as BaseNetwork
+from tests.support.socket_thread import datagrams, socket_thread
 from tests.support.waiting import wait_until
 
 VIRTUAL = "10.1.0.240"
@@ -120,7 +121,7 @@ class Servers:
         self._network, self._namespace = network, namespace
         self._lock = threading.Lock()
         self._held: list[socket.socket] = []
-        self._listening: list[socket.socket] = []
+        self._threads = contextlib.ExitStack()
         self.addresses = {name: f"10.2.0.{11 + i}" for i, name in enumerate(NAMES)} if addresses is None else addresses
         for name, address in self.addresses.items():
             self.serve(name, Endpoint(address, PORT))
@@ -128,15 +129,12 @@ class Servers:
     def serve(self, name: str, endpoint: Endpoint) -> None:
         family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
         stream = self._network.socket(self._namespace, socket.SOCK_STREAM, family)
-        stream.settimeout(None)
         stream.bind((endpoint.address, endpoint.port))
         stream.listen(512)
         datagram = self._network.socket(self._namespace, socket.SOCK_DGRAM, family)
-        datagram.settimeout(None)
         datagram.bind((endpoint.address, endpoint.port))
-        self._listening += [stream, datagram]
-        threading.Thread(target=self._accept, args=(stream, name), daemon=True).start()
-        threading.Thread(target=self._echo, args=(datagram, name), daemon=True).start()
+        self._threads.enter_context(socket_thread(stream, self._accept, name))
+        self._threads.enter_context(socket_thread(datagram, self._echo, name))
 
     def _accept(self, stream: socket.socket, name: str) -> None:
         with contextlib.suppress(OSError):
@@ -154,8 +152,7 @@ class Servers:
 
     def _echo(self, datagram: socket.socket, name: str) -> None:
         with contextlib.suppress(OSError):
-            while True:
-                data, peer = datagram.recvfrom(1 << 16)
+            for data, peer in datagrams(datagram):
                 datagram.sendto(f"{name} {peer[0]}\n".encode() + data, peer)
 
     def release(self) -> None:
@@ -167,8 +164,7 @@ class Servers:
 
     def close(self) -> None:
         self.release()
-        for sock in self._listening:
-            sock.close()
+        self._threads.close()
 
 
 class Plane(BlockingPlane):

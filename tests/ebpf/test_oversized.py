@@ -8,7 +8,6 @@ import errno
 import fcntl
 import socket
 import struct
-import threading
 from collections.abc import Iterator, Sequence
 from itertools import count, permutations
 
@@ -34,6 +33,7 @@ from tests.ebpf.rig import (
     Plane,
 )
 from tests.forked import errno_of
+from tests.support.socket_thread import socket_thread
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
@@ -179,20 +179,17 @@ def decapsulating(network: Network, address: str) -> Iterator[None]:
         inner = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
     outer.bind((address, 0))
 
-    def decapsulate() -> None:
+    def decapsulate(outer: socket.socket) -> None:
         with contextlib.suppress(OSError):
             while packet := bytearray(outer.recv(1 << 16)[20:]):
                 if IP(bytes(packet)).frag == 0:
                     packet[26:28] = bytes(2)
                 inner.sendto(packet, (VIRTUAL, 0))
 
-    worker = threading.Thread(target=decapsulate, daemon=True)
-    worker.start()
     try:
-        yield
+        with inner, socket_thread(outer, decapsulate):
+            yield
     finally:
-        outer.close()
-        inner.close()
         with network.inside("servers"), netlink() as ip:
             ip.addr("del", index=index_of(ip, "lo"), address=VIRTUAL, prefixlen=32)
 

@@ -12,7 +12,6 @@ import random
 import shutil
 import socket
 import subprocess
-import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -26,6 +25,7 @@ from relevo.model.service_table import AddServer, AddService, ServerEntry, Servi
 from tests.blocking_plane import BlockingPlane
 from tests.conftest import program
 from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, running
+from tests.support.socket_thread import datagrams, socket_thread
 from tests.support.waiting import wait_until
 from tests.unit.planes.proxy.harness import proxy_process
 
@@ -209,8 +209,7 @@ def answer_queries(sock: socket.socket, address: str) -> None:
     octets = socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
     kind = 28 if ":" in address else 1
     with contextlib.suppress(OSError):
-        while True:
-            query, client = sock.recvfrom(4096)
+        for query, client in datagrams(sock):
             question = query[12 : query.index(0, 12) + 5]
             head = query[:2] + b"\x84\x00\x00\x01\x00\x01\x00\x00\x00\x00"
             record = b"\xc0\x0c" + kind.to_bytes(2, "big") + b"\x00\x01\x00\x00\x00\x3c" + len(octets).to_bytes(2, "big") + octets
@@ -219,17 +218,13 @@ def answer_queries(sock: socket.socket, address: str) -> None:
 
 @pytest.fixture(scope="module")
 def name_servers(network: Network) -> Iterator[None]:
-    opened = []
-    for family, addresses in SERVERS.items():
-        for address in addresses:
-            sock = network.socket("servers", socket.SOCK_DGRAM, socket.AF_INET6 if family == 6 else socket.AF_INET)
-            sock.settimeout(None)
-            sock.bind((address, PORTS[DNS]))
-            threading.Thread(target=answer_queries, args=(sock, address), daemon=True).start()
-            opened.append(sock)
-    yield
-    for sock in opened:
-        sock.close()
+    with contextlib.ExitStack() as threads:
+        for family, addresses in SERVERS.items():
+            for address in addresses:
+                sock = network.socket("servers", socket.SOCK_DGRAM, socket.AF_INET6 if family == 6 else socket.AF_INET)
+                sock.bind((address, PORTS[DNS]))
+                threads.enter_context(socket_thread(sock, answer_queries, address))
+        yield
 
 
 @families
