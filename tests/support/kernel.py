@@ -201,5 +201,5 @@ def _registers(directory: Path, prefix: str = "") -> list[str]:
     """Build the workaround for recent CPUs (``registers.c``); return the LD_PRELOAD setting that loads it."""
     library = directory / "registers.so"
     compiler = [sys.executable, "-m", "ziglang", "cc", "-shared", "-fPIC", "-O2", "-o", str(library)]
-    built = subprocess.run([*compiler, str(Path(__file__).with_name("registers.c"))], capture_output=True, check=False)
+    built = subprocess.run([*compiler, str(ROOT / "tests/uml/registers.c")], capture_output=True, check=False)
     return [f"LD_PRELOAD={prefix}{library}"] if built.returncode == 0 else []
