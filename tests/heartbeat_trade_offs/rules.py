@@ -1,4 +1,4 @@
-"""The trade-offs of docs/guides/failover-and-split-brain.md. Each yields the costs that it allows, and when they may occur."""
+"""The trade-offs of docs/reference/failover-rules.md. Each yields the costs that it allows, and when they may occur."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@
     network     two switches and a trunk, with fault injection
     clients     probes the VIPs, and holds TCP connections to them
     real_pair   runs a scenario with two daemons in network namespaces
-    compare     compares two runs, and applies the trade-offs that docs/guides/failover-and-split-brain.md states
+    compare     compares two runs, and applies the trade-offs that docs/reference/failover-rules.md states
     run_seeds   runs scenarios in parallel
 
 ``python -m tests.interop.heartbeat_differential --seeds 0-99`` takes about 12 minutes. It requires root.
