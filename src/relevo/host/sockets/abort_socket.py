@@ -22,15 +22,15 @@ _REPLY: Final = struct.Struct("!xB42x8s")
 
 
 def abort_socket(local: Endpoint, remote: Endpoint) -> bool:
-    """Abort a connection; return whether it existed. ``OSError`` on failure, as without CONFIG_INET_DIAG_DESTROY."""
-    try:
-        replies = request_once(_NETLINK_SOCK_DIAG, _request, _GET, local, remote, _ANY_COOKIE)
-        state, cookie = _REPLY.unpack_from(replies[0].payload)
-        # Without a connection, the kernel finds the listening socket. The cookie restricts the request to the socket just seen.
-        if state != _LISTENING:
-            request_once(_NETLINK_SOCK_DIAG, _request, _DESTROY, local, remote, cookie)
-    except FileNotFoundError:
-        return False
+    """Abort a connection; return false if only its listening socket exists.
+
+    Raise ``OSError`` on failure. ENOENT is one, because it means either that no socket exists or that the kernel lacks tcp_diag.
+    """
+    replies = request_once(_NETLINK_SOCK_DIAG, _request, _GET, local, remote, _ANY_COOKIE)
+    state, cookie = _REPLY.unpack_from(replies[0].payload)
+    # Without a connection, the kernel finds the listening socket. The cookie restricts the request to the socket just seen.
+    if state != _LISTENING:
+        request_once(_NETLINK_SOCK_DIAG, _request, _DESTROY, local, remote, cookie)
     return bool(state != _LISTENING)
 
 
