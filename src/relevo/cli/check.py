@@ -40,7 +40,9 @@ COUNTABLE_SEVERITIES: Final = (Severity.NOTE, Severity.WARNING, Severity.ERROR)
 @click.option("-j", "--json", "as_json", is_flag=True, help="Print the diagnostics as JSON.")
 @click.option("--sarif", "as_sarif", is_flag=True, help="Print the diagnostics as SARIF 2.1.0, for GitHub, GitLab and editors.")
 @click.option(
-    "--strict", is_flag=True, help="Also fail on notes, except those about lvs_sync_daemon and migration from keepalived."
+    "--strict",
+    is_flag=True,
+    help="Also fail on notes, except those about lvs_sync_daemon, an untested firewall and migration from keepalived.",
 )
 @click.option(
     "--offline", is_flag=True, help="Skip the checks that depend on this host: interfaces, addresses, files and the data plane."
@@ -69,6 +71,7 @@ def check(
     compiled = compile_or_exit(file, config_id, positions)
     plane = compiled.configuration.global_defs.plane
     migration_results = []
+    notices = []
     if not offline:
         from relevo.compat.keepalived.migration_checks import migration_diagnostics
         from relevo.daemon.config.check_host import Preflight  # imports sockets and netlink, which --offline does not need
@@ -76,9 +79,10 @@ def check(
         preflight = Preflight(compiled, positions, file)
         preflight.run()
         plane = preflight.plane
+        notices += preflight.notices
         migration_results = list(migration_diagnostics(compiled.configuration, file, config_id))
     blockers = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is not Severity.NOTE]
-    notices = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is Severity.NOTE]
+    notices += [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is Severity.NOTE]
     for model_diagnostic in *likely_mistakes(compiled.configuration, positions, plane), *blockers:
         model_diagnostic.add_to(compiled.diagnostics, positions, file)
     compiled.diagnostics.release_likely_mistakes()

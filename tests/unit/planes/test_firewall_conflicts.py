@@ -7,11 +7,14 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from click.testing import CliRunner
 
+from relevo.cli.check import check
 from relevo.config import compile_text
 from relevo.daemon.config.check_host import HostChecks
 from relevo.daemon.firewall_monitor import FirewallMonitor
 from relevo.fsm.reporting import ClearProblem
+from relevo.host import libc
 from relevo.model import Endpoint
 from relevo.model.path_check import PathResult, PathStatus
 from relevo.model.problem_kinds import Kind, Level
@@ -21,6 +24,8 @@ from relevo.planes.firewall_conflicts import Effect, find_conflicts
 from relevo.planes.host_readiness import evaluate_host
 from relevo.probes import path_check
 from tests.conftest import program, shell
+from tests.forked import in_child
+from tests.unit.daemon.config.check_command import HEAD, SERVICE
 
 DNAT = "-j DNAT --to-destination 172.17.0.2:8000"
 DOCKER = "-A PREROUTING -m addrtype --dst-type LOCAL -j OWN; -A OWN -i docker0 -j RETURN; -A OWN ! -i docker0"
@@ -202,12 +207,35 @@ def test_check_names_the_rule_or_the_services_that_it_has_skipped(monkeypatch):
     def messages():
         checks = HostChecks(configured(head="global_defs {\ndata_plane proxy\n}"), ())
         checks.run()
-        return "\n".join(each.message for each in (*checks.diagnostics, *checks.mistakes))
+        return "\n".join(each.message for each in (*checks.notices, *checks.mistakes))
 
     nft_dnat("jump own")
     assert "TCP 10.0.0.9:80: rule 1 of chain own" in messages()
     monkeypatch.setattr(firewall_conflicts, "TIME_LIMIT_S", -1)
     assert "too many rules to test them for TCP 10.0.0.9:80" in messages()
+
+
+def strict_check(tmp_path):
+    file = tmp_path / "test.conf"
+    file.write_text(HEAD % "" + SERVICE % (80, "NAT", 80, "TCP_CHECK {\n}"))
+    result = CliRunner().invoke(check, ["--strict", str(file)])
+    return result.exit_code, result.stderr
+
+
+def test_strict_check_passes_without_the_permission_to_read_the_firewall(tmp_path):
+    def without_capabilities():
+        libc.keep_capabilities(frozenset())
+        return strict_check(tmp_path)
+
+    shell("ip address add 192.0.2.1/24 dev eth0")
+    assert in_child(without_capabilities) == (0, "")
+
+
+def test_strict_check_passes_with_a_note_if_the_firewall_is_too_large(tmp_path, monkeypatch):
+    shell("ip address add 192.0.2.1/24 dev eth0")
+    monkeypatch.setattr(firewall_conflicts, "TIME_LIMIT_S", -1)
+    status, notes = strict_check(tmp_path)
+    assert (status, "too many rules" in notes) == (0, True)
 
 
 def test_check_warns_only_about_a_remote_nat_server_in_the_subnet_of_the_vip():

@@ -39,6 +39,7 @@ class Preflight:
 
     def __init__(self, compiled: Compiled, positions: PositionIndex, file: str) -> None:
         self._compiled, self._positions, self._file = compiled, positions, file
+        self.notices: list[ModelDiagnostic] = []  # the caller adds these after it has computed its exit status
         self.plane = compiled.configuration.global_defs.plane  # after ``run``, the data plane that "auto" selects on this host
 
     def run(self, *, as_keepalived: bool = False) -> None:
@@ -47,6 +48,7 @@ class Preflight:
         checks = HostChecks(model, list_references.sync_path(model, self._positions), as_keepalived=as_keepalived)
         checks.run()
         self.plane = checks.plane
+        self.notices = checks.notices
         for diagnostic in *checks.diagnostics, *checks.mistakes:
             diagnostic.add_to(self._compiled.diagnostics, self._positions, self._file)
 
@@ -59,6 +61,7 @@ class HostChecks:
         self._as_keepalived = as_keepalived
         self.diagnostics: list[ModelDiagnostic] = []
         self.mistakes: list[ModelDiagnostic] = []  # ``keepalived -t``, and so ``reload_check_config``, accepts these
+        self.notices: list[ModelDiagnostic] = []  # these are no fault of the file, so ``--strict`` accepts them
         self.plane = model.global_defs.plane  # after the checks, the data plane that "auto" selects on this host
         self._sync_path = sync_path
 
@@ -286,7 +289,8 @@ class HostChecks:
             message, path = f"{conflict.key}: {conflict.message}", ("virtual_server", conflict.service.name)
             self.mistakes.append(ModelDiagnostic(Severity.WARNING, message, conflict.hint, path))
         if unchecked:
-            self._add(Severity.NOTE, unchecked, "inspect its DNAT and forward rules yourself", "global_defs", "data_plane")
+            hint = "inspect its DNAT and forward rules yourself"
+            self.notices.append(ModelDiagnostic(Severity.NOTE, unchecked, hint, ("global_defs", "data_plane"), "data_plane"))
 
     def _check_nat_subnets(self) -> None:
         """Warn about remote NAT servers on the same subnet as their VIP, whose replies bypass the director."""

@@ -60,6 +60,8 @@ def _dump(encode: Callable[[int], bytes]) -> list[Message]:
     try:
         return request_once(NETFILTER, encode)
     except OSError as error:
+        if error.errno == errno.EPERM:  # the callers expect the same exception as from legacy iptables
+            raise PermissionError(error.errno, error.strerror) from error
         if error.errno not in _NO_NFTABLES:
             raise
     return []

@@ -42,7 +42,7 @@ P = ParamSpec("P")
 
 
 class NetlinkError(OSError):
-    """The kernel replied with an error number."""
+    """The kernel replied with an error number. Test ``errno``: a handler of ``PermissionError`` does not catch this class."""
 
     def __init__(self, number: int) -> None:
         super().__init__(number, os.strerror(number))
