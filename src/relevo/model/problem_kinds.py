@@ -348,7 +348,7 @@ def mails_to(recipient: str) -> str:
 
 
 class IncidentKind(enum.StrEnum):
-    """The type of a one-off incident. ``why_transient`` explains why it does not leave a lasting problem."""
+    """The type of a one-off incident. ``transient_reason`` explains why it does not leave a lasting problem."""
 
     transient_reason: str
 

@@ -1,6 +1,6 @@
 """The heartbeat channel of a simulated host: UDP datagrams between the nodes listed in ``directors``.
 
-``HeartbeatChannel`` drives a real ``HeartbeatMachine`` like ``relevo.daemon.vrrp.heartbeat_io``, but uses the simulated LAN
+``HeartbeatChannel`` drives a real ``HeartbeatMachine`` like ``relevo.daemon.vrrp.peer_io``, but uses the simulated LAN
 instead of a socket:
 
     _execute ─────────── heartbeat ──▶ _receive    on the peer, which passes it to its ``HeartbeatMachine``
