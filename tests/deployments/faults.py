@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.daemon.balancer.worker import RECONCILE_INTERVAL_S
+from relevo.node.vrrp.address_conflicts import EXPIRY_S
 from relevo.wire.tcp import ACK, SYN
 from tests.deployments import events
 from tests.deployments.machine import mac_address
@@ -175,10 +176,11 @@ def reboot_in_maintenance(site: Site, observer: Observer) -> None:
 
 
 def hung_vrrp_process(site: Site, observer: Observer) -> None:
+    """Both nodes have the VIP until the process is replaced. The new master may report that, but the problem must then expire."""
     (pid,) = (worker.pid for worker in site.master().daemon.snapshot().workers if worker.role == "director")
     backup = site.nodes[1].machine.address
     observer.close_sessions()
-    with observer.step("the VRRP process hangs", detection_s=0.0, observe_s=WATCHDOG_S):
+    with observer.step("the VRRP process hangs", detection_s=0.0, observe_s=WATCHDOG_S + EXPIRY_S):
         os.kill(pid, signal.SIGSTOP)
         wait_until(lambda: f"via {backup} " in site.router.host.ip("route"), WATCHDOG_S, "the VIP moves to the backup")
         observer.open_sessions()
