@@ -45,7 +45,7 @@ def test_transfers_survive_failover_between_data_planes_and_keepalived(ran: Comm
 @pytest.mark.uml(*PYTEST, "tests/netns/test_maintenance.py", "-k", "ipvs")
 def test_drain_waits_until_a_server_is_idle_and_rolling_maintenance_fails_no_request(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
-    assert "3 passed" in ran.output, ran.output[-6000:]
+    assert "4 passed" in ran.output, ran.output[-6000:]
 
 
 @pytest.mark.full
