@@ -15,8 +15,10 @@ from relevo.daemon.balancer.worker import RECONCILE_INTERVAL_S
 from relevo.node.vrrp.address_conflicts import EXPIRY_S
 from relevo.wire.tcp import ACK, SYN
 from tests.deployments import events
+from tests.deployments.clients import Activity, SessionKind
 from tests.deployments.machine import mac_address
 from tests.deployments.observer import Observer
+from tests.deployments.protocols import Http
 from tests.deployments.rules import STATUS_LIMIT_S
 from tests.deployments.servers import Nginx
 from tests.deployments.site import CLIENTS, MASTER_DOWN_S, Node, Site
@@ -28,6 +30,8 @@ TABLE_ENTRIES: Final = 120_000
 FILLING_CLIENTS: Final = (251, 252, 253)
 GARP_DELAY_S: Final = 5.0
 """The time after which a new master repeats its gratuitous ARP."""
+SLOW_LISTING_S: Final = 0.1
+"""The time for which a busy master delays the last connections of a handover."""
 WATCHDOG_S: Final = 11.0
 """The time in which the daemon replaces a stopped worker."""
 
@@ -208,6 +212,28 @@ def large_table(site: Site, observer: Observer) -> None:
         threading.Thread(target=master.daemon.command, args=("connections", "--server", server.address), daemon=True).start()
     with observer.step("a server exits during the listing", detection_s=site.refusal_s, may_end=[server.address]):
         server.kill()
+
+
+def sessions_during_handover(site: Site, observer: Observer) -> None:
+    """Sessions open after the master has sent its table. Their servers' segments reach the new master before their entries."""
+    master, backup = (node.daemon for node in site.nodes)
+    (balancer,) = (worker.pid for worker in master.snapshot().workers if worker.role == "balancer")
+    takeovers = backup.log().count("setting VIPs")
+    observer.close_sessions()
+    site.sessions = (SessionKind("reader", Activity.READS, Http.watch),)
+    with observer.step("the master stops while sessions open"):
+        master.process.terminate()
+        wait_until(lambda: "sent 0 priority" in master.log(), LIMIT_S, "the master has sent its table", interval_s=0.02)
+        os.kill(balancer, signal.SIGSTOP)
+        if site.plane == "ipvs":  # otherwise the kernel would send the sessions, whenever other clients fill its buffer
+            master.host.set_sysctls({"ipv4/vs/sync_threshold": "49 50"})
+        observer.open_sessions()
+        wait_until(lambda: backup.log().count("setting VIPs") > takeovers, LIMIT_S, "the backup takes over", interval_s=0.02)
+        for server in site.servers:
+            server.notify_readers()
+        time.sleep(SLOW_LISTING_S)
+        os.kill(balancer, signal.SIGCONT)
+        master.process.wait(LIMIT_S)
 
 
 def mass_reset(site: Site, observer: Observer) -> None:

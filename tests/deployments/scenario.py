@@ -118,4 +118,5 @@ FAULT_SCENARIOS: Final = (
     *_with_fault("redis", "full_writer_beside_outdated_primary"),
     *_with_fault("redis", "isolated_backup"),
     *_with_fault("haproxy", "hung_vrrp_process"),
+    *_with_fault("nat", "sessions_during_handover", "sync", planes=("ipvs", "ebpf")),
 )

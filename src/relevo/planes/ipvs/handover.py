@@ -37,6 +37,8 @@ MIN_ENTRY_SHARE: Final = 0.9
 """A node with a smaller share of the master's entries lacks the table. The kernel sends no UDP flow with a single datagram."""
 LISTEN_PAUSE_S: Final = 0.2
 """The pause after a peer's message was seen. Only its arrival matters here: the kernel's daemon imports it."""
+UNTRANSLATED_S: Final = 1.0
+"""How long a new master drops the untranslated segments of NAT servers. Direct connections to them pause for as long."""
 
 
 class _Interface(NamedTuple):
@@ -69,6 +71,7 @@ class Handover:
         self._responses: set[Kind] = set()  # to the last query
         # Receiving.
         self._received_at = -math.inf
+        self._forwards_untranslated_at = -math.inf
         self._request: TableRequest | None = None
         self._filtering = asyncio.Lock()
         self._endpoints = Endpoints()
@@ -90,6 +93,7 @@ class Handover:
                 self._filters = dict.fromkeys(_interfaces(task))
             if self._transitions.is_takeover(task):
                 self.sender.take_over(task.masters)
+                self._forwards_untranslated_at = now + UNTRANSLATED_S
             if self._transitions.update(task, now) and previous is not None:
                 self._released_at = now
                 self.sender.release(task, previous.masters - task.masters)
@@ -198,17 +202,24 @@ class Handover:
 
     async def _update_filters(self) -> None:
         async with self._filtering:
-            phase = self._transitions.phase(time.monotonic())
-            if self._timer is not None:
-                self._timer.cancel()
-            if phase is Phase.TRANSFER:
-                ends_at = self._transitions.transfer_ends_at
-                self._timer = asyncio.get_running_loop().call_at(ends_at, lambda: self._spawn(self._update_filters()))
+            now = time.monotonic()
+            self._schedule_update(now)
+            phase = self._transitions.phase(now)
             wanted: set[_Interface] = set()
             if self._task is not None and phase is not Phase.STEADY and self._endpoints.services:
                 wanted = _interfaces(self._task)
+            endpoints = self._endpoints
+            if self._task is not None and self._task.masters and now >= self._forwards_untranslated_at:
+                endpoints = endpoints._replace(untranslated=frozenset())
             for interface in self._filters.keys() | wanted:
-                await self._set_filter(interface, self._endpoints if interface in wanted else None)
+                await self._set_filter(interface, endpoints if interface in wanted else None)
+
+    def _schedule_update(self, now: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        changes = [at for at in (self._transitions.transfer_ends_at, self._forwards_untranslated_at) if at > now]
+        if changes and self._task is not None:
+            self._timer = asyncio.get_running_loop().call_at(min(changes), lambda: self._spawn(self._update_filters()))
 
     async def _set_filter(self, interface: _Interface, endpoints: Endpoints | None) -> None:
         try:

@@ -106,11 +106,11 @@ def replace_filter(sequence: int, index: int, priority: int, program: int, name:
     return message(NEW_FILTER, ACKED_REQUEST | CREATE | REPLACE, sequence, body)
 
 
-def replace_classic_filter(sequence: int, index: int, hook: int, code: bytes) -> bytes:
-    """Return the request that attaches a classic BPF program at ``INGRESS`` or ``EGRESS``, replacing a previous one."""
+def replace_classic_filter(sequence: int, index: int, hook: int, handle: int, code: bytes) -> bytes:
+    """Return the request that attaches a classic BPF program at ``INGRESS`` or ``EGRESS``, replacing one with this handle."""
     options = attribute(_TCA_BPF_OPS_LEN, struct.pack("=H", len(code) // _INSTRUCTION_BYTES)) + attribute(_TCA_BPF_OPS, code)
     options += u32(_TCA_BPF_FLAGS, _DIRECT_ACTION)
-    body = _head(index, PRIORITY, _HANDLE, hook) + text(_TCA_KIND, "bpf") + nested(_TCA_OPTIONS, options)
+    body = _head(index, PRIORITY, handle, hook) + text(_TCA_KIND, "bpf") + nested(_TCA_OPTIONS, options)
     return message(NEW_FILTER, ACKED_REQUEST | CREATE | REPLACE, sequence, body)
 
 
