@@ -135,6 +135,17 @@ async def test_untranslated_segments_pass_before_resets_do_after_each_takeover(m
     assert is_forwarded()
 
 
+async def test_filters_are_not_updated_while_nothing_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    handover = Handover(print, AsyncMock())
+    await handover.configure(SyncTask(roles=frozenset({SyncRole.BACKUP}), interface="eth0", sync_id=1))
+    phase = Mock()
+    monkeypatch.setattr(sync_transitions.Transitions, "phase", phase)
+    for _ in range(10):  # iterations of the event loop
+        await asyncio.sleep(0)
+    assert not phase.called
+    await handover.configure(None)
+
+
 async def receive_entries(peer: socket.socket) -> int:
     """Return the number of entries in the next message that is not a notice."""
     while True:
