@@ -54,7 +54,7 @@ GROUPS: Final = (
     Group("packets", ("tests/uml/test_packets_vs_ipvs.py",), processes=2, parts=2),
     Group("plane-changes", ("tests/uml/test_plane_changes.py",)),
     Group("ipvs", ("tests/uml",), parts=2),
-    Group("oldest-kernel", ("tests/uml/test_oldest_kernel.py",)),
+    Group("oldest-kernel", ("tests/uml/test_oldest_kernel.py",), parts=2),
     Group("system", ("tests/system",), reads=MANUAL),
     Group("linux", ("tests/platforms/test_kernels.py",), variants=PLATFORMS),
     Group("process-events", ("tests/platforms/test_process_events.py",)),

@@ -19,7 +19,10 @@ TESTS = (
     "tests/conformance/test_ebpf_local_servers.py",
     f"--ignore={TABLE_GROWTH}",
 )
-PARTS = {"1": ("--part=1/2", *TESTS), "2": ("--part=2/2", *TESTS), "table-growth": (TABLE_GROWTH,)}
+PART_COUNT = 4
+"""Each part must finish within the time limit of one kernel."""
+PARTS = {str(part): (f"--part={part}/{PART_COUNT}", *TESTS) for part in range(1, PART_COUNT + 1)}
+PARTS["table-growth"] = (TABLE_GROWTH,)
 
 
 @pytest.mark.uml(sys.executable, "-m", "relevo", "doctor", "--load")
