@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
@@ -20,6 +21,7 @@ pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 PROPERTIES = "org.freedesktop.DBus.Properties"
 VRRP = f"{ROOT}/Vrrp"
 PLAIN, VMAC, IPV6, DELETED, ADDED = (f"Instance/v_0/{rest}" for rest in ("51/IPv4", "52/IPv4", "51/IPv6", "54/IPv4", "55/IPv4"))
+STARTING_STATES = ("0", "1", "2")  # INIT, BACKUP and MASTER
 
 GLOBALS = "global_defs {\nenable_dbus\nvrrp_garp_master_delay 0\n}\n"
 KEPT = instance("plain", 51, "10.9.0.51/24", "track_file {\nfault\n}") + instance("six", 51, "fe80::51/64")
@@ -98,10 +100,13 @@ def observe(directory: Path, command: tuple[str, ...]) -> dict[str, Any]:
         seen["objects after the reload"] = dict(objects(host))
         daemon.terminate()
         host.wait_for_signal("Vrrp", "VrrpStopped")
-        seen["signals"] = {path: host.signals(path) for path in ("Vrrp", PLAIN, VMAC, IPV6, DELETED, ADDED)}
+        seen["signals"] = {path: host.signals(path) for path in ("Vrrp", ADDED)}
+        seen["signals at the start"] = {}
         for path in (PLAIN, VMAC, IPV6, DELETED):
-            if seen["signals"][path][0] == "2":  # on a busy host, an instance leaves BACKUP before the daemon has connected
-                seen["signals"][path].insert(0, "1")
+            signals = host.signals(path)
+            at_start = list(takewhile(lambda state: state in STARTING_STATES, signals))
+            seen["signals at the start"][path] = at_start
+            seen["signals"][path] = signals[len(at_start) :]
         return seen
 
 
@@ -111,5 +116,10 @@ def test_objects_properties_methods_and_signals_match_keepalived(tmp_path: Path)
     with ThreadPoolExecutor() as pool:
         theirs, ours = pool.map(observe, (tmp_path / name for name in commands), commands.values())
     assert f"properties of {ROOT}/{VMAC}" in theirs["objects"]
+    # Each daemon first reports the state that an instance has when the connection to the bus opens. keepalived connects in a
+    # separate thread, so its first signals differ from run to run: they can include INIT, omit BACKUP, or repeat a state.
+    for path, states in theirs.pop("signals at the start").items():
+        assert states[-1] == "2", path
+        assert ours["signals at the start"][path] in (["1", "2"], ["2"]), path
     for aspect in theirs:
         assert ours[aspect] == theirs[aspect], aspect
