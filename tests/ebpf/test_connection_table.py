@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from scapy.layers.inet import TCP
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.service_table import AddServer, Connection, ConnectionFilter, DeleteServer, Flow, TraceDecision
+from relevo.model.service_table import Connection, ConnectionFilter, DeleteServer, Flow, TraceDecision
 from relevo.planes.ebpf.connections import count_connections, drop_connections, list_connections
 from relevo.planes.ebpf.layout import BUCKET_SLOTS, TcpState, port_to_network
 from relevo.planes.ebpf.layout import ConnectionFlag as Flag
@@ -28,6 +28,7 @@ from tests.ebpf.packets import (
     from_server,
     ip,
     local_port,
+    reuse_server_slot,
     server,
     syn,
 )
@@ -92,19 +93,6 @@ def test_entry_with_the_same_hash_is_found_only_if_every_field_matches(director:
                 **{name: director.number(key, SECOND[family]) if name == "server" else getattr(entry, name) ^ 2}
             ), name
     assert is_found()
-
-
-def reuse_server_slot(director: Director, key: ServiceKey) -> None:
-    """Remove a service's only server, and add one with the same address and port in the same slot, as a later generation."""
-    number, entry = director.number(key), server(SERVER[4])
-    slots = range(1, director.instance.maps["servers"].max_entries)
-    others = [replace(entry, endpoint=Endpoint(SECOND[4], port)) for port in slots]
-    director.apply(DeleteServer(key, entry.endpoint), *(AddServer(key, other) for other in others))
-    _, in_slot, _ = director.table.server_numbers()[number]
-    others.remove(in_slot)
-    director.apply(DeleteServer(key, in_slot.endpoint), AddServer(key, entry))
-    director.apply(*(DeleteServer(key, other.endpoint) for other in others))
-    assert director.number(key) == number
 
 
 def test_connection_does_not_belong_to_the_next_server_in_its_slot(director: Director) -> None:

@@ -11,10 +11,11 @@ from typing import Any
 
 import pytest
 
+from relevo.errors import PlaneError
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
-from relevo.planes.ebpf import syscall
-from relevo.planes.ebpf.loader import resize_maps
+from relevo.planes.ebpf import netfilter, syscall
+from relevo.planes.ebpf.loader import load_or_adopt, resize_maps
 from relevo.planes.ebpf.loader.map_sizes import Sizes
 from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
 
@@ -87,3 +88,22 @@ def test_maps_grow_and_keep_connections_and_counters(network: Network, monkeypat
         assert all(map(echoes, clients))
         assert [state.servers[0].active for state in plane.observe() if state.service.key == key(1589)] == [2]
         assert sorted(file.name.partition("-")[0] for file in plane.path.iterdir()) == ["links", "maps", "programs", "segments"]
+
+
+@pytest.mark.full
+def test_maps_grow_on_a_kernel_that_rejects_the_netfilter_program(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    objects = load_or_adopt.read_objects()
+    load_object = load_or_adopt._load_object
+
+    def reject_netfilter(name: str, *arguments: Any) -> None:
+        if name == "netfilter":
+            raise PlaneError("this kernel has no netfilter programs")
+        load_object(name, *arguments)
+
+    monkeypatch.setattr(load_or_adopt, "_load_object", reject_netfilter)
+    with running(network, "resize", TINY) as plane:
+        assert not (plane.path / load_or_adopt.build_directory(objects) / netfilter.PROGRAM).exists()
+        plane.plane.prepare_resize(LARGER, (os.geteuid(), os.getegid()))
+        with network.inside("director"):
+            asyncio.run(plane.plane.resize())
+        assert plane.apply(*service(80, "rr"), *service(81, "rr"), *service(82, "mh")) == []

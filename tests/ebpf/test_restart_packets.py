@@ -1,9 +1,11 @@
 """The packets that the programs drop between a stop and the next start."""
 
 import pytest
-from scapy.layers.inet import TCP
+from scapy.layers.inet import TCP, UDP
 
 from relevo.model import Forwarding, Protocol
+from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf.layout import TcpState
 from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,
@@ -18,6 +20,7 @@ from tests.ebpf.packets import (
     from_server,
     ip,
     local_port,
+    reuse_server_slot,
     server,
     syn,
 )
@@ -70,6 +73,26 @@ def test_new_connection_with_the_ports_of_an_entry_passes(director, stop, forwar
         assert reply("A") == SHOT
         assert (director.run(syn())[0] if end == "SYN" else reply("SA")) == PASS
     assert (director.run(syn(flags="A"))[0], reply("A")) == (PASS, PASS)
+
+
+def test_closing_the_connection_of_a_removed_server_does_not_change_the_counts_of_the_next_one(director, stop):
+    key = director.serve()
+    director.insert(key)
+    reuse_server_slot(director, key)
+    stop(NOW + 1)
+    director.run(syn())
+    assert director.connection().state == TcpState.CLOSE
+    assert (director.server(key).active, director.server(key).inactive) == (0, 0)
+
+
+def test_segments_of_a_local_server_are_dropped_but_not_its_datagrams(director, stop):
+    director.insert(director.serve(4, Protocol.TCP, server(LOCAL[4])))
+    director.insert(director.serve(4, Protocol.UDP, server(LOCAL[4])), TcpState.UDP, protocol=Protocol.UDP)
+    stop(NOW + 1)
+    program = director.instance.programs["relevo_tc_egress_stopped"]
+    headers = (TCP(sport=SERVER_PORT, dport=CLIENT_PORT, flags="A"), UDP(sport=SERVER_PORT, dport=CLIENT_PORT))
+    replies = [from_server(ip(LOCAL[4], CLIENT[4]) / header) for header in headers]
+    assert [syscall.test_run(program, bytes(reply)).value for reply in replies] == [SHOT, PASS]
 
 
 @pytest.mark.parametrize(("deadline", "verdict", "remaining"), [(7, SHOT, 7), (NOW, PASS, 0), (0, PASS, 0)])
