@@ -15,6 +15,7 @@ import secrets
 import shutil
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -34,6 +35,8 @@ pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.usefixtures("ebpf"
 LOG = logging.getLogger(__name__)
 HELD = 50
 TIMEOUT_S = 600
+MOVING_S = 0.5
+"""A connection that opens this close to a takeover can have its first packets on both nodes."""
 CONFIGURATION = "/etc/keepalived/keepalived.conf"
 SETTINGS = """
 [ssh_connection]
@@ -49,6 +52,7 @@ class Site:
 
     def __init__(self, directory: Path, network: GuideNetwork, nodes: list[BootedSystem]) -> None:
         self.directory, self.network, self.nodes = directory, network, nodes
+        self.reset_requests: list[float] = []  # the times at which they began
 
     def play(self, package: Path, *options: str, status: int = 0) -> str:
         shutil.copy(package, self.directory / "relevo.deb")
@@ -74,10 +78,19 @@ class Site:
     def wait_until_lb1_is_master(self) -> None:
         wait_until(lambda: [VIP in each for each in self.run("ip address")] == [True, False], 120, "only lb1 has the VIP")
 
+    def takeover_time_of_lb2(self) -> float:
+        journal = self.nodes[1].run("journalctl -u relevo -o short-unix")
+        return float(re.findall(r"^([\d.]+) .*Entering MASTER STATE", journal, re.MULTILINE)[-1])
+
     def request(self) -> None:
-        connection = Connection(self.network, VIP, 80)
-        with connection.socket:
-            connection.echo()
+        began_at = time.time()
+        try:
+            connection = Connection(self.network, VIP, 80)
+            with connection.socket:
+                connection.echo()
+        except ConnectionResetError:
+            self.reset_requests.append(began_at)
+            raise
 
     @contextlib.contextmanager
     def surviving_connections(self) -> Iterator[None]:
@@ -163,7 +176,12 @@ def test_upgrade_from_a_released_package_loses_no_connection_alert_or_override(s
     assert changed_nodes(output, "Install the package") == ["lb2", "lb1"]
     assert changed_nodes(output, "Move the VIP") == ["lb1"]
     assert changed_nodes(output, "Restart the service") == ["lb2"]
-    assert requests.keys() == {"ok"}, requests
+    moved_at = site.takeover_time_of_lb2()
+    resets_s = [began_at - moved_at for began_at in site.reset_requests]
+    # This release does not hand over a connection that is opening when the VIP moves. The client opens one at a time.
+    if commit == "9807ef2" and len(resets_s) == 1 and abs(resets_s[0]) < MOVING_S:
+        del requests["ConnectionResetError"]
+    assert requests.keys() == {"ok"}, (requests, resets_s)
     for snapshot in map(json.loads, site.run("relevo status --json")):
         assert package.name.startswith(f"relevo_{snapshot['version'].replace('.dev', '~dev')}-")
     site.run("relevo status --all | grep 'weight 7'")
@@ -174,4 +192,6 @@ def test_upgrade_from_a_released_package_loses_no_connection_alert_or_override(s
     for sender, old, queued in zip(("192.0.2.1", "192.0.2.2"), before, after, strict=True):
         assert queued[: len(old)] == old
         assert_delivered_once(queued, [email["Message-ID"] for email in emails if sender in email["X-Peer"]])
-    LOG.info("new connections: %s; alerts: %d", dict(requests), sum(map(len, after)))
+    LOG.info(
+        "new connections: %s; resets relative to the takeover: %s; alerts: %d", dict(requests), resets_s, sum(map(len, after))
+    )
