@@ -134,4 +134,7 @@ def _add(ruleset: int, path: Path, access: Access) -> None:
         rule = _PathBeneath(access, descriptor)
         _call(_ADD_RULE, ctypes.c_int(ruleset), ctypes.c_int(_RULE_PATH_BENEATH), ctypes.byref(rule), ctypes.c_uint32(0))
     finally:
-        os.close(descriptor)
+        # A rule belongs to an inode, and procfs creates a new inode after the kernel has evicted a dentry from its cache.
+        # The rule would then no longer apply. An open descriptor prevents the eviction, so it stays open until the exit.
+        if not path.is_relative_to("/proc"):
+            os.close(descriptor)
