@@ -17,6 +17,7 @@ from tests.support.waiting import wait_until
 from tests.unit.web.grafana import QUERIES
 
 MONITORING = Path(__file__).parents[2] / "packaging" / "monitoring"
+PROMETHEUS_API = "http://127.0.0.1:9090/api/v1"
 EXPORTER = """
     keepalived_up keepalived_vrrp_state keepalived_vrrp_excluded_state keepalived_exporter_check_script_status
     keepalived_gratuitous_arp_delay_total keepalived_advertisements_received_total keepalived_advertisements_sent_total
@@ -62,18 +63,20 @@ def test_prometheus_finds_every_series_of_the_dashboard_rules_and_keepalived_exp
     promtool("check", "metrics", stdin=metrics)
     cluster.run_in(master, "prometheus", [*argv, "--web.listen-address=127.0.0.1:9090"], tmp_path / "log")
 
-    def scraped_series() -> set[str]:
+    def is_scrape_stored() -> bool:
+        """Prometheus lists the first names while it still reads a scrape. It stores ``up`` after all other series."""
         try:
-            answer = get(cluster, master, "http://127.0.0.1:9090/api/v1/label/__name__/values")
+            answer = get(cluster, master, f"{PROMETHEUS_API}/query?query=up==1")
         except URLError:
-            return set()
-        return set(json.loads(answer)["data"])
+            return False
+        return bool(json.loads(answer)["data"]["result"])
 
-    wait_until(lambda: "relevo_build_info" in scraped_series(), 60, "Prometheus has scraped the director")
+    wait_until(is_scrape_stored, 60, "Prometheus has scraped the director")
+    scraped = set(json.loads(get(cluster, master, f"{PROMETHEUS_API}/label/__name__/values"))["data"])
     queries = [*QUERIES, (MONITORING / "alerts.yml").read_text()]
     wanted = {name for expression in queries for name in re.findall(r"\brelevo_\w+", expression)}
     described = set(re.findall(r"^# TYPE (\S+)", metrics.decode(), re.MULTILINE))
     assert len(wanted) > 10
     assert wanted - described == set()
     assert set(EXPORTER.split()) - described == set()
-    assert {name for name in wanted if f"\n{name}{{" in metrics.decode()} <= scraped_series()
+    assert {name for name in wanted if f"\n{name}{{" in metrics.decode()} <= scraped
