@@ -126,15 +126,15 @@ class Soak:
                 name: stack.enter_context(Prober(rig.client, service, PROBE_S).running()) for name, service in SERVICES.items()
             }
             self._inject_faults(rig, current)
-            found = self._settle(rig)
+            deviations = self._settle(rig)
             time.sleep(2 * PROBE_S)
-        if found:
-            return found
         for name, seen in probes.items():
             gap_s = seen.longest_gap_s()
             self.report.longest_gap_s = max(self.report.longest_gap_s, gap_s)
             if gap_s > invariants.longest_gap_s(current):
                 found.append(f"{name} without a response for {gap_s:.1f} s")
+        if deviations:  # the remaining checks need a cluster that has recovered
+            return deviations + found
         for lost in rig.lost():
             self.report.lost += 1
             if not invariants.may_lose(current, self.plane, lost):
