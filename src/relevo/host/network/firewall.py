@@ -18,6 +18,7 @@ from relevo.host.network import iptables
 from relevo.host.network.netlink import NETFILTER, NetlinkSocket, dump_or_empty
 from relevo.wire.firewall import legacy_rules, nftables, nftables_rules
 from relevo.wire.firewall.evaluate import (
+    NEW,
     Action,
     Answer,
     BaseChain,
@@ -90,6 +91,15 @@ class Ruleset:
         decisions = (deciding_rule(chain, packet, Action.SNAT) for chain in self._nat_chains(packet.version, Hook.POSTROUTING))
         return next(filter(None, decisions), None)
 
+    def possible_snat(self, version: int) -> list[Rule]:
+        """Return all rules of other programs that may replace the source of some leaving packet."""
+        unknown = Packet(
+            version, protocol=None, source=None, source_port=None, destination=None, destination_port=None, state=NEW
+        )
+        packet = unknown._replace(input=None, output=None, is_from_host=None, is_to_host=None)
+        chains = (chain for chain in self._nat_chains(version, Hook.POSTROUTING) if not chain.table.startswith(_OWN_PREFIX))
+        return [rule for chain in chains for rule in possible_rules(chain, packet, Action.SNAT)]
+
     def has_chains(self, version: int) -> bool:
         """Whether the packets of an IP version pass any chain. It raises the same errors as the methods above."""
         return bool(self._base_chains(version))
@@ -122,15 +132,6 @@ class Ruleset:
         if has_unreadable_tables():
             return True
         return not _INBOUND.isdisjoint(legacy_hooks("raw", "mangle", "filter"))
-
-    def snat_sources(self) -> list[nftables.Source | None]:
-        """Return the source network of each rule in the source NAT chains of other programs; ``None`` where it has none."""
-        sources: list[nftables.Source | None] = []
-        for chain in self._readable_chains:
-            if Hook.POSTROUTING in nftables.hooks_in_use([chain]) and not _is_own_chain(chain):
-                sources += map(nftables.source_of, dump_or_empty(NETFILTER, functools.partial(nftables.list_rules, chain)))
-        with contextlib.closing(iptables.LegacyIptables()) as legacy:
-            return sources + legacy.sources("nat", Hook.POSTROUTING)
 
     @functools.cached_property
     def _readable_chains(self) -> list[Message]:

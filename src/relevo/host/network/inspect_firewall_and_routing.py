@@ -1,7 +1,7 @@
 """Inspects how this host treats forwarded packets: firewall, policy routing, IPsec, forwarding.
 
 ``survey_host_network`` returns a ``HostNetworkSurvey``, from which ``planes.host_compatibility`` derives the incompatibilities of
-each data plane. The survey changes nothing and evaluates no rule: it only checks whether the firewall has rules at a hook.
+each data plane. The survey changes nothing. It only finds which kinds of rules exist, and not what they do to a service.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import msgspec
 from relevo.host.network.firewall import Ruleset, legacy_hooks
 from relevo.host.network.netlink import ROUTE, XFRM, dump_or_empty
 from relevo.wire.firewall import nftables
-from relevo.wire.firewall.nftables import Source
+from relevo.wire.firewall.evaluate import Source
 from relevo.wire.netlink import Message, rtnetlink, rtnetlink_rules, traffic_control, xfrm
 
 DOCKER_BRIDGE: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}")
@@ -67,7 +67,7 @@ def survey_host_network() -> HostNetworkSurvey:
     routing_rules = _routing_rules(ipv6=False) + _routing_rules(ipv6=True)
     return HostNetworkSurvey(
         filters_forwarded=nftables.FORWARD in hooks,
-        translates_sources=not _are_docker_networks(ruleset.snat_sources(), addresses),
+        translates_sources=_translates_sources(ruleset, addresses),
         tc_filter_interfaces=_interfaces_with_tc_filters(addresses),
         uses_nfqueue=bool(_read("/proc/thread-self/net/netfilter/nfnetlink_queue")),  # a line for each queue that a program reads
         routes_by_mark=any(map(rtnetlink_rules.matches_on_mark, routing_rules)),
@@ -79,6 +79,16 @@ def survey_host_network() -> HostNetworkSurvey:
         forwards_ipv6=_read("/proc/sys/net/ipv6/conf/all/forwarding").strip() != "0",
         vrfs=tuple(link.name for link in links if link.kind == "vrf"),
     )
+
+
+def _translates_sources(ruleset: Ruleset, addresses: Sequence[rtnetlink.Address]) -> bool:
+    try:
+        sources = [rule.source() for version in (4, 6) for rule in ruleset.possible_snat(version)]
+    except PermissionError:
+        return False
+    except OSError:  # the rules are too large, or have just changed
+        return True
+    return not _are_docker_networks(sources, addresses)
 
 
 def _are_docker_networks(sources: Sequence[Source | None], addresses: Sequence[rtnetlink.Address]) -> bool:

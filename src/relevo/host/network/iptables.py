@@ -20,8 +20,7 @@ from ctypes import CDLL, addressof, byref, c_uint32, create_string_buffer, get_e
 from pathlib import Path
 from typing import Final
 
-from relevo.wire.firewall.nftables import Source
-from relevo.wire.firewall.xtables import INVERT_SOURCE, Info, Table
+from relevo.wire.firewall.xtables import Info, Table
 
 LOCK_FILE: Final = "/run/xtables.lock"
 LOCK_TIMEOUT_S: Final = 1.0
@@ -64,10 +63,6 @@ class LegacyIptables:
                 info = _info(version, table)
                 hooks.update(hook for hook in info.hooks() if info.rules_at(hook))
         return hooks
-
-    def sources(self, table: str, hook: int) -> list[Source | None]:
-        """Return the source network that each rule at a hook matches; ``None`` where it cannot be determined."""
-        return [source for version in self.versions_with(table) for source in _sources(version, table, hook)]
 
     def versions_with(self, table: str) -> list[int]:
         """Return the IP versions that have a table. Querying any other version for it would make the kernel create the table."""
@@ -157,15 +152,3 @@ def _getsockopt(version: int, option: int, request: bytes, extra_bytes: int = 0)
 
 def _info(version: int, table: str) -> Info:
     return Info.from_buffer_copy(_getsockopt(version, _GET_INFO, bytes(Info(name=table.encode()))))
-
-
-def _sources(version: int, name: str, hook: int) -> Iterator[Source | None]:
-    try:
-        table = read_table(version, name)
-    except PermissionError:
-        return
-    except OSError:  # the table has changed meanwhile
-        yield None
-        return
-    for _, (header, _, _) in table.entries(table.info.rules_at(hook)):
-        yield None if header.invflags & INVERT_SOURCE else Source(bytes(header.src), bytes(header.smsk))

@@ -111,9 +111,18 @@ UNKNOWN_EFFECT: Final = Verdict(Action.UNKNOWN)
 REJECT: Final = Verdict(Action.DROP, is_reject=True)
 
 
+class Source(NamedTuple):
+    """The source prefix that a firewall rule matches. Both fields have 4 bytes, or both have 16."""
+
+    address: bytes
+    mask: bytes
+
+
 class Rule(NamedTuple):
     name: str
     evaluate: Callable[[Packet], Verdict]
+    source: Callable[[], Source | None] = lambda: None
+    """Returns the only source prefix that the rule matches, if it has one."""
 
 
 class BaseChain(NamedTuple):
@@ -127,6 +136,8 @@ class BaseChain(NamedTuple):
     rules_of: Callable[[str], Iterable[Rule]]
     devices: frozenset[str] = frozenset()
     """The interfaces of an ingress or egress chain."""
+    table: str = ""
+    """The name of its table in nftables."""
 
 
 class Decision(NamedTuple):

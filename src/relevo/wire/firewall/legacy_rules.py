@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from relevo.wire.firewall import extensions, xtables
-from relevo.wire.firewall.evaluate import CONTINUE, Action, BaseChain, Hook, Packet, Rule, Verdict, all_of, inverted_if
+from relevo.wire.firewall.evaluate import CONTINUE, Action, BaseChain, Hook, Packet, Rule, Source, Verdict, all_of, inverted_if
 from relevo.wire.firewall.xtables import Entry, Table
 
 PRIORITIES: Final = {"raw": -300, "mangle": -150, "nat": -100, "filter": 0, "security": 50}
@@ -41,12 +41,17 @@ def base_chains(table: Table, check_time: Callable[[], None]) -> Iterator[BaseCh
             starts[offset + entry.header.next_offset] = xtables.c_string(entry.target.data)
         else:
             name = f"rule {len(chains[chain]) + 1} of chain {chain} {location}"
-            chains[chain].append(Rule(name, partial(_evaluate, entry, starts)))
+            chains[chain].append(Rule(name, partial(_evaluate, entry, starts), partial(_source_of, entry)))
     is_nat = table_name == "nat"
     for hook in hooks:
         policy = chains[hook.name].pop()._replace(name=f"the policy of chain {hook.name} {location}")
         priority = nat_priority(hook) if is_nat else PRIORITIES[table_name]
         yield BaseChain(hook.name, hook, priority, is_nat, policy, chains.__getitem__)
+
+
+def _source_of(entry: Entry) -> Source | None:
+    header = entry.header
+    return None if header.invflags & xtables.INVERT_SOURCE else Source(bytes(header.src), bytes(header.smsk))
 
 
 def _evaluate(entry: Entry, starts: Mapping[int, str], packet: Packet) -> Verdict:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
-from relevo.wire.netlink import LIST, Message, attribute, attributes, message, read_text, repeated_attributes
+from relevo.wire.firewall.evaluate import Source
+from relevo.wire.netlink import LIST, Message, attributes, message, read_text, repeated_attributes
 
 CHANGES: Final = 1 << 6
 """The multicast group for change notifications (NFNLGRP_NFTABLES), as a bit in the socket address."""
@@ -82,22 +83,6 @@ _NFTA_DATA_VALUE: Final = 1
 _NFT_PAYLOAD_NETWORK_HEADER: Final = 1
 _NFT_CMP_EQ: Final = 0
 _SOURCE_SIZE_AT_OFFSET: Final = {12: 4, 8: 16}  # in the headers of IPv4 and of IPv6
-
-
-class Source(NamedTuple):
-    """The source prefix that a firewall rule matches. Both fields have 4 bytes, or both have 16."""
-
-    address: bytes
-    mask: bytes
-
-
-def list_rules(chain: Message, sequence: int) -> bytes:
-    """Return the request for the rules of a chain. ``chain`` is a reply to ``list_chains``."""
-    names = attributes_of(chain)
-    body = _NFGENMSG.pack(family_of(chain))
-    body += attribute(_NFTA_RULE_TABLE, bytes(names[_NFTA_CHAIN_TABLE]))
-    body += attribute(_NFTA_RULE_CHAIN, bytes(names[_NFTA_CHAIN_NAME]))
-    return message(_NFT_MSG_GETRULE, LIST, sequence, body)
 
 
 def source_of(rule: Message) -> Source | None:

@@ -114,6 +114,7 @@ class _Table:
     def __init__(self, dump: Dump, family: int, name: str, location: str) -> None:
         self._dump = dump
         self._family = family
+        self._name = name
         self._header = bytes((family, 0, 0, 0)) + text(_TABLE, name)
         self._location = location
         self._rules_of = functools.cache(self._read_rules)
@@ -132,7 +133,7 @@ class _Table:
         priority = nat_priority(hook) if is_nat else int.from_bytes(attachment[_HOOK_PRIORITY], signed=True)
         verdict = Verdict(Action.ACCEPT if read_number(fields[_CHAIN_POLICY]) else Action.DROP)
         policy = Rule(f"the policy of chain {name} {self._location}", lambda _: verdict)
-        yield BaseChain(name, hook, priority, is_nat, policy, self._rules_of, devices)
+        yield BaseChain(name, hook, priority, is_nat, policy, self._rules_of, devices, self._name)
 
     def _list(self, kind: int, name: str) -> Sequence[Message]:
         return self._dump(lambda sequence: message(SUBSYSTEM << 8 | kind, LIST, sequence, self._header + text(_OBJECT, name)))
@@ -142,6 +143,7 @@ class _Table:
             Rule(
                 f"rule {position} of chain {chain} {self._location} (handle {read_number(attributes_of(reply)[_RULE_HANDLE])})",
                 _Rule(reply, self._search).evaluate,
+                functools.partial(nftables.source_of, reply),
             )
             for position, reply in enumerate(self._list(_GETRULE, chain), 1)
         ]

@@ -92,6 +92,12 @@ def test_source_nat_for_docker_only_is_ignored(program: str, family: str, rule: 
     assert survey_host_network().translates_sources is noticed
 
 
+@pytest.mark.parametrize(("rule", "noticed"), [("counter", False), ("masquerade", True)])
+def test_jump_is_source_nat_only_if_it_leads_to_such_a_rule(rule: str, noticed: bool) -> None:
+    set_up(f"nft table inet t {{ chain zone {{ {rule}; }}; chain c {{ type nat hook postrouting priority 0; jump zone; }}; }}")
+    assert survey_host_network().translates_sources is noticed
+
+
 @pytest.mark.parametrize("forward", ["0", "1"])
 def test_forwarding_sysctls_are_detected(forward: str) -> None:
     FORWARD.write_text(forward)
