@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+NODE, SERVERS, RETURN_PATH = "this node", "the servers or the path to them", "the path from this node to the clients"
+"""The parties that a message can blame."""
+
 
 class Fault(NamedTuple):
     name: str
@@ -35,8 +38,8 @@ def on_daemon(name: str, command: str, cause: str = "", methods: str = "NAT DR p
     return Fault(name, "node", command, "true", cause, tuple(methods.split()), needs_daemon=True)
 
 
-FIREWALL, CLIENT_ROUTE, RETURN_ROUTE = "firewall", r"route (\w+ )*to (the |its )?clients?", "default route|return (route|path)"
-UNREACHABLE: Final = "timed out|timeout|unreachable|no route|ARP|neighbour|MAC address"
+FIREWALL, CLIENT_ROUTE, RETURN_ROUTE = "firewall", r"route (\w+ )*to (the |its )?clients?|route of the replies", "return route"
+UNREACHABLE: Final = "timed out|timeout|unreachable|no route|ARP|neighbour|does not respond"
 RESTORE_ROUTE: Final = "ip route replace default via {gateway}"
 WRONG_MAC: Final = "lladdr 02:00:00:00:00:99 nud permanent"
 
@@ -76,9 +79,42 @@ FAULTS: Final = (
     Fault("server without the VIP", "server", "ip address del {vip} dev lo", "ip address add {vip} dev lo", "VIP", ("DR",)),
     Fault("server with a new MAC address", "server", "ip link set inside address 02:00:00:00:01:{number}", "true", UNREACHABLE),
     Fault("server with a small MTU", "server", "ip link set inside mtu 1300", "ip link set inside mtu 1500", "MTU"),
-    firewall("server drops the clients", "server", "input", "{ip} saddr {clients} drop", FIREWALL, "NAT DR"),
+    firewall("server drops the clients", "server", "input", "{ip} saddr {clients} drop", "not to the clients", "NAT DR"),
     firewall("server refuses connections", "server", "input", "tcp dport 80 reject with tcp reset", "refus"),
     firewall("server accepts only clients and checks", "server", "input",
              "{ip} saddr {inside} {ip} daddr {server} accept; {ip} saddr != {clients} tcp dport 80 drop"),
     Fault("switch port of a server is down", "switch", "ip link set {port} down", "ip link set {port} up", UNREACHABLE),
 )  # fmt: skip
+
+PARTIES: Final = {
+    "no route to the clients": {NODE, RETURN_PATH},
+    "blackhole route to the clients": {NODE, RETURN_PATH},
+    "wrong MAC address of the router": {NODE, RETURN_PATH},
+    "unreachable route to the servers": {NODE, SERVERS},
+    "wrong MAC address of a server": {NODE, SERVERS},
+    "strict rp_filter with asymmetric routes": {NODE},
+    "IP forwarding turned off": {NODE},
+    "firewall drops the VIP": {NODE},
+    "firewall resets the VIP": {NODE},
+    "firewall drops the clients before routing": {NODE},
+    "firewall drops forwarded packets": {NODE},
+    "firewall drops output to the clients": {NODE},
+    "server without a default route": {SERVERS},
+    "server with a dead gateway": {SERVERS},
+    "server bypasses the node": {SERVERS},
+    "server without the VIP": {SERVERS},
+    "server drops the clients": {SERVERS},
+    "server refuses connections": {SERVERS},
+    "switch port of a server is down": {SERVERS},
+}
+"""The faults that can stop all clients, with the parties that a message may blame. A route is part of the node and of a path."""
+HARMLESS: Final = {
+    "ebpf NAT": ("firewall drops forwarded packets", "firewall drops output to the clients"),
+    "ebpf DR": ("no route to the clients", "blackhole route to the clients", "wrong MAC address of the router",
+                "IP forwarding turned off", "firewall drops forwarded packets", "firewall drops output to the clients"),
+    "ipvs DR": ("no route to the clients", "blackhole route to the clients", "wrong MAC address of the router",
+                "IP forwarding turned off"),
+    "proxy proxy": ("IP forwarding turned off", "firewall drops forwarded packets", "server without a default route",
+                    "server with a dead gateway"),
+}  # fmt: skip
+"""Those of them that the packets of a data plane and a method do not meet."""

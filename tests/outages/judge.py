@@ -8,9 +8,16 @@ from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from tests.deployments.rules import STATUS_LIMIT_S, Attempt, is_false_alarm, total_outages, unreported_outages
+from tests.outages.faults import NODE, PARTIES, RETURN_PATH, SERVERS
 from tests.outages.scenario import INSIDE, Scenario
 
 SETTLE_S: Final = 3.0
+BLAME: Final = {
+    NODE: "this node has no|on this node|firewall of this node|rp_filter|VIP is not assigned|^firewall_conflict|^plane_",
+    SERVERS: "servers? (responds?|refuses|does not respond|down)|server's replies|^handshakes_failing",
+    RETURN_PATH: "replies do not reach",
+}
+"""The phrases with which a problem blames each party."""
 
 
 class Problem(NamedTuple):
@@ -23,6 +30,13 @@ class Problem(NamedTuple):
     def of(cls, fields: dict[str, Any]) -> Problem:
         subjects = " ".join((fields["subject"], *fields["others"]))
         return cls(fields["level"], fields["kind"], subjects, f"{fields['reason']}; {fields['advice']}")
+
+    @property
+    def blamed(self) -> set[str]:
+        text = f"{self.kind} {self.text}"
+        if "do not leave this node" in text:
+            return {NODE}
+        return {party for party, phrases in BLAME.items() if re.search(phrases, text)}
 
     def mentions(self, addresses: list[str]) -> bool:
         return any(re.search(rf"{re.escape(address)}\b", self.subjects) for address in addresses)
@@ -68,7 +82,7 @@ class Record:
             for results, same in groupby(periods, lambda period: period[1]):
                 served = "some" if len(results) == 2 else "all" if True in results else "no"
                 lines.append((next(same)[0], f"{vip} serves {served} clients"))
-        for _, same in groupby(self.verdicts, lambda verdict: [problem[:3] for problem in verdict.problems]):
+        for _, same in groupby(self.verdicts, lambda verdict: [(*each[:3], each.blamed) for each in verdict.problems]):
             verdict = next(same)
             lines += [(verdict.at, " ".join(problem)) for problem in verdict.problems] or [(verdict.at, "no problem")]
         return "\n".join(f"{at:6.1f} {text}" for at, text in sorted(lines))
@@ -80,7 +94,9 @@ class Judgement:
     delay_s: float | None = None
     """The time from the start of a total outage to its first critical problem; ``None`` without such an outage."""
     names_cause: bool | None = None
-    """Whether a critical problem of a total outage names the injected cause."""
+    """Whether a critical problem of a total outage names the injected cause, or a command that shows it."""
+    names_party: bool | None = None
+    """Whether a problem of a total outage blames the right party. To blame a wrong one is an error."""
 
 
 def judge(scenario: Scenario, record: Record) -> Judgement:
@@ -97,10 +113,14 @@ def judge(scenario: Scenario, record: Record) -> Judgement:
             if problem.mentions(own) or not problem.mentions(others)
         ]
         critical = [(at, problem) for at, problem in problems if problem.level == "critical"]
-        for error in unreported_outages(attempts, [at for at, _ in problems], [at for at, _ in critical]):
+        # One address may be blocked on purpose, so a warning suffices.
+        sufficient = critical if scenario.client_addresses > 1 else problems
+        for error in unreported_outages(attempts, [at for at, _ in problems], [at for at, _ in sufficient]):
             judgement.errors.append(f"{vip}: {error}")
         for start, end in total_outages(attempts):
-            during = [(at, problem) for at, problem in critical if start <= at <= end]
+            if end - start > STATUS_LIMIT_S and scenario.fault.name in PARTIES:
+                _judge_blame(judgement, PARTIES[scenario.fault.name], {problem for _, problem in problems})
+            during = [(at, problem) for at, problem in sufficient if start <= at <= end]
             if during and end - start > STATUS_LIMIT_S and judgement.delay_s is None:
                 judgement.delay_s = during[0][0] - start
                 texts = (f"{problem.kind} {problem.text}" for _, problem in during)
@@ -111,3 +131,10 @@ def judge(scenario: Scenario, record: Record) -> Judgement:
                 judgement.errors.append(f"{vip} serves all clients at {at:.1f} s, but has the critical problem {problem.kind}")
                 break
     return judgement
+
+
+def _judge_blame(judgement: Judgement, right: set[str], problems: set[Problem]) -> None:
+    """Every problem of the run counts, also one that is shown only while the outage begins or ends."""
+    judgement.names_party = any(problem.blamed & right for problem in problems)
+    for problem in sorted(problems):
+        judgement.errors += (f"it blames {party}: {problem.text}" for party in problem.blamed - right)

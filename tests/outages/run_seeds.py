@@ -37,8 +37,10 @@ def run_trials(scenarios: Iterable[Scenario], relevo: Sequence[str] = RELEVO, pa
 
 def summary(trials: Sequence[Trial]) -> str:
     outages = [trial.judgement for trial in trials if trial.judgement.delay_s is not None]
+    parties = [trial.judgement.names_party for trial in trials if trial.judgement.names_party is not None]
     return (
         f"{len(trials)} scenarios, {sum(bool(trial.judgement.errors) for trial in trials)} with a wrong verdict; "
         f"{len(outages)} total outages were reported after at most {max((each.delay_s for each in outages), default=0):.1f} s, "
-        f"{sum(each.names_cause for each in outages)} of them with the injected cause"
+        f"{sum(each.names_cause for each in outages)} of them with the injected cause; "
+        f"{sum(parties)} of {len(parties)} outages name the right party"
     )

@@ -6,11 +6,11 @@ clients 10.7.0.0/16 ── router ── outside ── node ── inside ─�
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
 
-from tests.outages.faults import FAULTS, Fault
+from tests.outages.faults import FAULTS, HARMLESS, PARTIES, Fault
 
 Combination = tuple[str, str, Fault]
 """A data plane, a forwarding method and a fault."""
@@ -36,12 +36,14 @@ class Scenario:
     fault: Fault
     affected: tuple[int, ...]
     from_start: bool
+    client_addresses: int = 50
 
     def __str__(self) -> str:
         where = f" on {len(self.affected)} of {len(self.pool)} servers" * self.is_per_server
         return (
             f"seed {self.seed}: {self.plane} {self.method}, IPv{self.version}, {'with' if self.has_checks else 'no'} checks, "
-            f"responses of {self.response_bytes} bytes; {self.fault.name}{where}{' from the start' * self.from_start}"
+            f"responses of {self.response_bytes} bytes; {self.fault.name}{where}{' from the start' * self.from_start}; "
+            f"client addresses: {self.client_addresses}"
         )
 
     @property
@@ -109,3 +111,16 @@ def generate(seed: int, combinations: Sequence[Combination] = COMBINATIONS) -> S
         affected=pool if rng.random() < 0.7 else (rng.choice(pool),),
         from_start=rng.random() < 0.3 and not fault.needs_daemon,
     )
+
+
+def generate_outage(seed: int, combinations: Sequence[Combination] = COMBINATIONS) -> Scenario:
+    """Return a scenario whose fault stops all clients. An odd seed repeats the previous fault with one client address."""
+    harmful = [
+        (plane, method, fault)
+        for plane, method, fault in combinations
+        if fault.name in PARTIES and fault.name not in HARMLESS.get(f"{plane} {method}", ())
+    ]
+    scenario = generate(seed, [harmful[seed // 2 % len(harmful)]])
+    # Only IPv4 has rp_filter.
+    version = 4 if "rp_filter" in scenario.fault.name else scenario.version
+    return replace(scenario, version=version, affected=scenario.pool, client_addresses=1 if seed % 2 else 50)

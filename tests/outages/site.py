@@ -153,7 +153,7 @@ class _Site:
     async def _run_clients(self) -> None:
         for number in itertools.count():
             for vip in self._scenario.services:
-                self._in_background(self._run_client(CLIENTS, 1 + number % 50, vip))
+                self._in_background(self._run_client(CLIENTS, 1 + number % self._scenario.client_addresses, vip))
                 if "{banned}" in self._scenario.fault.apply:
                     self._in_background(self._run_client(BANNED, 1 + number % 50, vip))
             await asyncio.sleep(CLIENT_INTERVAL_S)

@@ -19,7 +19,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -93,6 +93,12 @@ class Notifier:
     @property
     def has_failures(self) -> bool:
         return bool(self._failures)
+
+    @property
+    def has_urgent_scripts(self) -> bool:
+        """Whether a script of a failover, for the current state of its subject, is queued or running."""
+        jobs = chain(*self._queues.values(), *self._running.values())
+        return any(job.urgent and not job.outdated for job in jobs)
 
     def prune_failures(self, scripts: Collection[Script]) -> None:
         """After a reload, clear the failures of scripts that are not in ``scripts``, and of subjects that were removed.

@@ -7,31 +7,37 @@ Each round also evaluates whether this host could serve its VIPs (``planes.host_
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, Daemon
+from relevo.daemon.mail.component import AlertsComponent
 from relevo.errors import HostError
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
 from relevo.host.background_tasks import in_daemon_thread
 from relevo.model import Configuration, ServiceKey
-from relevo.model.path_check import PathResult, PathStatus, PathTarget, is_active
+from relevo.model.path_check import PathResult, PathStatus, PathTarget, forwarding_sysctl, is_active
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.readiness import HostReadiness
 from relevo.model.reason import Reason, ReasonKind
-from relevo.model.service_table import ServerEntry
+from relevo.model.service_table import TRANSLATING, ServerEntry
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.problem_subjects import subject_of
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.planes.firewall_conflicts import Conflict, Effect, Search, find_conflicts
-from relevo.planes.host_readiness import evaluate_host
+from relevo.planes.host_readiness import evaluate_host, is_forwarding_off_for, scripted_takeovers
 
 INTERVAL_S: Final = 4.0
 MAX_CPU_SHARE: Final = 0.01
 """With many rules or services, the interval is extended so that the searches take at most this share of a CPU."""
+MAX_SCRIPT_WAIT_S: Final = 60.0
+"""A notify script may keep running for as long as the node is master."""
 MAX_PROBES: Final = 16
 """The DNAT targets that receive a SYN in each round."""
 
@@ -42,6 +48,8 @@ class FirewallMonitor(Component):
         self._task: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
         self._local: frozenset[str] = frozenset()
+        self._new_vips: frozenset[str] = frozenset()  # those of a takeover that has not ended
+        self._took_over_at = -math.inf
         self._conflicts: Sequence[Conflict] = ()
         self._raised: frozenset[str] = frozenset()
         self._has_reported_gap = False
@@ -55,6 +63,9 @@ class FirewallMonitor(Component):
 
     def receive(self, event: object) -> None:
         if isinstance(event, LocalAddresses):
+            if added := event.addresses - self._local:
+                self._new_vips |= added
+                self._took_over_at = time.monotonic()
             self._local = event.addresses
 
     async def shutdown(self) -> None:
@@ -64,11 +75,15 @@ class FirewallMonitor(Component):
     async def snapshot(self) -> Mapping[str, Any]:
         return {"host": self._readiness}
 
-    def with_dropped_replies(self, result: PathResult) -> PathResult:
-        """Correct the result of a path check, whose reply does not pass the forward chain as those for clients do."""
+    def with_dropped_replies(self, target: PathTarget, result: PathResult) -> PathResult:
+        """Correct the result of a path check, whose reply is not forwarded as those for clients are."""
         for conflict in self._conflicts:
             if conflict.effect is Effect.DROPPED and conflict.key == result.service and result.server in conflict.endpoints:
-                return PathResult(result.service, result.server, PathStatus.FAILED, Reason(ReasonKind.REPLIES_DROPPED))
+                return replace(result, status=PathStatus.FAILED, reason=Reason(ReasonKind.REPLIES_DROPPED))
+        needs_forwarding = self.daemon.plane.name == "ipvs" and target.is_active and target.server.forwarding in TRANSLATING
+        if needs_forwarding and is_forwarding_off_for(result.server.address):
+            reason = Reason(ReasonKind.FORWARDING_OFF, (forwarding_sysctl(ipv6=result.service.is_ipv6),))
+            return replace(result, status=PathStatus.FAILED, reason=reason)
         return result
 
     async def _monitor(self) -> None:
@@ -86,14 +101,20 @@ class FirewallMonitor(Component):
     async def check(self) -> float:
         """Update the problems; return the CPU seconds of the search."""
         configuration = self.daemon.configuration
-        search, readiness, cpu_s = await in_daemon_thread(partial(_timed_search, configuration, self.daemon.plane.name))
+        if not self._is_taking_over():
+            self._new_vips = frozenset()
+        settled = self._local - self._new_vips
+        timed_search = partial(_timed_search, configuration, self.daemon.plane.name, settled)
+        search, readiness, cpu_s = await in_daemon_thread(timed_search)
         self._conflicts = search.conflicts
         if readiness != self._readiness:
             self._readiness = readiness
             self.daemon.broadcast(readiness)
         if search.unchecked:
             self._report_gap(search.unchecked)
-        first = {each.key: each for each in reversed(search.conflicts) if each.effect is not Effect.CLOSED}
+        awaits_script = scripted_takeovers(configuration, settled)
+        lasting = (each for each in reversed(search.conflicts) if not awaits_script(each.key))
+        first = {each.key: each for each in lasting if each.effect is not Effect.CLOSED}
         floating = configuration.virtual_addresses()
         outages = await _outages([each for each in first.values() if is_active(each.key, self._local, floating)])
         for key, conflict in first.items():
@@ -103,6 +124,13 @@ class FirewallMonitor(Component):
             self.report(RaiseProblem(Kind.FIREWALL_CONFLICT, subject, reason, level, owners=owners(SubjectKind.SERVICE, subject)))
         self._clear_except(frozenset(map(subject_of, first)))
         return cpu_s
+
+    def _is_taking_over(self) -> bool:
+        """Whether the notify scripts of a takeover, or the reader of a FIFO, may still change the firewall or the routes."""
+        elapsed_s = time.monotonic() - self._took_over_at
+        if elapsed_s < INTERVAL_S:
+            return True
+        return elapsed_s < MAX_SCRIPT_WAIT_S and self.daemon.find(AlertsComponent).runs_failover_scripts
 
     def _clear_except(self, subjects: frozenset[str]) -> None:
         if self._raised - subjects:  # each report causes a snapshot
@@ -115,10 +143,10 @@ class FirewallMonitor(Component):
             self.report(Incident(text, kind=IncidentKind.ADVICE))
 
 
-def _timed_search(configuration: Configuration, plane: str) -> tuple[Search, HostReadiness, float]:
+def _timed_search(configuration: Configuration, plane: str, local: frozenset[str]) -> tuple[Search, HostReadiness, float]:
     started = time.thread_time()
     search = find_conflicts(configuration, plane, with_closed=True)
-    readiness = evaluate_host(configuration, plane, search.conflicts)
+    readiness = evaluate_host(configuration, plane, search.conflicts, local)
     return search, readiness, time.thread_time() - started
 
 

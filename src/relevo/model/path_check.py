@@ -18,13 +18,41 @@ from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import ServerEntry
 from relevo.model.services import Forwarding, ServiceKey
 
-TIMEOUT_CAUSES: Final = {
+_ON_SERVER: Final = {
+    ReasonKind.NO_VIP_ON_SERVER: ReasonKind.SHOW_VIP,
+    ReasonKind.NO_RETURN_ROUTE: ReasonKind.SHOW_RETURN_ROUTE,
+    ReasonKind.ACL_OR_RETURN_ROUTE: ReasonKind.SHOW_RETURN_ROUTE,
+    ReasonKind.SERVERS_IGNORE_CLIENTS: ReasonKind.SHOW_RETURN_ROUTE,
+    ReasonKind.NO_TUNNEL_ON_SERVER: ReasonKind.CAPTURE_ON_SERVER,
+    ReasonKind.SERVICE_PORT_FILTERED: ReasonKind.CAPTURE_ON_SERVER,
+    ReasonKind.SERVER_UNREACHABLE: ReasonKind.CAPTURE_ON_SERVER,
+    ReasonKind.PORT_REFUSED: ReasonKind.SHOW_LISTENERS,
+    ReasonKind.SERVICE_PORT_CLOSED: ReasonKind.SHOW_LISTENERS,
+}
+"""The observations that show a fault at a server but not its cause, with the command that does."""
+FORWARDING_FAULTS: Final = {
     Forwarding.NAT: ReasonKind.NO_RETURN_ROUTE,
     Forwarding.DR: ReasonKind.NO_VIP_ON_SERVER,
     Forwarding.TUN: ReasonKind.NO_TUNNEL_ON_SERVER,
     Forwarding.FULLNAT: ReasonKind.SERVICE_PORT_FILTERED,
 }
-"""The likely cause if a reachable server does not respond to the SYNs of clients."""
+"""The observation that a server responds to an ordinary SYN, but not to one that is sent with its forwarding method."""
+ANY_CLIENT: Final = "CLIENT"
+"""Stands for a client's address in a command."""
+
+
+def command_on_server(fault: ReasonKind, service: ServiceKey, client: str = "") -> Reason | None:
+    """Return the command that finds the cause of a fault at a server; ``None`` for a fault that is elsewhere."""
+    command = _ON_SERVER.get(fault)
+    if command is ReasonKind.SHOW_VIP:
+        return Reason(command, ("VIP" if service.mark else service.endpoint.address,))
+    if command is ReasonKind.SHOW_RETURN_ROUTE:
+        return Reason(command, (client or ANY_CLIENT,))
+    return Reason(command) if command else None
+
+
+def forwarding_sysctl(*, ipv6: bool) -> str:
+    return "net.ipv6.conf.all.forwarding" if ipv6 else "net.ipv4.ip_forward"
 
 
 def is_active(key: ServiceKey, local: frozenset[str] | None, floating: frozenset[str]) -> bool:
@@ -57,7 +85,7 @@ class PathResult(msgspec.Struct, frozen=True):
     server: Endpoint
     status: PathStatus
     reason: Reason | None = None
-    """The likely cause of a failure, or the reason why the check cannot run."""
+    """What a failed check has observed, or the reason why the check cannot run."""
 
 
 class ClientSample(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,3 +106,9 @@ class ClientSample(msgspec.Struct, frozen=True, kw_only=True):
     """The setting of this node that prevents most of them from connecting, if there is one."""
     may_be_ban: bool = False
     """Whether that setting may apply to these clients only."""
+    rule: str = ""
+    """The firewall rule, if that is the setting."""
+    is_rule_unknown: bool = False
+    """Whether the effect of that rule cannot be evaluated, so that it may also pass the clients."""
+    client: str = ""
+    """One of the failing addresses."""

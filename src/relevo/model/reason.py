@@ -208,66 +208,66 @@ class ReasonKind(enum.StrEnum):
     HASHED_TO_UNAVAILABLE = "hashed_to_unavailable", "lb_algo {} maps them to a server that is overloaded or has weight 0"
     NO_CAPACITY = "no_capacity", "at times, every server is overloaded or has weight 0"
     CONNECTS_FAIL = "connects_fail", "the connection attempts to its servers fail"
-    NO_VIP_ON_SERVER = "no_vip_on_server", "the VIP is probably missing on the server, or the service does not listen on it (DR)"
-    NO_TUNNEL_ON_SERVER = (
-        "no_tunnel_on_server",
-        "the VIP or the tunnel interface is probably missing on the server, or rp_filter drops the packets (TUN)",
-    )
-    NO_RETURN_ROUTE = "no_return_route", "the server's return route to the clients probably bypasses this node (NAT)"
+    # -- how far the connections of a service get (``Reason.observed``)
+    NOT_FORWARDED = "not_forwarded", "SYNs arrive, but are neither forwarded nor answered"
+    NOT_ACCEPTED = "not_accepted", "SYNs are forwarded, but no SYN-ACK returns"
+    FORWARDED_ONLY = "forwarded_only", "SYNs are forwarded, but the clients do not continue"
+    """With DR and TUN, the replies bypass the node."""
+    REPLIES_NOT_SENT = "replies_not_sent", "the servers reply, but the replies do not leave this node"
+    ANSWERED_ONLY = "answered_only", "the servers reply, but the clients do not continue"
+    """It is not known whether the replies leave the node."""
+    REPLIES_SENT = "replies_sent", "the replies leave this node, but the clients do not continue"
+    # -- what stops them, as far as the evidence shows
+    CAUSE_UNKNOWN = "cause_unknown", "the cause is unknown"
+    NO_VIP_ON_SERVER = "no_vip_on_server", "the server responds on its own address, but not on the VIP (DR)"
+    NO_TUNNEL_ON_SERVER = "no_tunnel_on_server", "the server responds on its own address, but not through the tunnel (TUN)"
+    NO_RETURN_ROUTE = "no_return_route", "the server's replies to other networks do not return through this node (NAT)"
     SERVICE_PORT_FILTERED = (
         "service_port_filtered",
-        "a firewall probably drops the connections, or the server has no route to their source address",
+        "the server responds to this node's own address, but not to the source address of the service",
     )
-    SERVICE_PORT_CLOSED = "service_port_closed", "the server refuses them; the check probably tests another port or address"
-    # -- further causes of a service without successful clients
+    SERVICE_PORT_CLOSED = "service_port_closed", "the server refuses them"
     PORT_REFUSED = "port_refused", "the server refuses connections to the service's address and port"
-    SERVER_UNREACHABLE = (
-        "server_unreachable",
-        "the server does not respond on the service's port: it is down, a firewall drops the SYNs, or its MAC address is wrong",
-    )
+    SERVER_UNREACHABLE = "server_unreachable", "the server does not respond on the service's port, even to this node"
     NO_ROUTE_TO_SERVER = "no_route_to_server", "this node has no route to the server"
     NO_ROUTE_TO_CLIENTS = "no_route_to_clients", "this node has no route to the clients"
     NO_VIP_ON_NODE = "no_vip_on_node", "the VIP is not assigned to this node"
     REVERSE_PATH_FILTER = "reverse_path_filter", "rp_filter drops the clients, because the route to them uses another interface"
     REPLIES_DROPPED = "replies_dropped", "the firewall of this node drops the replies that it should forward"
-    FIREWALL_DROPS = "firewall_drops", "the firewall of this node probably drops the clients"
+    FORWARDING_OFF = "forwarding_off", "IP forwarding is off on this node ({})"
+    FIREWALL_DROPS = "firewall_drops", "the firewall of this node drops the clients ({})"
     CLIENTS_IN_SERVER_SUBNET = (
         "clients_in_server_subnet",
         "the clients are in the servers' subnet, so the replies bypass this node (NAT)",
     )
     SERVERS_IGNORE_CLIENTS = (
         "servers_ignore_clients",
-        "the servers respond to this node but not to the clients; their default route or their firewall is probably wrong",
+        "the servers respond to this node but not to the clients, or their replies are lost",
     )
-    REPLIES_LOST = (
-        "replies_lost",
-        "the replies that this node sends do not reach the clients; check its route to the clients and the gateway's MAC address",
-    )
-    CLIENTS_UNANSWERED = (
-        "clients_unanswered",
-        "their SYNs reach this node, which sends no reply; check its outbound firewall, its gateway and the data plane",
-    )
-    FEW_CLIENTS_FAIL = (
-        "few_clients_fail",
-        "the attempts of one or two client addresses fail; the servers probably block them, or have no route to them",
-    )
-    ACL_OR_RETURN_ROUTE = (
-        "acl_or_return_route",
-        "the servers respond neither to these clients nor to the path check; an ACL blocks both, or the return route is wrong",
-    )
+    REPLIES_LOST = "replies_lost", "the replies do not reach the clients"
+    CLIENTS_UNANSWERED = "clients_unanswered", "they stop on this node"
+    FEW_CLIENTS_FAIL = "few_clients_fail", "the attempts of one or two client addresses fail"
+    """It occurs only in the events and hellos of 0.3.0."""
+    ACL_OR_RETURN_ROUTE = "acl_or_return_route", "the servers respond neither to these clients nor to the path check"
     NOT_DIAGNOSED = (
         "not_diagnosed",
         "most connection attempts fail; the cause is unknown, because extensions off disables the automatic path check",
     )
-    NO_UDP_REPLIES = (
-        "no_udp_replies",
-        "most UDP requests get no reply; check the servers' return route, and the firewall and routes of this node",
-    )
+    NO_UDP_REPLIES = "no_udp_replies", "most UDP requests get no reply"
     SERVER_DOES_NOT_REPLY = "server_does_not_reply", "{} replies to no UDP request; check its return route and its port"
     ENDS_WITHOUT_DATA = (
         "ends_without_data",
         "{} ends nearly all connections without sending data; it may expect a PROXY header, or reject the clients",
     )
+    # -- the command that decides between the remaining causes (``Reason.next_step``)
+    SHOW_FIREWALL = "show_firewall", "relevo doctor shows how the firewall treats the service"
+    SHOW_RULE = "show_rule", "nft list ruleset or iptables-save shows {}, which Relevo cannot evaluate"
+    SHOW_REPLY_ROUTE = "show_reply_route", "ip route get {} from {} shows the route of the replies"
+    SHOW_RETURN_ROUTE = "show_return_route", "on the server, ip route get {} shows the return route"
+    SHOW_VIP = "show_vip", "on the server, ip address show to {} shows whether it has the VIP"
+    SHOW_LISTENERS = "show_listeners", "on the server, ss -ltn shows where it listens"
+    CAPTURE_ON_SERVER = "capture_on_server", "on the server, tcpdump -ni any shows whether the SYNs arrive and are answered"
+    CAPTURE_UDP = "capture_udp", "tcpdump -ni any udp shows whether they are forwarded and answered"
     # -- why a path check cannot run
     NEEDS_NET_RAW = "needs_net_raw", "the daemon does not have CAP_NET_RAW"
     NOT_TCP = "not_tcp", "only TCP services can be checked"
@@ -343,6 +343,7 @@ SENTENCES: Final[dict[str, str]] = {
 SHORTER_SENTENCES: Final[dict[tuple[str, int], str]] = {
     (ReasonKind.MASTER_TIMED_OUT, 1): "master {} stopped sending adverts",
     (ReasonKind.RELOADED, 2): "changes: {}, operations: {}",
+    (ReasonKind.FIREWALL_DROPS, 0): "the firewall of this node drops the clients",
 }
 """Templates by kind and value count, for reasons that omit their last values, as those of an older daemon do."""
 
@@ -354,12 +355,24 @@ class Reason(msgspec.Struct, frozen=True, omit_defaults=True):
     """Stable name of the kind of reason."""
     values: tuple[str | Reason, ...] = ()
     """Values for the message, in order: names, addresses, times or nested reasons."""
+    observed: Reason | None = None
+    """How far the connections get, if the reason explains why they fail."""
+    next_step: Reason | None = None
+    """The command that finds the cause, if the evidence leaves several."""
 
     def __str__(self) -> str:
         return self.render(lambda text: text)
 
     def render(self, translate: Callable[[str], str]) -> str:
         """Render the message. ``translate`` maps each template to the reader's language."""
+        text = self._sentence(translate)
+        if self.observed is not None:
+            text = f"{self.observed.render(translate)}: {text}"
+        if self.next_step is not None:
+            text = f"{text}; {self.next_step.render(translate)}"
+        return text
+
+    def _sentence(self, translate: Callable[[str], str]) -> str:
         values = [value if isinstance(value, str) else value.render(translate) for value in self.values]
         if self.kind == ReasonKind.EACH:
             return ReasonKind.EACH.sentence.join(values)

@@ -1,6 +1,7 @@
 """Evaluates whether this host's firewall, routes and sysctls would let it serve each VIP. No packet is sent.
 
-A backup lacks the routes that come with its VIPs, so no route is reported as missing if a takeover may add it.
+A backup lacks the routes that come with its VIPs, so no route is reported as missing if a takeover may add it. A notify script
+may change any of these settings at a takeover, so a VIP of another node is not evaluated if the file has one.
 """
 
 from __future__ import annotations
@@ -9,13 +10,14 @@ import contextlib
 import errno
 import functools
 import socket
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Final
 
 from relevo.host.network.route_lookup import route_to
 from relevo.model import Configuration, Forwarding, ServiceKey, VirtualServer
+from relevo.model.path_check import forwarding_sysctl, is_active
 from relevo.model.readiness import HostReadiness
 from relevo.planes.firewall_conflicts import Conflict, Effect
 from relevo.planes.service_connections import REMOTE_CLIENTS
@@ -25,32 +27,42 @@ _NO_ROUTE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EINVAL, errno.E
 """The results without a route, and with one of type unreachable, blackhole or prohibit."""
 
 
-def evaluate_host(configuration: Configuration, plane: str, conflicts: Iterable[Conflict]) -> HostReadiness:
-    """Raise ``OSError`` if the routes cannot be read."""
-    obstacles = {str(each.key): each.message for each in conflicts if each.effect is Effect.CLOSED or each.affects_all_servers}
+def evaluate_host(
+    configuration: Configuration, plane: str, conflicts: Iterable[Conflict], local: frozenset[str]
+) -> HostReadiness:
+    """``local`` are the VIPs on this node. Raise ``OSError`` if the routes cannot be read."""
+    awaits_script = scripted_takeovers(configuration, local)
+    blocking = (each for each in conflicts if each.effect is Effect.CLOSED or each.affects_all_servers)
+    obstacles = {str(each.key): each.message for each in blocking if not awaits_script(each.key)}
     routes = _Routes(configuration, plane)
     vips = configuration.virtual_addresses()
     routed: set[int] = set()
     unrouted: list[str] = []
     for service in configuration.virtual_servers:
         for key in (key for key in service.keys if key.endpoint.address in vips):
-            if cause := routes.obstacle(service, key):
+            if not awaits_script(key) and (cause := routes.obstacle(service, key)):
                 obstacles.setdefault(str(key), cause)
             if plane != "proxy" and not _translates(service):
                 continue
             version = 6 if key.is_ipv6 else 4
             if routes.lookup(REMOTE_CLIENTS[version]) is not None:
                 routed.add(version)
-            elif not routes.change_at_takeover:
+            elif not routes.change_at_takeover and not awaits_script(key):
                 unrouted.append(str(key))
     return HostReadiness(obstacles=obstacles, routed=tuple(sorted(routed)), unrouted=tuple(unrouted))
+
+
+def scripted_takeovers(configuration: Configuration, local: frozenset[str]) -> Callable[[ServiceKey], bool]:
+    """Return a test of whether a notify script would run before this node serves a service."""
+    has_script, floating = configuration.notifies_takeovers(), configuration.virtual_addresses()
+    return lambda key: has_script and not is_active(key, local, floating)
 
 
 class _Routes:
     def __init__(self, configuration: Configuration, plane: str) -> None:
         self._instances = configuration.vrrp_instances
         self._plane = plane
-        self._forwards = functools.cache(_forwards)
+        self._needs_forwarding = functools.cache(is_forwarding_off_for)
         self.lookup = functools.cache(_lookup)
         self.change_at_takeover = any(instance.routes or instance.rules for instance in self._instances)
 
@@ -61,11 +73,9 @@ class _Routes:
             return "this node has no route to any of its servers"
         if self._plane != "ipvs" or not _translates(service):
             return ""
-        routes = (self.lookup(server.endpoint.address) for server in service.real_servers)
-        if any(route is None or route.is_local or self._forwards(route.link, key.is_ipv6) for route in routes):
+        if not all(self._needs_forwarding(server.endpoint.address) for server in service.real_servers):
             return ""
-        sysctl = "net.ipv6.conf.all.forwarding" if key.is_ipv6 else "net.ipv4.ip_forward"
-        return f"IP forwarding is off ({sysctl}), so the replies of its servers are dropped"
+        return f"IP forwarding is off ({forwarding_sysctl(ipv6=key.is_ipv6)}), so the replies of its servers are dropped"
 
     def _is_unreachable(self, address: str) -> bool:
         if self.change_at_takeover or self.lookup(address) is not None:
@@ -87,9 +97,12 @@ def _lookup(address: str) -> SelectedRoute | None:
     return None
 
 
-def _forwards(link: int, ipv6: bool) -> bool:
-    """Whether the host forwards the packets that arrive on a link. It is assumed to, if the sysctl cannot be read."""
+def is_forwarding_off_for(server: str) -> bool:
+    """Whether the host does not forward the packets of a remote server. It is assumed to, if that cannot be read."""
     with contextlib.suppress(OSError):
-        directory = "ipv6/conf/all" if ipv6 else f"ipv4/conf/{socket.if_indextoname(link)}"
-        return Path("/proc/sys/net", directory, "forwarding").read_bytes().strip() != b"0"
-    return True
+        route = route_to(server)
+        if route.is_local:
+            return False
+        directory = "ipv6/conf/all" if ":" in server else f"ipv4/conf/{socket.if_indextoname(route.link)}"
+        return Path("/proc/sys/net", directory, "forwarding").read_bytes().strip() == b"0"
+    return False

@@ -17,7 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -54,6 +54,15 @@ class _Attempt(msgspec.Struct):
     began_at: float
     is_repeated: bool = False
     is_answered: bool = False
+
+
+class _Fault(NamedTuple):
+    """The fields of ``ClientSample`` that describe a setting of this node."""
+
+    kind: ReasonKind | None = None
+    may_be_ban: bool = False
+    rule: str = ""
+    is_rule_unknown: bool = False
 
 
 def sample_clients(services: Sequence[ServiceKey]) -> list[ClientSample]:
@@ -123,13 +132,14 @@ def _evaluate(key: ServiceKey, attempts: Sequence[_Attempt], ruleset: Ruleset) -
     repeated = [attempt for attempt in attempts if attempt.is_repeated]
     unanswered = [attempt for attempt in attempts if not attempt.is_answered]
     suspects = repeated or unanswered or attempts  # without the clients that succeed, as far as those are known
-    findings = Counter(_find_fault(attempt, ruleset, has_vip=has_vip) for attempt in suspects)
-    fault, may_be_ban = findings.most_common(1)[0][0]
+    faults = [_find_fault(attempt, ruleset, has_vip=has_vip) for attempt in suspects]
+    found = Counter(faults).most_common(1)[0][0]
+    fault = found.kind
     failing: Sequence[_Attempt] = ()
     if len(repeated) >= MIN_REPEATED * len(attempts):
         failing = repeated
         if fault is ReasonKind.NO_ROUTE_TO_CLIENTS:
-            failing = [each for each in unanswered if _find_fault(each, ruleset, has_vip=has_vip)[0] is fault]
+            failing = [each for each in unanswered if _find_fault(each, ruleset, has_vip=has_vip).kind is fault]
     elif fault is ReasonKind.FIREWALL_DROPS and len(rejected := _rejected(unanswered, ruleset)) > 1:
         failing = rejected  # such a client does not retransmit
     clients = [ip_address(attempt.syn.source.address) for attempt in suspects]
@@ -142,29 +152,35 @@ def _evaluate(key: ServiceKey, attempts: Sequence[_Attempt], ruleset: Ruleset) -
         failing_addresses=len({attempt.syn.source.address for attempt in failing}),
         are_answered=2 * sum(attempt.is_answered for attempt in suspects) > len(suspects),
         fault=fault,
-        may_be_ban=may_be_ban,
+        may_be_ban=found.may_be_ban,
+        rule=found.rule,
+        is_rule_unknown=found.is_rule_unknown,
+        client=suspects[faults.index(found)].syn.source.address,
     )
 
 
-def _find_fault(attempt: _Attempt, ruleset: Ruleset, *, has_vip: bool) -> tuple[ReasonKind | None, bool]:
-    """Return the first setting of this node that would stop a client, and whether it may be a ban of this client."""
+def _find_fault(attempt: _Attempt, ruleset: Ruleset, *, has_vip: bool) -> _Fault:
+    """Return the first setting of this node that would stop a client."""
     client, vip = attempt.syn.source.address, attempt.syn.destination.address
     if attempt.is_answered:
-        return None, False
+        return _Fault()
     source = vip if has_vip else ""
     try:
         route = route_to(client, source)
     except OSError as error:
         # A ban by null route covers a single address.
-        return ReasonKind.NO_ROUTE_TO_CLIENTS, error.errno != errno.ENETUNREACH and _has_route(_adjacent(client), source)
+        may_be_ban = error.errno != errno.ENETUNREACH and _has_route(_adjacent(client), source)
+        return _Fault(ReasonKind.NO_ROUTE_TO_CLIENTS, may_be_ban)
     if not has_vip:
-        return ReasonKind.NO_VIP_ON_NODE, False
+        return _Fault(ReasonKind.NO_VIP_ON_NODE)
     if not _has_route(vip, client, socket.if_nametoindex(attempt.interface)):
-        return ReasonKind.REVERSE_PATH_FILTER, False
+        return _Fault(ReasonKind.REVERSE_PATH_FILTER)
     if is_unresolved(route):  # a SYN-ACK is waiting for the MAC address, so it has not been captured
-        return None, False
+        return _Fault()
     treatment = _treatment(attempt, ruleset)
-    return (ReasonKind.FIREWALL_DROPS, treatment.may_be_ban) if treatment.may_drop else (None, False)
+    if not treatment.may_drop:
+        return _Fault()
+    return _Fault(ReasonKind.FIREWALL_DROPS, treatment.may_be_ban, treatment.rule, is_rule_unknown=not treatment.is_certain)
 
 
 def _rejected(attempts: Sequence[_Attempt], ruleset: Ruleset) -> list[_Attempt]:

@@ -28,7 +28,7 @@ from relevo.host.network.route_lookup import mac_of_next_hop, resolve, route_to
 from relevo.host.sockets.raw_tcp import Captured, SegmentSender, TcpCapture
 from relevo.host.sockets.socket_filter import accept_sequence_prefix
 from relevo.model import Endpoint, Forwarding, Protocol, Tunnel
-from relevo.model.path_check import TIMEOUT_CAUSES, PathResult, PathStatus, PathTarget
+from relevo.model.path_check import FORWARDING_FAULTS, PathResult, PathStatus, PathTarget, command_on_server
 from relevo.model.reason import Reason, ReasonKind
 from relevo.wire import tcp
 from relevo.wire.netlink.rtnetlink import Address
@@ -77,7 +77,8 @@ def check_paths(targets: Sequence[PathTarget], vips: Collection[str], *, termina
         # A server need not listen on the first port of a range, and its reset has taken the same path as a SYN-ACK.
         is_unused_port = outcome[1] is ReasonKind.PORT_REFUSED and target.service.last_port and not target.server.endpoint.port
         status, cause = (PathStatus.VERIFIED, None) if is_unused_port else outcome
-        results.append(PathResult(target.service, target.server.endpoint, status, Reason(cause) if cause else None))
+        found = Reason(cause, next_step=command_on_server(cause, target.service)) if cause else None
+        results.append(PathResult(target.service, target.server.endpoint, status, found))
     return results
 
 
@@ -162,7 +163,7 @@ class _Prober:
         if known := self._final.get(path) or self._provisional.get(path):
             return known
         if path.direct() in self._final:
-            return PathStatus.FAILED, TIMEOUT_CAUSES[path.forwarding]
+            return PathStatus.FAILED, FORWARDING_FAULTS[path.forwarding]
         return PathStatus.FAILED, ReasonKind.SERVER_UNREACHABLE
 
     def _send_syns(self, paths: set[_Path]) -> None:
@@ -191,7 +192,7 @@ class _Prober:
         if not reply.flags & tcp.ACK:
             # A server without the VIP has routed the SYN back to this node, which may now send it to a server that replies.
             if path.forwarding in (Forwarding.DR, Forwarding.TUN) and captured.packet_type == socket.PACKET_HOST:
-                self._final.setdefault(path, (PathStatus.FAILED, TIMEOUT_CAUSES[path.forwarding]))
+                self._final.setdefault(path, (PathStatus.FAILED, FORWARDING_FAULTS[path.forwarding]))
         elif reply.destination.address != path.source:
             self._final.setdefault(path, (PathStatus.NOT_VERIFIED, ReasonKind.PROBE_TRANSLATED))
         elif path.forwarding is Forwarding.NAT and not _comes_from_next_hop(captured, path.route):

@@ -442,3 +442,15 @@ async def test_held_script_starts_after_the_scripts_of_servers(tmp_path: Path, l
         notifier.release()
     await async_wait_until(lambda: log.read_text().endswith("instance\n"), 10.0)
     await notifier.flush(5.0)
+
+
+async def test_only_the_script_of_a_failover_to_the_current_state_is_urgent(tmp_path: Path) -> None:
+    notifier, endless = Notifier(FakeReporter()), script(tmp_path, "endless", "exec sleep 600")
+    notifier.configure(GlobalDefs(**SCRIPT_USER))  # type: ignore[arg-type]
+    notifier.run("server", endless)
+    assert not notifier.has_urgent_scripts
+    notifier.run("VI_1", endless, urgent=True)
+    assert notifier.has_urgent_scripts
+    notifier.begin_state("VI_1")
+    assert not notifier.has_urgent_scripts
+    await notifier.flush(0)

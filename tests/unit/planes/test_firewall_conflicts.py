@@ -11,14 +11,17 @@ from click.testing import CliRunner
 
 from relevo.cli.check import check
 from relevo.config import compile_text
+from relevo.daemon import firewall_monitor
 from relevo.daemon.config.check_host import HostChecks
 from relevo.daemon.firewall_monitor import FirewallMonitor
 from relevo.fsm.reporting import ClearProblem
 from relevo.host import libc
 from relevo.host.network import firewall
-from relevo.model import Endpoint
-from relevo.model.path_check import PathResult, PathStatus
+from relevo.model import Endpoint, Forwarding
+from relevo.model.path_check import PathResult, PathStatus, PathTarget
 from relevo.model.problem_kinds import Kind, Level
+from relevo.model.reason import ReasonKind
+from relevo.model.service_table import ServerEntry
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.planes import service_connections
 from relevo.planes.firewall_conflicts import Effect, find_conflicts, harm_of_adding_fullnat
@@ -297,7 +300,11 @@ async def test_problem_is_critical_only_on_a_master_that_serves_no_client(monkey
     nft_forward("ip saddr 10.1.0.2 accept")
     assert await level() is Level.WARNING
     paths = [PathResult(key, Endpoint(f"10.1.0.{number}", 8080), PathStatus.VERIFIED, None) for number in (2, 3)]
-    assert [monitor.with_dropped_replies(path).status for path in paths] == [PathStatus.VERIFIED, PathStatus.FAILED]
+    target = PathTarget(key, ServerEntry(endpoint=paths[0].server, forwarding=Forwarding.NAT))
+    for forwarding, first in ((0, "IP forwarding is off on this node (net.ipv4.ip_forward)"), (1, "None")):
+        shell(f"sysctl -w net.ipv4.ip_forward={forwarding}")
+        reasons = [str(monitor.with_dropped_replies(target, path).reason) for path in paths]
+        assert reasons == [first, ReasonKind.REPLIES_DROPPED.sentence]
 
     nft_dnat("jump own")
     assert await level() is Level.CRITICAL  # there is no route to the container
@@ -307,6 +314,31 @@ async def test_problem_is_critical_only_on_a_master_that_serves_no_client(monkey
     for _ in range(2):
         await monitor.check()
     assert reports == [ClearProblem(Kind.FIREWALL_CONFLICT)]
+
+
+async def test_rule_that_a_notify_script_may_remove_is_a_problem_only_after_the_script(monkeypatch):
+    instance = (
+        "vrrp_instance A {\ninterface eth0\nvirtual_router_id 1\nnotify_master /bin/true\nvirtual_ipaddress {\n10.0.0.9\n}\n}"
+    )
+    reports, clock, alerts = [], SimpleNamespace(now=0), SimpleNamespace(runs_failover_scripts=True)
+    daemon = SimpleNamespace(configuration=configured(head=instance), plane=SimpleNamespace(name="ipvs"))
+    vars(daemon).update(report=lambda report, _: reports.append(report), broadcast=lambda _: None, find=lambda _: alerts)
+    monkeypatch.setattr(firewall_monitor, "time", SimpleNamespace(monotonic=lambda: clock.now, thread_time=float))
+    nft_forward("drop")
+
+    async def is_reported(after_takeover_s):
+        monitor = FirewallMonitor(daemon)
+        reports.clear()
+        if after_takeover_s is not None:
+            monitor.receive(LocalAddresses(frozenset(["10.0.0.9"]), frozenset()))
+            clock.now += after_takeover_s
+        await monitor.check()
+        assert bool((await monitor.snapshot())["host"].obstacles) is bool(reports)
+        return bool(reports)
+
+    assert [await is_reported(after_s) for after_s in (None, 59, 60)] == [False, False, True]
+    alerts.runs_failover_scripts = False
+    assert [await is_reported(after_s) for after_s in (3, 4)] == [False, True]
 
 
 def ebpf_conflicts(configuration):
@@ -348,10 +380,10 @@ def test_published_port_takes_the_clients_of_ebpf_only_with_the_netfilter_progra
     assert [each.effect for each in ebpf_conflicts(configured())] == [effect]
 
 
-def readiness(plane="ipvs", more="", **settings):
+def readiness(plane="ipvs", more="", local=frozenset(), **settings):
     head = f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {{\n10.0.0.9\n10.8.0.1/24\n}}\n{more}\n}}"
     configuration = configured(head=head, **settings)
-    return evaluate_host(configuration, plane, find_conflicts(configuration, plane, with_closed=True).conflicts)
+    return evaluate_host(configuration, plane, find_conflicts(configuration, plane, with_closed=True).conflicts, local)
 
 
 def test_port_is_closed_only_if_no_client_is_admitted(iptables):
@@ -390,3 +422,10 @@ def test_ipvs_needs_forwarding_for_the_replies_of_remote_servers():
     assert not readiness().obstacles
     nft_forward("drop")
     assert "drops the replies" in str(readiness().obstacles)
+
+
+def test_backup_has_no_obstacle_that_its_notify_script_may_remove():
+    shell("sysctl -w net.ipv4.ip_forward=0")
+    script = "notify_master /bin/true"
+    assert readiness().obstacles == readiness(more=script, local=frozenset(["10.0.0.9"])).obstacles != {}
+    assert (readiness(more=script).obstacles, readiness(more=script).unrouted) == ({}, ())

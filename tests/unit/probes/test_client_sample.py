@@ -96,10 +96,10 @@ def test_only_incoming_syns_with_the_options_of_a_tcp_stack_are_clients(host):
     assert host.sample(syn(option_bytes=8)) == ClientSample(service=KEY, connections=0)
     with_ecn = syn(3, flags=tcp.SYN | 0xC0)
     assert host.sample(syn(), with_ecn, syn(4, at=1.3)) == ClientSample(
-        service=KEY, connections=2, addresses=2, subnet="10.0.0.0/29"
+        service=KEY, connections=2, addresses=2, subnet="10.0.0.0/29", client="10.0.0.2"
     )
     assert (host.filters, host.now) == ([({VIP.address}, {80}), ({VIP.address}, {1002, 1003})], 2.5)
-    assert host.sample(*map(syn, range(40))) == ClientSample(service=KEY, connections=32, addresses=32)
+    assert host.sample(*map(syn, range(40))) == ClientSample(service=KEY, connections=32, addresses=32, client="10.0.0.0")
 
 
 def test_clients_are_failing_if_an_eighth_retransmit_their_syn(host):
@@ -170,6 +170,13 @@ def test_fault_is_the_first_setting_that_stops_a_client(host, settings, fault, m
     vars(host).update(settings)
     sample = host.sample(syn(), syn(interface="bond0"))
     assert (sample.fault, sample.may_be_ban) == (fault, may_be_ban)
+
+
+@pytest.mark.parametrize("is_certain", [True, False])
+def test_sample_names_the_rule_and_a_client_that_it_stops(host, is_certain):
+    host.firewall = SynTreatment(True, rule="rule 1", is_certain=is_certain)
+    sample = host.sample(syn(1), answer(1), syn(2))
+    assert (sample.rule, sample.is_rule_unknown, sample.client) == ("rule 1", not is_certain, "10.0.0.2")
 
 
 def test_no_capture_is_opened_without_a_service_and_a_missing_capability_is_no_error(monkeypatch):

@@ -63,6 +63,10 @@ class AlertsComponent(Component):
             case _:
                 self.dispatcher.receive(event)
 
+    @property
+    def runs_failover_scripts(self) -> bool:
+        return self._notifier.has_urgent_scripts
+
     async def snapshot(self) -> Mapping[str, Any]:
         mail, webhook = self.pending_alerts.mail_snapshot(), self.pending_alerts.webhook_snapshot()
         return {

@@ -247,6 +247,9 @@ class SynTreatment(NamedTuple):
     may_be_ban: bool = False
     """Clients with another address, or at another interface, may pass."""
     may_reject: bool = False
+    rule: str = ""
+    is_certain: bool = True
+    """Otherwise the SYN may also pass ``rule``."""
 
 
 def treatment_of_syn(ruleset: Ruleset, client: Endpoint, service: Endpoint, interface: str) -> SynTreatment:
@@ -263,5 +266,11 @@ def treatment_of_syn(ruleset: Ruleset, client: Endpoint, service: Endpoint, inte
     except PermissionError:
         return SynTreatment(may_drop=False)
     except OSError:  # the rules are too large, or have just changed
-        return SynTreatment(may_drop=True, may_be_ban=True)
-    return SynTreatment(may_drop=True, may_be_ban=not drops_all, may_reject=answer.may_reject)
+        return SynTreatment(may_drop=True, may_be_ban=True, is_certain=False)
+    return SynTreatment(
+        may_drop=True,
+        may_be_ban=not drops_all,
+        may_reject=answer.may_reject,
+        rule=answer.rule,
+        is_certain=answer.outcome is Outcome.DROPPED,
+    )

@@ -171,4 +171,6 @@ class PeerTable:
 def sanitised(reason: Reason) -> Reason:
     """Escape a reason from a peer's hello so that it fits on one line of a log or email."""
     values = (escape_line(value) if isinstance(value, str) else sanitised(value) for value in reason.values)
-    return Reason(escape_line(reason.kind), tuple(values))
+    observed = reason.observed and sanitised(reason.observed)
+    next_step = reason.next_step and sanitised(reason.next_step)
+    return Reason(escape_line(reason.kind), tuple(values), observed, next_step)

@@ -46,6 +46,10 @@ SILENCE_S: Final = 4.5
 """The time without a success after which no client counts as served."""
 MONITOR_PERIOD_S: Final = 65.0
 """Replaces ``SILENCE_S`` in the state INTERMITTENT."""
+BAN_DELAY_S: Final = 15.0
+"""A ban is found within this time. If the last success is older, the service was idle before the ban."""
+SAME_BAN_S: Final = 130.0
+"""A ban that is found again within this time is the same one. An idle service is sampled about once a minute."""
 
 
 class State(enum.Enum):
@@ -111,6 +115,7 @@ class DiagnosisMachine(msgspec.Struct, gc=False):
     outage: Outage | None = None
     started_at: float = -math.inf
     _renewed_at: float = -math.inf
+    _ban_found_at: float = -math.inf
     _path_check: _PathCheck = _PathCheck()
     _reuses_path_check: bool = False
 
@@ -135,6 +140,8 @@ class DiagnosisMachine(msgspec.Struct, gc=False):
         if is_idle and not (evidence.failures or evidence.findings or findings):  # the usual case on a backup
             return
         self._count_failures(latest)
+        if latest.serves_clients:
+            evidence.ban_may_stop_all = False
         if findings is not None:
             self._add_findings(findings)
         if (evidence.failures or evidence.findings) and latest.ended_at - self._renewed_at > LIFETIME_S:
@@ -208,9 +215,21 @@ class DiagnosisMachine(msgspec.Struct, gc=False):
         self._renewed_at = latest.ended_at
         if self.outage is None:
             evidence.addresses = 0
+            evidence.client = ""
         if sample is not None:
             evidence.addresses = max(evidence.addresses, sample.failing_addresses if latest.completed else sample.addresses)
+            evidence.client = evidence.client or sample.client
+        if sample is not None and sample.may_be_ban:
+            self._note_ban()
         self._note_harmless_fault(findings)
+
+    def _note_ban(self) -> None:
+        """Only another client's success tells a ban from a mistake that stops the one client with which a site is tested."""
+        history = self.evidence.history
+        now = history.latest.ended_at
+        if now - self._ban_found_at > SAME_BAN_S:
+            self.evidence.ban_may_stop_all = not history.has_served or history.unserved_s < BAN_DELAY_S
+        self._ban_found_at = now
 
     def _follow_path_check(self, previous: Findings, findings: Findings) -> None:
         """The clients have given up, so only the path check can show whether the fault lasts."""

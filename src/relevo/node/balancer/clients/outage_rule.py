@@ -12,13 +12,13 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from relevo.model import Forwarding, Protocol
-from relevo.model.path_check import TIMEOUT_CAUSES, ClientSample, PathResult, PathStatus
+from relevo.model import Forwarding, Protocol, ServiceKey
+from relevo.model.path_check import ANY_CLIENT, ClientSample, PathResult, PathStatus, command_on_server, forwarding_sysctl
 from relevo.model.problem_kinds import Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import TRANSLATING, Handshakes, ServiceState
 from relevo.node.balancer.clients.history import Interval, ServiceHistory
-from relevo.node.balancer.clients.traffic_problems import mostly_fail
+from relevo.node.balancer.clients.traffic_problems import mostly_fail, unexplained_timeouts
 from relevo.node.balancer.inputs import CountersRead, Diagnosed
 
 MIN_FAILURES: Final = 3
@@ -99,6 +99,10 @@ class Findings(NamedTuple):
     def may_be_ban(self) -> bool:
         return self.is_restricted or (self.sample is not None and self.sample.may_be_ban)
 
+    @property
+    def has_unknown_rule(self) -> bool:
+        return self.sample is not None and self.sample.is_rule_unknown
+
     def node_fault(self, *, are_forwarded: bool) -> ReasonKind | None:
         """Return the setting of this node that stops the clients. Once they are forwarded, only their replies can be stopped."""
         if self.sample is None:
@@ -124,10 +128,18 @@ class Evidence(msgspec.Struct, gc=False):
     path_has_passed: bool = False
     harmless_fault: ReasonKind | None = None
     """A fault that was found while the usual clients were served, such as a server's ACL."""
+    ban_may_stop_all: bool = False
+    """Whether a possible ban may affect the only client: the service has never served one, or has stopped with the ban."""
+    client: str = ""
+    """A failing address, for the commands in the message. It stays the same during a problem."""
+
+    @property
+    def key(self) -> ServiceKey:
+        return self.history.state.service.key
 
     @property
     def is_udp(self) -> bool:
-        return self.history.state.service.key.protocol is Protocol.UDP
+        return self.key.protocol is Protocol.UDP
 
     @property
     def are_forwarded(self) -> bool:
@@ -144,11 +156,12 @@ class Evidence(msgspec.Struct, gc=False):
 
     @property
     def fault(self) -> ReasonKind | None:
-        """The firewall is only assumed to drop a SYN that has disappeared, so the path check takes precedence over it."""
+        """A rule with an unknown effect may pass the SYNs, so the path check takes precedence over it."""
         if self.findings is None:
             return None
         node_fault, path_fault = self.findings.node_fault(are_forwarded=self.are_forwarded), self.findings.path_fault
-        if node_fault is ReasonKind.FIREWALL_DROPS and path_fault is not ReasonKind.NO_RETURN_ROUTE:
+        is_doubtful = node_fault is ReasonKind.FIREWALL_DROPS and self.findings.has_unknown_rule
+        if is_doubtful and path_fault is not ReasonKind.NO_RETURN_ROUTE:
             return path_fault or node_fault
         return node_fault or path_fault
 
@@ -156,9 +169,10 @@ class Evidence(msgspec.Struct, gc=False):
 def judge(evidence: Evidence, *, may_diagnose: bool) -> Outage | None:
     """Return the verdict if most clients fail. Without ``may_diagnose``, only the counters decide, as for UDP."""
     if evidence.failures is not None and evidence.is_udp:
-        return _judge_counters(evidence, evidence.failures, ReasonKind.NO_UDP_REPLIES)
+        cause = Reason(ReasonKind.NO_UDP_REPLIES, next_step=Reason(ReasonKind.CAPTURE_UDP))
+        return _judge_counters(evidence, evidence.failures, cause)
     if evidence.failures is not None and not may_diagnose and not evidence.are_refused:
-        return _judge_counters(evidence, evidence.failures, ReasonKind.NOT_DIAGNOSED)
+        return _judge_counters(evidence, evidence.failures, Reason(ReasonKind.NOT_DIAGNOSED))
     findings = evidence.findings
     if findings is None or not _are_most(evidence, findings) or not _are_real(evidence, findings):
         return None
@@ -166,7 +180,7 @@ def judge(evidence: Evidence, *, may_diagnose: bool) -> Outage | None:
     if not is_confirmed and not _are_enough(evidence, findings):
         return None
     level = _level(evidence, findings, is_confirmed=is_confirmed)
-    return Outage(level, Reason(_cause(evidence, findings, is_confirmed=is_confirmed)))
+    return Outage(level, _describe(evidence, findings, is_confirmed=is_confirmed))
 
 
 def _level(evidence: Evidence, findings: Findings, *, is_confirmed: bool) -> Level:
@@ -183,14 +197,14 @@ def _level(evidence: Evidence, findings: Findings, *, is_confirmed: bool) -> Lev
     return Level.CRITICAL
 
 
-def _judge_counters(evidence: Evidence, failures: Failures, cause: ReasonKind) -> Outage | None:
+def _judge_counters(evidence: Evidence, failures: Failures, cause: Reason) -> Outage | None:
     """No diagnosis shows whether the packets are forged, so only the loss of the usual successes can be critical."""
     latest = failures.latest
     if failures.intervals < 2 or failures.total < MIN_FAILURES or latest.failed <= latest.completed:
         return None
     is_flood = latest.forwarded > FLOOD_FACTOR * evidence.usual_per_s * latest.seconds
     has_stopped = evidence.is_silent and evidence.has_fallen and evidence.history.state.counts_clients
-    return Outage(Level.CRITICAL if has_stopped and not is_flood else Level.WARNING, Reason(cause))
+    return Outage(Level.CRITICAL if has_stopped and not is_flood else Level.WARNING, cause)
 
 
 def silent_server(history: ServiceHistory) -> Outage | None:
@@ -241,7 +255,8 @@ def _are_real(evidence: Evidence, findings: Findings) -> bool:
 
 def _are_enough(evidence: Evidence, findings: Findings) -> bool:
     """Whether the failures are a problem although no fault is confirmed."""
-    if _may_be_banned(evidence, findings) and evidence.addresses < SEVERAL_ADDRESSES:
+    is_only_client = evidence.ban_may_stop_all and evidence.is_silent and not findings.carries_data
+    if _may_be_banned(evidence, findings) and evidence.addresses < SEVERAL_ADDRESSES and not is_only_client:
         return False
     counted = evidence.failures.total if evidence.failures else 0
     sampled = findings.sample.connections if findings.sample else 0
@@ -286,23 +301,85 @@ def _were_served_before(evidence: Evidence) -> bool:
     return 2 * failures.of_known_clients > failures.handshakes.failed + failures.handshakes.refused
 
 
-def _cause(evidence: Evidence, findings: Findings, *, is_confirmed: bool) -> ReasonKind:
-    """Return the fault that was found, or else the step at which the connections stop."""
-    if evidence.fault is ReasonKind.NO_RETURN_ROUTE and not is_confirmed:
-        return ReasonKind.ACL_OR_RETURN_ROUTE
-    if evidence.fault is not None:
-        return evidence.fault
-    if evidence.failures is None or not evidence.are_forwarded:
-        return ReasonKind.REPLIES_LOST if findings.sample and findings.sample.are_answered else ReasonKind.CLIENTS_UNANSWERED
-    if findings.shares_subnet:
-        return ReasonKind.CLIENTS_IN_SERVER_SUBNET
-    latest = evidence.failures.latest
-    if 2 * (latest.handshakes.succeeded - latest.completed) > latest.failed:
-        return ReasonKind.REPLIES_LOST
-    if findings.some_path_passes:
-        return ReasonKind.SERVERS_IGNORE_CLIENTS
-    return TIMEOUT_CAUSES[min(findings.methods, default=Forwarding.NAT)]
-
-
 def _has_servers_in(subnet: str, state: ServiceState) -> bool:
     return bool(subnet) and all(ip_address(server.server.endpoint.address) in ip_network(subnet) for server in state.servers)
+
+
+# -- the message -----------------------------------------------------------------------------------------------------
+
+_BEFORE_FORWARDING: Final = frozenset(
+    (ReasonKind.NO_ROUTE_TO_CLIENTS, ReasonKind.NO_VIP_ON_NODE, ReasonKind.REVERSE_PATH_FILTER, ReasonKind.NO_ROUTE_TO_SERVER)
+)
+"""The faults, other than the firewall, that keep a SYN on this node."""
+_ON_REPLY_PATH: Final = frozenset((ReasonKind.NO_ROUTE_TO_CLIENTS, ReasonKind.REPLIES_DROPPED, ReasonKind.FORWARDING_OFF))
+"""The faults that keep a server's reply on this node."""
+
+
+def _describe(evidence: Evidence, findings: Findings, *, is_confirmed: bool) -> Reason:
+    """Return how far the connections get, with the fault at that step or else the command that finds it.
+
+    A fault at another step is real, but is not what stops these clients, and is therefore omitted. The number of clients has no
+    effect on the step or on the command.
+    """
+    if evidence.failures is None or not evidence.are_forwarded:
+        return _describe_arrived(evidence, findings)
+    latest = evidence.failures.latest
+    if 2 * (latest.handshakes.succeeded - latest.completed) > latest.failed:
+        return _describe_answered(evidence, findings, latest)
+    return _describe_forwarded(evidence, findings, is_confirmed=is_confirmed)
+
+
+def _describe_arrived(evidence: Evidence, findings: Findings) -> Reason:
+    """Describe SYNs that were not forwarded. The proxy answers them itself."""
+    observed, fault, sample = Reason(ReasonKind.NOT_FORWARDED), evidence.fault, findings.sample
+    if fault in _BEFORE_FORWARDING:
+        return Reason(fault, observed=observed)
+    if fault is ReasonKind.SERVER_UNREACHABLE:  # the SYNs wait for its MAC address
+        return Reason(fault, observed=observed, next_step=command_on_server(fault, evidence.key))
+    rule = (sample.rule,) if sample and sample.rule else ()
+    if fault is ReasonKind.FIREWALL_DROPS and not findings.has_unknown_rule:
+        return Reason(fault, rule, observed)
+    if sample is not None and sample.are_answered:
+        return _lost_replies(evidence, ReasonKind.REPLIES_SENT)
+    command = Reason(ReasonKind.SHOW_RULE, rule) if rule else Reason(ReasonKind.SHOW_FIREWALL)
+    return Reason(ReasonKind.CLIENTS_UNANSWERED, observed=observed, next_step=command)
+
+
+def _describe_forwarded(evidence: Evidence, findings: Findings, *, is_confirmed: bool) -> Reason:
+    """Describe SYNs to which no server has been seen to reply."""
+    method = min(findings.methods, default=Forwarding.NAT)
+    unexplained, fault = unexplained_timeouts(evidence.key, method, evidence.client), evidence.fault
+    if fault in _ON_REPLY_PATH:  # a data plane may count a reply only when it sends it
+        return _stopped_replies(evidence.key, fault, ReasonKind.FORWARDED_ONLY)
+    if fault is ReasonKind.NO_RETURN_ROUTE and not is_confirmed:
+        fault = ReasonKind.ACL_OR_RETURN_ROUTE
+    elif fault is None and findings.shares_subnet:
+        fault = ReasonKind.CLIENTS_IN_SERVER_SUBNET
+    elif fault is None and findings.some_path_passes:
+        fault = ReasonKind.SERVERS_IGNORE_CLIENTS
+    if fault is None:
+        return unexplained
+    return Reason(fault, observed=unexplained.observed, next_step=command_on_server(fault, evidence.key, evidence.client))
+
+
+def _describe_answered(evidence: Evidence, findings: Findings, latest: Interval) -> Reason:
+    """Describe connections to which the servers reply. A capture misses the replies that XDP sends."""
+    if findings.sample is not None and findings.sample.are_answered:
+        return _lost_replies(evidence, ReasonKind.REPLIES_SENT)
+    if evidence.fault in _ON_REPLY_PATH:
+        return _stopped_replies(evidence.key, evidence.fault, ReasonKind.REPLIES_NOT_SENT)
+    if latest.traffic is not None and not latest.traffic.packets_out:
+        observed = Reason(ReasonKind.REPLIES_NOT_SENT)
+        return Reason(ReasonKind.REPLIES_LOST, observed=observed, next_step=Reason(ReasonKind.SHOW_FIREWALL))
+    return _lost_replies(evidence, ReasonKind.ANSWERED_ONLY)
+
+
+def _stopped_replies(key: ServiceKey, fault: ReasonKind, observed: ReasonKind) -> Reason:
+    values = (forwarding_sysctl(ipv6=key.is_ipv6),) if fault is ReasonKind.FORWARDING_OFF else ()
+    return Reason(fault, values, Reason(observed))
+
+
+def _lost_replies(evidence: Evidence, observed: ReasonKind) -> Reason:
+    vip = "VIP" if evidence.key.mark else evidence.key.endpoint.address
+    command = Reason(ReasonKind.SHOW_REPLY_ROUTE, (evidence.client or ANY_CLIENT, vip))
+    return Reason(ReasonKind.REPLIES_LOST, observed=Reason(observed), next_step=command)

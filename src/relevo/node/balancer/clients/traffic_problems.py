@@ -14,11 +14,11 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from relevo.fsm.pool import PoolMachine
-from relevo.model import Endpoint, Forwarding
-from relevo.model.path_check import TIMEOUT_CAUSES
+from relevo.model import Endpoint, Forwarding, ServiceKey
+from relevo.model.path_check import FORWARDING_FAULTS, command_on_server
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.scheduling import ANY_HASH, has_trait
-from relevo.model.service_table import Handshakes, ServerEntry
+from relevo.model.service_table import TRANSLATING, Handshakes
 from relevo.node.balancer.clients.history import MIN_INTERVAL_S, ServiceHistory
 
 FAILURE_DELAY_S: Final = 4.0
@@ -62,7 +62,7 @@ def failing_servers(
     for server in (each.server for each in history.state.servers if each.server.weight):
         new, known = latest.server(server.endpoint).handshakes, previous.get(server.endpoint)
         if mostly_fail(new):
-            cause = _handshake_cause(server, new, terminates=terminates)
+            cause = _handshake_cause(history.state.service.key, Forwarding.FULLNAT if terminates else server.forwarding, new)
             failing[server.endpoint] = known._replace(failed_at=now, cause=cause) if known else FailingServer(now, now, cause)
             failures[server.endpoint] = new.confirmed
         elif new.succeeded:
@@ -88,10 +88,17 @@ def mostly_fail(new: Handshakes) -> bool:
     return new.confirmed > new.succeeded and 2 * new.confirmed >= new.failed + new.refused
 
 
-def _handshake_cause(server: ServerEntry, new: Handshakes, *, terminates: bool) -> Reason:
+def _handshake_cause(key: ServiceKey, method: Forwarding, new: Handshakes) -> Reason:
     if new.refused > new.failed:
-        return Reason(ReasonKind.SERVICE_PORT_CLOSED)
-    return Reason(TIMEOUT_CAUSES[Forwarding.FULLNAT if terminates else server.forwarding])
+        return Reason(ReasonKind.SERVICE_PORT_CLOSED, next_step=command_on_server(ReasonKind.SERVICE_PORT_CLOSED, key))
+    return unexplained_timeouts(key, method)
+
+
+def unexplained_timeouts(key: ServiceKey, method: Forwarding, client: str = "") -> Reason:
+    """Describe forwarded SYNs that time out, if no path check has examined the server."""
+    observed = ReasonKind.NOT_ACCEPTED if method in TRANSLATING else ReasonKind.FORWARDED_ONLY
+    command = command_on_server(FORWARDING_FAULTS[method], key, client)
+    return Reason(ReasonKind.CAUSE_UNKNOWN, observed=Reason(observed), next_step=command)
 
 
 def refusal(

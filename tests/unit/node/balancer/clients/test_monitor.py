@@ -98,6 +98,7 @@ class Node(Scenario):
             if isinstance(effect, RaiseProblem | ClearProblem) and effect.kind is Kind.CLIENTS_NOT_SERVED:
                 self.problem = (effect.level, effect.reason.kind) if isinstance(effect, RaiseProblem) else None
                 self.ever |= {self.problem} - {None}
+                self.command = self.problem and str(effect.reason.next_step)
         return next((effect for effect in effects if isinstance(effect, StartDiagnosis)), None)
 
     @property
@@ -206,7 +207,7 @@ def test_one_broken_server_is_an_outage_only_if_it_gets_nearly_all_clients():
         (PASSES, DROPPED, Forwarding.NAT, (WARNING, Cause.SERVERS_IGNORE_CLIENTS)),
         (FAILS, SEVERAL, Forwarding.DR, NO_RETURN_ROUTE),
         (FAILS, SEVERAL, Forwarding.NAT, (WARNING, Cause.ACL_OR_RETURN_ROUTE)),
-        (CANNOT_RUN, None, Forwarding.DR, (WARNING, Cause.NO_VIP_ON_SERVER)),
+        (CANNOT_RUN, None, Forwarding.DR, (WARNING, Cause.CAUSE_UNKNOWN)),
     ],
 )
 def test_cause_and_level_for_new_clients_of_a_quiet_service(path, sample, forwarding, problem):
@@ -229,7 +230,7 @@ def test_firewall_that_drops_every_client_is_critical_until_its_evidence_expires
 def test_failed_connections_of_the_proxy_need_no_sample():
     node = Node(CANNOT_RUN).having(plane={"terminates": True})
     node.monitor = ClientMonitor(node.host.balancer.services)
-    assert node.run(1).steady().run(1, forged=20).problem == (CRITICAL, Cause.SERVICE_PORT_FILTERED)
+    assert node.run(1).steady().run(1, forged=20).problem == (CRITICAL, Cause.CAUSE_UNKNOWN)
 
 
 @pytest.mark.parametrize("clients", [None, ClientOutcomes()], ids=["no observer", "other interface"])
@@ -315,7 +316,7 @@ def test_path_check_that_fails_beside_the_usual_successes_is_not_trusted_until_i
 @pytest.mark.parametrize(("addresses", "levels"), [(2, set()), (3, {WARNING}), (9, {WARNING}), (10, {CRITICAL})])
 def test_possible_ban_is_critical_only_for_many_addresses_while_none_is_served(addresses, levels):
     sample = replace(BANNED, addresses=addresses, failing_addresses=addresses)
-    assert Node(sample=sample).run(3, dropped=20).levels == levels
+    assert Node(sample=sample).run(3, dropped=20).levels == (levels or {WARNING})
     assert (
         Node(sample=replace(sample, may_be_ban=False)).having(plane={"denies_clients": True}).run(3, dropped=20).levels == levels
     )
@@ -324,6 +325,27 @@ def test_possible_ban_is_critical_only_for_many_addresses_while_none_is_served(a
 
 def test_ban_of_the_only_client_is_a_warning():
     assert Node(sample=BANNED).steady().run(10, dropped=20).ever == {(WARNING, Cause.FIREWALL_DROPS)}
+
+
+@pytest.mark.parametrize(("idle_intervals", "is_problem"), [(0, True), (4, False)])
+def test_possible_ban_of_one_client_is_a_problem_only_if_the_successes_end_with_it(idle_intervals, is_problem):
+    node = Node(sample=BANNED).run(1, served=1).run(idle_intervals).run(12, dropped=2)
+    assert node.problem == ((WARNING, Cause.FIREWALL_DROPS) if is_problem else None)
+
+
+def test_one_success_shows_that_a_lasting_ban_is_intended():
+    node = Node(sample=BANNED).run(3, dropped=2)
+    assert node.problem
+    node.run(1, served=1, dropped=2).run(1, dropped=2).having(ever=set())
+    for _ in range(5):
+        assert not node.run(12, dropped=2).run(1, served=1, dropped=2).ever
+
+
+def test_command_keeps_the_first_failing_address_until_the_problem_ends():
+    node = Node(FAILS, replace(FEW, client="10.7.0.1")).run(1, failing=20)
+    node.having(sample=replace(FEW, client="10.7.0.2")).run(4, failing=20)
+    assert node.command == "on the server, ip route get 10.7.0.1 shows the return route"
+    assert "10.7.0.2" in node.run(1, served=20).run(4, failing=20).command
 
 
 def test_clients_that_relevo_rejects_are_no_outage():

@@ -10,7 +10,7 @@ from relevo.model.path_check import PathResult, PathStatus
 from relevo.model.problem_kinds import Level
 from relevo.model.reason import Reason
 from relevo.model.reason import ReasonKind as Cause
-from relevo.model.service_table import FloodProtectionState, Handshakes, LimitedSource
+from relevo.model.service_table import FloodProtectionState, Handshakes, LimitedSource, Traffic
 from relevo.node.balancer.clients.history import ServiceHistory
 from relevo.node.balancer.clients.outage_rule import Evidence, Failures, Findings, judge, silent_server
 from relevo.node.balancer.inputs import CountersRead, Diagnosed
@@ -32,11 +32,12 @@ NAT, DR = frozenset({Forwarding.NAT}), frozenset({Forwarding.DR})
 NO_ROUTE, DROPPED = sample(fault=Cause.NO_ROUTE_TO_CLIENTS), sample(fault=Cause.FIREWALL_DROPS)
 BANNED, IMPATIENT, FORGED = replace(DROPPED, may_be_ban=True), sample(are_failing=False), sample(0, are_failing=False)
 NOT_FORWARDED, UNCONFIRMED = interval(0, 20, forwarded=0), interval(0, 20, handshakes=Handshakes(failed=20))
-OUTAGE = interval(0, 20)
+OUTAGE, ANSWERED = interval(0, 20), interval(0, 20, handshakes=Handshakes(20))
+DOUBTFUL = replace(DROPPED, rule="rule 1", is_rule_unknown=True)
 
 
-def verdict(latest=OUTAGE, *, state=None, has_served=True, may_diagnose=True, intervals=2, total=None, **changes):
-    """Return the level and the cause. By default, three new addresses fail, none is served, and the path check passes.
+def outage_of(latest=OUTAGE, *, state=None, has_served=True, may_diagnose=True, intervals=2, total=None, **changes):
+    """Return the verdict. By default, three new addresses fail, none is served, and the path check passes.
 
     The ``changes`` are fields of ``Evidence`` and ``Findings``.
     """
@@ -45,7 +46,11 @@ def verdict(latest=OUTAGE, *, state=None, has_served=True, may_diagnose=True, in
     found = {name: changes.pop(name) for name in Findings._fields if name in changes}
     findings = Findings(**{"paths": PASSING, "sample": sample(), "methods": NAT} | found)
     fields = {"failures": failures, "findings": findings, "is_silent": True, "addresses": 3} | changes
-    outage = judge(Evidence(history, **fields), may_diagnose=may_diagnose)
+    return judge(Evidence(history, **fields), may_diagnose=may_diagnose)
+
+
+def verdict(*arguments, **changes):
+    outage = outage_of(*arguments, **changes)
     return outage and (outage.level, outage.cause.kind)
 
 
@@ -233,7 +238,11 @@ def test_setting_of_the_node_confirms_a_fault_if_it_stops_every_client(latest, c
 @pytest.mark.parametrize(
     ("latest", "changes", "cause"),
     [
-        (NOT_FORWARDED, {"sample": DROPPED, "paths": paths(Cause.PORT_REFUSED)}, Cause.PORT_REFUSED),
+        (NOT_FORWARDED, {"sample": DROPPED, "paths": paths(Cause.SERVER_UNREACHABLE)}, Cause.FIREWALL_DROPS),
+        (NOT_FORWARDED, {"sample": DOUBTFUL, "paths": paths(Cause.SERVER_UNREACHABLE)}, Cause.SERVER_UNREACHABLE),
+        (NOT_FORWARDED, {"sample": DOUBTFUL}, Cause.CLIENTS_UNANSWERED),
+        (NOT_FORWARDED, {"paths": paths(Cause.PORT_REFUSED)}, Cause.CLIENTS_UNANSWERED),
+        (ANSWERED, {"paths": FAILING, "shares_subnet": True}, Cause.REPLIES_LOST),
         (NOT_FORWARDED, {"sample": DROPPED, "paths": FAILING}, Cause.FIREWALL_DROPS),
         (NOT_FORWARDED, {"sample": NO_ROUTE, "paths": paths(Cause.PORT_REFUSED)}, Cause.NO_ROUTE_TO_CLIENTS),
         (OUTAGE, {"paths": paths(Cause.NO_VIP_ON_SERVER, Cause.PORT_REFUSED, Cause.PORT_REFUSED)}, Cause.PORT_REFUSED),
@@ -243,12 +252,36 @@ def test_setting_of_the_node_confirms_a_fault_if_it_stops_every_client(latest, c
         (OUTAGE, {"shares_subnet": True}, Cause.CLIENTS_IN_SERVER_SUBNET),
         (interval(2, 21, handshakes=Handshakes(13)), {}, Cause.REPLIES_LOST),
         (interval(2, 20, handshakes=Handshakes(12)), {}, Cause.SERVERS_IGNORE_CLIENTS),
-        (OUTAGE, {"paths": (), "methods": DR | NAT}, Cause.NO_VIP_ON_SERVER),
-        (OUTAGE, {"paths": (), "methods": frozenset()}, Cause.NO_RETURN_ROUTE),
+        (OUTAGE, {"paths": (), "methods": DR | NAT}, Cause.CAUSE_UNKNOWN),
+        (OUTAGE, {"paths": (), "methods": frozenset()}, Cause.CAUSE_UNKNOWN),
     ],
 )
 def test_cause_is_the_fault_or_else_the_step_at_which_connections_stop(latest, changes, cause):
     assert verdict(latest, **changes)[1] is cause
+
+
+@pytest.mark.parametrize("addresses", [1, 3])
+@pytest.mark.parametrize(
+    ("latest", "changes", "parts"),
+    [
+        (NOT_FORWARDED, {"sample": replace(DROPPED, rule="rule 1")}, ("neither forwarded", "drops the clients (rule 1)")),
+        (NOT_FORWARDED, {"sample": DOUBTFUL}, ("neither forwarded", "stop on this node", "rule 1, which Relevo cannot")),
+        (NOT_FORWARDED, {}, ("neither forwarded", "stop on this node", "relevo doctor")),
+        (OUTAGE, {"paths": FAILING}, ("no SYN-ACK returns", "do not return through this node", "ip route get 10.7.0.1 ")),
+        (OUTAGE, {"paths": (), "methods": DR}, ("but the clients do not continue", "unknown", "address show to 192.0.2.1 ")),
+        (OUTAGE, {"sample": NO_ROUTE}, ("but the clients do not continue", "no route to the clients")),
+        (ANSWERED, {"paths": paths(Cause.FORWARDING_OFF)}, ("do not leave this node", "net.ipv4.ip_forward")),
+        (ANSWERED, {}, ("do not leave this node", "do not reach", "relevo doctor")),
+        (ANSWERED._replace(traffic=Traffic(packets_out=1)), {}, ("servers reply, but the clients", "do not reach", "route get")),
+        (ANSWERED, {"sample": sample(are_answered=True)}, ("replies leave", "do not reach", "get 10.7.0.1 from 192.0.2.1 ")),
+    ],
+)
+def test_message_has_the_last_step_and_then_a_certain_cause_or_a_command(latest, changes, parts, addresses):
+    cause = outage_of(latest, has_served=False, addresses=addresses, client="10.7.0.1", **changes).cause
+    found = filter(None, (cause.observed, Reason(cause.kind, cause.values), cause.next_step))
+    for part, reason in zip(parts, found, strict=True):
+        assert part in str(reason)
+    assert str(cause).startswith(f"{cause.observed}: ")
 
 
 def test_path_check_that_cannot_run_neither_passes_nor_fails():

@@ -12,7 +12,13 @@ from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import Handshakes
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.clients.history import ServerInterval, ServiceHistory
-from relevo.node.balancer.clients.traffic_problems import FailingServer, failing_servers, mostly_fail, refusal
+from relevo.node.balancer.clients.traffic_problems import (
+    FailingServer,
+    failing_servers,
+    mostly_fail,
+    refusal,
+    unexplained_timeouts,
+)
 from relevo.node.balancer.inputs import CountersRead
 from relevo.node.vrrp.effects import LocalAddresses
 from tests.unit.node.balancer.clients.readings import interval, server_state, service_state
@@ -56,20 +62,20 @@ class Traffic(Scenario):
 
 
 @pytest.mark.parametrize(
-    ("forwarding", "handshakes", "terminates", "cause"),
+    ("forwarding", "handshakes", "terminates", "command"),
     [
-        (Forwarding.DR, TIMES_OUT, False, ReasonKind.NO_VIP_ON_SERVER),
-        (Forwarding.TUN, TIMES_OUT, False, ReasonKind.NO_TUNNEL_ON_SERVER),
-        (Forwarding.NAT, TIMES_OUT, False, ReasonKind.NO_RETURN_ROUTE),
-        (Forwarding.NAT, TIMES_OUT, True, ReasonKind.SERVICE_PORT_FILTERED),
-        (Forwarding.FULLNAT, TIMES_OUT, False, ReasonKind.SERVICE_PORT_FILTERED),
-        (Forwarding.NAT, REFUSES, False, ReasonKind.SERVICE_PORT_CLOSED),
+        (Forwarding.DR, TIMES_OUT, False, ReasonKind.SHOW_VIP),
+        (Forwarding.TUN, TIMES_OUT, False, ReasonKind.CAPTURE_ON_SERVER),
+        (Forwarding.NAT, TIMES_OUT, False, ReasonKind.SHOW_RETURN_ROUTE),
+        (Forwarding.NAT, TIMES_OUT, True, ReasonKind.CAPTURE_ON_SERVER),
+        (Forwarding.FULLNAT, TIMES_OUT, False, ReasonKind.CAPTURE_ON_SERVER),
+        (Forwarding.NAT, REFUSES, False, ReasonKind.SHOW_LISTENERS),
     ],
 )
-def test_server_whose_handshakes_fail_is_a_problem_until_they_succeed(forwarding, handshakes, terminates, cause):
+def test_server_whose_handshakes_fail_is_a_problem_until_they_succeed(forwarding, handshakes, terminates, command):
     traffic = Traffic(server(1, forwarding=forwarding), server(2), capabilities={"terminates": terminates})
     traffic.run(3, handshakes, WORKS)
-    assert {name: problem.reason.kind for name, problem in traffic.problems.items()} == {FIRST_FAILS: cause}
+    assert {name: problem.reason.next_step.kind for name, problem in traffic.problems.items()} == {FIRST_FAILS: command}
     assert not traffic.run(1, WORKS, WORKS).problems
 
 
@@ -190,7 +196,7 @@ def handshakes(previous, *counts, seconds=4.0, ended_at=100.0, weight=1, passes=
     return failing_servers(previous, ServiceHistory(state, ended_at, (latest,)), lambda *_: passes, terminates=False)
 
 
-TIMEOUT = Reason(ReasonKind.NO_RETURN_ROUTE)
+TIMEOUT = unexplained_timeouts(KEY, Forwarding.NAT)
 ONE_FAILURE, KNOWN = Handshakes(0, 1, 0, 1), FailingServer(80, 90, TIMEOUT, 92, 2, 1)
 
 
@@ -235,7 +241,7 @@ def test_server_problem_needs_three_failures_and_three_successes_of_the_others(k
     assert failing.is_problem is is_problem
 
 
-@pytest.mark.parametrize(("refused", "cause"), [(2, ReasonKind.NO_RETURN_ROUTE), (3, ReasonKind.SERVICE_PORT_CLOSED)])
+@pytest.mark.parametrize(("refused", "cause"), [(2, ReasonKind.CAUSE_UNKNOWN), (3, ReasonKind.SERVICE_PORT_CLOSED)])
 def test_cause_follows_the_latest_failures(refused, cause):
     assert handshakes({at(1): KNOWN}, Handshakes(0, 2, refused, 4))[at(1)].cause.kind is cause
 
