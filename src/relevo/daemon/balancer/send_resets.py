@@ -19,6 +19,7 @@ from relevo.host.network.route_lookup import route_to
 from relevo.host.sockets.abort_socket import abort_socket
 from relevo.host.sockets.raw_tcp import SegmentSender, TcpCapture
 from relevo.host.sockets.socket_filter import accept_port_pairs, port_pair_bit
+from relevo.model import Forwarding
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.problem_kinds import IncidentKind
 from relevo.node.balancer.connections.reset_packets import BURST_S, ConnectionPatterns, ConnectionResets, Send
@@ -94,11 +95,17 @@ class _Run:
         while queue:
             connection = queue.popleft()
             if connection.is_pattern:
-                self._patterns.add(connection, time.monotonic())
+                self._add_pattern(connection)
                 continue
             for source, destination in self._resets.add(connection, is_server_open=not self._abort_local_server(connection)):
                 self._port_pairs |= port_pair_bit(source.port, destination.port)
         self._capture.set_filter(accept_port_pairs(self._port_pairs, all_resets=self._patterns.deadline() is not None))
+
+    def _add_pattern(self, pattern: EndedConnection) -> None:
+        """A remote FULLNAT server does not know the client's address, so only the listing can identify its connections."""
+        with contextlib.suppress(OSError):  # without a route, the server cannot be reset
+            if pattern.forwarding is not Forwarding.FULLNAT or self._route_to(pattern.server).is_local:
+                self._patterns.add(pattern, time.monotonic())
 
     def _abort_local_server(self, connection: EndedConnection) -> bool:
         """Close the socket of a server on this node; return whether it is closed."""

@@ -2,16 +2,19 @@
 
 import asyncio
 import socket
+from collections import deque
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from relevo.daemon.balancer import send_resets
 from relevo.fsm.events import Log
 from relevo.host.sockets.abort_socket import abort_socket
 from relevo.model import Endpoint, Forwarding
-from relevo.model.ended_connections import EndedConnection
+from relevo.model.ended_connections import ANY_CLIENT, EndedConnection
 from relevo.node.balancer.connections import reset_packets
+from tests.conftest import shell
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 VIP = Endpoint("127.0.0.80", 80)
@@ -66,3 +69,14 @@ def test_abort_of_a_connection_that_is_gone_leaves_the_listening_socket():
         assert not abort_socket(VIP, Endpoint("127.0.0.2", 1000))
         with socket.create_connection((VIP.address, VIP.port)) as client:
             assert client.getpeername() == (VIP.address, VIP.port)
+
+
+@pytest.mark.parametrize(
+    ("forwarding", "server", "applies"),
+    [(Forwarding.NAT, "192.0.2.2", True), (Forwarding.FULLNAT, "192.0.2.2", False), (Forwarding.FULLNAT, "192.0.2.1", True)],
+)
+def test_pattern_applies_only_to_a_server_that_sees_the_address_of_the_client(forwarding, server, applies):
+    shell("ip address add 192.0.2.1/24 dev eth0")
+    run = send_resets._Run(Mock(), Mock())
+    run._add_all(deque([replace(ended("", server), client=ANY_CLIENT, forwarding=forwarding)]))
+    assert (run._patterns.deadline() is not None) is applies

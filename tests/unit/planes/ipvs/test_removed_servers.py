@@ -30,6 +30,7 @@ from relevo.planes.ipvs.table import command_of
 from relevo.wire.cluster import ipvs_sync
 from relevo.wire.netlink import u32
 from tests.unit.planes.ipvs import simulated
+from tests.unit.virtual_time import call_directly
 
 WEB = ServiceKey(Protocol.TCP, Endpoint("10.1.0.100", 80))
 SYSLOG = ServiceKey(Protocol.UDP, Endpoint("10.1.0.100", 514))
@@ -266,6 +267,7 @@ def listing_may_end(monkeypatch):
     monkeypatch.setattr(listing, "read", read_slowly)
     monkeypatch.setattr(listing, "is_large", lambda table: True)
     monkeypatch.setattr(removed_entries, "SLOW_LISTING_S", 0.001)
+    monkeypatch.setattr(removed_entries, "in_daemon_thread", call_directly)
     return event
 
 
@@ -293,6 +295,26 @@ async def test_busy_clients_do_not_wait_for_a_slow_listing_unless_a_server_is_re
     while not any(ports):
         ports = [connection.client.port for connection in await node.plane.ended_connections()]
     assert (ports, node.sysctl.read_text().strip()) == ([ESTABLISHED, HALF_CLOSED], "0")
+
+
+async def test_no_entry_expires_before_the_translated_sources_have_been_read(node, listing_may_end, monkeypatch):
+    may_read = asyncio.Event()
+
+    async def call_later(function):
+        await may_read.wait()
+        return function()
+
+    async def sysctl_after_patterns():
+        for _ in range(3):
+            await node.plane.ended_connections()
+        return node.sysctl.read_text().strip()
+
+    monkeypatch.setattr(removed_entries, "in_daemon_thread", call_later)
+    await node.start()
+    await node.apply(DeleteServer(WEB, A.endpoint), retained=frozenset(), ended={(WEB, A.endpoint): A})
+    assert await sysctl_after_patterns() == "0"
+    may_read.set()
+    assert await sysctl_after_patterns() == "1"
 
 
 async def test_placeholder_stays_from_a_stop_until_the_next_daemon_has_its_services(node):

@@ -22,6 +22,7 @@ Invariants:
 1. While ended servers wait for their listing, no change of the table deletes entries.
 2. A server that ends is in exactly one listing that begins afterwards, unless it returns first.
 3. A server that returns to the table is UNTRACKED, so nothing ends the connections that it has regained.
+4. No entry expires while a listing reads the translated sources, because its tracking entry would be deleted with it.
 """
 
 from __future__ import annotations
@@ -181,6 +182,7 @@ class RemovedEntries(OptionalPart):
         self._has_ended = asyncio.Event()
         self._listing: asyncio.Task[list[EndedConnection]] | None = None
         self._is_listing_slow = False
+        self._is_reading_sources = False
 
     def describe(self, table: list[ServiceState]) -> list[ServiceState]:
         """Remember the connection counts, which the kernel no longer shows for a removed server."""
@@ -249,7 +251,8 @@ class RemovedEntries(OptionalPart):
     def _nodest_purpose(self) -> Purpose | None:
         with_connections = self._servers.servers(State.REMOVED)
         if self._servers.await_listing:
-            if self._is_listing_slow and self._retained.isdisjoint(with_connections):
+            may_expire = self._is_listing_slow and not self._is_reading_sources
+            if may_expire and self._retained.isdisjoint(with_connections):
                 return Purpose.DELETE_ENTRIES  # the next packet of a busy client causes its reset
             return Purpose.KEEP_ENTRIES
         if self._retained or with_connections or not self._sysctls.drains_persistent_clients:
@@ -281,6 +284,7 @@ class RemovedEntries(OptionalPart):
         ended = await self._table.with_kernel(self._begin_listing)
         try:
             sources = await in_daemon_thread(lambda: TranslatedSources(ended))
+            self._is_reading_sources = False
             clients = await listing.read(lambda pages: end_connections.clients_by_target(listing.connections_of(pages)))
             connections = await self._table.with_kernel(partial(self._end, clients))
             return await in_daemon_thread(lambda: sources.complete(connections, clients))
@@ -289,6 +293,8 @@ class RemovedEntries(OptionalPart):
 
     def _begin_listing(self, _: KernelIpvs) -> EndedServers:
         self._servers.listing(Symbol.LISTING_BEGAN)
+        self._is_reading_sources = True
+        self._update_sysctl()
         return self._servers.entries(State.IN_LISTING)
 
     def _end(self, clients: Mapping[Target, Sequence[Endpoint]], kernel: KernelIpvs) -> list[EndedConnection]:
@@ -310,6 +316,7 @@ class RemovedEntries(OptionalPart):
 
     def _leave_listing(self, _: KernelIpvs) -> None:
         self._servers.listing(Symbol.LISTING_FAILED)  # after ``_end``, no server is in the listing
+        self._is_reading_sources = False
         self._is_listing_slow &= self._servers.await_listing
         self._update_sysctl()
 
