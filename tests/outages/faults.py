@@ -109,7 +109,8 @@ PARTIES: Final = {
 }
 """The faults that can stop all clients, with the parties that a message may blame. A route is part of the node and of a path."""
 HARMLESS: Final = {
-    "ebpf NAT": ("firewall drops forwarded packets", "firewall drops output to the clients"),
+    "ebpf NAT": ("wrong MAC address of the router", "IP forwarding turned off", "firewall drops forwarded packets",
+                 "firewall drops output to the clients"),
     "ebpf DR": ("no route to the clients", "blackhole route to the clients", "wrong MAC address of the router",
                 "IP forwarding turned off", "firewall drops forwarded packets", "firewall drops output to the clients"),
     "ipvs DR": ("no route to the clients", "blackhole route to the clients", "wrong MAC address of the router",

@@ -14,9 +14,9 @@ from tests.scale import FRESH
 VIP, OTHER_VIP = "10.1.0.80", "10.1.0.81"
 
 
-def assert_right_verdicts(seeds: list[int]) -> list[Trial]:
+def assert_right_verdicts(seeds: list[int], scenario_of=generate, parallel: int = 6) -> list[Trial]:
     program("nft")
-    trials = list(run_trials(map(generate, seeds)))
+    trials = list(run_trials(map(scenario_of, seeds), parallel=parallel))
     wrong = [str(trial) for trial in trials if trial.judgement.errors]
     assert not wrong, "\n".join((*wrong, summary(trials)))
     return trials
@@ -38,6 +38,17 @@ def test_health_agrees_with_the_clients_for_every_fault_and_data_plane() -> None
     outages = [trial.judgement.names_cause for trial in trials if trial.judgement.delay_s is not None]
     assert len(outages) > len(trials) / 4, summary(trials)
     assert sum(outages) >= 0.9 * len(outages), summary(trials)
+
+
+@pytest.mark.parametrize(
+    ("text", "errors", "names_party"),
+    [("this node has no route to the clients", 1, False), ("the cause is unknown", 0, False), ("the server refuses", 0, True)],
+)
+def test_judge_finds_a_wrong_and_a_missing_party(text: str, errors: int, names_party: bool) -> None:
+    attempts = [Attempt(n / 2, vip, vip == OTHER_VIP) for n in range(60) for vip in (VIP, OTHER_VIP)]
+    verdicts = [Verdict(at, (Problem("critical", "kind", VIP, text),)) for at in range(30)]
+    judgement = judge(generate(76), Record(attempts, verdicts))
+    assert (len(judgement.errors), judgement.names_party) == (errors, names_party)
 
 
 @pytest.mark.parametrize(

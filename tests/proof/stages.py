@@ -44,6 +44,7 @@ GROUPS: Final = (
     Group("firewalls", ("tests/firewalls", "tests/uml/test_firewalls.py"), reads=("docs/guides",)),
     Group("releases", ("tests/releases",), processes=3),
     Group("outages", ("tests/outages", "tests/uml/test_outages.py")),
+    Group("blame", ("tests/outages/test_blame.py",)),
     Group("deployments", ("tests/deployments",), processes=2, parts=2, reads=("README.md", "docs/guides")),
     Group("deployment-faults", ("tests/deployments/test_faults.py",), processes=2, parts=3, reads=("README.md", "docs/guides")),
     Group("deployment-repairs", ("tests/deployments/test_repairs.py",), processes=2, parts=2, reads=("README.md", "docs/guides")),

@@ -321,7 +321,8 @@ def _describe(evidence: Evidence, findings: Findings, *, is_confirmed: bool) -> 
     A fault at another step is real, but is not what stops these clients, and is therefore omitted. The number of clients has no
     effect on the step or on the command.
     """
-    if evidence.failures is None or not evidence.are_forwarded:
+    # A data plane may count a SYN as forwarded before it looks up the route.
+    if evidence.failures is None or not evidence.are_forwarded or evidence.fault is ReasonKind.NO_ROUTE_TO_SERVER:
         return _describe_arrived(evidence, findings)
     latest = evidence.failures.latest
     if 2 * (latest.handshakes.succeeded - latest.completed) > latest.failed:

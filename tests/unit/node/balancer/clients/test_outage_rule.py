@@ -269,6 +269,7 @@ def test_cause_is_the_fault_or_else_the_step_at_which_connections_stop(latest, c
         (NOT_FORWARDED, {}, ("neither forwarded", "stop on this node", "relevo doctor")),
         (OUTAGE, {"paths": FAILING}, ("no SYN-ACK returns", "do not return through this node", "ip route get 10.7.0.1 ")),
         (OUTAGE, {"paths": (), "methods": DR}, ("but the clients do not continue", "unknown", "address show to 192.0.2.1 ")),
+        (OUTAGE, {"paths": paths(Cause.NO_ROUTE_TO_SERVER)}, ("neither forwarded", "no route to the server")),
         (OUTAGE, {"sample": NO_ROUTE}, ("but the clients do not continue", "no route to the clients")),
         (ANSWERED, {"paths": paths(Cause.FORWARDING_OFF)}, ("do not leave this node", "net.ipv4.ip_forward")),
         (ANSWERED, {}, ("do not leave this node", "do not reach", "relevo doctor")),
