@@ -9,7 +9,7 @@ from tests.deployments.bystanders import BYSTANDERS
 from tests.deployments.deployments import DEPLOYMENTS
 from tests.deployments.options import OPTIONS
 from tests.deployments.runner import KERNELS, run
-from tests.deployments.scenario import BYSTANDER_SCENARIOS, FAULT_SCENARIOS, PLANES, Scenario, with_outages
+from tests.deployments.scenario import BYSTANDER_SCENARIOS, FAULT_SCENARIOS, FIREWALLS, PLANES, Scenario, with_outages
 
 
 def main() -> int:
@@ -19,6 +19,7 @@ def main() -> int:
     parser.add_argument("words", nargs="*", metavar="EVENT|+OPTION")
     parser.add_argument("--linux", choices=KERNELS, default="", help="run on this version of user-mode Linux")
     parser.add_argument("--keepalived", action="store_true", help="run keepalived instead of Relevo")
+    parser.add_argument("--firewall", choices=FIREWALLS, default=FIREWALLS[0], help="the program of the option +firewall")
     parser.add_argument("--logs", action="store_true", help="also print the logs of the nodes")
     arguments = parser.parse_args()
     deployment = DEPLOYMENTS[arguments.deployment]
@@ -36,7 +37,15 @@ def main() -> int:
     events = tuple(word for word in arguments.words if not word.startswith("+"))
     options = tuple(word[1:] for word in arguments.words if word.startswith("+"))
     report = run(
-        Scenario(arguments.deployment, arguments.plane, events, options, arguments.linux, keepalived=arguments.keepalived)
+        Scenario(
+            arguments.deployment,
+            arguments.plane,
+            events,
+            options,
+            arguments.linux,
+            keepalived=arguments.keepalived,
+            firewall=arguments.firewall,
+        )
     )
     if arguments.logs:
         for node, log in report.logs.items():

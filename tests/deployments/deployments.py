@@ -251,19 +251,66 @@ class Deployment:
     """Whether the site gets generated options and outages. Otherwise only the scenarios with bystanders use it."""
     linux: str = ""
     """The user-mode kernel that the site needs."""
+    ports: tuple[str, ...] = ("80/tcp",)
+    """The ports of the virtual servers, and of the real servers on the nodes."""
+    nat_servers: str = ""
+    """The subnet of the servers, if the site uses NAT on ``ipvs``."""
 
 
 DEPLOYMENTS: Final = {
     "web": Deployment(web_farm, "192.0.2.80", ("nginx",), POOL_EVENTS, ("ipvs", "ebpf")),
     "fwmark": Deployment(web_farm_with_mark, "192.0.2.80", ("nginx",), POOL_EVENTS, ("ipvs", "ebpf"), options=("sync",)),
-    "nat": Deployment(two_node_nat, "192.168.6.240", ("nginx",), POOL_EVENTS, options=("persistence",)),
-    "dns": Deployment(dns_hosts, "192.0.2.53", ("knotd",), POOL_EVENTS),
-    "api": Deployment(api_servers, "192.0.2.80", ("nginx",), POOL_EVENTS, options=("heartbeats", "docker")),
-    "postgres": Deployment(postgres, "192.0.2.80", ("pg_ctlcluster",), DATABASE_EVENTS, options=("heartbeats",)),
-    "redis": Deployment(redis, "192.0.2.80", ("redis-server",), DATABASE_EVENTS, options=("heartbeats",)),
+    "nat": Deployment(
+        two_node_nat,
+        "192.168.6.240",
+        ("nginx",),
+        POOL_EVENTS,
+        options=("persistence", "sync"),
+        ports=("80/tcp", "25/tcp"),
+        nat_servers="192.168.6.0/24",
+    ),
+    "dns": Deployment(dns_hosts, "192.0.2.53", ("knotd",), POOL_EVENTS, ports=("53/tcp", "53/udp")),
+    "api": Deployment(
+        api_servers, "192.0.2.80", ("nginx",), POOL_EVENTS, options=("heartbeats", "docker"), ports=("8443/tcp", "6443/tcp")
+    ),
+    "postgres": Deployment(
+        postgres,
+        "192.0.2.80",
+        ("pg_ctlcluster",),
+        DATABASE_EVENTS,
+        options=("heartbeats",),
+        ports=("5432/tcp",),
+        nat_servers="10.0.0.0/24",
+    ),
+    "redis": Deployment(
+        redis,
+        "192.0.2.80",
+        ("redis-server",),
+        DATABASE_EVENTS,
+        options=("heartbeats",),
+        ports=("6379/tcp",),
+        nat_servers="10.0.0.0/24",
+    ),
     "haproxy": Deployment(haproxy_pair, "192.0.2.80", ("nginx", "haproxy", "curl"), (*NODE_EVENTS, "tracker_failure"), ("none",)),
-    "containers": Deployment(containers, "192.0.2.80", ("nginx", "haproxy"), POOL_EVENTS, options=("docker",), is_full_only=True),
-    "nat-fwmark": Deployment(two_node_nat_with_mark, "192.168.6.240", ("nginx",), POOL_EVENTS, ("ipvs",), is_generated=False),
+    "containers": Deployment(
+        containers,
+        "192.0.2.80",
+        ("nginx", "haproxy"),
+        POOL_EVENTS,
+        options=("docker",),
+        is_full_only=True,
+        ports=("80/tcp", "8080/tcp"),
+    ),
+    "nat-fwmark": Deployment(
+        two_node_nat_with_mark,
+        "192.168.6.240",
+        ("nginx",),
+        POOL_EVENTS,
+        ("ipvs",),
+        is_generated=False,
+        ports=("80/tcp", "25/tcp"),
+        nat_servers="192.168.6.0/24",
+    ),
     "dr-nodes": Deployment(direct_routing_nodes, "192.0.2.80", ("nginx",), POOL_EVENTS, ("ipvs",), ("sync",), is_generated=False),
     "routers": Deployment(router_pair, "192.0.2.80", ("nginx",), NODE_EVENTS, ("none",), is_generated=False, linux="recent"),
 }

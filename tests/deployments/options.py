@@ -8,6 +8,7 @@ from typing import Final
 
 from tests.deployments.clients import Client
 from tests.deployments.site import CLIENTS, Site
+from tests.firewalls import programs
 
 PORT_REUSE: Final = "clients that reuse ports"
 PORT_REUSE_S: Final = 5.6
@@ -45,11 +46,16 @@ def persistence(site: Site) -> None:
 
 
 def firewall(site: Site) -> None:
-    """A stateful firewall that opens the services, and the ports of the guide "Network setup"."""
-    ports = {client.service[1] for client in site.clients} | {server.port for server in site.servers}
-    rules = ["-i lo", "-m conntrack --ctstate ESTABLISHED,RELATED", "-p icmp", "-p 112", "-p udp --dport 8848:8850"]
-    rules += [f"-p {protocol} --dport {port}" for protocol in ("tcp", "udp") for port in sorted(ports)]
-    site.configure_nodes("".join(f"iptables -A INPUT {rule} -j ACCEPT\n" for rule in rules) + "iptables -P INPUT DROP")
+    """firewalld or ufw, set up as in the guide "Network setup". The rules of the site's other programs stay."""
+    for loader, text in site.firewall_rules.items():
+        if not loader.startswith("ip6tables"):
+            flags = "" if loader.startswith("nft") else "--noflush"
+            site.configure_nodes(f"{loader} {flags} <<'RULES'\n{text}\nRULES")
+    if site.plane == "ipvs" and "lb_kind NAT" in site.nodes[0].text:
+        site.set("global_defs", "lvs_sysctls", "{ conntrack 1 }")
+        if site.has("lvs_sync_daemon"):
+            ((command,),) = programs.guide_commands("sysctl")
+            site.configure_nodes(command)
 
 
 def docker(site: Site) -> None:

@@ -23,6 +23,7 @@ from tests.deployments.options import OPTIONS, PORT_REUSE_S
 from tests.deployments.rules import Violation
 from tests.deployments.scenario import Scenario
 from tests.deployments.site import Node, Site
+from tests.firewalls import programs
 from tests.support.kernel import (
     CONTAINED,
     LIMIT_S,
@@ -53,6 +54,7 @@ class Report(msgspec.Struct):
 
 def run(scenario: Scenario) -> Report:
     with tempfile.NamedTemporaryFile(prefix="relevo-deployment-") as file:
+        Path(file.name).write_bytes(msgspec.json.encode(_firewall_rules(scenario)))  # the report replaces them
         command = [sys.executable, "-m", "tests.deployments.runner", msgspec.json.encode(scenario).decode(), file.name]
         if scenario.user_mode_kernel:
             result = run_with_ipvs(command, KERNELS[scenario.user_mode_kernel])
@@ -60,6 +62,16 @@ def run(scenario: Scenario) -> Report:
         else:
             subprocess.run([*CONTAINED, "--net", *command], cwd=ROOT, timeout=LIMIT_S, check=True)
         return msgspec.json.decode(file.read(), type=Report)
+
+
+def _firewall_rules(scenario: Scenario) -> dict[str, str]:
+    """The programs run outside the site, because they would take minutes in a user-mode kernel."""
+    if not scenario.has("firewall"):
+        return {}
+    deployment = DEPLOYMENTS[scenario.deployment]
+    servers = deployment.nat_servers if scenario.plane == "ipvs" and scenario.has("sync") else ""
+    has_nftables = not scenario.user_mode_kernel
+    return programs.as_in_guide(scenario.firewall, deployment.ports, has_nftables=has_nftables, synced_servers=servers).by_loader
 
 
 def _play(scenario: Scenario, site: Site, report: Report) -> None:
@@ -100,6 +112,7 @@ def _main(encoded: str, result_file: str) -> None:
     """This process has its own PID and mount namespaces, so all programs and files of the site end with it."""
     scenario = msgspec.json.decode(encoded, type=Scenario)
     report = Report()
+    firewall_rules = msgspec.json.decode(Path(result_file).read_bytes())
     with open(result_file, "wb") as result:
         mount_private_bpffs()
         if not scenario.user_mode_kernel:  # that kernel has its own /run, with its modules
@@ -111,7 +124,9 @@ def _main(encoded: str, result_file: str) -> None:
         tempfile.tempdir = "/run/site"
         node_type = KeepalivedNode if scenario.keepalived else Node
         try:
-            _play(scenario, Site(Network(), scenario.plane, DEPLOYMENTS[scenario.deployment].vip, node_type), report)
+            site = Site(Network(), scenario.plane, DEPLOYMENTS[scenario.deployment].vip, node_type)
+            site.firewall_rules = firewall_rules
+            _play(scenario, site, report)
         except Exception:
             report.error = traceback.format_exc()
         report.logs = {log.parent.name: log.read_text(errors="replace") for log in sorted(Path("/run/site").glob("lb*/log"))}

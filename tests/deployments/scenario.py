@@ -14,6 +14,9 @@ PLANES: Final = ("ipvs", "ebpf", "proxy", "none")
 """The deployment without virtual servers has the data plane "none"."""
 OUTAGES_PER_SITE: Final = {"ipvs": 10, "ebpf": 9, "proxy": 8}
 """All sites together have 200 outages, 80 of them on ``ipvs``."""
+FIREWALLS: Final = ("firewalld", "ufw")
+ALWAYS_BEHIND_FIREWALLD: Final = (("web", "ipvs"), ("nat", "ipvs"))
+"""A small run has DR and NAT on real IPVS behind firewalld, whichever other options it has."""
 OUTAGE_OPTIONS: Final = ("sync", "heartbeats", "vmac", "firewall", "no_timestamps")
 
 
@@ -31,6 +34,8 @@ class Scenario:
     """Whether the daemons run with their automatic repairs disabled, as a reference."""
     keepalived: bool = False
     """Whether the nodes run keepalived, as a reference."""
+    firewall: str = "firewalld"
+    """The program that generates the rules of the option ``firewall``."""
 
     @property
     def user_mode_kernel(self) -> str:
@@ -46,7 +51,9 @@ class Scenario:
         """Return the arguments with which ``python -m tests.deployments`` runs this scenario."""
         linux = [f"--linux={self.linux}"] if self.linux else []
         keepalived = ["--keepalived"] if self.keepalived else []
-        return [self.deployment, self.plane, *self.events, *(f"+{option}" for option in self.options), *linux, *keepalived]
+        firewall = [f"--firewall={self.firewall}"] if self.has("firewall") else []
+        options = [f"+{option}" for option in self.options]
+        return [self.deployment, self.plane, *self.events, *options, *linux, *keepalived, *firewall]
 
 
 def generate(seed: int, *, full: bool) -> list[Scenario]:
@@ -71,7 +78,12 @@ def generate(seed: int, *, full: bool) -> list[Scenario]:
             else:
                 events = sorted(events, key=used.count)[:2]
             used += events
-            scenarios.append(Scenario(name, plane, tuple(events), tuple(option for option in OPTIONS if option not in omitted)))
+            firewall = FIREWALLS[(seed + number) % len(FIREWALLS)]
+            if not full and (name, plane) in ALWAYS_BEHIND_FIREWALLD:
+                firewall = "firewalld"
+                omitted = [option for option in omitted if option != "firewall"]
+            options = tuple(option for option in OPTIONS if option not in omitted)
+            scenarios.append(Scenario(name, plane, tuple(events), options, firewall=firewall))
     return scenarios
 
 
@@ -87,7 +99,9 @@ def with_outages(seed: int) -> list[Scenario]:
             events += rng.choices(events, k=OUTAGES_PER_SITE[plane] - len(events))
             rng.shuffle(events)
             options = tuple(option for option in OUTAGE_OPTIONS if rng.random() < 0.5)
-            scenarios.append(Scenario(name, plane, ("monitor_and_blocked_client", *events), options))
+            scenarios.append(
+                Scenario(name, plane, ("monitor_and_blocked_client", *events), options, firewall=rng.choice(FIREWALLS))
+            )
     return scenarios
 
 

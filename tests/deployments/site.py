@@ -8,7 +8,7 @@ from __future__ import annotations
 import itertools
 import re
 import tempfile
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -83,6 +83,8 @@ class Site:
         self.bystanders: list[Bystander] = []
         self.writer: Database | None = None
         """The database that has the current data. A client that reaches another one is not served."""
+        self.firewall_rules: Mapping[str, str] = {}
+        """The rules of the option ``firewall``, by the command that loads them."""
         self.has_repairs = True
         self.delay_loop_s = 2
         self.round_s = 0.8

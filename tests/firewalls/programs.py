@@ -16,6 +16,7 @@ from tests.support.kernel import ROOT
 from tests.support.network import COMMAND_LIMIT_S, PATH, Host
 
 GUIDE = ROOT / "docs/guides/network-setup.md"
+EXAMPLE_PORT, EXAMPLE_SUBNET = "80/tcp", "10.2.0.0/24"
 PRIVATE_FILES = """
 mount -t tmpfs tmpfs /run
 cp -a /etc/{name} /run/settings
@@ -52,6 +53,31 @@ def firewalld(*commands: str) -> Rules:
     script = [PRIVATE_FILES.format(name="firewalld"), START_FIREWALLD, *_quietly(commands), "nft list ruleset"]
     # Newer releases of firewalld own their table, which would be deleted when nft exits.
     return Rules({"nft -f -": re.sub(r"flags owner.*", "", _run(script))})
+
+
+@functools.cache
+def firewalld_for_iptables(*commands: str) -> Rules:
+    """Use firewalld's other backend, for a kernel without nftables."""
+    program("firewalld")
+    backend = "sed -i s/^FirewallBackend=.*/FirewallBackend=iptables/ /etc/firewalld/firewalld.conf"
+    script = [PRIVATE_FILES.format(name="firewalld"), backend, START_FIREWALLD, *_quietly(commands), "iptables-save"]
+    return Rules({"iptables-legacy-restore --wait": _run(script)})
+
+
+def as_in_guide(name: str, ports: Sequence[str], *, has_nftables: bool, synced_servers: str = "") -> Rules:
+    """Return the rules of firewalld or ufw after the guide's commands for a node whose services have these ports.
+
+    ``synced_servers`` is the subnet of NAT servers whose connections must survive a failover.
+    """
+    for_node, for_replies = guide_commands("firewall-cmd" if name == "firewalld" else name)
+    commands = []
+    for line in for_node:
+        commands += [line.replace(EXAMPLE_PORT, port) for port in ports] if EXAMPLE_PORT in line else [line]
+    if synced_servers:
+        commands += [line.replace(EXAMPLE_SUBNET, synced_servers) for line in for_replies]
+    if name == "ufw":
+        return ufw(*commands, variant="legacy")
+    return firewalld(*commands) if has_nftables else firewalld_for_iptables(*commands)
 
 
 @functools.cache

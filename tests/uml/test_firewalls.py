@@ -63,7 +63,7 @@ def test_ufw_behaves_as_the_guide_says(tmp_path):
 
 def test_firewalld_behaves_as_the_guide_says(tmp_path):
     program("qemu-system-x86_64")
-    (node,) = programs.guide_commands("firewall-cmd")
+    node, _ = programs.guide_commands("firewall-cmd")
     rules = programs.firewalld(*node, "firewall-cmd --add-port=80/udp")
     assert not_passing(compare({"node": rules.by_loader}, emulated_kernel, tmp_path)) == AS_IN_THE_GUIDE
 
