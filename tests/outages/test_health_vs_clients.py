@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from tests.conftest import program
@@ -47,7 +49,7 @@ def test_health_agrees_with_the_clients_for_every_fault_and_data_plane() -> None
 def test_judge_finds_a_wrong_and_a_missing_party(text: str, errors: int, names_party: bool) -> None:
     attempts = [Attempt(n / 2, vip, vip == OTHER_VIP) for n in range(60) for vip in (VIP, OTHER_VIP)]
     verdicts = [Verdict(at, (Problem("critical", "kind", VIP, text),)) for at in range(30)]
-    judgement = judge(generate(76), Record(attempts, verdicts))
+    judgement = judge(replace(generate(76), version=4), Record(attempts, verdicts))
     assert (len(judgement.errors), judgement.names_party) == (errors, names_party)
 
 
