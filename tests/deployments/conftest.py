@@ -13,7 +13,8 @@ def require_programs(request, namespaces):
     def require(scenario):
         kernel = ("linux.uml", "modprobe", "ipvsadm") if scenario.user_mode_kernel else ()
         reference = ("keepalived",) if scenario.keepalived else ()
-        for name in ("ip", "iptables-legacy", *DEPLOYMENTS[scenario.deployment].programs, *kernel, *reference):
+        firewall = (scenario.firewall, "nft") if scenario.has("firewall") else ()
+        for name in ("ip", "iptables-legacy", *firewall, *DEPLOYMENTS[scenario.deployment].programs, *kernel, *reference):
             program(name)
         if scenario.plane == "ebpf":
             request.getfixturevalue("ebpf")

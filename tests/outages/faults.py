@@ -84,12 +84,15 @@ FAULTS: Final = (
     firewall("server accepts only clients and checks", "server", "input",
              "{ip} saddr {inside} {ip} daddr {server} accept; {ip} saddr != {clients} tcp dport 80 drop"),
     Fault("switch port of a server is down", "switch", "ip link set {port} down", "ip link set {port} up", UNREACHABLE),
+    Fault("dead gateway to the clients", "node", "ip route replace default via {unused_outside}", RESTORE_ROUTE, "next hop",
+          ("NAT", "proxy")),
 )  # fmt: skip
 
 PARTIES: Final = {
     "no route to the clients": {NODE, RETURN_PATH},
     "blackhole route to the clients": {NODE, RETURN_PATH},
     "wrong MAC address of the router": {NODE, RETURN_PATH},
+    "dead gateway to the clients": {NODE, RETURN_PATH},
     "unreachable route to the servers": {NODE, SERVERS},
     "wrong MAC address of a server": {NODE, SERVERS},
     "strict rp_filter with asymmetric routes": {NODE},

@@ -74,6 +74,7 @@ class Scenario:
             "inside": self.address(INSIDE, NODE),
             "router": self.address(INSIDE, ROUTER),
             "unused": self.address(INSIDE, UNUSED),
+            "unused_outside": self.address(OUTSIDE, UNUSED),
             "gateway": self.address(*gateway),
             "server": self.address(INSIDE, server),
             "number": server,

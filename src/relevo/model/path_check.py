@@ -37,7 +37,7 @@ FORWARDING_FAULTS: Final = {
     Forwarding.FULLNAT: ReasonKind.SERVICE_PORT_FILTERED,
 }
 """The observation that a server responds to an ordinary SYN, but not to one that is sent with its forwarding method."""
-ANY_CLIENT: Final = "CLIENT"
+CLIENT_PLACEHOLDER: Final = "CLIENT"
 """Stands for a client's address in a command."""
 
 
@@ -47,7 +47,7 @@ def command_on_server(fault: ReasonKind, service: ServiceKey, client: str = "") 
     if command is ReasonKind.SHOW_VIP:
         return Reason(command, ("VIP" if service.mark else service.endpoint.address,))
     if command is ReasonKind.SHOW_RETURN_ROUTE:
-        return Reason(command, (client or ANY_CLIENT,))
+        return Reason(command, (client or CLIENT_PLACEHOLDER,))
     return Reason(command) if command else None
 
 
@@ -102,6 +102,10 @@ class ClientSample(msgspec.Struct, frozen=True, kw_only=True):
     failing_addresses: int = 0
     are_answered: bool = False
     """Whether this node has sent a SYN-ACK to most of them."""
+    servers_reply: bool = False
+    """Whether the SYN-ACK of a server has arrived at this node for most of them."""
+    is_next_hop_silent: bool = False
+    """Whether this node is waiting for the MAC address of its next hop to most of them."""
     fault: ReasonKind | None = None
     """The setting of this node that prevents most of them from connecting, if there is one."""
     may_be_ban: bool = False

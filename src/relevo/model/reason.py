@@ -210,7 +210,7 @@ class ReasonKind(enum.StrEnum):
     CONNECTS_FAIL = "connects_fail", "the connection attempts to its servers fail"
     # -- how far the connections of a service get (``Reason.observed``)
     NOT_FORWARDED = "not_forwarded", "SYNs arrive, but are neither forwarded nor answered"
-    NOT_ACCEPTED = "not_accepted", "SYNs are forwarded, but no SYN-ACK returns"
+    NOT_ACCEPTED = "not_accepted", "SYNs are forwarded, but no SYN-ACK is seen"
     FORWARDED_ONLY = "forwarded_only", "SYNs are forwarded, but the clients do not continue"
     """With DR and TUN, the replies bypass the node."""
     REPLIES_NOT_SENT = "replies_not_sent", "the servers reply, but the replies do not leave this node"
@@ -231,6 +231,7 @@ class ReasonKind(enum.StrEnum):
     SERVER_UNREACHABLE = "server_unreachable", "the server does not respond on the service's port, even to this node"
     NO_ROUTE_TO_SERVER = "no_route_to_server", "this node has no route to the server"
     NO_ROUTE_TO_CLIENTS = "no_route_to_clients", "this node has no route to the clients"
+    NEXT_HOP_SILENT = "next_hop_silent", "the next hop to the clients does not answer ARP or neighbour discovery"
     NO_VIP_ON_NODE = "no_vip_on_node", "the VIP is not assigned to this node"
     REVERSE_PATH_FILTER = "reverse_path_filter", "rp_filter drops the clients, because the route to them uses another interface"
     REPLIES_DROPPED = "replies_dropped", "the firewall of this node drops the replies that it should forward"

@@ -27,7 +27,7 @@ from relevo.host.network.firewall_path import SynTreatment, treatment_of_syn
 from relevo.host.network.local_addresses import local_addresses, local_networks
 from relevo.host.network.route_lookup import is_unresolved, route_to
 from relevo.host.sockets.raw_tcp import Captured, TcpCapture
-from relevo.host.sockets.socket_filter import accept_established, accept_handshakes
+from relevo.host.sockets.socket_filter import Instruction, accept_established, accept_handshakes
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.path_check import ClientSample
 from relevo.model.reason import ReasonKind
@@ -54,6 +54,8 @@ class _Attempt(msgspec.Struct):
     began_at: float
     is_repeated: bool = False
     is_answered: bool = False
+    has_server_reply: bool = False
+    """Whether a server's SYN-ACK for the client has arrived. The counters of IPVS include it only when it leaves."""
 
 
 class _Fault(NamedTuple):
@@ -63,6 +65,7 @@ class _Fault(NamedTuple):
     may_be_ban: bool = False
     rule: str = ""
     is_rule_unknown: bool = False
+    is_next_hop_silent: bool = False
 
 
 def sample_clients(services: Sequence[ServiceKey]) -> list[ClientSample]:
@@ -92,37 +95,60 @@ def services_carrying_data(services: Sequence[ServiceKey]) -> list[ServiceKey]:
     return [key for key in services if key.endpoint not in waiting]
 
 
+class _Attempts:
+    """Relates the captured SYNs and SYN-ACKs to each other. ``by_service`` has each service that has received any SYN."""
+
+    def __init__(self, services: set[Endpoint]) -> None:
+        self.by_service: dict[Endpoint, list[_Attempt]] = {}
+        self.by_ends: dict[tuple[Endpoint, Endpoint], _Attempt] = {}  # by client and service
+        self._by_sequence: dict[tuple[Endpoint, int], _Attempt] = {}  # by client, and the number that acknowledges its SYN
+        self._services = services
+
+    def record(self, captured: Captured, *, accepts_new: bool) -> None:
+        flags = captured.segment.flags & (tcp.SYN | tcp.ACK)
+        is_incoming = captured.packet_type == socket.PACKET_HOST and captured.interface != "lo"
+        if flags == tcp.SYN | tcp.ACK:
+            self._record_reply(captured)
+        elif flags == tcp.SYN and is_incoming and captured.segment.destination in self._services:
+            self._record_syn(captured, accepts_new=accepts_new)
+
+    def _record_syn(self, captured: Captured, *, accepts_new: bool) -> None:
+        syn = captured.segment
+        own = self.by_service.setdefault(syn.destination, [])
+        if known := self.by_ends.get((syn.source, syn.destination)):
+            known.interface = captured.interface
+            known.is_repeated |= syn.sequence == known.syn.sequence and time.monotonic() - known.began_at >= RETRANSMISSION_S
+        elif accepts_new and syn.option_bytes >= MIN_OPTION_BYTES:
+            attempt = _Attempt(syn, captured.interface, time.monotonic())
+            own.append(attempt)
+            self.by_ends[syn.source, syn.destination] = attempt
+            self._by_sequence[syn.source, (syn.sequence + 1) % 2**32] = attempt
+
+    def _record_reply(self, captured: Captured) -> None:
+        reply, kind = captured.segment, captured.packet_type
+        if kind == socket.PACKET_OUTGOING and (attempt := self.by_ends.get((reply.destination, reply.source))):
+            attempt.is_answered = True
+        if kind == socket.PACKET_HOST and (attempt := self._by_sequence.get((reply.destination, reply.acknowledged))):
+            attempt.has_server_reply = True
+
+
 def _capture(services: set[Endpoint]) -> dict[Endpoint, list[_Attempt]]:
     """Return the attempts of each service that has received any SYN."""
-    by_service: dict[Endpoint, list[_Attempt]] = {}
-    vips = {service.address for service in services}
-    attempts: dict[tuple[Endpoint, Endpoint], _Attempt] = {}  # by client and service
-
-    def record(captured: Captured, *, accepts_new: bool) -> None:
-        segment, is_incoming = captured.segment, captured.packet_type == socket.PACKET_HOST and captured.interface != "lo"
-        flags = segment.flags & (tcp.SYN | tcp.ACK)
-        if flags == tcp.SYN | tcp.ACK and (answered := attempts.get((segment.destination, segment.source))):
-            answered.is_answered = True
-        if flags != tcp.SYN or not is_incoming or segment.destination not in services:
-            return
-        own = by_service.setdefault(segment.destination, [])
-        if known := attempts.get((segment.source, segment.destination)):
-            known.interface = captured.interface
-            known.is_repeated |= segment.sequence == known.syn.sequence and time.monotonic() - known.began_at >= RETRANSMISSION_S
-        elif accepts_new and segment.option_bytes >= MIN_OPTION_BYTES:
-            own.append(_Attempt(segment, captured.interface, time.monotonic()))
-            attempts[segment.source, segment.destination] = own[-1]
-
-    with contextlib.closing(TcpCapture(accept_handshakes(vips, {service.port for service in services}))) as capture:
+    attempts = _Attempts(services)
+    with contextlib.closing(TcpCapture(_accept_handshakes_of(services))) as capture:
         for captured in capture.read(COLLECT_S):
-            record(captured, accepts_new=True)
-            if len(attempts) >= MAX_CONNECTIONS:
+            attempts.record(captured, accepts_new=True)
+            if len(attempts.by_ends) >= MAX_CONNECTIONS:
                 break
-        if attempts:
-            capture.set_filter(accept_handshakes(vips, {client.port for client, _ in attempts}))
+        if attempts.by_ends:  # a NAT server's reply has the client's address, but not the VIP
+            capture.set_filter(_accept_handshakes_of({client for client, _ in attempts.by_ends}))
             for captured in capture.read(FOLLOW_S):
-                record(captured, accepts_new=False)
-    return by_service
+                attempts.record(captured, accepts_new=False)
+    return attempts.by_service
+
+
+def _accept_handshakes_of(ends: set[Endpoint]) -> list[Instruction]:
+    return accept_handshakes({end.address for end in ends}, {end.port for end in ends})
 
 
 def _evaluate(key: ServiceKey, attempts: Sequence[_Attempt], ruleset: Ruleset) -> ClientSample:
@@ -151,6 +177,8 @@ def _evaluate(key: ServiceKey, attempts: Sequence[_Attempt], ruleset: Ruleset) -
         are_failing=bool(failing),
         failing_addresses=len({attempt.syn.source.address for attempt in failing}),
         are_answered=2 * sum(attempt.is_answered for attempt in suspects) > len(suspects),
+        servers_reply=2 * sum(attempt.has_server_reply for attempt in suspects) > len(suspects),
+        is_next_hop_silent=found.is_next_hop_silent,
         fault=fault,
         may_be_ban=found.may_be_ban,
         rule=found.rule,
@@ -176,7 +204,7 @@ def _find_fault(attempt: _Attempt, ruleset: Ruleset, *, has_vip: bool) -> _Fault
     if not _has_route(vip, client, socket.if_nametoindex(attempt.interface)):
         return _Fault(ReasonKind.REVERSE_PATH_FILTER)
     if is_unresolved(route):  # a SYN-ACK is waiting for the MAC address, so it has not been captured
-        return _Fault()
+        return _Fault(is_next_hop_silent=True)
     treatment = _treatment(attempt, ruleset)
     if not treatment.may_drop:
         return _Fault()

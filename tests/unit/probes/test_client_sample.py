@@ -73,7 +73,7 @@ class Host:
 def host(monkeypatch):
     host = Host()
     patch = partial(monkeypatch.setattr, client_sample)
-    patch("socket", SimpleNamespace(PACKET_HOST=socket.PACKET_HOST, if_nametoindex=str))
+    patch("socket", SimpleNamespace(PACKET_HOST=socket.PACKET_HOST, PACKET_OUTGOING=socket.PACKET_OUTGOING, if_nametoindex=str))
     patch("time", SimpleNamespace(monotonic=lambda: host.now))
     patch("TcpCapture", host.set_filter)
     patch("accept_handshakes", lambda *arguments: arguments)
@@ -98,7 +98,7 @@ def test_only_incoming_syns_with_the_options_of_a_tcp_stack_are_clients(host):
     assert host.sample(syn(), with_ecn, syn(4, at=1.3)) == ClientSample(
         service=KEY, connections=2, addresses=2, subnet="10.0.0.0/29", client="10.0.0.2"
     )
-    assert (host.filters, host.now) == ([({VIP.address}, {80}), ({VIP.address}, {1002, 1003})], 2.5)
+    assert (host.filters, host.now) == ([({VIP.address}, {80}), ({"10.0.0.2", "10.0.0.3"}, {1002, 1003})], 2.5)
     assert host.sample(*map(syn, range(40))) == ClientSample(service=KEY, connections=32, addresses=32, client="10.0.0.0")
 
 
@@ -117,6 +117,17 @@ def test_answers_and_faults_are_those_of_the_clients_that_fail(host):
     sample = host.sample(syn(1), *served, syn(9, at=1))
     assert (sample.are_answered, sample.fault, sample.subnet) == (True, None, "")
     assert not host.sample(syn(1), answer(1, tcp.SYN)).are_answered
+    arriving = syn(source=VIP, destination=client(1), flags=tcp.SYN | tcp.ACK)  # from a DR server whose gateway is this node
+    assert not host.sample(syn(1), arriving).are_answered
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_reply"), [({}, True), ({"acknowledged": 9}, False), ({"packet_type": socket.PACKET_OTHERHOST}, False)]
+)
+def test_reply_of_a_nat_server_is_recognised_by_the_number_that_it_acknowledges(host, changes, is_reply):
+    reply = {"source": Endpoint("10.2.0.1", 8080), "destination": client(2), "flags": tcp.SYN | tcp.ACK, "acknowledged": 8}
+    sample = host.sample(syn(), syn(at=1.5, **reply | changes))
+    assert (sample.servers_reply, sample.are_answered) == (is_reply, False)
 
 
 def test_all_clients_without_a_route_are_failing_if_some_retransmit(host):

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from relevo.model import Forwarding, Protocol, ServiceKey
-from relevo.model.path_check import ANY_CLIENT, ClientSample, PathResult, PathStatus, command_on_server, forwarding_sysctl
+from relevo.model.path_check import CLIENT_PLACEHOLDER, ClientSample, PathResult, PathStatus, command_on_server, forwarding_sysctl
 from relevo.model.problem_kinds import Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import TRANSLATING, Handshakes, ServiceState
@@ -325,7 +325,8 @@ def _describe(evidence: Evidence, findings: Findings, *, is_confirmed: bool) -> 
     if evidence.failures is None or not evidence.are_forwarded or evidence.fault is ReasonKind.NO_ROUTE_TO_SERVER:
         return _describe_arrived(evidence, findings)
     latest = evidence.failures.latest
-    if 2 * (latest.handshakes.succeeded - latest.completed) > latest.failed:
+    has_counted_replies = 2 * (latest.handshakes.succeeded - latest.completed) > latest.failed
+    if has_counted_replies or (findings.sample is not None and findings.sample.servers_reply):
         return _describe_answered(evidence, findings, latest)
     return _describe_forwarded(evidence, findings, is_confirmed=is_confirmed)
 
@@ -342,6 +343,8 @@ def _describe_arrived(evidence: Evidence, findings: Findings) -> Reason:
         return Reason(fault, rule, observed)
     if sample is not None and sample.are_answered:
         return _lost_replies(evidence, ReasonKind.REPLIES_SENT)
+    if sample is not None and sample.is_next_hop_silent and findings.terminates:
+        return Reason(ReasonKind.NEXT_HOP_SILENT, observed=observed)
     command = Reason(ReasonKind.SHOW_RULE, rule) if rule else Reason(ReasonKind.SHOW_FIREWALL)
     return Reason(ReasonKind.CLIENTS_UNANSWERED, observed=observed, next_step=command)
 
@@ -365,12 +368,14 @@ def _describe_forwarded(evidence: Evidence, findings: Findings, *, is_confirmed:
 
 def _describe_answered(evidence: Evidence, findings: Findings, latest: Interval) -> Reason:
     """Describe connections to which the servers reply. A capture misses the replies that XDP sends."""
-    if findings.sample is not None and findings.sample.are_answered:
+    sample, observed = findings.sample or ClientSample(service=evidence.key), Reason(ReasonKind.REPLIES_NOT_SENT)
+    if sample.are_answered:
         return _lost_replies(evidence, ReasonKind.REPLIES_SENT)
     if evidence.fault in _ON_REPLY_PATH:
         return _stopped_replies(evidence.key, evidence.fault, ReasonKind.REPLIES_NOT_SENT)
-    if latest.traffic is not None and not latest.traffic.packets_out:
-        observed = Reason(ReasonKind.REPLIES_NOT_SENT)
+    if sample.is_next_hop_silent:
+        return Reason(ReasonKind.NEXT_HOP_SILENT, observed=observed)
+    if sample.servers_reply or (latest.traffic is not None and not latest.traffic.packets_out):
         return Reason(ReasonKind.REPLIES_LOST, observed=observed, next_step=Reason(ReasonKind.SHOW_FIREWALL))
     return _lost_replies(evidence, ReasonKind.ANSWERED_ONLY)
 
@@ -382,5 +387,5 @@ def _stopped_replies(key: ServiceKey, fault: ReasonKind, observed: ReasonKind) -
 
 def _lost_replies(evidence: Evidence, observed: ReasonKind) -> Reason:
     vip = "VIP" if evidence.key.mark else evidence.key.endpoint.address
-    command = Reason(ReasonKind.SHOW_REPLY_ROUTE, (evidence.client or ANY_CLIENT, vip))
+    command = Reason(ReasonKind.SHOW_REPLY_ROUTE, (evidence.client or CLIENT_PLACEHOLDER, vip))
     return Reason(ReasonKind.REPLIES_LOST, observed=Reason(observed), next_step=command)
