@@ -17,6 +17,7 @@ from relevo import __version__
 from relevo.cli.commands import COMMANDS
 from relevo.model.extensions import Declaration, Extension
 from relevo.model.problem_kinds import Kind
+from relevo.model.reason import Reason
 from relevo.observe.drop_reasons import DESCRIPTIONS
 from relevo.observe.snapshot import Snapshot
 from relevo.web.api import openapi
@@ -128,6 +129,8 @@ def sample_of(kind: Any) -> Any:
 
     def fill(info: Any) -> Any:
         match info:
+            case msgspec.inspect.StructType(cls=cls) if cls is Reason:  # it contains itself
+                return Reason("x", ("x",))
             case msgspec.inspect.StructType(cls=cls, fields=fields):
                 return cls(**{field.name: fill(field.type) for field in fields})
             case msgspec.inspect.VarTupleType(item_type=item):
