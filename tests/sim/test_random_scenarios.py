@@ -71,6 +71,7 @@ def test_invariants_hold_in_random_scenarios(part, heartbeats):
         pytest.param(554631936, id="planned failover and failback before the isolated backup misses an advert"),
         pytest.param(264779046, id="member of a group stops receiving adverts during its preempt delay"),
         pytest.param(712651603, id="target of a planned failover takes the VIP without adverts, and crashes"),
+        pytest.param(197873770, id="planned failover is aborted while the master yields to another one, which then fails"),
     ],
 )
 @pytest.mark.parametrize("heartbeats", [False, True])

@@ -679,6 +679,8 @@ class Actions:
         else:
             announces_at = max(announces_at, self._suspended_garp_at)
         self._timers.set(Symbol.GARP_TIMER, announces_at)
+        if announces_at < self._defence.yields_until:  # that announcement is then omitted, and the other host may have gone
+            self._timers.set(Symbol.DEFEND_TIMER, self._defence.yields_until)
         text = f"({self.instance.name}) WARNING - planned failover aborted, no other router took over: staying master"
         aborted = Incident(text, kind=IncidentKind.CONTINUED)
         return [*self._send_advert(self.priority), aborted, Handover(State.MASTER), HeartbeatStatusChanged()]
