@@ -15,7 +15,7 @@ NODE, SERVERS, RETURN_PATH = "this node", "the servers or the path to them", "th
 class Fault(NamedTuple):
     name: str
     host: str
-    """``node``, or ``server`` or ``switch`` for a command that runs once for each affected server."""
+    """``node``, ``router``, or ``server`` or ``switch`` for a command that runs once for each affected server."""
     apply: str
     revert: str
     cause: str = ""
@@ -86,6 +86,7 @@ FAULTS: Final = (
     Fault("switch port of a server is down", "switch", "ip link set {port} down", "ip link set {port} up", UNREACHABLE),
     Fault("dead gateway to the clients", "node", "ip route replace default via {unused_outside}", RESTORE_ROUTE, "next hop",
           ("NAT", "proxy")),
+    firewall("router drops the replies", "router", "input", "{ip} saddr {vip} drop", CLIENT_ROUTE, "NAT proxy"),
 )  # fmt: skip
 
 PARTIES: Final = {
@@ -93,6 +94,7 @@ PARTIES: Final = {
     "blackhole route to the clients": {NODE, RETURN_PATH},
     "wrong MAC address of the router": {NODE, RETURN_PATH},
     "dead gateway to the clients": {NODE, RETURN_PATH},
+    "router drops the replies": {RETURN_PATH},
     "unreachable route to the servers": {NODE, SERVERS},
     "wrong MAC address of a server": {NODE, SERVERS},
     "strict rp_filter with asymmetric routes": {NODE},

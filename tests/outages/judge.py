@@ -14,7 +14,7 @@ from tests.outages.scenario import INSIDE, Scenario
 SETTLE_S: Final = 3.0
 BLAME: Final = {
     NODE: "this node has no|on this node|firewall of this node|rp_filter|VIP is not assigned|^firewall_conflict|^plane_",
-    SERVERS: "servers? (responds?|refuses|does not respond|down)|server's replies|^handshakes_failing",
+    SERVERS: "servers? (responds?|refuses|does not respond|down)|^handshakes_failing",
     RETURN_PATH: "replies do not reach|next hop",
 }
 """The phrases with which a problem blames each party."""

@@ -48,7 +48,7 @@ class Scenario:
 
     @property
     def is_per_server(self) -> bool:
-        return self.fault.host != "node" or "{server}" in self.fault.apply
+        return self.fault.host in ("server", "switch") or "{server}" in self.fault.apply
 
     @property
     def services(self) -> dict[str, tuple[int, ...]]:

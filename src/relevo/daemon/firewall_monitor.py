@@ -21,7 +21,7 @@ from relevo.daemon.mail.component import AlertsComponent
 from relevo.errors import HostError
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
 from relevo.host.background_tasks import in_daemon_thread
-from relevo.model import Configuration, ServiceKey
+from relevo.model import Configuration, Forwarding, ServiceKey
 from relevo.model.path_check import PathResult, PathStatus, PathTarget, forwarding_sysctl, is_active
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.readiness import HostReadiness
@@ -32,6 +32,7 @@ from relevo.node.balancer.problem_subjects import subject_of
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.planes.firewall_conflicts import Conflict, Effect, Search, find_conflicts
 from relevo.planes.host_readiness import evaluate_host, is_forwarding_off_for, scripted_takeovers
+from relevo.planes.service_connections import ipvs_tracks_connections
 
 INTERVAL_S: Final = 4.0
 MAX_CPU_SHARE: Final = 0.01
@@ -75,8 +76,8 @@ class FirewallMonitor(Component):
     async def snapshot(self) -> Mapping[str, Any]:
         return {"host": self._readiness}
 
-    def with_dropped_replies(self, target: PathTarget, result: PathResult) -> PathResult:
-        """Correct the result of a path check, whose reply is not forwarded as those for clients are."""
+    def as_for_clients(self, target: PathTarget, result: PathResult) -> PathResult:
+        """Correct the result of a path check, whose packets the host neither forwards nor translates as those of clients."""
         for conflict in self._conflicts:
             if conflict.effect is Effect.DROPPED and conflict.key == result.service and result.server in conflict.endpoints:
                 return replace(result, status=PathStatus.FAILED, reason=Reason(ReasonKind.REPLIES_DROPPED))
@@ -84,7 +85,18 @@ class FirewallMonitor(Component):
         if needs_forwarding and is_forwarding_off_for(result.server.address):
             reason = Reason(ReasonKind.FORWARDING_OFF, (forwarding_sysctl(ipv6=result.service.is_ipv6),))
             return replace(result, status=PathStatus.FAILED, reason=reason)
+        is_translated = result.reason is not None and result.reason.kind == ReasonKind.PROBE_TRANSLATED
+        if is_translated and target.server.forwarding is Forwarding.NAT and (setting := self._missing_for_source_nat()):
+            return replace(result, reason=Reason(ReasonKind.SOURCE_NAT_IGNORED, (setting,)))
         return result
+
+    def _missing_for_source_nat(self) -> str:
+        """Return the setting without which the clients of a NAT service keep their addresses."""
+        if self.daemon.plane.name == "ebpf":
+            return "lb_kind FULLNAT"
+        if self.daemon.plane.name == "ipvs" and not ipvs_tracks_connections(self.daemon.configuration):
+            return "lvs_sysctls { conntrack 1 } in global_defs"
+        return ""
 
     async def _monitor(self) -> None:
         while True:
@@ -106,15 +118,14 @@ class FirewallMonitor(Component):
         settled = self._local - self._new_vips
         timed_search = partial(_timed_search, configuration, self.daemon.plane.name, settled)
         search, readiness, cpu_s = await in_daemon_thread(timed_search)
-        self._conflicts = search.conflicts
+        awaits_script = scripted_takeovers(configuration, settled)
+        self._conflicts = [each for each in search.conflicts if not awaits_script(each.key)]
         if readiness != self._readiness:
             self._readiness = readiness
             self.daemon.broadcast(readiness)
         if search.unchecked:
             self._report_gap(search.unchecked)
-        awaits_script = scripted_takeovers(configuration, settled)
-        lasting = (each for each in reversed(search.conflicts) if not awaits_script(each.key))
-        first = {each.key: each for each in lasting if each.effect is not Effect.CLOSED}
+        first = {each.key: each for each in reversed(self._conflicts) if each.effect is not Effect.CLOSED}
         floating = configuration.virtual_addresses()
         outages = await _outages([each for each in first.values() if is_active(each.key, self._local, floating)])
         for key, conflict in first.items():

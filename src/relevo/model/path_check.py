@@ -102,8 +102,8 @@ class ClientSample(msgspec.Struct, frozen=True, kw_only=True):
     failing_addresses: int = 0
     are_answered: bool = False
     """Whether this node has sent a SYN-ACK to most of them."""
-    servers_reply: bool = False
-    """Whether the SYN-ACK of a server has arrived at this node for most of them."""
+    replies_stay: bool = False
+    """Whether the SYN-ACK of a server has arrived at this node for most of them, and none has left it."""
     is_next_hop_silent: bool = False
     """Whether this node is waiting for the MAC address of its next hop to most of them."""
     fault: ReasonKind | None = None

@@ -221,7 +221,10 @@ class ReasonKind(enum.StrEnum):
     CAUSE_UNKNOWN = "cause_unknown", "the cause is unknown"
     NO_VIP_ON_SERVER = "no_vip_on_server", "the server responds on its own address, but not on the VIP (DR)"
     NO_TUNNEL_ON_SERVER = "no_tunnel_on_server", "the server responds on its own address, but not through the tunnel (TUN)"
-    NO_RETURN_ROUTE = "no_return_route", "the server's replies to other networks do not return through this node (NAT)"
+    NO_RETURN_ROUTE = (
+        "no_return_route",
+        "the server responds in its own subnet, but no reply to another network returns through this node (NAT)",
+    )
     SERVICE_PORT_FILTERED = (
         "service_port_filtered",
         "the server responds to this node's own address, but not to the source address of the service",
@@ -264,7 +267,10 @@ class ReasonKind(enum.StrEnum):
     SHOW_FIREWALL = "show_firewall", "relevo doctor shows how the firewall treats the service"
     SHOW_RULE = "show_rule", "nft list ruleset or iptables-save shows {}, which Relevo cannot evaluate"
     SHOW_REPLY_ROUTE = "show_reply_route", "ip route get {} from {} shows the route of the replies"
-    SHOW_RETURN_ROUTE = "show_return_route", "on the server, ip route get {} shows the return route"
+    SHOW_RETURN_ROUTE = (
+        "show_return_route",
+        "on the server, ip route get {} shows whether its return route or its firewall is the cause",
+    )
     SHOW_VIP = "show_vip", "on the server, ip address show to {} shows whether it has the VIP"
     SHOW_LISTENERS = "show_listeners", "on the server, ss -ltn shows where it listens"
     CAPTURE_ON_SERVER = "capture_on_server", "on the server, tcpdump -ni any shows whether the SYNs arrive and are answered"
@@ -278,6 +284,10 @@ class ReasonKind(enum.StrEnum):
     NO_PROBE_SOURCE = "no_probe_source", "this node has no source address other than a VIP"
     PROBE_NOT_SENT = "probe_not_sent", "this node cannot send the SYN; its firewall may reject it"
     PROBE_TRANSLATED = "probe_translated", "a source NAT rule changes the address of the SYN"
+    SOURCE_NAT_IGNORED = (
+        "source_nat_ignored",
+        "a source NAT rule applies to the path check, but not to balanced connections; if the servers need it, use {}",
+    )
     TOO_MANY_PATHS = "too_many_paths", "one request checks at most 256 servers; run relevo explain for a single service"
     ADVERTS_DROPPED = "adverts_dropped", "adverts from {} are dropped"
     MASTER_TOO = "master_too", "{} is also master, and adverts are not getting through"

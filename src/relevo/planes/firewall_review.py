@@ -53,6 +53,8 @@ def _review(
         return outcome, f"{conflict.message}: {conflict.hint}"
     if has_unreadable_tables():
         return Outcome.UNKNOWN, "only root can read the tables of legacy iptables"
+    if key.mark and not has_chains:
+        return Outcome.UNKNOWN, f"the firewall has no rules, so only tc or a local program can set the mark {key.mark}"
     if not has_chains or connections.bypass_firewall():
         return Outcome.PASSES, ""
     if key.mark:

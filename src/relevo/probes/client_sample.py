@@ -169,6 +169,7 @@ def _evaluate(key: ServiceKey, attempts: Sequence[_Attempt], ruleset: Ruleset) -
     elif fault is ReasonKind.FIREWALL_DROPS and len(rejected := _rejected(unanswered, ruleset)) > 1:
         failing = rejected  # such a client does not retransmit
     clients = [ip_address(attempt.syn.source.address) for attempt in suspects]
+    servers_reply = 2 * sum(attempt.has_server_reply for attempt in suspects) > len(suspects)
     return ClientSample(
         service=key,
         connections=len(attempts),
@@ -177,7 +178,7 @@ def _evaluate(key: ServiceKey, attempts: Sequence[_Attempt], ruleset: Ruleset) -
         are_failing=bool(failing),
         failing_addresses=len({attempt.syn.source.address for attempt in failing}),
         are_answered=2 * sum(attempt.is_answered for attempt in suspects) > len(suspects),
-        servers_reply=2 * sum(attempt.has_server_reply for attempt in suspects) > len(suspects),
+        replies_stay=servers_reply and not any(attempt.is_answered for attempt in suspects),
         is_next_hop_silent=found.is_next_hop_silent,
         fault=fault,
         may_be_ban=found.may_be_ban,

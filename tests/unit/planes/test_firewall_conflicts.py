@@ -20,7 +20,7 @@ from relevo.host.network import firewall
 from relevo.model import Endpoint, Forwarding
 from relevo.model.path_check import PathResult, PathStatus, PathTarget
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import ReasonKind
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import ServerEntry
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.planes import service_connections
@@ -303,7 +303,7 @@ async def test_problem_is_critical_only_on_a_master_that_serves_no_client(monkey
     target = PathTarget(key, ServerEntry(endpoint=paths[0].server, forwarding=Forwarding.NAT))
     for forwarding, first in ((0, "IP forwarding is off on this node (net.ipv4.ip_forward)"), (1, "None")):
         shell(f"sysctl -w net.ipv4.ip_forward={forwarding}")
-        reasons = [str(monitor.with_dropped_replies(target, path).reason) for path in paths]
+        reasons = [str(monitor.as_for_clients(target, path).reason) for path in paths]
         assert reasons == [first, ReasonKind.REPLIES_DROPPED.sentence]
 
     nft_dnat("jump own")
@@ -339,6 +339,35 @@ async def test_rule_that_a_notify_script_may_remove_is_a_problem_only_after_the_
     assert [await is_reported(after_s) for after_s in (None, 59, 60)] == [False, False, True]
     alerts.runs_failover_scripts = False
     assert [await is_reported(after_s) for after_s in (3, 4)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("plane", "conntrack", "text"),
+    [
+        ("ipvs", "0", "use lvs_sysctls { conntrack 1 }"),
+        ("ipvs", "1", "changes the address"),
+        ("ebpf", "1", "use lb_kind FULLNAT"),
+    ],
+)
+def test_source_nat_that_applies_only_to_the_path_check_names_the_missing_setting(monkeypatch, tmp_path, plane, conntrack, text):
+    monkeypatch.setattr(service_connections, "CONNTRACK_SYSCTL", tmp_path / "conntrack")
+    (tmp_path / "conntrack").write_text(conntrack)
+    shell("sysctl -w net.ipv4.ip_forward=1")
+    monitor = FirewallMonitor(SimpleNamespace(configuration=configured("NAT"), plane=SimpleNamespace(name=plane)))
+    (key,) = configured().virtual_servers[0].keys
+    target = PathTarget(key, ServerEntry(endpoint=Endpoint("10.1.0.2", 8080), forwarding=Forwarding.NAT))
+    result = PathResult(key, target.server.endpoint, PathStatus.NOT_VERIFIED, Reason(ReasonKind.PROBE_TRANSLATED))
+    assert text in str(monitor.as_for_clients(target, result).reason)
+
+
+@pytest.mark.parametrize(("script", "is_warning"), [("", True), ("notify_master /bin/true", False)])
+def test_check_on_a_backup_only_notes_a_rule_that_its_notify_script_may_remove(script, is_warning):
+    instance = f"vrrp_instance A {{\ninterface eth0\nvirtual_router_id 1\n{script}\nvirtual_ipaddress {{\n10.0.0.9\n}}\n}}"
+    nft_dnat("jump own")
+    checks = HostChecks(configured(head=f"global_defs {{\ndata_plane proxy\n}}\n{instance}"), ())
+    checks.run()
+    found = [any("of chain own" in each.message for each in listed) for listed in (checks.mistakes, checks.notices)]
+    assert found == [is_warning, not is_warning]
 
 
 def ebpf_conflicts(configuration):

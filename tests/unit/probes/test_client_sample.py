@@ -127,7 +127,15 @@ def test_answers_and_faults_are_those_of_the_clients_that_fail(host):
 def test_reply_of_a_nat_server_is_recognised_by_the_number_that_it_acknowledges(host, changes, is_reply):
     reply = {"source": Endpoint("10.2.0.1", 8080), "destination": client(2), "flags": tcp.SYN | tcp.ACK, "acknowledged": 8}
     sample = host.sample(syn(), syn(at=1.5, **reply | changes))
-    assert (sample.servers_reply, sample.are_answered) == (is_reply, False)
+    assert (sample.replies_stay, sample.are_answered) == (is_reply, False)
+
+
+def test_one_reply_that_leaves_shows_that_the_node_does_not_keep_them(host):
+    clients = [syn(number) for number in (1, 2, 3)]
+    replies = [syn(source=client(9), destination=client(number), flags=tcp.SYN | tcp.ACK, acknowledged=8) for number in (1, 2, 3)]
+    repeated = [syn(number, at=1) for number in (1, 2, 3)]
+    assert host.sample(*clients, *replies, *repeated).replies_stay
+    assert not host.sample(*clients, *replies, answer(1), *repeated).replies_stay
 
 
 def test_all_clients_without_a_route_are_failing_if_some_retransmit(host):

@@ -80,4 +80,4 @@ class Diagnostics:
         vips = {key.endpoint.address for service in configuration.virtual_servers for key in service.keys}
         terminates = registry.capabilities(self._daemon.plane.name).terminates
         results = await in_daemon_thread(partial(check_paths, targets, vips, terminates=terminates)) if targets else []
-        return list(map(self._daemon.find(FirewallMonitor).with_dropped_replies, targets, results))
+        return list(map(self._daemon.find(FirewallMonitor).as_for_clients, targets, results))

@@ -273,16 +273,23 @@ class HostChecks:
         if not self.model.virtual_servers or self.model.global_defs.processes.net_namespace:
             return
         from relevo.planes.firewall_conflicts import find_conflicts
+        from relevo.planes.host_readiness import scripted_takeovers
 
         try:
+            local = frozenset(local_addresses() & self.model.virtual_addresses())
             conflicts, unchecked = find_conflicts(self.model, self.plane)
         except PermissionError:  # as for all other limitations of the host
             return
         except (OSError, HostError) as error:
-            conflicts, unchecked = [], f"cannot read the host's firewall: {error}"
+            local, conflicts, unchecked = frozenset(), [], f"cannot read the host's firewall: {error}"
+        awaits_script = scripted_takeovers(self.model, local)
         for conflict in conflicts:
             message, path = f"{conflict.key}: {conflict.message}", ("virtual_server", conflict.service.name)
-            self.mistakes.append(ModelDiagnostic(Severity.WARNING, message, conflict.hint, path))
+            if awaits_script(conflict.key):
+                hint = f"unless a notify script changes that at a takeover, {conflict.hint}"
+                self.notices.append(ModelDiagnostic(Severity.NOTE, message, hint, path))
+            else:
+                self.mistakes.append(ModelDiagnostic(Severity.WARNING, message, conflict.hint, path))
         if unchecked:
             hint = "inspect its DNAT and forward rules yourself"
             self.notices.append(ModelDiagnostic(Severity.NOTE, unchecked, hint, ("global_defs", "data_plane"), "data_plane"))

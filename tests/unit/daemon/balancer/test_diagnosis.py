@@ -40,7 +40,7 @@ def balancer(tmp_path, monkeypatch):
     daemon = FakeDaemon(tmp_path)
     daemon.configuration = configuration()
     daemon.plane = Choice("proxy", "")
-    monkeypatch.setattr(daemon, "find", {FirewallMonitor: FirewallMonitor(daemon)}.get)
+    monkeypatch.setattr(daemon, "find", {FirewallMonitor: SimpleNamespace(as_for_clients=lambda _, result: result)}.get)
     return BalancerComponent(daemon)
 
 

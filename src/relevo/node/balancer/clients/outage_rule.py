@@ -11,6 +11,7 @@ from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from relevo.model import Forwarding, Protocol, ServiceKey
 from relevo.model.path_check import CLIENT_PLACEHOLDER, ClientSample, PathResult, PathStatus, command_on_server, forwarding_sysctl
@@ -326,8 +327,8 @@ def _describe(evidence: Evidence, findings: Findings, *, is_confirmed: bool) -> 
         return _describe_arrived(evidence, findings)
     latest = evidence.failures.latest
     has_counted_replies = 2 * (latest.handshakes.succeeded - latest.completed) > latest.failed
-    if has_counted_replies or (findings.sample is not None and findings.sample.servers_reply):
-        return _describe_answered(evidence, findings, latest)
+    if has_counted_replies or (findings.sample is not None and findings.sample.replies_stay):
+        return _describe_answered(evidence, findings)
     return _describe_forwarded(evidence, findings, is_confirmed=is_confirmed)
 
 
@@ -362,12 +363,14 @@ def _describe_forwarded(evidence: Evidence, findings: Findings, *, is_confirmed:
     elif fault is None and findings.some_path_passes:
         fault = ReasonKind.SERVERS_IGNORE_CLIENTS
     if fault is None:
-        return unexplained
+        reasons = (path.reason for path in findings.paths if path.reason is not None)
+        ignored_nat = next((reason for reason in reasons if reason.kind == ReasonKind.SOURCE_NAT_IGNORED), None)
+        return replace(unexplained, kind=ignored_nat.kind, values=ignored_nat.values) if ignored_nat else unexplained
     return Reason(fault, observed=unexplained.observed, next_step=command_on_server(fault, evidence.key, evidence.client))
 
 
-def _describe_answered(evidence: Evidence, findings: Findings, latest: Interval) -> Reason:
-    """Describe connections to which the servers reply. A capture misses the replies that XDP sends."""
+def _describe_answered(evidence: Evidence, findings: Findings) -> Reason:
+    """Describe connections to which the servers reply. A capture can miss the replies, for example with XDP."""
     sample, observed = findings.sample or ClientSample(service=evidence.key), Reason(ReasonKind.REPLIES_NOT_SENT)
     if sample.are_answered:
         return _lost_replies(evidence, ReasonKind.REPLIES_SENT)
@@ -375,7 +378,7 @@ def _describe_answered(evidence: Evidence, findings: Findings, latest: Interval)
         return _stopped_replies(evidence.key, evidence.fault, ReasonKind.REPLIES_NOT_SENT)
     if sample.is_next_hop_silent:
         return Reason(ReasonKind.NEXT_HOP_SILENT, observed=observed)
-    if sample.servers_reply or (latest.traffic is not None and not latest.traffic.packets_out):
+    if sample.replies_stay:
         return Reason(ReasonKind.REPLIES_LOST, observed=observed, next_step=Reason(ReasonKind.SHOW_FIREWALL))
     return _lost_replies(evidence, ReasonKind.ANSWERED_ONLY)
 

@@ -344,7 +344,7 @@ def test_one_success_shows_that_a_lasting_ban_is_intended():
 def test_command_keeps_the_first_failing_address_until_the_problem_ends():
     node = Node(FAILS, replace(FEW, client="10.7.0.1")).run(1, failing=20)
     node.having(sample=replace(FEW, client="10.7.0.2")).run(4, failing=20)
-    assert node.command == "on the server, ip route get 10.7.0.1 shows the return route"
+    assert node.command.startswith("on the server, ip route get 10.7.0.1 shows")
     assert "10.7.0.2" in node.run(1, served=20).run(4, failing=20).command
 
 

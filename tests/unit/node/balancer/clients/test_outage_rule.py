@@ -10,7 +10,7 @@ from relevo.model.path_check import PathResult, PathStatus
 from relevo.model.problem_kinds import Level
 from relevo.model.reason import Reason
 from relevo.model.reason import ReasonKind as Cause
-from relevo.model.service_table import FloodProtectionState, Handshakes, LimitedSource, Traffic
+from relevo.model.service_table import FloodProtectionState, Handshakes, LimitedSource
 from relevo.node.balancer.clients.history import ServiceHistory
 from relevo.node.balancer.clients.outage_rule import Evidence, Failures, Findings, judge, silent_server
 from relevo.node.balancer.inputs import CountersRead, Diagnosed
@@ -33,6 +33,7 @@ NO_ROUTE, DROPPED = sample(fault=Cause.NO_ROUTE_TO_CLIENTS), sample(fault=Cause.
 BANNED, IMPATIENT, FORGED = replace(DROPPED, may_be_ban=True), sample(are_failing=False), sample(0, are_failing=False)
 NOT_FORWARDED, UNCONFIRMED = interval(0, 20, forwarded=0), interval(0, 20, handshakes=Handshakes(failed=20))
 OUTAGE, ANSWERED = interval(0, 20), interval(0, 20, handshakes=Handshakes(20))
+IGNORED_NAT = (PathResult(KEY, at(1), PathStatus.NOT_VERIFIED, Reason(Cause.SOURCE_NAT_IGNORED, ("lb_kind FULLNAT",))),)
 DOUBTFUL = replace(DROPPED, rule="rule 1", is_rule_unknown=True)
 
 
@@ -267,16 +268,16 @@ def test_cause_is_the_fault_or_else_the_step_at_which_connections_stop(latest, c
         (NOT_FORWARDED, {"sample": replace(DROPPED, rule="rule 1")}, ("neither forwarded", "drops the clients (rule 1)")),
         (NOT_FORWARDED, {"sample": DOUBTFUL}, ("neither forwarded", "stop on this node", "rule 1, which Relevo cannot")),
         (NOT_FORWARDED, {}, ("neither forwarded", "stop on this node", "relevo doctor")),
-        (OUTAGE, {"paths": FAILING}, ("no SYN-ACK is seen", "do not return through this node", "ip route get 10.7.0.1 ")),
+        (OUTAGE, {"paths": FAILING}, ("no SYN-ACK is seen", "returns through this node", "ip route get 10.7.0.1 ")),
         (OUTAGE, {"paths": (), "methods": DR}, ("but the clients do not continue", "unknown", "address show to 192.0.2.1 ")),
         (OUTAGE, {"paths": paths(Cause.NO_ROUTE_TO_SERVER)}, ("neither forwarded", "no route to the server")),
         (OUTAGE, {"sample": NO_ROUTE}, ("but the clients do not continue", "no route to the clients")),
         (ANSWERED, {"paths": paths(Cause.FORWARDING_OFF)}, ("do not leave this node", "net.ipv4.ip_forward")),
-        (OUTAGE._replace(traffic=None), {"sample": sample(servers_reply=True)}, ("do not leave", "do not reach", "doctor")),
-        (OUTAGE, {"sample": sample(servers_reply=True, is_next_hop_silent=True)}, ("do not leave", "next hop")),
+        (OUTAGE, {"sample": sample(replies_stay=True)}, ("do not leave", "do not reach", "doctor")),
+        (OUTAGE, {"sample": sample(replies_stay=True, is_next_hop_silent=True)}, ("do not leave", "next hop")),
         (NOT_FORWARDED, {"sample": sample(is_next_hop_silent=True), "terminates": True}, ("neither forwarded", "next hop")),
-        (ANSWERED, {}, ("do not leave this node", "do not reach", "relevo doctor")),
-        (ANSWERED._replace(traffic=Traffic(packets_out=1)), {}, ("servers reply, but the clients", "do not reach", "route get")),
+        (OUTAGE, {"paths": IGNORED_NAT}, ("no SYN-ACK is seen", "if the servers need it, use lb_kind FULLNAT", "route get")),
+        (ANSWERED, {}, ("servers reply, but the clients", "do not reach", "route get")),
         (ANSWERED, {"sample": sample(are_answered=True)}, ("replies leave", "do not reach", "get 10.7.0.1 from 192.0.2.1 ")),
     ],
 )
