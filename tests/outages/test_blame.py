@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.outages.run_seeds import summary
+from tests.conftest import program
+from tests.outages.run_seeds import run_trials, summary
 from tests.outages.scenario import generate_outage
-from tests.outages.test_health_vs_clients import assert_right_verdicts
 from tests.scale import FRESH
 
 
@@ -12,5 +12,8 @@ from tests.scale import FRESH
 @pytest.mark.slow
 @pytest.mark.usefixtures("ebpf")
 def test_200_outages_are_blamed_on_the_right_party() -> None:
-    trials = assert_right_verdicts([*range(2 * FRESH, 2 * FRESH + 200)], generate_outage, parallel=10)
+    program("nft")
+    trials = list(run_trials(map(generate_outage, range(2 * FRESH, 2 * FRESH + 200)), parallel=10))
+    wrong = [str(trial) for trial in trials if trial.judgement.errors]
+    assert not wrong, "\n".join((*wrong, summary(trials)))
     assert sum(bool(trial.judgement.names_party) for trial in trials) >= 0.8 * len(trials), summary(trials)

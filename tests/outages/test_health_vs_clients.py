@@ -16,9 +16,9 @@ from tests.scale import FRESH
 VIP, OTHER_VIP = "10.1.0.80", "10.1.0.81"
 
 
-def assert_right_verdicts(seeds: list[int], scenario_of=generate, parallel: int = 6) -> list[Trial]:
+def assert_right_verdicts(seeds: list[int]) -> list[Trial]:
     program("nft")
-    trials = list(run_trials(map(scenario_of, seeds), parallel=parallel))
+    trials = list(run_trials(map(generate, seeds)))
     wrong = [str(trial) for trial in trials if trial.judgement.errors]
     assert not wrong, "\n".join((*wrong, summary(trials)))
     return trials

@@ -133,4 +133,7 @@ def test_firewall_is_suspected_only_if_it_may_drop_the_syn_of_this_client(hook, 
     bans = "chain bans { ip saddr 10.0.0.1 drop; }"
     shell(f"nft table inet t {{ {bans}; chain c {{ type filter hook {hook} priority 0; tcp dport 23 drop; {rule}; }}; }}")
     client, vip = ("fd00::1", "2001:db8::100") if "ip6" in rule else ("10.0.0.1", "192.0.2.100")
-    assert treatment_of_syn(Ruleset(), Endpoint(client, 1000), Endpoint(vip, 80), "eth0") == expected
+    treatment = treatment_of_syn(Ruleset(), Endpoint(client, 1000), Endpoint(vip, 80), "eth0")
+    assert ("in table inet t" in treatment.rule) is expected.may_drop
+    is_unknown = expected.may_drop and rule.startswith(("meta mark", "ct original", "ether", "limit"))
+    assert treatment == expected._replace(rule=treatment.rule, is_certain=not is_unknown)
