@@ -15,9 +15,9 @@ from relevo.host import libc
 from relevo.host.network.discarded_packets import DiscardedPackets
 from relevo.lab.namespaces import mount_private_bpffs
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Tunnel, TunnelKind
-from relevo.model.path_check import PathStatus, PathTarget
+from relevo.model.path_check import PathStatus, PathTarget, command_on_server
 from relevo.model.problem_kinds import Kind, Level
-from relevo.model.reason import ReasonKind
+from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import ServerEntry
 from relevo.planes import ipvs
 from relevo.probes.client_sample import sample_clients
@@ -318,7 +318,8 @@ def test_service_that_has_never_worked_is_critical_until_the_fault_is_fixed(netw
         daemon = RunningDaemon(tmp_path, text)
     with daemon:
         daemon.wait_for(lambda snapshot: snapshot.balancer.services[0].servers[0].in_plane)
-        expected = "verified for 10.2.0.11:8080" if name == "firewall" else f"failed for 10.2.0.11:8080: {cause.sentence}"
+        reason = Reason(cause, next_step=command_on_server(cause, ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, PORT))))
+        expected = "verified for 10.2.0.11:8080" if name == "firewall" else f"failed for 10.2.0.11:8080: {reason}"
         with network.inside("director"):
             assert expected in daemon.relevo("doctor").out
         assert f"Path check {expected}." in daemon.relevo("explain", f"{VIRTUAL}:{PORT}").out
