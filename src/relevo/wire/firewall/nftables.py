@@ -19,7 +19,6 @@ CHANGES: Final = 1 << 6
 _NFNL_SUBSYS_NFTABLES: Final = 10 << 8  # the upper byte of a message type selects the netfilter subsystem
 _NFT_MSG_NEWCHAIN: Final = _NFNL_SUBSYS_NFTABLES | 3
 _NFT_MSG_GETCHAIN: Final = _NFNL_SUBSYS_NFTABLES | 4
-_NFT_MSG_GETRULE: Final = _NFNL_SUBSYS_NFTABLES | 7
 _NFGENMSG: Final = struct.Struct("B3x")  # the family; version and resource id are 0
 _NFPROTO_UNSPEC, _NFPROTO_INET, _NFPROTO_IPV4, _NFPROTO_NETDEV, _NFPROTO_IPV6 = 0, 1, 2, 5, 10
 _EMPTY: Final = memoryview(b"")
@@ -74,7 +73,7 @@ def _has_effect(chain: dict[int, memoryview]) -> bool:
 
 # -- rules ------------------------------------------------------------------------------------------------------------
 
-_NFTA_RULE_TABLE, _NFTA_RULE_CHAIN, _NFTA_RULE_EXPRESSIONS, _NFTA_RULE_USERDATA = 1, 2, 4, 7
+_NFTA_RULE_EXPRESSIONS, _NFTA_RULE_USERDATA = 4, 7
 _NFTA_EXPR_NAME, _NFTA_EXPR_DATA = 1, 2
 _NFTA_PAYLOAD_BASE, _NFTA_PAYLOAD_OFFSET = 2, 3
 _NFTA_BITWISE_MASK: Final = 4
