@@ -1,7 +1,6 @@
 """BFD at 10 ms against FRR's bfdd and BIRD: the session comes up and stays up, and its loss releases the VIPs immediately.
 
-The detect multiplier is 50, because both programs run at normal priority and a busy host can delay them by more than five
-packets.
+The detect multiplier is 50, because even an idle virtual machine can pause a program for more than five packets.
 """
 
 from __future__ import annotations
@@ -90,13 +89,15 @@ def neighbours(request: pytest.FixtureRequest) -> Iterator[BfdPeers]:
         peers.close()
 
 
+@pytest.mark.alone  # parallel tests can pause the neighbour for the detection time, and the session must then go down
 def test_bfd_session_stays_up_and_its_loss_causes_fault_state(neighbours: BfdPeers) -> None:
     cluster, ours = neighbours.cluster, neighbours.ours
     wait_until(lambda: neighbours.session() == "UP", 15, f"the session is up\n{cluster.log_text(ours)}")
     wait_for_state(cluster, ours, "MASTER")
     transitions = cluster.log_text(ours).count("Entering")
     time.sleep(STEADY_S)  # 500 intervals without a state change
-    assert cluster.log_text(ours).count("Entering") == transitions
+    log = cluster.log_text(ours)
+    assert log.count("Entering") == transitions, log
     assert cluster.snapshot(ours).vrrp.refused_bfd == {}
     cluster.backend.set_link(neighbours.theirs, False)
     wait_until(lambda: state_of(cluster, ours) == "FAULT", 2, "the instance enters FAULT")
