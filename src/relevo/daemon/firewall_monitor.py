@@ -28,10 +28,11 @@ from relevo.model.readiness import HostReadiness
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import TRANSLATING, ServerEntry
 from relevo.model.subject import SubjectKind, owners
+from relevo.node.balancer.inputs import TakeoverScriptsRun
 from relevo.node.balancer.problem_subjects import subject_of
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.planes.firewall_conflicts import Conflict, Effect, Search, find_conflicts
-from relevo.planes.host_readiness import evaluate_host, is_forwarding_off_for, scripted_takeovers
+from relevo.planes.host_readiness import ScriptEffects, evaluate_host, is_forwarding_off_for, scripted_takeovers
 from relevo.planes.service_connections import ipvs_tracks_connections
 
 INTERVAL_S: Final = 4.0
@@ -55,6 +56,7 @@ class FirewallMonitor(Component):
         self._raised: frozenset[str] = frozenset()
         self._has_reported_gap = False
         self._readiness = HostReadiness()
+        self._script_effects = ScriptEffects()
 
     def start(self) -> None:
         if self._task is not None:
@@ -113,16 +115,13 @@ class FirewallMonitor(Component):
     async def check(self) -> float:
         """Update the problems; return the CPU seconds of the search."""
         configuration = self.daemon.configuration
-        if not self._is_taking_over():
-            self._new_vips = frozenset()
+        self._follow_takeover()
         settled = self._local - self._new_vips
         timed_search = partial(_timed_search, configuration, self.daemon.plane.name, settled)
         search, readiness, cpu_s = await in_daemon_thread(timed_search)
         awaits_script = scripted_takeovers(configuration, settled)
         self._conflicts = [each for each in search.conflicts if not awaits_script(each.key)]
-        if readiness != self._readiness:
-            self._readiness = readiness
-            self.daemon.broadcast(readiness)
+        self._publish(readiness, configuration, settled)
         if search.unchecked:
             self._report_gap(search.unchecked)
         first = {each.key: each for each in reversed(self._conflicts) if each.effect is not Effect.CLOSED}
@@ -136,12 +135,23 @@ class FirewallMonitor(Component):
         self._clear_except(frozenset(map(subject_of, first)))
         return cpu_s
 
-    def _is_taking_over(self) -> bool:
-        """Whether the notify scripts of a takeover, or the reader of a FIFO, may still change the firewall or the routes."""
+    def _follow_takeover(self) -> None:
+        """End a takeover when its notify scripts, or the reader of a FIFO, can no longer change the firewall or the routes."""
         elapsed_s = time.monotonic() - self._took_over_at
-        if elapsed_s < INTERVAL_S:
-            return True
-        return elapsed_s < MAX_SCRIPT_WAIT_S and self.daemon.find(AlertsComponent).runs_failover_scripts
+        if elapsed_s < MAX_SCRIPT_WAIT_S and self._new_vips and self.daemon.find(AlertsComponent).runs_failover_scripts:
+            self.daemon.broadcast(TakeoverScriptsRun(self._new_vips))
+        elif elapsed_s >= INTERVAL_S:
+            self._new_vips = frozenset()
+
+    def _publish(self, readiness: HostReadiness, configuration: Configuration, settled_vips: frozenset[str]) -> None:
+        floating = configuration.virtual_addresses()
+        keys = [key for service in configuration.virtual_servers for key in service.keys]
+        elsewhere = {str(key) for key in keys if not is_active(key, self._local, floating)}
+        settled = {str(key) for key in keys if is_active(key, settled_vips, floating)}
+        readiness = replace(readiness, cleared_by_script=self._script_effects.update(readiness, elsewhere, settled))
+        if readiness != self._readiness:
+            self._readiness = readiness
+            self.daemon.broadcast(readiness)
 
     def _clear_except(self, subjects: frozenset[str]) -> None:
         if self._raised - subjects:  # each report causes a snapshot

@@ -23,6 +23,10 @@ class HostReadiness(msgspec.Struct, frozen=True, kw_only=True):
     """The IP versions for which the host has a default route."""
     unrouted: tuple[str, ...] = ()
     """The virtual servers whose replies pass this host, which has no default route for them."""
+    obstacles_before_script: dict[str, str] = {}
+    """The obstacles that a notify script may remove at a takeover. They are not in ``obstacles``."""
+    cleared_by_script: tuple[str, ...] = ()
+    """The virtual servers whose obstacles have disappeared at this node's last takeover."""
 
 
 class Readiness(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -38,3 +42,5 @@ class Readiness(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Up to 8 of the instances that ``relevo failover --keep`` holds in maintenance on the node, and ``bgp`` for its routes."""
     configured: bytes = b""
     """A Bloom filter of the node's virtual servers and VIPs; empty if they are unknown."""
+    needs_script: tuple[int, ...] = ()
+    """The CRC-32 of up to 16 virtual servers that the node serves only if its notify script changes the host."""

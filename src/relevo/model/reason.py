@@ -93,6 +93,10 @@ class ReasonKind(enum.StrEnum):
     PEER_NOT_READY = "peer_not_ready", "peer {} is in FAULT state, starting or stopping"
     PEER_ABSENT = "peer_absent", "peer {} is down: {}"
     PEER_CANNOT_SERVE_THESE = "peer_cannot_serve_these", "peer {} could not serve {}"
+    PEER_NEEDS_SCRIPT = (
+        "peer_needs_script",
+        "peer {} could not serve {}, unless a notify script changes its firewall, routes or sysctls",
+    )
     PEER_HAS_CRITICAL = "peer_has_critical", "peer {} has a critical problem: {}"
     PEER_IN_MAINTENANCE = "peer_in_maintenance", "peer {} is in maintenance"
     MORE_SERVICES = "more_services", "{} virtual servers"

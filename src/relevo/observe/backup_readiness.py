@@ -37,6 +37,7 @@ def readiness_of(snapshot: Snapshot) -> Readiness | None:
         routed=snapshot.host.routed,
         maintenance=tuple(truncate(name, MAX_NAME) for name in snapshot.maintenance[:MAX_MASTERS]),
         configured=_configured(snapshot),
+        needs_script=tuple(map(_digest, _needing_script(snapshot)[:MAX_UNSERVED])),
     )
 
 
@@ -66,6 +67,12 @@ def _is_unserved(service: ServiceSnapshot, snapshot: Snapshot) -> bool:
 
 def _unserved(snapshot: Snapshot) -> list[ServiceSnapshot]:
     return [service for service in snapshot.balancer.services if _is_unserved(service, snapshot)]
+
+
+def _needing_script(snapshot: Snapshot) -> list[ServiceSnapshot]:
+    """Return the services with an obstacle that no notify script has been seen to remove."""
+    names = snapshot.host.obstacles_before_script.keys() - snapshot.host.cleared_by_script
+    return [service for service in snapshot.balancer.services if title(service) in names] if names else []
 
 
 def _is_suspended(service: ServiceSnapshot) -> bool:
@@ -143,9 +150,18 @@ def _objection(peer: DirectorPeerSnapshot, name: str, services: Sequence[Service
         return Reason(ReasonKind.PEER_IN_MAINTENANCE, (peer.name,))
     if unserved := unserved_only_by(peer, services, snapshot):
         return Reason(ReasonKind.PEER_CANNOT_SERVE_THESE, (peer.name, unserved))
+    if obstructed := _left_to_script(peer, services, snapshot):
+        return Reason(ReasonKind.PEER_NEEDS_SCRIPT, (peer.name, text_reason(", ".join(obstructed))))
     if _is_critical_without_report(peer) and not _unserved(snapshot):
         return Reason(ReasonKind.PEER_HAS_CRITICAL, (peer.name, peer.worst))
     return None
+
+
+def _left_to_script(peer: DirectorPeerSnapshot, services: Sequence[ServiceSnapshot], snapshot: Snapshot) -> list[str]:
+    """Name the working services that need the peer's notify script, unless this node's own script has done that work."""
+    digests = peer.readiness.needs_script if peer.readiness else ()
+    working = (service for service in services if _digest(service) in digests and not _is_unserved(service, snapshot))
+    return [name for name in map(title, working) if name not in snapshot.host.cleared_by_script]
 
 
 def _unconfigured(

@@ -68,6 +68,10 @@ class Conflict(NamedTuple):
     def affects_all_servers(self) -> bool:
         return self.effect is not Effect.REDIRECTED and 0 < len(self.endpoints) == len(self.service.real_servers)
 
+    @property
+    def stops_all_clients(self) -> bool:
+        return self.affects_all_servers or self.effect is Effect.CLOSED
+
 
 class Search(NamedTuple):
     conflicts: list[Conflict]

@@ -1,7 +1,7 @@
 """Evaluates whether this host's firewall, routes and sysctls would let it serve each VIP. No packet is sent.
 
 A backup lacks the routes that come with its VIPs, so no route is reported as missing if a takeover may add it. A notify script
-may change any of these settings at a takeover, so a VIP of another node is not evaluated if the file has one.
+may change any of these settings at a takeover, so the obstacles of a backup that has one are listed separately.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import contextlib
 import errno
 import functools
 import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Final
@@ -19,7 +19,7 @@ from relevo.host.network.route_lookup import route_to
 from relevo.model import Configuration, Forwarding, ServiceKey, VirtualServer
 from relevo.model.path_check import forwarding_sysctl, is_active
 from relevo.model.readiness import HostReadiness
-from relevo.planes.firewall_conflicts import Conflict, Effect
+from relevo.planes.firewall_conflicts import Conflict
 from relevo.planes.service_connections import REMOTE_CLIENTS
 from relevo.wire.netlink.rtnetlink_routes import SelectedRoute
 
@@ -32,16 +32,15 @@ def evaluate_host(
 ) -> HostReadiness:
     """``local`` are the VIPs on this node. Raise ``OSError`` if the routes cannot be read."""
     awaits_script = scripted_takeovers(configuration, local)
-    blocking = (each for each in conflicts if each.effect is Effect.CLOSED or each.affects_all_servers)
-    obstacles = {str(each.key): each.message for each in blocking if not awaits_script(each.key)}
+    causes = {each.key: each.message for each in conflicts if each.stops_all_clients}
     routes = _Routes(configuration, plane)
     vips = configuration.virtual_addresses()
     routed: set[int] = set()
     unrouted: list[str] = []
     for service in configuration.virtual_servers:
         for key in (key for key in service.keys if key.endpoint.address in vips):
-            if not awaits_script(key) and (cause := routes.obstacle(service, key)):
-                obstacles.setdefault(str(key), cause)
+            if cause := routes.obstacle(service, key):
+                causes.setdefault(key, cause)
             if plane != "proxy" and not _translates(service):
                 continue
             version = 6 if key.is_ipv6 else 4
@@ -49,13 +48,38 @@ def evaluate_host(
                 routed.add(version)
             elif not routes.change_at_takeover and not awaits_script(key):
                 unrouted.append(str(key))
-    return HostReadiness(obstacles=obstacles, routed=tuple(sorted(routed)), unrouted=tuple(unrouted))
+    return HostReadiness(
+        obstacles={str(key): cause for key, cause in causes.items() if not awaits_script(key)},
+        obstacles_before_script={str(key): cause for key, cause in causes.items() if awaits_script(key)},
+        routed=tuple(sorted(routed)),
+        unrouted=tuple(unrouted),
+    )
 
 
 def scripted_takeovers(configuration: Configuration, local: frozenset[str]) -> Callable[[ServiceKey], bool]:
     """Return a test of whether a notify script would run before this node serves a service."""
     has_script, floating = configuration.notifies_takeovers(), configuration.virtual_addresses()
     return lambda key: has_script and not is_active(key, local, floating)
+
+
+class ScriptEffects:
+    """Compares the obstacles before and after a takeover, which is the only evidence of what the notify scripts do."""
+
+    def __init__(self) -> None:
+        self._obstructed: set[str] = set()  # when this node was last a backup
+        self._cleared: set[str] = set()
+
+    def update(self, readiness: HostReadiness, elsewhere: Set[str], settled: Set[str]) -> tuple[str, ...]:
+        """Return the services whose obstacles have disappeared at a takeover.
+
+        The VIPs of the services ``elsewhere`` are on another node. Those of ``settled`` are here, and the scripts have ended.
+        """
+        self._obstructed -= elsewhere
+        self._obstructed |= elsewhere & readiness.obstacles_before_script.keys()
+        self._cleared |= self._obstructed & settled
+        self._obstructed -= settled
+        self._cleared -= readiness.obstacles.keys()
+        return tuple(sorted(self._cleared))
 
 
 class _Routes:

@@ -71,6 +71,18 @@ def test_failover_is_refused_only_if_the_peer_serves_less(own, peers, expected):
     assert objection(cluster(own, *peers)) == expected
 
 
+def test_failover_relies_on_a_notify_script_only_if_one_has_removed_the_obstacle_before():
+    def scripted(*cleared):
+        host = HostReadiness(obstacles_before_script={NAME: "closed"}, cleared_by_script=cleared)
+        return peer(readiness=readiness_of(node(UP, host=host)))
+
+    assert objection(cluster([UP], scripted())).startswith(f"peer lb2 could not serve {NAME}, unless a notify script")
+    assert problems(cluster([UP], scripted())) == []
+    assert objection(cluster([FAILED], scripted())) == ""
+    assert objection(cluster([UP], scripted(NAME))) == ""
+    assert objection(cluster([UP], scripted(), host=HostReadiness(cleared_by_script=(NAME,)))) == ""
+
+
 def test_failover_is_refused_if_the_peer_lacks_a_service_or_vip_that_would_move():
     def lacking(own, *services, vips=("192.0.2.80/24",), differs_in=("virtual_server", "virtual_ipaddress")):
         report = readiness_of(node(*services, **router(addresses=vips)))

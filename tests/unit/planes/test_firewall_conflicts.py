@@ -22,6 +22,7 @@ from relevo.model.path_check import PathResult, PathStatus, PathTarget
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.service_table import ServerEntry
+from relevo.node.balancer.inputs import TakeoverScriptsRun
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.planes import service_connections
 from relevo.planes.firewall_conflicts import Effect, find_conflicts, harm_of_adding_fullnat
@@ -31,6 +32,9 @@ from tests.conftest import program, shell
 from tests.forked import in_child
 from tests.unit.daemon.config.check_command import HEAD, SERVICE
 
+SCRIPTED_INSTANCE = (
+    "vrrp_instance A {\ninterface eth0\nvirtual_router_id 1\nnotify_master /bin/true\nvirtual_ipaddress {\n10.0.0.9\n}\n}"
+)
 DNAT = "-j DNAT --to-destination 172.17.0.2:8000"
 DOCKER = "-A PREROUTING -m addrtype --dst-type LOCAL -j OWN; -A OWN -i docker0 -j RETURN; -A OWN ! -i docker0"
 DOCKER_FORWARD = (
@@ -287,6 +291,7 @@ async def test_problem_is_critical_only_on_a_master_that_serves_no_client(monkey
         configuration=configuration, plane=SimpleNamespace(name="ipvs"), report=lambda r, _: reports.append(r)
     )
     daemon.broadcast = lambda _: None
+    daemon.find = lambda _: SimpleNamespace(runs_failover_scripts=False)
     monitor = FirewallMonitor(daemon)
 
     async def level():
@@ -317,11 +322,8 @@ async def test_problem_is_critical_only_on_a_master_that_serves_no_client(monkey
 
 
 async def test_rule_that_a_notify_script_may_remove_is_a_problem_only_after_the_script(monkeypatch):
-    instance = (
-        "vrrp_instance A {\ninterface eth0\nvirtual_router_id 1\nnotify_master /bin/true\nvirtual_ipaddress {\n10.0.0.9\n}\n}"
-    )
     reports, clock, alerts = [], SimpleNamespace(now=0), SimpleNamespace(runs_failover_scripts=True)
-    daemon = SimpleNamespace(configuration=configured(head=instance), plane=SimpleNamespace(name="ipvs"))
+    daemon = SimpleNamespace(configuration=configured(head=SCRIPTED_INSTANCE), plane=SimpleNamespace(name="ipvs"))
     vars(daemon).update(report=lambda report, _: reports.append(report), broadcast=lambda _: None, find=lambda _: alerts)
     monkeypatch.setattr(firewall_monitor, "time", SimpleNamespace(monotonic=lambda: clock.now, thread_time=float))
     nft_forward("drop")
@@ -458,3 +460,31 @@ def test_backup_has_no_obstacle_that_its_notify_script_may_remove():
     script = "notify_master /bin/true"
     assert readiness().obstacles == readiness(more=script, local=frozenset(["10.0.0.9"])).obstacles != {}
     assert (readiness(more=script).obstacles, readiness(more=script).unrouted) == ({}, ())
+    assert readiness(more=script).obstacles_before_script == readiness().obstacles
+
+
+@pytest.mark.parametrize(("after_script", "cleared"), [("accept", ("TCP 10.0.0.9:80",)), ("drop", ())])
+async def test_obstacle_that_disappears_at_a_takeover_is_remembered(monkeypatch, after_script, cleared):
+    events, clock, alerts = [], SimpleNamespace(now=0), SimpleNamespace(runs_failover_scripts=True)
+    daemon = SimpleNamespace(configuration=configured(head=SCRIPTED_INSTANCE), plane=SimpleNamespace(name="ipvs"))
+    vars(daemon).update(report=lambda *_: None, broadcast=events.append, find=lambda _: alerts)
+    monkeypatch.setattr(firewall_monitor, "time", SimpleNamespace(monotonic=lambda: clock.now, thread_time=float))
+    monitor, vips = FirewallMonitor(daemon), frozenset(["10.0.0.9"])
+    shell("sysctl -w net.ipv4.ip_forward=1")
+
+    async def cleared_with(rule):
+        nft_forward(rule)
+        events.clear()
+        clock.now += 4
+        await monitor.check()
+        return (await monitor.snapshot())["host"].cleared_by_script
+
+    assert await cleared_with("drop") == ()
+    monitor.receive(LocalAddresses(vips, frozenset()))
+    assert await cleared_with(after_script) == ()
+    assert TakeoverScriptsRun(vips) in events
+    alerts.runs_failover_scripts = False
+    assert await cleared_with(after_script) == cleared
+    assert TakeoverScriptsRun(vips) not in events
+    monitor.receive(LocalAddresses(frozenset(), frozenset()))
+    assert await cleared_with("drop") == cleared

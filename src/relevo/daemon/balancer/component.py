@@ -69,6 +69,7 @@ from relevo.node.balancer.inputs import (
     PeerWriters,
     RestoredState,
     ServersReady,
+    TakeoverScriptsRun,
     UseConfiguration,
     UseOverrides,
 )
@@ -237,6 +238,8 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             case InstanceChanged() if self._follows_vrrp_roles():
                 self.send(MasterInstances(frozenset(self.daemon.find(VrrpComponent).masters)))
             case Observation(kind=TrackerKind.FILE) | PeerDigests() | PeerWriters() | InstanceHandover() | TakeoverExpected():
+                self.send(event)
+            case TakeoverScriptsRun():
                 self.send(event)
             case ProcessStarted(name="proxy"):
                 self.send(ipc_messages.PlaneRestarted())

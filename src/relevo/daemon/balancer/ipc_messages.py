@@ -34,6 +34,7 @@ from relevo.node.balancer.inputs import (
     PeerWriters,
     RunChangedChecks,
     ServersReady,
+    TakeoverScriptsRun,
     UseConfiguration,
     UseOverrides,
 )
@@ -248,4 +249,5 @@ ToWorker = (
     | TakeoverExpected
     | ResizePrepared
     | Diagnosed
+    | TakeoverScriptsRun
 )

@@ -118,7 +118,9 @@ async def require_capable_peer(daemon: Daemon, names: Sequence[str], *, force: b
         if force or not refusals:
             return
         if loop.time() >= deadline:
-            raise ControlError(refusals[0], hint="nothing has moved; run relevo status on the peer, or repeat with --force")
+            raise ControlError(
+                refusals[0], hint="nothing has moved; run relevo status and relevo doctor on the peer, or repeat with --force"
+            )
         await asyncio.sleep(POLL_S)
 
 

@@ -106,6 +106,12 @@ class Diagnosed(msgspec.Struct, frozen=True, tag="Diagnosed"):
     """The sampled services of which an established connection has delivered data to its client."""
 
 
+class TakeoverScriptsRun(msgspec.Struct, frozen=True, tag="TakeoverScriptsRun"):
+    """The notify scripts of the takeover of these VIPs have not ended. It is repeated every few seconds until they have."""
+
+    vips: frozenset[str]
+
+
 class HandshakesFailing(msgspec.Struct, frozen=True, tag="HandshakesFailing"):
     """These servers refuse the TCP handshakes of clients, or do not respond to them."""
 
@@ -166,6 +172,7 @@ Input = (
     | TableReconciled
     | CountersRead
     | Diagnosed
+    | TakeoverScriptsRun
     | HandshakesFailing
     | PlaneFailed
     | DrainRoutes

@@ -37,6 +37,7 @@ from relevo.node.balancer.inputs import (
     ProbeFinished,
     RestoredState,
     TableReconciled,
+    TakeoverScriptsRun,
     UseConfiguration,
 )
 from relevo.node.balancer.select_bgp_routes import RouteChanged
@@ -275,7 +276,7 @@ class BalancerRecorder(Recorder):
             case CountersRead() if self.balancer.services.writers:
                 keys = self.balancer.reconciler.single_writer_keys()
                 return CountersRead(tuple(state for state in observed.observed if state.service.key in keys))
-            case CountersRead() | Diagnosed() | HandshakesFailing():
+            case CountersRead() | Diagnosed() | TakeoverScriptsRun() | HandshakesFailing():
                 return None  # the result of an early probe is recorded like any other
             case PeerWriters(claims=claims) if claims == self.balancer.services.peer_claims:
                 return None

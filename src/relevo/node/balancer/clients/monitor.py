@@ -1,9 +1,10 @@
 """The balancer component that records the history of the clients, starts diagnoses, and raises the resulting problems.
 
-CountersRead       an interval ends, and each service is judged              ─▶  StartDiagnosis, RaiseProblem, ClearProblem
-Diagnosed          the result is judged with the next reading                ─▶  ReconcileTable
-TableReconciled    a service whose servers were all replaced begins again    ─▶  ClearProblem
-RunChangedChecks   a verified reload needs rates without earlier clients     ─▶  ReconcileTable
+CountersRead         an interval ends, and each service is judged              ─▶  StartDiagnosis, RaiseProblem, ClearProblem
+Diagnosed            the result is judged with the next reading                ─▶  ReconcileTable
+TableReconciled      a service whose servers were all replaced begins again    ─▶  ClearProblem
+RunChangedChecks     a verified reload needs rates without earlier clients     ─▶  ReconcileTable
+TakeoverScriptsRun   the failures at new VIPs are no problem yet
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from relevo.node.balancer.clients.history import MIN_INTERVAL_S, SHORT_INTERVAL_
 from relevo.node.balancer.clients.outage_rule import Evidence, Findings, silent_server
 from relevo.node.balancer.clients.traffic_problems import FailingServer, failing_servers, refusal
 from relevo.node.balancer.effects import Effect, ReconcileTable, StartDiagnosis
-from relevo.node.balancer.inputs import CountersRead, Diagnosed, Input, RunChangedChecks, TableReconciled
+from relevo.node.balancer.inputs import CountersRead, Diagnosed, Input, RunChangedChecks, TableReconciled, TakeoverScriptsRun
 from relevo.node.balancer.problem_subjects import explain_command, subject_of
 from relevo.node.balancer.service_pools import Services
 
@@ -40,6 +41,8 @@ MAX_SERVERS: Final = 3
 RESPONSE_TIMEOUT_S: Final = 15.0
 MAX_IDLE_PAUSE_S: Final = 60.0
 """While the host keeps dropping packets, services with few successes are sampled at doubling intervals up to this one."""
+SCRIPT_REPORT_LIFETIME_S: Final = 8.0
+"""Covers the time until the next report of a running script, and the delay with which a failed attempt is counted."""
 MIN_REPLY_SHARE: Final = 0.1
 """IPVS counts ICMP errors as replies, so a few of them do not show that a UDP service replies."""
 
@@ -55,7 +58,7 @@ class _Service(msgspec.Struct, gc=False):
 
 
 class ClientMonitor:
-    INPUTS: ClassVar[tuple[type, ...]] = (CountersRead, Diagnosed, TableReconciled, RunChangedChecks)
+    INPUTS: ClassVar[tuple[type, ...]] = (CountersRead, Diagnosed, TableReconciled, RunChangedChecks, TakeoverScriptsRun)
 
     def __init__(self, services: Services) -> None:
         self.history = ClientHistory()
@@ -70,6 +73,8 @@ class ClientMonitor:
         self._result: Diagnosed | None = None
         self._started_at = self._sampled_idle_at = -math.inf
         self._idle_pause_s = 0.0
+        self._scripted_vips: frozenset[str] = frozenset()  # those whose notify scripts may still be preparing the host
+        self._scripts_reported_at = -math.inf
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
         match observed:
@@ -83,6 +88,10 @@ class ClientMonitor:
             case RunChangedChecks():
                 self._begins_period = True
                 return [ReconcileTable()]
+            case TakeoverScriptsRun():
+                self._scripted_vips = observed.vips
+                self._scripts_reported_at = now
+                return []
         raise AssertionError(observed)
 
     def deadline(self) -> float | None:
@@ -114,6 +123,8 @@ class ClientMonitor:
         self.history.add(reading, now, begins_period=self._begins_period)
         self._begins_period = False
         self._floating_vips = self._services.configuration.virtual_addresses()
+        if now - self._scripts_reported_at > SCRIPT_REPORT_LIFETIME_S:
+            self._scripted_vips = frozenset()
         may_diagnose = Extension.PATH_CHECKS.is_allowed(self._services.configuration)
         previous, self._judged = self._judged, {}
         measured = []
@@ -162,6 +173,9 @@ class ClientMonitor:
     def _is_active(self, key: ServiceKey) -> bool:
         return is_active(key, self._services.local_vips, self._floating_vips)
 
+    def _awaits_scripts(self, key: ServiceKey) -> bool:
+        return bool(self._scripted_vips) if key.mark else key.endpoint.address in self._scripted_vips
+
     def _passes_checks(self, key: ServiceKey, server: Endpoint, since: float) -> bool:
         """Whether each check of a server has passed after ``since``. A server that fails one has another problem."""
         return all(
@@ -204,7 +218,8 @@ class ClientMonitor:
         key = state.service.key
         pool, machine = self._services.pool_of(key), self._judged[key].machine
         has_servers = state.servers_in_use and not state.is_full and not state.listen_error
-        if pool is None or not ((pool.is_serving or pool.uses_sorry) and has_servers and self._is_active(key)):
+        is_ready = self._is_active(key) and not self._awaits_scripts(key)
+        if pool is None or not ((pool.is_serving or pool.uses_sorry) and has_servers and is_ready):
             machine.discard_evidence()
             return False
         # Otherwise a scan may have reached ports that no server uses.

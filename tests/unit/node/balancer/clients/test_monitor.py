@@ -16,7 +16,7 @@ from relevo.model.service_table import AddServer, ClientOutcomes, FloodProtectio
 from relevo.model.subject import SubjectKind, owners
 from relevo.node.balancer.clients.monitor import ClientMonitor
 from relevo.node.balancer.effects import ReconcileTable, StartDiagnosis
-from relevo.node.balancer.inputs import CountersRead, Diagnosed, RunChangedChecks, TableReconciled
+from relevo.node.balancer.inputs import CountersRead, Diagnosed, RunChangedChecks, TableReconciled, TakeoverScriptsRun
 from relevo.node.vrrp.effects import LocalAddresses
 from tests.unit.node.balancer.clients.readings import server_state, service_state
 from tests.unit.node.balancer.scenario import TIMING, VIP, Scenario, at, server, service
@@ -709,3 +709,13 @@ def test_udp_outage_is_critical_if_it_begins_with_a_replacement_of_all_servers()
     new = replace(old, server=replace(old.server, endpoint=at(3)))
     node.feed(TableReconciled((replace(node.state, servers=(new,)),), (AddServer(node.state.service.key, new.server),)))
     assert node.run(2, forged=20).problem == (CRITICAL, Cause.NO_UDP_REPLIES)
+
+
+@pytest.mark.parametrize(("vip", "during_script"), [(VIP.address, set()), ("192.0.2.99", {NO_RETURN_ROUTE})])
+def test_failures_at_a_new_vip_are_a_problem_only_after_its_notify_scripts(vip, during_script):
+    node = Node(FAILS, SEVERAL)
+    for _ in range(5):
+        node.feed(TakeoverScriptsRun(frozenset([vip])))
+        node.run(1, failing=20)
+    assert node.ever == during_script
+    assert node.run(2, failing=20).problem == NO_RETURN_ROUTE
