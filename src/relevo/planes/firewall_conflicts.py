@@ -8,10 +8,11 @@
     UNTRACKED    ipvs          a source NAT rule for the service has no effect, because IPVS does not track its connections
     UNREACHABLE  ipvs          a local server is a published port without docker-proxy, and IPVS delivers after DNAT
     IGNORED      ebpf          DNAT sends clients to a service, but the programs receive packets before it and send the replies
+    UNMARKED     ipvs, ebpf    no rule sets the firewall mark of a service, because it was not saved or has another number
     CLOSED       all           an input chain drops every client of a VIP; searched only for ``host_readiness``
 
 A rule that affects only some clients is assumed to be intended. The requests of a service with a firewall mark are unknown,
-so only its replies are tested.
+so only the rule for its mark and its replies are tested.
 """
 
 from __future__ import annotations
@@ -24,8 +25,9 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from relevo.errors import HostError
-from relevo.host.network.firewall import ChangedError
+from relevo.host.network.firewall import ChangedError, has_unreadable_tables
 from relevo.host.network.firewall_path import Connection, Stage
+from relevo.host.network.inspect_firewall_and_routing import survey_host_network
 from relevo.host.network.listening_ports import has_listener
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, ServiceKey, VirtualServer
 from relevo.planes.service_connections import (
@@ -52,6 +54,7 @@ class Effect(enum.Enum):
     UNTRACKED = enum.auto()
     UNREACHABLE = enum.auto()
     IGNORED = enum.auto()
+    UNMARKED = enum.auto()
     CLOSED = enum.auto()
 
 
@@ -70,7 +73,7 @@ class Conflict(NamedTuple):
 
     @property
     def stops_all_clients(self) -> bool:
-        return self.affects_all_servers or self.effect is Effect.CLOSED
+        return self.affects_all_servers or self.effect in (Effect.CLOSED, Effect.UNMARKED)
 
 
 class Search(NamedTuple):
@@ -127,6 +130,9 @@ class ConflictSearch:
 
     def conflicts(self, service: VirtualServer, key: ServiceKey, *, with_closed: bool) -> Iterator[Conflict]:
         self._firewall.check_time()
+        if key.mark and self._plane != "proxy" and not self._may_be_marked(key):
+            hint = "add it on every node, and save it for the next boot"
+            yield Conflict(service, key, Effect.UNMARKED, (), f"the rule that sets the mark {key.mark} is missing", hint)
         if not self._connections.has_chains(service, key):
             return
         if not key.mark:
@@ -140,6 +146,15 @@ class ConflictSearch:
             yield from self._ineffective_source_nat(service, key)
         if self._plane == "ipvs" and not key.mark:
             yield from self._unreachable_containers(service, key)
+
+    def _may_be_marked(self, key: ServiceKey) -> bool:
+        if self._firewall.may_set_mark(6 if key.is_ipv6 else 4, key.mark):
+            return True
+        return has_unreadable_tables() or self._has_tc_filters
+
+    @functools.cached_property
+    def _has_tc_filters(self) -> bool:
+        return bool(survey_host_network().tc_filter_interfaces)
 
     def _redirection(self, service: VirtualServer, key: ServiceKey) -> Iterator[Conflict]:
         if self._is_direct_backup(service, key):

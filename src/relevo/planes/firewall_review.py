@@ -53,12 +53,10 @@ def _review(
         return outcome, f"{conflict.message}: {conflict.hint}"
     if has_unreadable_tables():
         return Outcome.UNKNOWN, "only root can read the tables of legacy iptables"
-    if key.mark and not has_chains:
-        return Outcome.UNKNOWN, f"the firewall has no rules, so only tc or a local program can set the mark {key.mark}"
-    if not has_chains or connections.bypass_firewall():
-        return Outcome.PASSES, ""
     if key.mark:
         return Outcome.UNKNOWN, "the addresses and ports of a firewall mark are not known"
+    if not has_chains or connections.bypass_firewall():
+        return Outcome.PASSES, ""
     interfaces = connections.client_interfaces(key.endpoint.address)
     if not interfaces:
         return Outcome.UNKNOWN, "no interface of this host leads to remote clients"

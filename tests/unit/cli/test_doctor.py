@@ -124,4 +124,4 @@ def test_firewall_passes_drops_or_is_unknown_for_each_service(default_file):
 def test_mark_that_no_rule_sets_does_not_pass(default_file):
     default_file.write_text("virtual_server fwmark 7 {\nlb_kind DR\nreal_server 192.0.2.2 80 {\n}\n}\n")
     (line,) = (each for each in json.loads(CliRunner().invoke(doctor, ["-j"]).stdout) if each["name"] == "firewall")
-    assert (line["ok"], "the firewall has no rules" in line["found"]) == (False, True)
+    assert (line["ok"], "the rule that sets the mark 7 is missing" in line["found"]) == (False, True)

@@ -132,6 +132,10 @@ def nft_forward(rules, flags=""):
     shell(f"nft flush ruleset; table inet t {{ {flags} {chain}; }}")
 
 
+def nft_prerouting(rule):
+    shell(f"nft table inet marks {{ chain base {{ type filter hook prerouting priority -150; {rule}; }}; }}")
+
+
 def configured(kind="FULLNAT", servers=("10.1.0.2",), vip="10.0.0.9", protocol="TCP", head=""):
     real = "".join(f"real_server {server} 8080 {{\n}}\n" for server in servers)
     return compile_text(f"{head}\nvirtual_server {vip} 80 {{\nprotocol {protocol}\nlb_kind {kind}\n{real}}}\n", "a").configuration
@@ -192,9 +196,50 @@ def test_forward_chain_is_named_for_a_firewall_mark_if_it_drops_tcp_and_udp(vip,
     configuration = compile_text(f"{instance}\n{service}\n", "a").configuration
     for rules in ("meta l4proto udp accept", "tcp sport 443 accept", "oif eth0 accept"):
         nft_forward(rules)
+        nft_prerouting("meta mark set 7")
         assert effects(configuration) == [], rules
     nft_forward("oifname docker0 accept")
+    nft_prerouting("meta mark set 7")
     assert (effects(configuration), effects(configuration, "ebpf")) == ([Effect.DROPPED], [])
+
+
+MARKED = compile_text("virtual_server fwmark 6 {\nlb_kind DR\nreal_server 10.0.0.2 0 {\n}\n}\n", "a").configuration
+
+
+def test_mark_is_missing_only_if_no_iptables_rule_may_set_it(iptables):
+    for rules, is_missing in {
+        "-A PREROUTING -d 10.0.0.9 -p tcp --dport 80 -j MARK --set-mark 6": False,
+        "-A PREROUTING -d 10.0.0.9 -j OWN; -A OWN -j MARK --or-mark 2; -A OWN -j MARK --or-mark 4": False,
+        "-A OUTPUT -j MARK --set-mark 6": False,
+        "-A PREROUTING -j CONNMARK --restore-mark": False,
+        "-A PREROUTING -j NFQUEUE": False,
+        "-A PREROUTING -j MARK --set-mark 5": True,
+        "-A PREROUTING -j MARK --or-mark 0x4000": True,
+        "-A PREROUTING -m mark --mark 6 -j ACCEPT": True,
+        "-A POSTROUTING -j MARK --set-mark 6": True,
+        "-A OWN -j MARK --set-mark 6": True,
+    }.items():
+        iptables("mangle", rules)
+        assert effects(MARKED) == effects(MARKED, "ebpf") == [Effect.UNMARKED] * is_missing, rules
+
+
+def test_mark_is_missing_only_if_no_nftables_rule_or_tc_filter_may_set_it():
+    for rule, is_missing in {
+        "tcp dport { 80, 443 } meta mark set 6 accept": False,
+        "meta mark set tcp dport map { 80 : 6 }": False,
+        "meta mark set ct mark": False,
+        "meta mark set 1": True,
+        "ct mark set 6": True,
+        "meta mark 6 accept": True,
+    }.items():
+        shell("nft flush ruleset")
+        nft_prerouting(rule)
+        assert effects(MARKED) == [Effect.UNMARKED] * is_missing, rule
+    shell("nft flush ruleset")
+    assert "mark 6 is missing" in str(evaluate_host(MARKED, "ipvs", find_conflicts(MARKED, "ipvs").conflicts, frozenset()))
+    shell("tc qdisc add dev eth0 clsact")
+    shell("tc filter add dev eth0 ingress protocol ip u32 match u32 0 0")
+    assert effects(MARKED) == []
 
 
 @pytest.mark.parametrize(

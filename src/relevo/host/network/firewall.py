@@ -29,6 +29,7 @@ from relevo.wire.firewall.evaluate import (
     deciding_rule,
     follow,
     may_exempt,
+    may_set_mark,
     possible_rules,
 )
 from relevo.wire.firewall.nftables_rules import TooLargeError
@@ -40,6 +41,8 @@ MAX_DUMP_BYTES: Final = 1 << 21
 """For one chain or set, so that a list of bans cannot use up the time or the memory."""
 _NO_NFTABLES: Final = frozenset((errno.EPROTONOSUPPORT, errno.EOPNOTSUPP, errno.EINVAL))
 _INBOUND: Final = frozenset((Hook.PREROUTING, Hook.INPUT))
+_BEFORE_IPVS: Final = _INBOUND | {Hook.INGRESS, Hook.OUTPUT}
+_BRIDGE_FAMILY: Final = 7
 _OWN_PREFIX: Final = "relevo"
 
 
@@ -93,12 +96,16 @@ class Ruleset:
 
     def possible_snat(self, version: int) -> list[Rule]:
         """Return all rules of other programs that may replace the source of some leaving packet."""
-        unknown = Packet(
-            version, protocol=None, source=None, source_port=None, destination=None, destination_port=None, state=NEW
-        )
-        packet = unknown._replace(input=None, output=None, is_from_host=None, is_to_host=None)
+        packet = _any_packet(version)
         chains = (chain for chain in self._nat_chains(version, Hook.POSTROUTING) if not chain.table.startswith(_OWN_PREFIX))
         return [rule for chain in chains for rule in possible_rules(chain, packet, Action.SNAT)]
+
+    def may_set_mark(self, version: int, mark: int) -> bool:
+        """Whether a rule may give a firewall mark to any packet before IPVS sees it. Bridge rules are not evaluated."""
+        if any(nftables.family_of(chain) == _BRIDGE_FAMILY for chain in self._readable_chains):
+            return True
+        packet = _any_packet(version)._replace(state=None)
+        return any(may_set_mark(chain, packet, mark) for chain in self._base_chains(version) if chain.hook in _BEFORE_IPVS)
 
     def has_chains(self, version: int) -> bool:
         """Whether the packets of an IP version pass any chain. It raises the same errors as the methods above."""
@@ -207,6 +214,12 @@ def has_unreadable_tables() -> bool:
     """Whether legacy iptables may have tables that a ``Ruleset`` omits, because only root can list them."""
     with contextlib.closing(iptables.LegacyIptables()) as legacy:
         return os.geteuid() != 0 and legacy.present()
+
+
+def _any_packet(version: int) -> Packet:
+    """Return the first packet of any connection."""
+    unknown = Packet(version, protocol=None, source=None, source_port=None, destination=None, destination_port=None, state=NEW)
+    return unknown._replace(input=None, output=None, is_from_host=None, is_to_host=None)
 
 
 def _is_own_chain(chain: Message) -> bool:

@@ -123,6 +123,8 @@ class Rule(NamedTuple):
     evaluate: Callable[[Packet], Verdict]
     source: Callable[[], Source | None] = lambda: None
     """Returns the only source prefix that the rule matches, if it has one."""
+    may_set_mark: Callable[[int], bool] = lambda _: False
+    """Returns whether the rule may give a packet a firewall mark, or some of its bits."""
 
 
 class BaseChain(NamedTuple):
@@ -201,6 +203,15 @@ def deciding_rule(chain: BaseChain, packet: Packet, action: Action) -> Decision 
 
 def possible_rules(chain: BaseChain, packet: Packet, action: Action) -> Iterator[Rule]:
     """Yield every rule that may apply ``action`` to a packet."""
+    return (rule for rule, verdict in _reachable_rules(chain, packet) if verdict.action is action)
+
+
+def may_set_mark(chain: BaseChain, packet: Packet, mark: int) -> bool:
+    """Whether a packet may get a firewall mark in a chain, or in a program to which a rule passes it."""
+    return any(rule.may_set_mark(mark) or verdict.action is Action.UNKNOWN for rule, verdict in _reachable_rules(chain, packet))
+
+
+def _reachable_rules(chain: BaseChain, packet: Packet) -> Iterator[tuple[Rule, Verdict]]:
     seen = _as_seen_by(chain, packet)
     if seen is None:
         return
@@ -209,8 +220,7 @@ def possible_rules(chain: BaseChain, packet: Packet, action: Action) -> Iterator
     while pending:
         for rule in chain.rules_of(pending.pop()):
             verdict = rule.evaluate(seen)
-            if verdict.action is action:
-                yield rule
+            yield rule, verdict
             if verdict.chain and verdict.chain not in visited:
                 visited.add(verdict.chain)
                 pending.append(verdict.chain)

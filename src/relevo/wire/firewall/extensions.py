@@ -42,6 +42,7 @@ _CONTINUING_TARGETS: Final = frozenset(
     """.split()  # noqa: SIM905 - a list would have one line for each name
 )
 """After these, the packet continues with the next rule, and none of the fields of ``Packet`` has changed."""
+_MARKING_TARGETS: Final = frozenset(("CONNMARK", "HMARK", "MARK", "SET"))
 
 
 def matches(match: Extension, packet: Packet) -> bool | None:
@@ -67,6 +68,18 @@ def verdict_of(target: Extension, packet: Packet) -> Verdict:
             return Verdict(Action.NOTRACK) if is_exempt else CONTINUE
         case _:
             return CONTINUE if target.name in _CONTINUING_TARGETS else UNKNOWN_EFFECT
+
+
+def may_set_mark(target: Extension, mark: int) -> bool:
+    if (target.name, target.revision) != ("MARK", 2):
+        return target.name in _MARKING_TARGETS
+    (value,) = struct.unpack_from("=I", target.data)
+    return is_part_of_mark(value, mark)
+
+
+def is_part_of_mark(value: int, mark: int) -> bool:
+    """Several rules may each set some bits of a mark, and a later one may clear others."""
+    return value & mark == mark or (value != 0 and value & mark == value)
 
 
 def _tcp(data: bytes, packet: Packet) -> bool | None:

@@ -38,6 +38,7 @@ _ACTIONS: Final = {0: Action.DROP, 1: Action.ACCEPT, -1: Action.CONTINUE, -3: Ac
 _OPERATORS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
 _NETWORK_HEADER, _TRANSPORT_HEADER = 1, 2
 _META_PROTOCOL, _META_IIF, _META_OIF, _META_IIFNAME, _META_OIFNAME, _META_NFPROTO, _META_L4PROTO = 1, 4, 5, 6, 7, 15, 16
+_META_MARK: Final = 3
 _CT_STATE, _CT_STATUS = 0, 2
 _STATUS_SNAT, _STATUS_DNAT = 0x10, 0x20
 _FIB_INTERFACE, _FIB_ADDRESS_TYPE = 1, 3
@@ -85,6 +86,20 @@ def evaluate(expressions: Sequence[tuple[str, Fields]], search: SetSearch, packe
                 result = UNKNOWN_EFFECT  # a verdict has only one action
             return result._replace(is_certain=is_certain and result.is_certain)
     return CONTINUE
+
+
+def may_set_mark(expressions: Sequence[tuple[str, Fields]], mark: int) -> bool:
+    """A mark that is not a constant, such as that of the connection or of a map, may have any value."""
+    constant = None
+    for name, fields in expressions:
+        if name == "target" and extensions.may_set_mark(_extension(fields), mark):
+            return True
+        first, second = _first(2, fields)
+        sets_mark = name == "meta" and first is None and read_number(second) == _META_MARK
+        if sets_mark and (constant is None or extensions.is_part_of_mark(constant, mark)):
+            return True
+        constant = int.from_bytes(read_constant(second), sys.byteorder) if name == "immediate" else None
+    return False
 
 
 def _has_more_effects(expressions: Sequence[tuple[str, Fields]]) -> bool:

@@ -15,7 +15,7 @@ from relevo.wire.firewall.evaluate import Action, BaseChain, Hook, Packet, Rule,
 from relevo.wire.firewall.legacy_rules import nat_priority
 from relevo.wire.firewall.nftables import attributes_of, family_of, read_constant, read_number
 from relevo.wire.firewall.nftables_changes import SUBSYSTEM
-from relevo.wire.firewall.nftables_expressions import Fields, Lookup, SetSearch, evaluate
+from relevo.wire.firewall.nftables_expressions import Fields, Lookup, SetSearch, evaluate, may_set_mark
 from relevo.wire.netlink import ACK, LIST, REQUEST, Message, attributes, message, read_text, repeated_attributes, text
 
 Dump = Callable[[Callable[[int], bytes]], Sequence[Message]]
@@ -109,6 +109,9 @@ class _Rule:
     def evaluate(self, packet: Packet) -> Verdict:
         return evaluate(self._expressions, self._search, packet)
 
+    def may_set_mark(self, mark: int) -> bool:
+        return may_set_mark(self._expressions, mark)
+
 
 class _Table:
     def __init__(self, dump: Dump, family: int, name: str, location: str) -> None:
@@ -139,14 +142,13 @@ class _Table:
         return self._dump(lambda sequence: message(SUBSYSTEM << 8 | kind, LIST, sequence, self._header + text(_OBJECT, name)))
 
     def _read_rules(self, chain: str) -> list[Rule]:
-        return [
-            Rule(
-                f"rule {position} of chain {chain} {self._location} (handle {read_number(attributes_of(reply)[_RULE_HANDLE])})",
-                _Rule(reply, self._search).evaluate,
-                functools.partial(nftables.source_of, reply),
-            )
-            for position, reply in enumerate(self._list(_GETRULE, chain), 1)
-        ]
+        rules = []
+        for position, reply in enumerate(self._list(_GETRULE, chain), 1):
+            handle = read_number(attributes_of(reply)[_RULE_HANDLE])
+            name = f"rule {position} of chain {chain} {self._location} (handle {handle})"
+            rule = _Rule(reply, self._search)
+            rules.append(Rule(name, rule.evaluate, functools.partial(nftables.source_of, reply), rule.may_set_mark))
+        return rules
 
     def _read_set(self, name: str) -> _Set | None:
         """Return ``None`` for a set that is too large, such as a list of bans. The other rules may still decide."""
