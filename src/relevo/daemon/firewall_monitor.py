@@ -38,6 +38,8 @@ from relevo.planes.service_connections import ipvs_tracks_connections
 INTERVAL_S: Final = 4.0
 MAX_CPU_SHARE: Final = 0.01
 """With many rules or services, the interval is extended so that the searches take at most this share of a CPU."""
+CONFIRM_S: Final = 2.0
+"""A new conflict must still exist after this time. firewalld and ufw drop all new connections while they reload."""
 MAX_SCRIPT_WAIT_S: Final = 60.0
 """A notify script may keep running for as long as the node is master."""
 MAX_PROBES: Final = 16
@@ -53,6 +55,7 @@ class FirewallMonitor(Component):
         self._new_vips: frozenset[str] = frozenset()  # those of a takeover that has not ended
         self._took_over_at = -math.inf
         self._conflicts: Sequence[Conflict] = ()
+        self._found: set[tuple[ServiceKey, Effect]] | None = None  # by the last search
         self._raised: frozenset[str] = frozenset()
         self._has_reported_gap = False
         self._readiness = HostReadiness()
@@ -117,8 +120,7 @@ class FirewallMonitor(Component):
         configuration = self.daemon.configuration
         self._follow_takeover()
         settled = self._local - self._new_vips
-        timed_search = partial(_timed_search, configuration, self.daemon.plane.name, settled)
-        search, readiness, cpu_s = await in_daemon_thread(timed_search)
+        search, readiness, cpu_s = await self._confirmed_search(configuration, settled)
         awaits_script = scripted_takeovers(configuration, settled)
         self._conflicts = [each for each in search.conflicts if not awaits_script(each.key)]
         self._publish(readiness, configuration, settled)
@@ -134,6 +136,15 @@ class FirewallMonitor(Component):
             self.report(RaiseProblem(Kind.FIREWALL_CONFLICT, subject, reason, level, owners=owners(SubjectKind.SERVICE, subject)))
         self._clear_except(frozenset(map(subject_of, first)))
         return cpu_s
+
+    async def _confirmed_search(self, configuration: Configuration, local: frozenset[str]) -> tuple[Search, HostReadiness, float]:
+        timed_search = partial(_timed_search, configuration, self.daemon.plane.name, local)
+        search, readiness, cpu_s = await in_daemon_thread(timed_search)
+        if self._found is not None and not _identities(search) <= self._found:
+            await asyncio.sleep(CONFIRM_S)
+            search, readiness, cpu_s = await in_daemon_thread(timed_search)
+        self._found = _identities(search)
+        return search, readiness, cpu_s
 
     def _follow_takeover(self) -> None:
         """End a takeover when its notify scripts, or the reader of a FIFO, can no longer change the firewall or the routes."""
@@ -169,6 +180,10 @@ def _timed_search(configuration: Configuration, plane: str, local: frozenset[str
     search = find_conflicts(configuration, plane, with_closed=True)
     readiness = evaluate_host(configuration, plane, search.conflicts, local)
     return search, readiness, time.thread_time() - started
+
+
+def _identities(search: Search) -> set[tuple[ServiceKey, Effect]]:
+    return {(conflict.key, conflict.effect) for conflict in search.conflicts}
 
 
 async def _outages(conflicts: Sequence[Conflict]) -> set[ServiceKey]:

@@ -261,7 +261,8 @@ class Kind(enum.StrEnum):
     FIREWALL_CONFLICT = "firewall_conflict", "loses packets to a rule of the host's firewall"
     """A DNAT rule, such as a container's published port, takes the clients before they are balanced, or a rule drops a later
     packet on ``ipvs``, such as a NAT server's reply, or ``ebpf`` does not follow a DNAT rule, or no rule sets the mark of a
-    ``fwmark`` service. Change the rule or the sysctl that the problem names. It is critical if a rule stops all remote clients."""
+    ``fwmark`` service. Change the rule or the sysctl that the problem names. It is critical if a rule stops all remote
+    clients."""
     CHECK_NOT_RUN = "check_not_run", "cannot run, so its target is not monitored", "fix the cause and reload"
     """A health check or ``vrrp_script`` cannot run on this node, for example because a script is missing or a privilege is not
     granted."""

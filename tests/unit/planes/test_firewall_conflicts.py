@@ -108,6 +108,11 @@ def addresses(lone_host):
         shell(f"ip address add {address}")
 
 
+@pytest.fixture(autouse=True)
+def immediate_confirmation(monkeypatch):
+    monkeypatch.setattr(firewall_monitor, "CONFIRM_S", 0)
+
+
 @pytest.fixture(params=["nft", "legacy"])
 def iptables(request):
     """Return a function that replaces a table."""
@@ -364,6 +369,23 @@ async def test_problem_is_critical_only_on_a_master_that_serves_no_client(monkey
     for _ in range(2):
         await monitor.check()
     assert reports == [ClearProblem(Kind.FIREWALL_CONFLICT)]
+
+
+@pytest.mark.parametrize(("later_rule", "problems"), [("accept", 0), ("drop", 1)])
+async def test_rule_that_exists_only_during_a_reload_of_the_firewall_is_no_problem(monkeypatch, later_rule, problems):
+    reports, rules = [], iter(("accept", "drop", later_rule))
+    daemon = SimpleNamespace(configuration=configured(), plane=SimpleNamespace(name="ipvs"))
+    vars(daemon).update(report=lambda report, _: reports.append(report), broadcast=lambda _: None)
+
+    def search_next_rule(*arguments, **options):
+        nft_forward(next(rules))
+        return find_conflicts(*arguments, **options)
+
+    monkeypatch.setattr(firewall_monitor, "find_conflicts", search_next_rule)
+    monitor = FirewallMonitor(daemon)
+    for _ in range(2):
+        await monitor.check()
+    assert len(reports) == problems
 
 
 async def test_rule_that_a_notify_script_may_remove_is_a_problem_only_after_the_script(monkeypatch):
