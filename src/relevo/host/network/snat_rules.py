@@ -47,15 +47,20 @@ class SnatRules:
                 raise
         return None
 
-    def replace(self, rules: Sequence[SnatRule] | None) -> None:
-        """Replace the rules atomically."""
+    def replace(self, rules: Sequence[SnatRule] | None, udp_timeout_s: int = 0) -> None:
+        """Replace the rules atomically. The timeout of their UDP flows needs nftables and CONFIG_NF_CONNTRACK_TIMEOUT."""
         if self._is_legacy:
             self._replace_legacy(rules)
             return
         try:
-            commit_nftables(nftables_snat.replace(self._version, self._name, rules))
+            commit_nftables(nftables_snat.replace(self._version, self._name, rules, udp_timeout_s))
         except OSError as error:
-            if error.errno not in _UNSUPPORTED or self.read() is not None:  # the rules are never in both firewalls
+            if error.errno not in _UNSUPPORTED:
+                raise
+            if udp_timeout_s:
+                self.replace(rules)
+                return
+            if self.read() is not None:  # the rules are never in both firewalls
                 raise
             self._fall_back(rules, error)
 

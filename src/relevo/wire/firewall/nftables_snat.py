@@ -10,10 +10,17 @@ The messages create the equivalent of this, for one IP version::
                 masquerade to :1024-65535 fully-random comment "…"
         }
     }
+
+A UDP flow keeps its source port only as long as its tracking entry, by default 30 s without replies. An earlier rule therefore
+gives the entry the timeout of IPVS:
+
+    ct timeout udp_300 { protocol udp; policy = { unreplied: 300, replied: 300 } }
+    oif != "lo" … meta l4proto udp … limit rate 1638/minute burst 8192 packets ct timeout set "udp_300" comment "…"
 """
 
 from __future__ import annotations
 
+import socket
 import sys
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
@@ -35,8 +42,17 @@ from relevo.wire.netlink import CREATE, LIST, Message, attribute, message, neste
 _CHAIN: Final = "postrouting"
 _PRIORITY: Final = 99
 """Before the host's own source NAT, because only the first matching rule takes effect."""
+LONG_UDP_FLOWS: Final = 8192
+"""The flows of a service that get the timeout of IPVS at once, and again within each such timeout.
 
-_NEWTABLE, _DELTABLE, _NEWCHAIN, _NEWRULE, _GETRULE, _DELRULE = 0, 2, 3, 6, 7, 8
+Without a limit, the finished queries of a DNS service would occupy all source ports at about 200 queries per second.
+"""
+_TIMEOUT_COMMENT: Final = "keeps the source port for the UDP timeout of IPVS"
+
+_NEWTABLE, _DELTABLE, _NEWCHAIN, _NEWRULE, _GETRULE, _DELRULE, _NEWOBJ = 0, 2, 3, 6, 7, 8, 18
+_OBJ_NAME, _OBJ_TYPE, _OBJ_DATA, _OBJREF_TYPE, _OBJREF_NAME, _OBJECT_CT_TIMEOUT = 2, 3, 4, 1, 2, 7
+_TIMEOUT_L3PROTO, _TIMEOUT_L4PROTO, _TIMEOUT_DATA, _UDP_UNREPLIED, _UDP_REPLIED = 1, 2, 3, 1, 2
+_LIMIT_RATE, _LIMIT_UNIT, _LIMIT_BURST = 1, 2, 3
 _NLM_F_APPEND: Final = 0x800
 _CHAIN_NAME, _CHAIN_HOOK, _CHAIN_TYPE, _HOOK_HOOKNUM, _HOOK_PRIORITY = 3, 4, 7, 1, 2
 _RULE_CHAIN, _RULE_EXPRESSIONS, _RULE_USERDATA = 2, 4, 7
@@ -56,8 +72,8 @@ _DESTINATION_OFFSET: Final = {4: 16, 6: 24}
 _REGISTER, _NETWORK_HEADER, _LOOPBACK_INDEX, _STATE_INVALID, _INCREMENTAL, _SNAT = 1, 1, 1, 1, 0, 0
 
 
-def replace(version: int, name: str, rules: Sequence[SnatRule] | None) -> list[Change]:
-    """Return the changes that replace the table, or delete it if ``rules`` is ``None``."""
+def replace(version: int, name: str, rules: Sequence[SnatRule] | None, udp_timeout_s: int = 0) -> list[Change]:
+    """Return the changes that replace the table, or delete it if ``rules`` is ``None``. Timeout 0 is the firewall's own."""
     table = table_header(name, ipv6=version == 6)
     changes = [Change(_NEWTABLE, CREATE, table)]  # deleting a missing table would fail
     if rules is None:
@@ -67,6 +83,11 @@ def replace(version: int, name: str, rules: Sequence[SnatRule] | None) -> list[C
     chain = table + text(_RULE_CHAIN, _CHAIN)
     changes.append(Change(_DELRULE, 0, chain))
     changes.append(_append(chain, _load("ct", _CT_STATE) + _compare(_host_order(_STATE_INVALID)), TRACKING_COMMENT))
+    if udp_timeout_s:
+        changes.append(_timeout_object(table, version, udp_timeout_s))
+        for selector in dict.fromkeys(rule._replace(every=1, source="") for rule in rules if rule.is_udp):
+            expressions = b"".join(_conditions(version, selector)) + _set_timeout(udp_timeout_s)
+            changes.append(_append(chain, expressions, _TIMEOUT_COMMENT))
     for rule in rules:
         changes.append(_append(chain, b"".join(_conditions(version, rule)) + _translation(version, rule.source), rule.comment))
     return changes
@@ -80,7 +101,8 @@ def read_rules(replies: Sequence[Message]) -> list[SnatRule] | None:
     """Decode the replies to ``list_rules``; ``None`` if the table is missing or was flushed."""
     if not replies:
         return None
-    return [parse_rule(nftables.comment_of(reply), _source_of(reply)) for reply in replies[1:]]
+    translating = (reply for reply in replies[1:] if nftables.comment_of(reply) != _TIMEOUT_COMMENT)
+    return [parse_rule(nftables.comment_of(reply), _source_of(reply)) for reply in translating]
 
 
 def _source_of(rule: Message) -> str:
@@ -124,6 +146,22 @@ def _translation(version: int, source: str) -> bytes:
     nat += number(_NAT_REG_PROTO_MIN, _FIRST_PORT_REGISTER) + number(_NAT_REG_PROTO_MAX, _LAST_PORT_REGISTER)
     nat += number(_NAT_FLAGS, MAP_ADDRESSES | PORTS_SPECIFIED | RANDOM_PORTS)
     return ports + _immediate(_REGISTER, ip_address(source).packed) + expression("nat", nat)
+
+
+def _timeout_object(table: bytes, version: int, seconds: int) -> Change:
+    """The kernel cannot change such an object, so each timeout has its own name."""
+    protocols = attribute(_TIMEOUT_L3PROTO, _FAMILY[version].to_bytes(2))
+    protocols += attribute(_TIMEOUT_L4PROTO, bytes([socket.IPPROTO_UDP]))
+    policy = nested(_TIMEOUT_DATA, number(_UDP_UNREPLIED, seconds) + number(_UDP_REPLIED, seconds))
+    identity = text(_OBJ_NAME, f"udp_{seconds}") + number(_OBJ_TYPE, _OBJECT_CT_TIMEOUT)
+    return Change(_NEWOBJ, CREATE, table + identity + nested(_OBJ_DATA, protocols + policy))
+
+
+def _set_timeout(seconds: int) -> bytes:
+    per_minute = max(1, 60 * LONG_UDP_FLOWS // seconds)
+    rate = attribute(_LIMIT_RATE, per_minute.to_bytes(8)) + attribute(_LIMIT_UNIT, (60).to_bytes(8))
+    reference = number(_OBJREF_TYPE, _OBJECT_CT_TIMEOUT) + text(_OBJREF_NAME, f"udp_{seconds}")
+    return expression("limit", rate + number(_LIMIT_BURST, LONG_UDP_FLOWS)) + expression("objref", reference)
 
 
 def _immediate(register: int, value: bytes) -> bytes:

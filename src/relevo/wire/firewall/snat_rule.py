@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 from typing import Final, NamedTuple
 
 from relevo.model import Endpoint
@@ -38,6 +39,10 @@ class SnatRule(NamedTuple):
     """The rule takes one of this many connections, and leaves the others to the next rule."""
     source: str = ""
     """If it is empty, the kernel selects an address of the outgoing interface (masquerading)."""
+
+    @property
+    def is_udp(self) -> bool:
+        return self.protocol == socket.IPPROTO_UDP
 
     @property
     def comment(self) -> str:

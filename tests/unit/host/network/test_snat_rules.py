@@ -5,7 +5,9 @@ import errno
 import fcntl
 import os
 import re
+import socket
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -13,10 +15,12 @@ from relevo.host.network import iptables, snat_rules
 from relevo.host.network.netlink import NetlinkError
 from relevo.host.network.snat_rules import SnatRules
 from relevo.model import Endpoint
+from relevo.wire.firewall import nftables_snat
 from relevo.wire.firewall.snat_rule import SnatRule
 from tests.conftest import program, shell
 
 pytestmark = pytest.mark.usefixtures("lone_host")
+TRACKED = Path("/proc/thread-self/net/nf_conntrack")
 PREFIXES = {4: "10.0.0.", 6: "fd00:1111:2222:3333:4444:5555:6666:777"}
 
 
@@ -50,7 +54,7 @@ def test_nftables_rules_can_be_saved_loaded_read_and_removed(tmp_path, version, 
     firewall.prepare(is_needed=True)
     assert firewall.read() is None
     for rules in ([], rules_of(version)[:1], rules_of(version)):
-        firewall.replace(rules)
+        firewall.replace(rules, udp_timeout_s=300)
         assert firewall.read() == rules
     saved, source = shell("nft -n list ruleset"), f"{prefix}3" if version == 4 else f"[{prefix}3]"
     for text in (
@@ -114,3 +118,24 @@ def test_other_errors_of_nftables_cause_no_fallback(monkeypatch):
     monkeypatch.setattr(snat_rules, "commit_nftables", failing(errno.ENOMEM))
     with pytest.raises(NetlinkError):
         SnatRules("ours", 4).replace([])
+
+
+@pytest.mark.skipif(not TRACKED.exists(), reason="the kernel does not list its tracked connections in /proc")
+def test_only_a_limited_number_of_udp_flows_get_the_longer_timeout(monkeypatch):
+    """A DNAT rule stands for IPVS."""
+    monkeypatch.setattr(nftables_snat, "LONG_UDP_FLOWS", 3)
+    shell("ip address add 10.0.0.1/24 dev eth0")
+    shell("nft table ip t { chain c { type nat hook output priority 0; ip daddr 10.0.0.9 dnat to 10.0.0.2; }; }")
+    SnatRules("ours", 4).replace([SnatRule(17, "10.0.0.9", range(514, 515))], udp_timeout_s=700)
+    with contextlib.ExitStack() as stack:
+        for port in (53, *[514] * 5):
+            stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)).sendto(b"x", ("10.0.0.9", port))
+    entries = [line.split() for line in TRACKED.read_text().splitlines()]
+    assert sorted(int(fields[4]) > 600 for fields in entries if fields[2] == "udp") == [False] * 3 + [True] * 3
+
+
+def test_kernel_without_timeout_objects_still_gets_the_rules_in_nftables(monkeypatch):
+    monkeypatch.setattr(nftables_snat, "_OBJECT_CT_TIMEOUT", 99)
+    firewall = SnatRules("ours", 4)
+    firewall.replace(rules_of(4), udp_timeout_s=300)
+    assert "masquerade" in shell("nft list ruleset") and "ct timeout" not in shell("nft list ruleset")

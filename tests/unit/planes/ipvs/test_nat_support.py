@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import re
 import socket
 import threading
 from pathlib import Path
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 from relevo.config import compile_text
 from relevo.host.network import conntrack, original_settings
 from relevo.host.network.snat_rules import SnatRules
-from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Sysctl
+from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl
 from relevo.model.ended_connections import EndedConnection
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, ServerEntry, ServiceEntry
 from relevo.planes.ipvs.ending.end_connections import Target, TranslatedSources
@@ -341,3 +342,14 @@ async def test_removal_of_a_server_does_not_wait_for_the_firewall(node, monkeypa
     assert not repair.done()
     may_continue.set()
     await repair
+
+
+def test_udp_flows_follow_the_timeout_of_ipvs(node):
+    node.serve(FULLNAT)
+    node.observe()
+    assert "ct timeout" not in shell("nft list ruleset")
+    node.serve(FULLNAT, key=replace(WEB, protocol=Protocol.UDP))
+    for seconds in (300, 900):
+        node._run(lambda seconds=seconds: node.plane.set_timeouts(PlaneTimeouts(udp_s=seconds)))
+        assert node.events() == []
+        assert re.findall(r'ct timeout set "(\w+)"', shell("nft list ruleset")) == [f"udp_{seconds}"]

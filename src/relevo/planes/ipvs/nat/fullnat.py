@@ -19,6 +19,7 @@ from relevo.host.network import conntrack
 from relevo.host.network.original_settings import OriginalSettings
 from relevo.host.network.snat_rules import SnatRules
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
+from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.service_table import ServerEntry
 from relevo.planes import port_set
 from relevo.planes.interface import PlaneEvent
@@ -47,6 +48,8 @@ class SourceNat:
         self._record = OriginalSettings()
         self._report = report
         self._installed: dict[int, Sequence[SnatRule]] = {}
+        self._installed_timeouts: dict[int, int] = {}
+        self.udp_timeout_s = int(KERNEL_TIMEOUTS.udp_s)
         self._uses_sysctl = False
         self._error = ""
         self._retry_at = -math.inf
@@ -114,11 +117,14 @@ class SourceNat:
             if version in self._installed:
                 firewall.replace(None)
                 del self._installed[version]
-        elif rules != self._installed.get(version):
-            firewall.replace(rules)
+            return
+        timeout_s = self.udp_timeout_s if any(rule.is_udp for rule in rules) else 0
+        if rules != self._installed.get(version) or timeout_s != self._installed_timeouts.get(version, 0):
+            firewall.replace(rules, timeout_s)
             self._installed[version] = rules
+            self._installed_timeouts[version] = timeout_s
         elif verify and firewall.read() != rules:
-            firewall.replace(rules)
+            firewall.replace(rules, timeout_s)
             self._had_gap = True
             self._report(PlaneEvent("ipvs: another program changed the firewall rules for FULLNAT: restored them", restored=True))
 
