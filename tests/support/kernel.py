@@ -59,7 +59,16 @@ LIMIT_S: Final = 1200.0
 AT_ONCE: Final = sized(1, 2)
 """The number of kernels that run at the same time. Under ``make proof``, no other tests need the second CPU."""
 PYTEST = (sys.executable, "-m", "pytest", "-q", "-rs", "--color=no", "-p", "no:cacheprovider")
-SOURCE_NAT_MODULES: Final = ("iptable_nat", "xt_MASQUERADE", "xt_nat", "xt_comment", "xt_conntrack", "xt_mark", "xt_statistic")
+SOURCE_NAT_MODULES: Final = (
+    "iptable_nat",
+    "xt_MASQUERADE",
+    "xt_nat",
+    "xt_addrtype",
+    "xt_comment",
+    "xt_conntrack",
+    "xt_mark",
+    "xt_statistic",
+)
 """Nodes in one kernel share its iptables lock. A node that held the lock while these load would block the others."""
 DOWNLOADS: Final = Path("/var/cache/relevo-kernels")
 USER_MODE_OPTIONS: Final = ("mem=2G", "root=/dev/root", "rootfstype=hostfs", "rw", "con=null", "con0=fd:0,fd:1", "quiet")

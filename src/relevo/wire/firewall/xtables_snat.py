@@ -4,6 +4,9 @@ They are the first rules of their chain, and the equivalent of this::
 
     -A POSTROUTING ! -d 192.0.2.80 ! -o lo -p tcp -m conntrack --ctproto 6 --ctorigdst 192.0.2.80 --ctorigdstport 80
         -m comment --comment "NAME: …" -j MASQUERADE --to-ports 1024-65535 --random-fully
+
+The timeout of a UDP flow cannot be extended here: a saved rule that refers to a timeout policy would fail to load at boot.
+A remote UDP client therefore keeps its own port if that is free, and so gets the same one after its tracking entry has expired.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ _STATE_INVALID: Final = 1  # such packets do not pass the nat table
 _STATISTIC: Final = struct.Struct("=H2xI16x")  # the mode, and the number of packets to skip
 _MODE_NTH: Final = 1
 _MARK: Final = struct.Struct("=IIx")  # value and mask
+_FROM_THIS_HOST: Final = Extension("addrtype", 1, struct.pack("=HHI", 1 << 2, 0, 0))  # --src-type LOCAL
 _COMMENT_SIZE: Final = 256
 _IPV6_TESTS_PROTOCOL: Final = 0x1
 _RANGE: Final = struct.Struct("=I16s16s4s")  # struct nf_nat_range: flags, first and last address, ports
@@ -39,7 +43,7 @@ _IPV4_RANGES: Final = struct.Struct("=II4s4s4s")  # struct nf_nat_ipv4_multi_ran
 
 def read_rules(table: Table, name: str) -> list[SnatRule] | None:
     """Return the rules with this name; ``None`` if the table has no such entry."""
-    entries = [entry for _, entry in _own_entries(table, name)]
+    entries = [entry for _, entry in _own_entries(table, name) if _FROM_THIS_HOST not in entry.matches]
     if not entries:
         return None
     return [parse_rule(entry.comment.removeprefix(f"{name}: "), _source_of(entry)) for entry in entries[1:]]
@@ -52,7 +56,7 @@ def with_rules(table: Table, name: str, rules: Sequence[SnatRule] | None) -> Tab
         never = Extension("conntrack", 3, bytes(ConntrackMatch(match_flags=_MATCH_STATE, state_mask=_STATE_INVALID)))
         matches = [never, _comment(name, TRACKING_COMMENT)]
         entries.append(Entry(xtables.HEADERS[table.version](), matches, xtables.standard_target(xtables.ACCEPT)))
-        entries += (_entry(table.version, name, rule) for rule in rules)
+        entries += (entry for rule in rules for entry in _entries(table.version, name, rule))
     return table.edited(POSTROUTING, entries, deleted={offset for offset, _ in _own_entries(table, name)})
 
 
@@ -62,7 +66,7 @@ def _own_entries(table: Table, name: str) -> Iterator[tuple[int, Entry]]:
             yield offset, entry
 
 
-def _entry(version: int, name: str, rule: SnatRule) -> Entry:
+def _entries(version: int, name: str, rule: SnatRule) -> Iterator[Entry]:
     header = xtables.HEADERS[version]()
     header.proto = rule.protocol
     if version == 6:
@@ -77,7 +81,10 @@ def _entry(version: int, name: str, rule: SnatRule) -> Entry:
     matches = [_service_match(rule)]
     if rule.every > 1:
         matches.append(Extension("statistic", 0, _STATISTIC.pack(_MODE_NTH, rule.every - 1)))
-    return Entry(header, [*matches, _comment(name, rule.comment)], _target(version, rule.source))
+    matches.append(_comment(name, rule.comment))
+    if rule.is_udp:
+        yield Entry(header, [_FROM_THIS_HOST, *matches], _target(version, rule.source, is_random=True))
+    yield Entry(header, matches, _target(version, rule.source, is_random=not rule.is_udp))
 
 
 def _service_match(rule: SnatRule) -> Extension:
@@ -98,8 +105,10 @@ def _comment(name: str, text: str) -> Extension:
     return Extension("comment", 0, f"{name}: {text}".encode().ljust(_COMMENT_SIZE, b"\0"))
 
 
-def _target(version: int, source: str) -> Extension:
-    flags, address = PORTS_SPECIFIED | RANDOM_PORTS, b""
+def _target(version: int, source: str, *, is_random: bool) -> Extension:
+    flags, address = PORTS_SPECIFIED, b""
+    if is_random:
+        flags |= RANDOM_PORTS
     if source:
         flags |= MAP_ADDRESSES
         address = ip_address(source).packed

@@ -84,11 +84,12 @@ def test_legacy_rules_come_first_and_keep_the_other_rules_jumps_and_counters(ver
         firewall.replace(rules)
         assert firewall.read() == rules
     assert [line for line in shell(f"{command} -S -v").splitlines() if "ours: " not in line] == before.splitlines()
-    _policy, _tracking, plain, shared, marked, *_ = shell(f"{command} -S POSTROUTING").splitlines()
+    _policy, _tracking, plain, local, shared, marked, *_ = shell(f"{command} -S POSTROUTING").splitlines()
     assert f"! -d {prefix}1/" in plain and "-j MASQUERADE --to-ports 1024-65535 --random-fully" in plain
     assert f"! -o lo -p tcp -m conntrack --ctproto 6 --ctorigdst {prefix}1 --ctorigdstport 80 -m comment" in plain
     assert "10000:65535 --ctreplsrcport 8080 -m statistic --mode nth --every 2" in shared
-    assert re.search(rf"--to-source \[?{prefix}3\]?:1024-65535 --random-fully", shared)
+    assert re.search(rf"--to-source \[?{prefix}3\]?:1024-65535$", shared)
+    assert local.replace("-m addrtype --src-type LOCAL ", "") == f"{shared} --random-fully" != local
     assert f"POSTROUTING -d {prefix}2/" in marked and "--mark 0x7 " in marked
     saved = shell(f"{name}-legacy-save -t nat")
     subprocess.run([program(f"{name}-legacy-restore"), "-w", "--test"], input=saved, text=True, check=True)
