@@ -13,6 +13,7 @@ from relevo.host.network.firewall import has_unreadable_tables
 from relevo.host.network.firewall_path import Connection, Finding, Stage
 from relevo.model import Configuration, Endpoint, ServiceKey, VirtualServer
 from relevo.planes.firewall_conflicts import ConflictSearch, Effect
+from relevo.planes.host_readiness import scripted_takeovers
 from relevo.planes.service_connections import ANY, REMOTE_CLIENTS, ServiceConnections, any_connection
 from relevo.wire.firewall.evaluate import Outcome
 
@@ -33,13 +34,17 @@ def review_services(configuration: Configuration, plane: str) -> list[Review]:
         return [Review(key, Outcome.UNKNOWN, f"the daemon runs in the network namespace {namespace}") for key in keys]
     connections = ServiceConnections(configuration, plane)
     search = ConflictSearch(connections)
+    awaits_script = scripted_takeovers(configuration, frozenset(connections.local_addresses & configuration.virtual_addresses()))
     reviews = []
     for service in configuration.virtual_servers:
         for key in service.keys:
             try:
-                reviews.append(Review(key, *_review(connections, search, service, key)))
+                outcome, reason = _review(connections, search, service, key)
             except OSError as error:
-                reviews.append(Review(key, Outcome.UNKNOWN, f"cannot read the firewall: {error.strerror or error}"))
+                outcome, reason = Outcome.UNKNOWN, f"cannot read the firewall: {error.strerror or error}"
+            if outcome is Outcome.DROPPED and awaits_script(key):
+                reason += " (unless a notify script changes that at a takeover)"
+            reviews.append(Review(key, outcome, reason))
     return reviews
 
 

@@ -45,6 +45,7 @@ class ServiceConnections:
         self.client_interfaces = functools.cache(self._find_client_interfaces)
         self._vip_interfaces = functools.cache(self._find_vip_interfaces)
         self._interface_to = functools.cache(_interface_to)
+        self._source_towards = functools.cache(_source_towards)
         self._later_findings = functools.cache(self._follow_later_steps)
 
     def has_chains(self, service: VirtualServer, key: ServiceKey) -> bool:
@@ -67,6 +68,7 @@ class ServiceConnections:
             server_interface=self._interface_to(address),
             forwarding=server.forwarding,
             is_tracked=self.is_tracked,
+            own_address=self._source_towards(address) if self.plane == "proxy" else "",
         )
 
     def has_route(self, connection: Connection) -> bool:
@@ -193,6 +195,13 @@ def _interface_to(address: str) -> Interface | None:
     except OSError:
         return None
     return None if route.is_local else _interface(route.link)
+
+
+def _source_towards(address: str) -> str:
+    try:
+        return route_to(address).source
+    except OSError:
+        return ""
 
 
 def _interface(index: int) -> Interface:

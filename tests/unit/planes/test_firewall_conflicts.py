@@ -16,8 +16,9 @@ from relevo.daemon.config.check_host import HostChecks
 from relevo.daemon.firewall_monitor import FirewallMonitor
 from relevo.fsm.reporting import ClearProblem
 from relevo.host import libc
-from relevo.host.network import firewall
+from relevo.host.network import firewall, no_accept_rules
 from relevo.model import Endpoint, Forwarding
+from relevo.model.configuration import Firewall
 from relevo.model.path_check import PathResult, PathStatus, PathTarget
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind
@@ -26,8 +27,10 @@ from relevo.node.balancer.inputs import TakeoverScriptsRun
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.planes import service_connections
 from relevo.planes.firewall_conflicts import Effect, find_conflicts, harm_of_adding_fullnat
+from relevo.planes.firewall_review import review_services
 from relevo.planes.host_readiness import evaluate_host
 from relevo.probes import path_check
+from relevo.wire.firewall.evaluate import Outcome
 from tests.conftest import program, shell
 from tests.forked import in_child
 from tests.unit.daemon.config.check_command import HEAD, SERVICE
@@ -555,3 +558,18 @@ async def test_obstacle_that_disappears_at_a_takeover_is_remembered(monkeypatch,
     assert TakeoverScriptsRun(vips) not in events
     monitor.receive(LocalAddresses(frozenset(), frozenset()))
     assert await cleared_with("drop") == cleared
+
+
+def test_review_on_a_backup_mentions_the_notify_script():
+    nft_forward("drop")
+    configuration = configured(head=SCRIPTED_INSTANCE)
+    assert "unless a notify script" in review_services(configuration, "ipvs")[0].reason
+    shell("ip address add 10.0.0.9/32 dev eth0")
+    assert "unless a notify script" not in review_services(configuration, "ipvs")[0].reason
+
+
+def test_proxy_passes_the_rules_of_no_accept():
+    configuration = configured()
+    rules = no_accept_rules.ruleset(Firewall(table="relevo"), ["10.0.0.9"], configuration.virtual_servers[0].keys)
+    subprocess.run([program("nft"), "-f", "-"], input=rules, text=True, check=True)
+    assert review_services(configuration, "proxy")[0].outcome is Outcome.PASSES

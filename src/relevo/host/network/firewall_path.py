@@ -80,6 +80,8 @@ class Connection(NamedTuple):
     forwarding: Forwarding = Forwarding.NAT
     is_tracked: bool = False
     """Whether IPVS keeps the connection's tracking entry."""
+    own_address: str = ""
+    """The address from which the proxy connects to the server."""
 
     def packet(self, source: Endpoint, destination: Endpoint, state: int | None, tcp_flags: int) -> Packet:
         return Packet(
@@ -229,9 +231,10 @@ def _proxy_steps(connection: Connection) -> Iterator[Step]:
     if connection.server_interface is None:  # its health check takes the same path
         return
     to_server = connection._replace(version=connection.server_version)
-    request = to_server.packet(Endpoint(""), connection.server, NEW, SYN)
+    own = Endpoint(connection.own_address)
+    request = to_server.packet(own, connection.server, NEW, SYN)
     yield Step(Stage.FORWARDED, request._replace(output=connection.server_interface, is_from_host=True), _FROM_HOST)
-    reply = to_server.packet(connection.server, Endpoint(""), ESTABLISHED, SYN | ACK)
+    reply = to_server.packet(connection.server, own, ESTABLISHED, SYN | ACK)
     yield Step(Stage.REPLY, reply._replace(input=connection.server_interface, is_to_host=True, has_source_nat=None), _TO_SOCKET)
 
 
