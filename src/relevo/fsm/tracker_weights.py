@@ -61,6 +61,11 @@ class TrackerEffect(msgspec.Struct, frozen=True):
         best = 0 if self.tracked.kind is TrackerKind.FILE else max(0, _signed(self.tracked))
         return self.value is not None and self.weight < best
 
+    @property
+    def is_adverse(self) -> bool:
+        """Whether the tracker lowers the priority or causes FAULT."""
+        return self.fails or self.fault is not None
+
 
 class TrackingResult(msgspec.Struct, frozen=True):
     """The faults and effective priority of an instance, and whether a weighted tracker is ``failing``."""

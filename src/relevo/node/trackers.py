@@ -73,6 +73,7 @@ class Trackers:
         self._services: frozenset[str] = frozenset()
         self._files: tuple[TrackFile, ...] = ()
         self._unusable: set[str] = set()
+        self._replaced: set[str] = set()  # the scripts whose status is still that of their previous command
         self._refused: set[SourceKey] = set()
         self._ignored: set[str] = set()  # the subjects of the problems about ignored lines
         self._hidden: dict[SourceKey, str] = {}  # why the daemon cannot see a file or process
@@ -131,6 +132,7 @@ class Trackers:
         usable = {script.name: script for script in declared if script.name not in unusable}
         for name in [name for name in self.scripts if name not in usable]:
             del self.scripts[name]
+            self._replaced.discard(name)
             self.observed.pop((TrackerKind.SCRIPT, name), None)
             effects += self._stop(name)
         for name, script in usable.items():
@@ -142,6 +144,7 @@ class Trackers:
             else:
                 if machine.script.script != script.script:  # the result of the previous command is obsolete
                     effects += self._stop(name)
+                    self._replaced.add(name)
                 machine.reconfigure(script, now)
         effects += [ClearProblem(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(self._unusable - unusable.keys())]
         for name, reason in unusable.items():
@@ -164,9 +167,13 @@ class Trackers:
         if name is None:
             return []
         del self._run_of[name]
-        status = self.scripts[name].receive(reason, now)
-        if status is None:
-            return []
+        machine = self.scripts[name]
+        status = machine.receive(reason, now)
+        is_first_own_status = name in self._replaced and machine.up is (not reason)
+        if is_first_own_status:
+            self._replaced.discard(name)
+        if status is None:  # the VRRP process may have forgotten the status of the previous command
+            return [self.observation(TrackerKind.SCRIPT, name)] if is_first_own_status else []
         line = Log(f"VRRP_Script({name}) succeeded")
         if not status.up:
             line = ProblemLog(f"VRRP_Script({name}) failed ({status.reason})", kind=Kind.TRACKER_FAILS)

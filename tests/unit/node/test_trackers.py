@@ -135,6 +135,14 @@ def test_changed_command_stops_the_running_script_and_keeps_the_status():
     assert trackers.expire(2.6) == [RunScript("chk", 3, Script(("/bin/other",)), 1.0)]
 
 
+def test_first_status_of_a_changed_command_is_observed_although_it_is_the_same():
+    trackers = started(file(scripts=(CHK,)))
+    run(trackers, "timed out", 0.0)
+    trackers.configure(file(scripts=(VrrpScript(name="chk", script=Script(("/bin/other",))),)), {}, 1.0)
+    assert run(trackers, "timed out", 1.0) == [Observation(TrackerKind.SCRIPT, 0, "chk")]
+    assert run(trackers, "timed out", 2.0) == []
+
+
 # -- files ------------------------------------------------------------------------------------------------------------
 
 

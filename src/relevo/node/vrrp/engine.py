@@ -178,6 +178,7 @@ class VrrpEngine:
                 case observation.Configure(configuration=configuration, world=network):
                     self._dispatch(observation.NetworkObserved(network), now)
                     if not self.context.stopping:  # a reload must not start routers again
+                        self.context.tracker_values.forget_outdated(self.context.configuration, configuration)
                         self._configure(configuration, now)
                 case observation.StopRequested(keep_vips=keep_vips):
                     self._stop(now, keep_vips=keep_vips)

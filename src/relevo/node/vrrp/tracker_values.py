@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from relevo.fsm.tracker_weights import tracker_effect
 from relevo.model import Configuration, Tracked, TrackerKind, VrrpInstance
 from relevo.model.trackers import DECLARED_BY
 from relevo.node.vrrp.inputs import NetworkState, Observation
@@ -34,6 +35,22 @@ class TrackerValues:
         self._declared = declared_trackers(configuration)
         self.bases = {link.name: link.base for instance in configuration.vrrp_instances for link in instance.virtual_links}
         self._values = {key: value for key, value in self._values.items() if key in self._declared}
+
+    def forget_outdated(self, previous: Configuration, new: Configuration) -> None:
+        """Forget the result of a replaced command if a changed ``track_script`` line would turn it against an instance.
+
+        Any other result stays until the new command has run, because losing it could change the priority or end a FAULT.
+        """
+        commands = {script.name: script.script for script in previous.trackers.scripts}
+        replaced = {(TrackerKind.SCRIPT, each.name) for each in new.trackers.scripts if each.script != commands.get(each.name)}
+        old_lines = {(instance.name, line) for instance in previous.vrrp_instances for line in instance.tracked}
+        for instance in new.vrrp_instances:
+            for line in instance.tracked:
+                key = line.kind, line.name
+                if key not in replaced or key not in self._values or (instance.name, line) in old_lines:
+                    continue
+                if tracker_effect(line, self._values[key].value).is_adverse:
+                    del self._values[key]
 
     def update(self, observation: Observation) -> None:
         key = (observation.kind, observation.name)

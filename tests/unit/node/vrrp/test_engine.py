@@ -1377,6 +1377,23 @@ def test_a_failing_script_without_weight_is_a_fault_and_its_success_ends_it():
     assert machine(host).state is State.BACKUP
 
 
+@pytest.mark.parametrize(
+    ("value", "weights", "command", "state", "priority"),
+    [
+        (0, (-60, 0), "/bin/new", State.MASTER, 150),
+        (0, (-60, 0), "/bin/check", State.FAULT, 150),
+        (0, (0, 0), "/bin/new", State.FAULT, 150),
+        (0, (-60, -60), "/bin/new", State.MASTER, 90),
+        (1, (20, 30), "/bin/new", State.MASTER, 180),
+    ],
+)
+def test_result_of_a_replaced_command_causes_nothing_new(value, weights, command, state, priority):
+    old, new = (tracking(Tracked(SCRIPT, "chk", weight))[1] for weight in weights)
+    host = start_with_trackers(old, chk=value)
+    host.reload(replace(new, trackers=Trackers(scripts=(VrrpScript(name="chk", script=replace(CHK.script, argv=(command,))),))))
+    assert (machine(host).state, machine(host).priority) == (state, priority)
+
+
 def test_tracker_weight_changes_the_priority_and_is_logged():
     _, configuration = tracking(Tracked(SCRIPT, "chk", -40), Tracked(FILE, "mode", 2))
     host = start_with_trackers(configuration, chk=1)
