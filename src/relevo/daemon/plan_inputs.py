@@ -77,6 +77,7 @@ async def predict_impact(
     failures = PredictedFailures(snapshot)
     failures.add_checks(changed, results)
     failures.add_paths(paths)
+    failures.require_quorum(new)
     consequences = reload_impact.merge_consequences(predicted, steps)
     return Prediction(consequences, list(failures.outages(previous, new)), failures.failed_trials)
 

@@ -28,3 +28,9 @@ PASSED = replace(AWAITED, awaited=False)
 def state(first=None, balancer=None, **changes):
     servers = server(1, **{"checks": (PASSED,)} | (first or {})), server(2, checks=(PASSED,))
     return node(service(*servers, **changes), balancer=balancer)
+
+
+def with_script(command, line="weight -60", settings=""):
+    """Return the configuration in which the instance tracks the script S."""
+    text = TEXT.replace("virtual_router_id 51", f"virtual_router_id 51\ntrack_script {{\nS {line}\n}}")
+    return compile_text(f'vrrp_script S {{\nscript "{command}"\n{settings}\n}}\n{text}', "file").configuration

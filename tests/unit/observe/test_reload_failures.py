@@ -45,6 +45,20 @@ def test_plan_counts_new_outages_and_failed_trials(old, new, before, failure, ex
     assert (len(list(failures.outages(OLD, configuration))), len(failures.failed_trials)) == expected
 
 
+@pytest.mark.parametrize(
+    ("first", "quorum", "failed_trials"),
+    [(DOWN, 1, 0), ({"override": "maint"}, 1, 0), (DOWN, 2, 1), ({}, 1, 1)],
+    ids=["down", "in maintenance", "needed for the quorum", "up on another port"],
+)
+def test_new_service_may_fail_on_a_host_that_is_out_of_service(first, quorum, failed_trials):
+    second_service = TEXT[TEXT.index("virtual_server") :].replace(" 80 {", " 81 {").replace("lb_algo rr", f"quorum {quorum}")
+    new, failures = compile_text(TEXT + second_service, "file").configuration, PredictedFailures(state(first))
+    on_first_host, on_second_host = changed = changed_checks(OLD, new, other_tls_files=False)
+    failures.add_checks(changed, {on_first_host.check: Result(Failure.REFUSED), on_second_host.check: Result(None)})
+    failures.require_quorum(new)
+    assert len(failures.failed_trials) == failed_trials
+
+
 def test_vip_that_leaves_vrrp_is_no_outage_with_bgp():
     routed = replace(edited("80/24", "81/24"), bgp=object())
     assert list(PredictedFailures(state()).outages(OLD, routed)) == []

@@ -20,6 +20,7 @@ from relevo.daemon.component import Daemon
 from relevo.daemon.config.file_changes import content_digests
 from relevo.daemon.config.load_protocol import LoadResult
 from relevo.daemon.config.validate_candidate import unintended_removal
+from relevo.daemon.verified_reload.script_trials import failed_scripts
 from relevo.daemon.verified_reload.verdict import PhaseResult, ReloadWatch, is_settling, receives_clients
 from relevo.errors import ControlError, RelevoError
 from relevo.fsm.reload_phases import FINAL, Symbol, VerifiedReloadMachine
@@ -169,9 +170,11 @@ class _Change:
             raise ControlError(removal)
         plan = await daemon.plan_candidate(candidate, {}, run_checks=True)
         rejections = [line for line in plan.rejections if line not in plan.existing_problems]
-        _require_none(plan.problems, rejections, plan.outages, plan.failed_trials)
+        snapshot = await daemon.snapshot(age_s=1.0)
+        scripts = await failed_scripts(daemon.configuration, candidate.configuration, snapshot)
+        _require_none(plan.problems, rejections, plan.outages, plan.failed_trials, scripts)
         self._changes_access = any(each.reason.kind == ReasonKind.CHANGES_ACCESS for each in plan.consequences or ())
-        self._progress = NodeProgress(changes=len(plan.changes), is_active=receives_clients(await daemon.snapshot(age_s=1.0)))
+        self._progress = NodeProgress(changes=len(plan.changes), is_active=receives_clients(snapshot))
         if self._all_nodes:
             before = self._section_tags(daemon.configuration, daemon.find(DigestPublisher).access_digest)
             after = self._section_tags(candidate.configuration, access_digest(candidate.configuration))

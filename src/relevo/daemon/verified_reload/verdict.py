@@ -14,12 +14,15 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from relevo.fsm.reload_phases import Symbol
-from relevo.model import Configuration
+from relevo.fsm.tracker_weights import tracker_effect
+from relevo.model import Configuration, Tracked, TrackerKind
 from relevo.model.checks import DatabaseCheck
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES
+from relevo.model.trackers import DECLARED_BY
+from relevo.node.vrrp.tracker_values import SourceKey
 from relevo.observe.reload_impact.checks import ChangedCheck, changed_checks
-from relevo.observe.reload_impact.failures import WorkingServices, is_working, may_fail, servers_by_name
+from relevo.observe.reload_impact.failures import ServersOutOfService, WorkingServices, is_working, servers_by_name
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot, TrafficRates
 
 BACKUP_WATCH_S: Final = 2.0
@@ -77,9 +80,10 @@ class ReloadWatch:
     def __init__(
         self, before: Snapshot, previous: Configuration, new: Configuration, now: float, *, changes_access: bool
     ) -> None:
-        servers = servers_by_name(before)
+        out_of_service = ServersOutOfService(before)
         changed = changed_checks(previous, new, other_tls_files=False)
-        self._changed = [each for each in changed if not may_fail(servers.get((each.service.name, each.server.endpoint)))]
+        self._changed = [each for each in changed if not out_of_service.includes((each.service.name, each.server.endpoint))]
+        self._earlier_values = _values_of_changed_trackers(before, previous, new)
         self._working = WorkingServices(before)
         self._faulty = {instance.name for instance in before.vrrp.instances if instance.state == "FAULT"}
         self._before = {service.key: service for service in before.balancer.services if is_working(service)}
@@ -119,6 +123,7 @@ class ReloadWatch:
             return
         yield from self._changed_checks(snapshot)
         yield from self._instances(snapshot, now)
+        yield from self._changed_trackers(snapshot)
         undiscovered = {source.service for source in snapshot.sources if source.changed_at is None and not source.problem}
         for service in snapshot.balancer.services:
             if is_working(service) or not self._working.includes(service.name, [service.key]):
@@ -172,6 +177,26 @@ class ReloadWatch:
                 is_settled = now - self._applied_at >= BACKUP_WATCH_S  # a new interface or BFD session needs time to come up
                 reason = f"{instance.name} is in FAULT state: {instance.reason}"
                 yield PhaseResult(Symbol.FAILED if is_settled else Symbol.PENDING, reason)
+
+    def _changed_trackers(self, snapshot: Snapshot) -> Iterator[PhaseResult]:
+        for instance in snapshot.vrrp.instances:
+            for tracker in instance.trackers:
+                line = Tracked(TrackerKind(tracker.kind), tracker.name, tracker.weight, tracker.reverse)
+                earlier = self._earlier_values.get((line.kind, line.name))
+                has_worked = earlier is not None and not tracker_effect(line, earlier).is_adverse
+                if has_worked and tracker_effect(line, tracker.value).is_adverse:
+                    subject = f"{DECLARED_BY[line.kind]} {line.name} of {instance.name}"
+                    yield PhaseResult(Symbol.FAILED, f"{subject} worked before the change, and now fails")
+
+
+def _values_of_changed_trackers(before: Snapshot, previous: Configuration, new: Configuration) -> dict[SourceKey, int | None]:
+    old, declared = previous.trackers, new.trackers
+    changed = {(TrackerKind.SCRIPT, each.name) for each in declared.scripts if each not in old.scripts}
+    changed |= {(TrackerKind.FILE, each.name) for each in declared.files if each not in old.files}
+    changed |= {(TrackerKind.PROCESS, each.name) for each in declared.processes if each not in old.processes}
+    trackers = (tracker for instance in before.vrrp.instances for tracker in instance.trackers)
+    values = {(TrackerKind(tracker.kind), tracker.name): tracker.value for tracker in trackers}
+    return {key: value for key, value in values.items() if key in changed}
 
 
 def _remaining_share(before: ServiceSnapshot, after: ServiceSnapshot) -> float:

@@ -51,9 +51,24 @@ def servers_by_name(snapshot: Snapshot) -> dict[ServerName, ServerSnapshot]:
     }
 
 
-def may_fail(server: ServerSnapshot | None) -> bool:
-    """Whether a server was out of service before the reload. ``None`` stands for a new server."""
-    return server is not None and (server.is_disabled or not server.up)
+class ServersOutOfService:
+    """The servers that were down or disabled before a reload, and may therefore fail afterwards."""
+
+    def __init__(self, before: Snapshot) -> None:
+        self._servers = servers_by_name(before)
+        in_service = {server.address for server in self._servers.values() if _is_in_service(server)}
+        self._hosts = {server.address for server in self._servers.values()} - in_service
+
+    def includes(self, name: ServerName) -> bool:
+        """A new server counts if its host has servers, and all of them are out of service."""
+        if server := self._servers.get(name):
+            return not _is_in_service(server)
+        _, endpoint = name
+        return endpoint.address in self._hosts
+
+
+def _is_in_service(server: ServerSnapshot) -> bool:
+    return server.up and not server.is_disabled
 
 
 class PredictedFailures:
@@ -63,6 +78,8 @@ class PredictedFailures:
         self.failed_trials: list[str] = []
         self._servers = servers_by_name(snapshot)
         self._working = WorkingServices(snapshot)
+        self._out_of_service = ServersOutOfService(snapshot)
+        self._tolerated: dict[str, str] = {}  # by service, the first failure of a new server on a host that is down
         # With ``ha_suspend``, a node without the VIP need not reach the servers.
         self._suspended = {name for (name, _), server in self._servers.items() if any(each.suspended for each in server.checks)}
         self._rechecked: set[ServerName] = set()
@@ -98,6 +115,12 @@ class PredictedFailures:
                 self._unreachable.add(name)
                 self._add_failed_trial(name, f"the path check: {result.reason}")
 
+    def require_quorum(self, new: Configuration) -> None:
+        """After all trials, count the failure of a host that is down if its service cannot do without it."""
+        for service in new.virtual_servers:
+            if service.name in self._tolerated and self._missing_capacity(service):
+                self.failed_trials.append(self._tolerated[service.name])
+
     def outages(self, previous: Configuration, new: Configuration) -> Iterator[str]:
         """Describe each working service that would stop working. A removed service is not an outage."""
         before = {service.name: service for service in previous.virtual_servers}
@@ -115,8 +138,11 @@ class PredictedFailures:
 
     def _add_failed_trial(self, name: ServerName, trial: str) -> None:
         service, server = name
-        if not may_fail(self._servers.get(name)):
-            self.failed_trials.append(f"{server} of {service} fails {trial}")
+        failure = f"{server} of {service} fails {trial}"
+        if not self._out_of_service.includes(name):
+            self.failed_trials.append(failure)
+        elif name not in self._servers:
+            self._tolerated.setdefault(service, failure)
 
     def _missing_capacity(self, service: VirtualServer) -> str:
         if service.discovery is not None and not service.real_servers:  # a new source has not been queried yet

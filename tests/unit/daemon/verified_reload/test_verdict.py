@@ -9,7 +9,7 @@ from relevo.model.active_problem import Problem
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import SENTENCES
 from relevo.observe.snapshot import SourceSnapshot, TrackerSnapshot, TrafficRates, VrrpSnapshot, WorkerSnapshot
-from tests.unit.observe.reloads import FIRST_CHECK, OLD, PASSED, state
+from tests.unit.observe.reloads import FIRST_CHECK, OLD, PASSED, state, with_script
 from tests.unit.observe.snapshots import AWAITED, DOWN, REFUSED, node, router, server, service
 
 
@@ -149,3 +149,21 @@ def test_verification_recognises_a_service_by_its_key_or_its_name(changes, verdi
 def test_node_with_clients_has_no_baseline_shortly_after_a_reload(snapshot, age_s, expected):
     assert is_settling(replace(snapshot, started_at=0, reloaded_at=64, taken_at=64 + age_s)) is expected
     assert not is_settling(replace(snapshot, started_at=64, reloaded_at=64, taken_at=64 + age_s))
+
+
+@pytest.mark.parametrize(
+    ("command", "values", "line", "is_failure"),
+    [
+        ("/bin/new", (1, 0), {"weight": -60}, True),
+        ("/bin/new", (1, 0), {"weight": 20}, True),
+        ("/bin/new", (0, 1), {"weight": 0, "reverse": True}, True),
+        ("/bin/new", (0, 0), {"weight": -60}, False),
+        ("/bin/new", (0, 1), {"weight": -60}, False),
+        ("/bin/old", (1, 0), {"weight": -60}, False),
+    ],
+)
+def test_changed_tracker_that_worked_must_not_fail(command, values, line, is_failure):
+    before, after = (with_role(trackers=(TrackerSnapshot(kind="script", name="S", value=value, **line),)) for value in values)
+    watch = ReloadWatch(before, with_script("/bin/old"), with_script(command), 100.0, changes_access=False)
+    expected = failed("vrrp_script S of VI_1 worked before the change, and now fails")
+    assert watch.judge(after, 101.0) == (expected if is_failure else PhaseResult(Symbol.PENDING))
