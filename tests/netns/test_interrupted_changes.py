@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -16,14 +17,14 @@ from relevo.model.problem_kinds import Kind
 from tests.conftest import program
 from tests.netns.change_cluster import ChangeCluster
 from tests.releases.builds import built_release
-from tests.support.daemon import LIMIT_S
+from tests.support.daemon import LIMIT_S, write_key
 from tests.support.network import kill_group
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces", "ebpf")]
 
 COPY = ("--all-nodes", "--copy")
-STEPS = ("10.74.0.2: updated", "lb2: planning", "lb2: applying", "lb3: applying", "lb1: applying", "lb1: verified")
+STEPS = ("lb2: write", "lb2: planning", "lb2: applying", "lb3: applying", "lb1: applying", "lb1: verified", "lb2: installed")
 """The lines of progress after which a test interrupts the change."""
 
 
@@ -72,9 +73,8 @@ def test_routine_change_is_one_edit_and_one_command(cluster: ChangeCluster) -> N
     with cluster.traffic() as results:
         cluster.file("lb1").write_text(cluster.text.replace("/health", "/healht"))
         assert cluster.reload(*COPY)[0] == 1
-        cluster.nodes["lb3"].stop()
-        cluster.start()  # the rejected file would leave lb3 without servers
-        assert Kind.VERIFICATION_FAILED in cluster.problems("lb3")
+        assert sorted(file.name for file in cluster.file("lb3", "").iterdir()) == ["conf.d", "denied", "keepalived.conf"]
+        assert (cluster.file("lb3").read_text(), Kind.VERIFICATION_FAILED in cluster.problems("lb3")) == (cluster.text, False)
         set_weight(cluster, 2)
         cluster.file("lb1", "conf.d/it's $(a) b.conf").write_text("# new\n")
         status, output = cluster.reload(*COPY)
@@ -83,6 +83,47 @@ def test_routine_change_is_one_edit_and_one_command(cluster: ChangeCluster) -> N
     assert cluster.file("lb3", "conf.d/it's $(a) b.conf").read_text() == "# new\n"
     assert cluster.text in [file.read_text() for file in cluster.file("lb3", "").glob(".keepalived.conf.*")]
     assert Kind.VERIFICATION_FAILED not in cluster.problems("lb3")
+
+
+def test_rollback_of_all_nodes_survives_a_restart_and_the_repaired_file_follows(cluster: ChangeCluster) -> None:
+    set_weight(cluster, 2)
+    assert cluster.reload(*COPY)[0] == 0
+    for _ in range(2):
+        status, output = cluster.reload("--all-nodes", "--rollback", node="lb2")
+        assert (status, cluster.weights()) == (0, [1, 1, 1]), output
+    cluster.nodes["lb3"].stop()
+    cluster.start()
+    assert cluster.weights() == [1, 1, 1]
+    set_weight(cluster, 3)
+    assert (cluster.reload(*COPY)[0], cluster.weights()) == (0, [3, 3, 3])
+    assert not any(Kind.VERIFICATION_FAILED in cluster.problems(node) for node in cluster.nodes)
+
+
+def test_outdated_node_does_not_preempt_until_the_command_has_updated_it(cluster: ChangeCluster) -> None:
+    first, second = cluster.nodes["lb1"], cluster.nodes["lb2"]
+    index = first.state_dir / "configurations/index.json"
+    wait_until(lambda: json.loads(index.read_text())["shared_meaning"], LIMIT_S, "lb1 has seen that the nodes are equal")
+    first.stop()
+    second.wait_for_state("MASTER")
+    for weight in (2, 3, 4):
+        cluster.file("lb2").write_text(cluster.text.replace("weight 1", f"weight {weight}"))
+        assert cluster.reload(node="lb2")[0] == 0
+    first.start("-i", "lb1")
+    wait_until(lambda: "configuration of the master is newer" in first.command("status").stdout, LIMIT_S, first.log)
+    assert (first.state(), second.state()) == ("BACKUP", "MASTER")
+    status, output = cluster.reload(*COPY, node="lb2")
+    assert (status, cluster.weights()) == (0, [4, 4, 4]), output
+    first.wait_for_state("MASTER")
+
+
+def test_key_rotation_is_three_commands_and_moves_no_vip(cluster: ChangeCluster) -> None:
+    old, new = cluster.directory / "key", write_key(cluster.directory / "new-key")
+    takeovers = [daemon.log().count("Entering MASTER") for daemon in cluster.nodes.values()]
+    for keys in (f"{old}\nsecondary_key file:{new}", f"{new}\nsecondary_key file:{old}", str(new)):
+        cluster.file("lb1").write_text(cluster.text.replace(str(old), keys))
+        status, output = cluster.reload(*COPY)
+        assert status == 0, output
+    assert [daemon.log().count("Entering MASTER") for daemon in cluster.nodes.values()] == takeovers
 
 
 @pytest.mark.parametrize("victim", ["command", "lb1", "lb2", "lb3"])
@@ -99,10 +140,13 @@ def test_kill_at_each_step_leaves_the_nodes_equal_or_reported(cluster: ChangeClu
         cluster.start()
         wait_until_idle(cluster)
         sys.stdout.write(f"{victim} killed after '{step}': {before} -> {cluster.weights()}, {output.splitlines()[-1:]}\n")
-        if command.returncode == 0 or (victim == "command" and step != STEPS[0]):
+        if command.returncode == 0:
             assert cluster.weights() == [weight] * 3
         elif step.endswith("applying"):
             assert cluster.weights() == before
+    set_weight(cluster, 1)
+    status, output = cluster.reload(*COPY)
+    assert (status, {cluster.file(node).read_text() for node in cluster.nodes}) == (0, {cluster.text}), output
 
 
 def test_partition_rolls_back_both_sides_and_a_second_operator_is_refused(cluster: ChangeCluster) -> None:
@@ -135,3 +179,17 @@ def test_absent_or_older_peer_is_refused_before_any_change(cluster: ChangeCluste
     status, output = cluster.reload(*COPY)
     assert (status, "lb3 runs an older release" in output) == (1, True), output
     assert (cluster.file("lb2").read_text(), cluster.weights()) == (cluster.text, [1, 1, 1])
+
+
+def test_peer_of_0_3_0_gets_its_file_early_and_gets_the_old_one_back(cluster: ChangeCluster) -> None:
+    cluster.nodes["lb3"].stop()
+    cluster.nodes["lb3"].start("-i", "lb3", cwd=built_release("2f5eb18"))
+    cluster.start()
+    cluster.file("lb1").write_text(cluster.text.replace("/health", "/healht"))
+    status, output = cluster.reload(*COPY)
+    assert (status, "lb3: restored its files" in output, cluster.file("lb3").read_text()) == (1, True, cluster.text), output
+    set_weight(cluster, 2)
+    status, output = cluster.reload(*COPY)
+    assert (status, cluster.weights()) == (0, [2, 2, 2]), output
+    status, output = cluster.reload("--all-nodes", "--rollback")
+    assert (status, "lb3 runs an older release" in output) == (1, True), output

@@ -37,6 +37,7 @@ GROUPS: Final = (
     Group("changes", ("tests/netns/test_verified_changes.py",)),
     Group("ipvs-changes", ("tests/uml/test_verified_changes.py",)),
     Group("interrupted-changes", ("tests/netns/test_interrupted_changes.py",)),
+    Group("change-histories", ("tests/netns/test_change_histories.py",), processes=3),
     Group("interop", ("tests/interop",), processes=4),
     Group("configurations", ("tests/interop/test_config_vs_keepalived.py",), processes=2),
     Group("failover", ("tests/interop/test_failover_vs_keepalived.py",)),

@@ -135,56 +135,6 @@ class VerificationResult(enum.StrEnum):
     """The configuration of some node is unknown, or differs from that of the others."""
 
 
-class Verification(msgspec.Struct):
-    """The state of a verified reload."""
-
-    change: int = 0
-    """Identifies the reload."""
-    progress: list[str] = []
-    """One line for each phase that a node has entered."""
-    result: VerificationResult | None = None
-    """``None`` until the reload has ended."""
-    reason: str = ""
-    """The cause of the result."""
-
-    def describe(self) -> str:
-        return f"{str(self.result).capitalize()}: {self.reason}"
-
-
-class VerifiedReload(_Request[Verification], frozen=True, tag="verifiedreload"):
-    """Start a reload that is refused or rolled back if it fails. With ``wait``, respond only when it has ended."""
-
-    all_nodes: bool = False
-    wait: bool = False
-
-
-class ReloadProgress(_Request[Verification], frozen=True, tag="reloadprogress"):
-    """Return the state of a verified reload that this daemon has started."""
-
-    change: int
-
-
-class SharedFile(msgspec.Struct, frozen=True):
-    """The digests of a file's text in the new, the running and earlier configurations; empty where it is not included."""
-
-    path: str
-    new: str
-    running: str
-    earlier: list[str] = []
-    is_main: bool = False
-
-
-class SharedFiles(msgspec.Struct, frozen=True):
-    """The addresses of the peers, and the files of this node's configuration."""
-
-    peers: list[str]
-    files: list[SharedFile]
-
-
-class PrepareCopy(_Request[SharedFiles], frozen=True, tag="preparecopy"):
-    """List the files for ``relevo reload --copy``, unless a reload of all nodes would be refused before its trials."""
-
-
 class ReloadPlan(msgspec.Struct, frozen=True):
     """Result of a dry run of a reload."""
 
@@ -208,6 +158,108 @@ class ReloadPlan(msgspec.Struct, frozen=True):
     """Working services that would stop working, with the causes."""
     failed_trials: list[str] = []
     """Servers that are new or in service, and fail a changed health check or the path check."""
+
+
+class Awaited(enum.StrEnum):
+    """What the command must do before a verified reload continues. It then sends ``ReloadDecision``."""
+
+    ANSWER = "answer"
+    """Ask the operator whether to remove services that have clients."""
+    INSTALLATION = "installation"
+    """Install the staged files, which every node has verified."""
+
+
+class Verification(msgspec.Struct):
+    """The state of a verified reload."""
+
+    change: int = 0
+    """Identifies the reload."""
+    progress: list[str] = []
+    """One line for each phase that a node has entered."""
+    result: VerificationResult | None = None
+    """``None`` until the reload has ended."""
+    reason: str = ""
+    """The cause of the result."""
+    plan: ReloadPlan | None = None
+    """The plan of the node that received the command, once it is known."""
+    removals: list[str] = []
+    """The services with recent clients that the change removes, with their nodes."""
+    awaits: Awaited | None = None
+    """What the daemon is waiting for."""
+    nodes_differ: bool = False
+    """Whether the result is caused by configurations that are not equal."""
+
+    def describe(self) -> str:
+        return f"{str(self.result).capitalize()}: {self.reason}"
+
+
+class VerifiedReload(_Request[Verification], frozen=True, tag="verifiedreload"):
+    """Start a reload that is refused or rolled back if it fails. With ``wait``, respond only when it has ended.
+
+    ``force`` accepts failed trials, and ``asks`` permits ``Awaited.ANSWER``. The peers read the files of ``stage``.
+    """
+
+    all_nodes: bool = False
+    wait: bool = False
+    force: bool = False
+    asks: bool = False
+    stage: int = 0
+
+
+class ClusterRollback(VerifiedReload, frozen=True, tag="clusterrollback"):
+    """Return every node to its previous configuration. It has its own tag, because an older daemon would ignore a field."""
+
+
+class ReloadProgress(_Request[Verification], frozen=True, tag="reloadprogress"):
+    """Return the state of a verified reload that this daemon has started. The plan may be large, and is needed only once."""
+
+    change: int
+    omits_plan: bool = False
+
+
+class ReloadDecision(_Request[Verification], frozen=True, tag="reloaddecision"):
+    """Continue a verified reload that awaits the command or, with a ``refusal``, abort it for that reason."""
+
+    change: int
+    refusal: str = ""
+
+
+class SharedFile(msgspec.Struct, frozen=True):
+    """The digests of a file's text in the new, the running and earlier configurations; empty where it is not included.
+
+    ``earlier`` has those of the previous and of a rejected configuration, and ``history`` all that the node has loaded.
+    ``is_original`` marks a file of the node's first configuration.
+    """
+
+    path: str
+    new: str
+    running: str
+    earlier: list[str] = []
+    is_main: bool = False
+    history: list[str] = []
+    is_original: bool = False
+
+
+class SharedPeer(msgspec.Struct, frozen=True):
+    """``is_equal`` is true if the peer runs the same settings as this node, except for those that may differ."""
+
+    address: str
+    name: str
+    reads_staged_files: bool = False
+    is_equal: bool = False
+
+
+class SharedFiles(msgspec.Struct, frozen=True):
+    """The addresses of the peers, and the files of this node's configuration. 0.3.0 sends only these two fields."""
+
+    peers: list[str]
+    files: list[SharedFile]
+    nodes: list[SharedPeer] = []
+    include_directories: list[str] = []
+
+
+class PrepareCopy(_Request[SharedFiles], frozen=True, tag="preparecopy"):
+    """List the files for ``relevo reload --copy``, unless a reload of all nodes would be refused before its trials."""
 
 
 class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):
@@ -583,7 +635,9 @@ Request = (
     | Reload
     | ReloadPrevious
     | VerifiedReload
+    | ClusterRollback
     | ReloadProgress
+    | ReloadDecision
     | PrepareCopy
     | Plan
     | Stop
@@ -638,6 +692,7 @@ _SLOW_REQUESTS: Final = (
     Reload,
     ReloadPrevious,
     ReloadProgress,
+    ReloadDecision,
     PrepareCopy,
     Plan,
     Record,

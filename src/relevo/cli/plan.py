@@ -99,13 +99,18 @@ def _show(reload: ReloadPlan) -> None:
         echo(diagnostic, err=True)
     if reload.refused:
         return
+    print_paragraphs(*plan_paragraphs(reload))
+    print_problems([*reload.problems, *_new_rejections(reload), *reload.outages], reload.existing_problems)
+
+
+def plan_paragraphs(reload: ReloadPlan) -> list[list[str]]:
+    """Format the changed settings, the operations, and the impact on clients."""
     consequences = [consequence_in_keywords(consequence) for consequence in reload.consequences or ()]
-    impacts = []
+    paragraphs = list(change_paragraphs(reload.changes, reload.steps))
     for impact, heading in HEADINGS.items():
         if lines := [f"  {format_subjects(each)}: {each.reason}" for each in consequences if each.impact is impact]:
-            impacts.append([f"{heading}:", *lines])
-    print_paragraphs(*change_paragraphs(reload.changes, reload.steps), *impacts)
-    print_problems([*reload.problems, *_new_rejections(reload), *reload.outages], reload.existing_problems)
+            paragraphs.append([f"{heading}:", *lines])
+    return paragraphs
 
 
 def _impact(reload: ReloadPlan) -> str:

@@ -28,13 +28,17 @@ from relevo.observe.plan_text import pluralise
 @click.command()
 @click.option("--verify", is_flag=True, help="Refuse a change whose trials fail, and roll back if a service stops working.")
 @click.option("--all-nodes", is_flag=True, help="Verify on every node, the backups first; roll back all if one fails.")
-@click.option("--copy", is_flag=True, help="With --all-nodes: first copy the file and its includes to the peers with ssh.")
+@click.option("--copy", is_flag=True, help="With --all-nodes: copy the file and its includes to the peers with ssh.")
+@click.option("--yes", is_flag=True, help="Remove a service that has clients, or overwrite a peer's edit, without a question.")
+@click.option("--force", is_flag=True, help="Accept checks that fail during planning, and overwrite a file edited on a peer.")
 @click.option(
     "--rollback", cls=RenamedOption, deprecated_flag="--former", is_flag=True, help="Roll back to the previous configuration."
 )
 @click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
-def reload(*, verify: bool, all_nodes: bool, copy: bool, rollback: bool, as_json: bool, run_dir: str | None) -> None:
+def reload(
+    *, verify: bool, all_nodes: bool, copy: bool, yes: bool, force: bool, rollback: bool, as_json: bool, run_dir: str | None
+) -> None:
     """Reload the configuration file, or roll back the last reload.
 
     Print a summary, the file's errors and warnings, the changed settings and the operations that were applied. If the file has a
@@ -42,20 +46,23 @@ def reload(*, verify: bool, all_nodes: bool, copy: bool, rollback: bool, as_json
     caused a failure, such as a new service that cannot listen, or if its result is not known yet. A failure that existed before
     is printed, but does not change the exit status. Use relevo plan for a dry run.
 
-    --rollback does not change the file. Fix the file before the next reload or restart, which reads it again.
+    --rollback does not change the file. Fix the file before the next reload or restart, which reads it again. With
+    --all-nodes, every node rolls back, and a restart does not load the file until it changes.
 
-    --verify and --all-nodes exit 0 if the change is in effect, 1 if it was refused or rolled back, and 7 if the result on some
-    node is unknown or different. The daemon completes the verification if the command is interrupted. A restart does not load a
-    rejected file until that file changes, but a plain reload does.
+    --verify and --all-nodes print the plan. They exit 0 if the change is in effect, 1 if it was refused or rolled back, and 7 if
+    the result on some node is unknown or different. If the command is interrupted, the daemon completes the verification or, with
+    --copy, rolls back. A restart does not load a rejected file until that file changes, but a plain reload does.
     """
     if copy and not all_nodes:
         raise click.UsageError("--copy requires --all-nodes")
+    if rollback and (copy or force or (verify and not all_nodes)):
+        raise click.UsageError("--rollback cannot be combined with --verify, --copy or --force")
     if verify or all_nodes:
-        if rollback:
-            raise click.UsageError("--rollback cannot be combined with --verify or --all-nodes")
-        from relevo.cli.reload_progress import reload_verified  # imported lazily: a plain reload must start quickly
+        from relevo.cli.reload_progress import Options, reload_verified  # imported lazily: a plain reload must start quickly
 
-        sys.exit(reload_verified(run_dir, all_nodes=all_nodes, copy=copy, as_json=as_json))
+        sys.exit(reload_verified(run_dir, Options(all_nodes, copy, rollback, force, yes), as_json=as_json))
+    if yes or force:
+        raise click.UsageError("--yes and --force require --verify or --all-nodes")
     request = schema.ReloadPrevious(with_impact=True) if rollback else schema.Reload(with_impact=True)
     try:
         reloaded = request_daemon(run_dir, request)

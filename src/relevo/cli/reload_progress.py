@@ -1,21 +1,31 @@
-"""``relevo reload --verify``: starts a verified reload, and prints its progress. The daemon continues without this command."""
+"""``relevo reload --verify`` and ``--all-nodes``: starts a verified reload, and prints its plan and its progress.
+
+The daemon continues without this command, unless it needs an answer or the installation of staged files.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import sys
 import time
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.api.schema import VerificationResult
-from relevo.cli.copy_to_peers import copy_to_peers
+from relevo.api.schema import Awaited, VerificationResult
+from relevo.cli.distribution.copy_to_peers import Distribution
+from relevo.cli.distribution.shell import Operator
 from relevo.cli.output import echo, json_of
-from relevo.cli.plan import PARTLY_APPLIED
+from relevo.cli.plan import PARTLY_APPLIED, plan_paragraphs
 from relevo.errors import ControlError, OutcomeUnknown
 from relevo.host.files.run_dir import directory_of_daemon
 
 POLL_S: Final = 0.2
+DECLINED: Final = "the removal of a service with clients was not confirmed"
+INTERRUPTED: Final = "the command was interrupted"
 _EXIT_STATUSES: Final = {
     VerificationResult.APPLIED: 0,
     VerificationResult.REFUSED: 1,
@@ -24,38 +34,127 @@ _EXIT_STATUSES: Final = {
 }
 
 
-def reload_verified(run_dir: str | None, *, all_nodes: bool, copy: bool, as_json: bool) -> int:
+class Options(NamedTuple):
+    all_nodes: bool = False
+    copy: bool = False
+    rollback: bool = False
+    force: bool = False
+    yes: bool = False
+
+
+def reload_verified(run_dir: str | None, options: Options, *, as_json: bool) -> int:
     """Return the exit status."""
-    directory = directory_of_daemon(run_dir)
     try:
-        if copy:
-            copy_to_peers(send_request(directory, schema.PrepareCopy()))
-        report = _follow(directory, send_request(directory, schema.VerifiedReload(all_nodes)))
+        report = _Command(directory_of_daemon(run_dir), options).run()
     except OutcomeUnknown as error:
         reason = f"{error}; a node rolls back by itself unless the change is confirmed"
         report = schema.Verification(result=VerificationResult.INCOMPLETE, reason=reason)
     except ControlError as error:
         if str(error).startswith("unknown command"):  # older daemons have no error kind for this
             hint = "nothing was changed; restart the daemon to upgrade it"
-            raise ControlError("cannot verify a reload: the running daemon is an older release", hint=hint) from error
+            raise ControlError("cannot run this reload: the running daemon is an older release", hint=hint) from error
         raise
     echo(json_of(report) if as_json else report.describe())
     assert report.result is not None
     return _EXIT_STATUSES[report.result]
 
 
-def _follow(directory: Path, report: schema.Verification) -> schema.Verification:
-    printed = 0
-    while True:
-        for line in report.progress[printed:]:
-            echo(line, err=True)
-        printed = len(report.progress)
-        if report.result is not None:
+class _Command:
+    def __init__(self, directory: Path, options: Options) -> None:
+        self._directory = directory
+        self._options = options
+        self._has_terminal = has_terminal()
+        self._distribution: Distribution | None = None
+        self._plan: schema.ReloadPlan | None = None
+        self._printed = 0
+        self._has_restored_all = True
+
+    def run(self) -> schema.Verification:
+        options = self._options
+        kind = schema.ClusterRollback if options.rollback else schema.VerifiedReload
+        request = kind(options.all_nodes, force=options.force, asks=self._has_terminal and not options.yes)
+        if not options.copy:
+            return self._follow(send_request(self._directory, request))
+        shared = send_request(self._directory, schema.PrepareCopy())
+        with Distribution(shared, Operator(has_terminal=self._has_terminal)) as distribution:
+            self._distribution = distribution
+            try:
+                distribution.prepare(self._confirm, force=options.force)
+                started = send_request(self._directory, replace(request, stage=distribution.stage.number))
+            except (ControlError, KeyboardInterrupt):
+                distribution.restore()
+                raise
+            return self._conclude(distribution, self._follow(started))
+
+    def _conclude(self, distribution: Distribution, report: schema.Verification) -> schema.Verification:
+        """The files follow the daemons. If their result is unknown, the files stay as they are, and a node reports a mismatch."""
+        if report.nodes_differ:
+            for line in distribution.other_files():
+                echo(line, err=True)
+        if report.result in (VerificationResult.REFUSED, VerificationResult.ROLLED_BACK):
+            self._has_restored_all &= distribution.restore()
+        elif report.result is VerificationResult.APPLIED or report.nodes_differ:
+            distribution.record()
+        if self._has_restored_all:
             return report
+        return replace(report, result=VerificationResult.INCOMPLETE, reason=f"{report.reason}; a peer may have the new files")
+
+    def _follow(self, report: schema.Verification) -> schema.Verification:
+        while True:
+            self._print(report)
+            if report.result is not None:
+                return replace(report, plan=self._plan)
+            try:
+                report = send_request(self._directory, self._next_request(report))
+            except ControlError as error:
+                raise OutcomeUnknown(str(error)) from error
+            except KeyboardInterrupt:
+                report = self._interrupt(report)
+
+    def _next_request(self, report: schema.Verification) -> schema.ReloadProgress | schema.ReloadDecision:
+        if report.awaits is Awaited.ANSWER:
+            question = f"This removes {'; '.join(report.removals)}, which has clients. Continue?"
+            return schema.ReloadDecision(report.change, "" if self._confirm(question) else DECLINED)
+        if report.awaits is Awaited.INSTALLATION:
+            return schema.ReloadDecision(report.change, self._install())
+        time.sleep(POLL_S)
+        return schema.ReloadProgress(report.change, omits_plan=self._plan is not None)
+
+    def _install(self) -> str:
+        """Return why the change must be aborted. The files are restored first, so that no peer reports them as rejected."""
+        assert self._distribution is not None
         try:
-            time.sleep(POLL_S)
-            report = send_request(directory, schema.ReloadProgress(report.change))
+            self._distribution.install()
         except ControlError as error:
-            raise OutcomeUnknown(str(error)) from error
-        except KeyboardInterrupt:
-            raise OutcomeUnknown("the command was interrupted, but the daemon continues the reload") from None
+            self._has_restored_all &= self._distribution.restore()
+            return str(error)
+        return ""
+
+    def _interrupt(self, report: schema.Verification) -> schema.Verification:
+        if self._distribution is None and report.awaits is None:
+            raise OutcomeUnknown(f"{INTERRUPTED}, but the daemon continues the reload") from None
+        with contextlib.suppress(ControlError):
+            return send_request(self._directory, schema.ReloadDecision(report.change, INTERRUPTED))
+        raise OutcomeUnknown(INTERRUPTED) from None
+
+    def _print(self, report: schema.Verification) -> None:
+        """Only the result goes to standard output."""
+        if report.plan is not None and self._plan is None:
+            self._plan = report.plan
+            for paragraph in filter(None, plan_paragraphs(report.plan)):
+                echo("\n".join(paragraph), err=True)
+        for line in report.progress[self._printed :]:
+            echo(line, err=True)
+        self._printed = len(report.progress)
+
+    def _confirm(self, question: str) -> bool:
+        if self._options.yes:
+            return True
+        if not self._has_terminal:
+            return False
+        echo(f"{question} [y/N] ", nl=False, err=True)
+        return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+def has_terminal() -> bool:
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))

@@ -23,7 +23,7 @@ import msgspec
 from relevo.alerts.log_output import Journal
 from relevo.api.schema import Plan, Reloaded, ReloadPlan
 from relevo.daemon.clock import Clock
-from relevo.daemon.config.load_protocol import LoadResult, SourceFiles
+from relevo.daemon.config.load_protocol import LoadResult, Source
 from relevo.daemon.config.rollback_store import PreviousConfiguration, RollbackStore
 from relevo.daemon.control.history_store import HistoryStore
 from relevo.daemon.internal_errors import InternalErrors, StatusSources
@@ -245,7 +245,7 @@ class Daemon:
     async def plan(self, request: Plan) -> ReloadPlan:
         raise NotImplementedError
 
-    async def read_candidate(self, file: str | SourceFiles) -> LoadResult:
+    async def read_candidate(self, file: Source) -> LoadResult:
         """Read a configuration for a reload. The result's ``error`` is set if this daemon cannot use it."""
         raise NotImplementedError
 

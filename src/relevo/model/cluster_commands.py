@@ -50,6 +50,10 @@ class ReloadCommand(msgspec.Struct, frozen=True, array_like=True, tag="reload"):
     change: int
     action: ReloadAction
     by: str = ""
+    stage: int = 0
+    """Selects the files that ``--copy`` has staged on the receiver. 0.3.0 ignores this field and the following ones."""
+    force: bool = False
+    rollback: bool = False
 
 
 class NodeProgress(msgspec.Struct, frozen=True, array_like=True):
@@ -65,6 +69,12 @@ class NodeProgress(msgspec.Struct, frozen=True, array_like=True):
     sections_before: tuple[int, ...] = ()
     sections_after: tuple[int, ...] = ()
     """The keyed digests of the running and the planned configuration, as in ``Hello.sections``."""
+    supports_options: bool = False
+    """Whether the node understands ``stage``, ``force`` and ``rollback``. It is set while the node is ready for a change."""
+    summary: str = ""
+    """The names of the changed blocks."""
+    busy_removals: str = ""
+    """The services with recent clients that the change removes."""
 
 
 class SetOverride(msgspec.Struct, frozen=True, array_like=True, tag="override"):

@@ -45,6 +45,10 @@ class Section(enum.StrEnum):
     ACCESS = "access"
 
 
+FROM_TEXT: Final = frozenset(Section) - {Section.KEYS, Section.OVERRIDES, Section.ACCESS}
+"""The sections that the configuration file and its includes determine."""
+
+
 class ComparedBlock(NamedTuple):
     """The ``settings`` of a block in one section. ``identity`` is equal on all nodes; ``path`` locates the block in its file."""
 

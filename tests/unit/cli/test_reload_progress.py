@@ -1,23 +1,21 @@
-"""The options and exit statuses of a verified reload, and ``--copy`` with a local shell in place of ``ssh``."""
+"""The options, questions and exit statuses of a verified reload, with a scripted daemon."""
 
-import subprocess
-from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 from click.testing import CliRunner
 
 from relevo.api import schema
+from relevo.api.schema import Awaited, Verification, VerificationResult
 from relevo.cli import reload_progress
-from relevo.cli.copy_to_peers import copy_to_peers
 from relevo.cli.reload import reload
-from relevo.daemon.config.rollback_store import text_digest
 from relevo.errors import ControlError, NoResponse
+from relevo.observe.config_diff import Difference
 
-NAME = "it's $(touch x) `y`; z.conf"
 
-
-@pytest.mark.parametrize("options", [["--copy"], ["--verify", "--rollback"], ["--all-nodes", "--rollback"]])
+@pytest.mark.parametrize(
+    "options", [["--copy"], ["--verify", "--rollback"], ["--all-nodes", "--rollback", "--copy"], ["--force"], ["--yes"]]
+)
 def test_invalid_combination_is_a_usage_error(options):
     assert CliRunner().invoke(reload, options).exit_code == 2
 
@@ -41,75 +39,55 @@ def test_exit_status_follows_the_result(monkeypatch, tmp_path, last, status):
 
 
 @pytest.fixture
-def peer(tmp_path, monkeypatch):
-    """The peer's file. Each peer is a directory, in which its scripts run."""
-    run = subprocess.run
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(subprocess, "run", lambda argv, **options: run(argv[3:], cwd=argv[2], **options))
-    Path("peer").mkdir()
-    return Path("peer", NAME)
+def run(monkeypatch, tmp_path):
+    """Return a function that runs the command against these responses, and returns its result and its requests."""
+
+    def run_command(options, *responses, answer=None):
+        daemon = Mock(side_effect=responses)
+        monkeypatch.setattr(reload_progress, "POLL_S", 0)
+        monkeypatch.setattr(reload_progress, "send_request", daemon)
+        monkeypatch.setattr(reload_progress, "has_terminal", lambda: answer is not None)
+        done = CliRunner().invoke(reload, [*options, "--run-dir", str(tmp_path)], input=answer)
+        return done, [call.args[1] for call in daemon.call_args_list]
+
+    return run_command
 
 
-def copy(new="new", running="old", *, is_main=False, peers=("peer",)):
-    if new:
-        Path(NAME).write_text(new)
-    file = schema.SharedFile(NAME, new and text_digest(new), running and text_digest(running), [text_digest("older")], is_main)
-    copy_to_peers(schema.SharedFiles(list(peers), [file]))
+APPLIED, ROLLED_BACK = (Verification(1, result=each) for each in (VerificationResult.APPLIED, VerificationResult.ROLLED_BACK))
+
+
+def test_plan_is_printed_once_and_only_the_result_goes_to_standard_output(run):
+    plan = schema.ReloadPlan(changes=[Difference(("virtual_server shop", "delay_loop_s"), "3", "4")])
+    done, requests = run(["--verify"], Verification(1, plan=plan), Verification(1), APPLIED)
+    assert (done.stderr.count("delay_loop"), done.stdout) == (1, "Applied: \n")
+    assert requests[1:] == [schema.ReloadProgress(1, omits_plan=True)] * 2
+
+
+@pytest.mark.parametrize(("answer", "refusal"), [("y\n", ""), ("\n", reload_progress.DECLINED), ("", reload_progress.DECLINED)])
+def test_removal_of_a_busy_service_needs_a_yes(run, answer, refusal):
+    question = Verification(1, removals=["shop on lb1"], awaits=Awaited.ANSWER)
+    done, requests = run(["--verify"], question, APPLIED, answer=answer)
+    assert requests == [schema.VerifiedReload(asks=True), schema.ReloadDecision(1, refusal)]
+    assert "This removes shop on lb1" in done.stderr
+
+
+@pytest.mark.parametrize(("options", "answer"), [(["--yes"], ""), ([], None)], ids=["--yes", "no terminal"])
+def test_daemon_may_not_ask(run, options, answer):
+    assert run(["--verify", *options], APPLIED, answer=answer)[1] == [schema.VerifiedReload()]
 
 
 @pytest.mark.parametrize(
-    ("theirs", "new", "running", "expected"),
+    ("install", "last", "calls", "status"),
     [
-        ("older", "old", "old", "old"),
-        (None, "new", "", "new"),
-        (None, "new", "old", None),
-        ("own", "old", "old", "own"),
-        ("old", "", "old", None),
+        (None, APPLIED, ["prepare", "install", "record"], 0),
+        (None, ROLLED_BACK, ["prepare", "install", "restore"], 1),
+        (ControlError("disk full"), ROLLED_BACK, ["prepare", "install", "restore", "restore"], 1),
+        (None, Verification(1, result=VerificationResult.INCOMPLETE), ["prepare", "install"], 7),
     ],
 )
-def test_only_shared_includes_are_changed(peer, theirs, new, running, expected):
-    if theirs:
-        peer.write_text(theirs)
-    copy(new, running)
-    assert (peer.read_text() if peer.exists() else None) == expected
-
-
-def test_include_that_only_this_node_has_loaded_is_named(peer, capsys):
-    copy("old")
-    assert f"peer: did not copy {NAME}" in capsys.readouterr().err
-
-
-def test_replaced_file_is_kept_and_an_unloaded_copy_can_be_replaced(peer):
-    peer.write_text("old")
-    peer.chmod(0o640)
-    copy()
-    assert [file.read_text() for file in peer.parent.glob(".*T*")] == ["old"]
-    copy("newer")
-    assert (peer.read_text(), peer.stat().st_mode & 0o777, Path("peer/x").exists()) == ("newer", 0o640, False)
-
-
-def test_file_of_one_peer_prevents_the_copy_to_all(peer):
-    peer.write_text("old")
-    Path("other").mkdir()
-    with pytest.raises(ControlError, match="other: it has no"):
-        copy(is_main=True, peers=("peer", "other"))
-    Path("other", NAME).write_text("own")
-    with pytest.raises(ControlError, match="specific to that node"):
-        copy(peers=("peer", "other"))
-    with pytest.raises(ControlError, match="specific to that node"):
-        copy("old", is_main=True, peers=("other",))
-    assert peer.read_text() == "old"
-
-
-@pytest.mark.parametrize("edited", [NAME, f"peer/{NAME}"])
-def test_file_that_changes_during_the_command_is_not_copied(peer, monkeypatch, edited):
-    def run_and_edit(argv, run=subprocess.run, **options):
-        done = run(argv, **options)
-        Path(edited).write_text("edited")
-        return done
-
-    peer.write_text("old")
-    monkeypatch.setattr(subprocess, "run", run_and_edit)
-    with pytest.raises(ControlError, match="has changed during the command"):
-        copy()
-    assert list(peer.parent.iterdir()) == [peer]
+def test_files_of_the_peers_follow_the_result(run, monkeypatch, install, last, calls, status):
+    distribution = Mock(install=Mock(side_effect=install), restore=Mock(return_value=True), stage=Mock(number=5))
+    monkeypatch.setattr(reload_progress, "Distribution", lambda *_: MagicMock(__enter__=lambda _: distribution))
+    done, requests = run(["--all-nodes", "--copy"], None, Verification(1, awaits=Awaited.INSTALLATION), last)
+    assert requests[1:] == [schema.VerifiedReload(all_nodes=True, stage=5), schema.ReloadDecision(1, str(install or ""))]
+    assert ([name for name, *_ in distribution.method_calls], done.exit_code) == (calls, status)

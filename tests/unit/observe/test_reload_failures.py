@@ -95,8 +95,19 @@ def test_changed_forwarding_method_gets_a_path_check(status, impacts):
 )
 def test_change_that_cannot_be_made_node_by_node_is_named(old, new, keyword):
     configuration = edited(old, new)
-    assert (advert_obstacle(OLD, configuration) or channel_obstacle(OLD, configuration, ())).partition(" ")[0] == keyword
-    assert channel_obstacle(OLD, OLD, ["/key"])
+    obstacle = advert_obstacle(OLD, configuration) or channel_obstacle(OLD, configuration, (), nodes_share_keys=True)
+    assert obstacle.partition(" ")[0] == keyword
+    assert channel_obstacle(OLD, OLD, ["/key"], nodes_share_keys=True)
+
+
+def test_signing_key_changes_only_by_an_exchange_with_a_secondary_key_that_all_nodes_have():
+    first, second = edited("/key", "/key\nsecondary_key file:/new"), edited("/key", "/new\nsecondary_key file:/key")
+    last = edited("/key", "/new")
+    for previous, new in ((OLD, first), (first, second), (second, last)):
+        assert channel_obstacle(previous, new, (), nodes_share_keys=True) == ""
+    for previous, new, changed in ((OLD, second, ()), (first, last, ()), (first, second, ["/new"])):
+        assert "exchanged with secondary_key" in channel_obstacle(previous, new, changed, nodes_share_keys=True)
+    assert "different keys" in channel_obstacle(first, second, (), nodes_share_keys=False)
 
 
 def in_group(members):

@@ -57,6 +57,16 @@ class SourceFiles(msgspec.Struct, frozen=True, omit_defaults=True):
         self.expanded.clear()
 
 
+class StagedFiles(msgspec.Struct, frozen=True):
+    """The main file and its includes, as they are once the files of a stage are installed (``host.files.staged_files``)."""
+
+    path: str
+    stage: int
+
+
+Source = str | StagedFiles | SourceFiles
+
+
 class ValidationFailure(msgspec.Struct, frozen=True):
     """A diagnostic that fails ``keepalived -t``."""
 
@@ -98,6 +108,7 @@ class LoadRequest(msgspec.Struct, frozen=True):
     check_host: bool = False  # whether to run the host checks
     snmp: bool = False  # whether the command line enables SNMP
     includes_required: bool = False  # whether the command line makes every failed include fatal
+    stage: int = 0  # the staged files that replace those on disk
 
     @property
     def file(self) -> str:

@@ -35,6 +35,7 @@ from relevo.daemon.config.load_protocol import (
 )
 from relevo.errors import ConfigurationError
 from relevo.host import libc
+from relevo.host.files.staged_files import Stage
 from relevo.host.processes.fork import describe_exit, fork_connected, kill_and_reap
 from relevo.non_utf8 import decode_lossless, encode_lossless
 from relevo.wire.ipc_framing import MAX_BODY, Deframer, InvalidMessage, decoder, frame
@@ -115,13 +116,14 @@ def _read(job: LoadRequest, caller: socket.socket) -> None:
     to_inspector = None
     if job.check_host:
         _, to_inspector = fork_connected(_inspect, "relevo-inspect")
+    source = Stage(job.stage) if isinstance(job.source, str) else job.source
     try:
-        main = MainFile(read_configuration(job.source) if isinstance(job.source, str) else job.source.files[0].text)
+        main = MainFile(read_configuration(source.source_of(job.file)) if isinstance(source, Stage) else source.files[0].text)
     except ConfigurationError as error:
         main = MainFile(error=str(error), hint=error.hint)
     to_compiler.sendall(frame(encode(main)))
     try:
-        result = _serve(to_compiler, job.source, to_inspector)
+        result = _serve(to_compiler, source, to_inspector)
         if result is None:
             _, status = os.waitpid(pid, 0)
             exit_reason = describe_exit(os.waitstatus_to_exitcode(status))
@@ -134,7 +136,7 @@ def _read(job: LoadRequest, caller: socket.socket) -> None:
         caller.sendall(result)
 
 
-def _serve(to_compiler: socket.socket, source: str | SourceFiles, to_inspector: socket.socket | None) -> bytes | None:
+def _serve(to_compiler: socket.socket, source: Stage | SourceFiles, to_inspector: socket.socket | None) -> bytes | None:
     """Handle the compiler's requests. Return its encoded ``LoadResult``, or ``None`` if it dies first."""
     frames, decode = Deframer(), decoder(Include)
     while (message := next_frame(to_compiler, frames)) is not None:
@@ -143,18 +145,18 @@ def _serve(to_compiler: socket.socket, source: str | SourceFiles, to_inspector: 
             return body
         if kind == INSPECT and to_inspector is not None:
             response = INSPECT + _request_host_checks(to_inspector, body)
-        elif isinstance(source, str):
-            response = encode(_from_disk(decode(body)))
+        elif isinstance(source, Stage):
+            response = encode(_from_disk(decode(body), source))
         else:
             response = encode(_from_texts(decode(body), source))
         to_compiler.sendall(frame(response))
     return None
 
 
-def _from_disk(include: Include) -> list[IncludedFile]:
+def _from_disk(include: Include, stage: Stage) -> list[IncludedFile]:
     from relevo.host.files.read_includes import read_included
 
-    files = read_included(os.fsdecode(include.pattern), os.fsdecode(include.including))
+    files = read_included(os.fsdecode(include.pattern), os.fsdecode(include.including), stage)
     return [IncludedFile(os.fsencode(file.path), file.text, file.error, file.missing) for file in files]
 
 

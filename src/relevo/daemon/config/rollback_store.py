@@ -23,6 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.daemon.config.file_changes import MAX_READ, content_digest, content_digests
+from relevo.daemon.config.file_history import FileHistory
 from relevo.daemon.config.load_protocol import SourceFile, SourceFiles
 from relevo.daemon.state_store import StateStore
 from relevo.errors import ControlError
@@ -81,6 +82,8 @@ class _Index(_Format, frozen=True):
     unconfirmed: Unconfirmed | None = None
     present: Version | None = None
     former: Version | None = None
+    history: FileHistory = FileHistory()
+    shared_meaning: str = ""  # the last ``Version.meaning`` with which this node was equal to its peers
 
 
 class PreviousConfiguration(msgspec.Struct, frozen=True):
@@ -119,7 +122,10 @@ class RollbackStore:
             new = replace(new, used_at=present.used_at)
         elif present is not None:
             previous = present
-        self._write(_Index(present=new, former=previous, unconfirmed=None if is_confirmed else self._index.unconfirmed))
+        index = replace(self._index, present=new, former=previous, history=self.history())
+        if is_confirmed:
+            index = replace(index, unconfirmed=None, history=index.history.including(source_digests(texts)))
+        self._write(index)
         return ""
 
     def previous(self) -> PreviousConfiguration:
@@ -148,24 +154,35 @@ class RollbackStore:
         former, unconfirmed = self._index.former, self._index.unconfirmed
         if former is not None and unconfirmed is not None:
             unconfirmed = replace(unconfirmed, fallback=former)
-        self._write(_Index(present=former, former=former, unconfirmed=unconfirmed))
+        self._write(replace(self._index, present=former, unconfirmed=unconfirmed))
 
     # -- verified reloads --------------------------------------------------------------------------------------
 
-    def record_unconfirmed(self, texts: SourceFiles, configuration: Configuration) -> None:
+    @property
+    def unconfirmed(self) -> Unconfirmed | None:
+        return self._index.unconfirmed
+
+    def record_unconfirmed(self, texts: SourceFiles, configuration: Configuration, *, is_staged: bool = False) -> None:
         """Record a file before its verification. Raise ``ControlError`` unless the current configuration survives a crash."""
         present = self._index.present
         if present is None:
             raise ControlError(f"cannot verify a change without a stored configuration: {self._refusal()}")
         unconfirmed = Unconfirmed(source_digests(texts), _list_digests(configuration), present)
-        self._write(replace(self._index, unconfirmed=unconfirmed))
+        # A staged text is another node's edit until it is installed, and must not seem to be an outdated one of this node.
+        history = self.history() if is_staged else self.history().including(unconfirmed.texts)
+        self._write(replace(self._index, unconfirmed=unconfirmed, history=history))
         if error := self._state.write_error(StateName.ROLLBACK_INDEX):
             raise ControlError(f"cannot prepare the rollback: {error}")
         if not all(map(self._is_on_disk, _copies_in(_Index(present=present)))):
             raise ControlError(f"cannot prepare the rollback: a copy of the running configuration is missing in {self.directory}")
 
     def confirm(self) -> None:
-        self._write(replace(self._index, unconfirmed=None))
+        if unconfirmed := self._index.unconfirmed:
+            self._write(replace(self._index, unconfirmed=None, history=self.history().including(unconfirmed.texts)))
+
+    def withdraw(self, earlier: Unconfirmed | None) -> None:
+        """Forget a text that never replaced the file. ``earlier`` is the record that it has displaced."""
+        self._write(replace(self._index, unconfirmed=earlier))
 
     def reject(self, reason: str) -> None:
         if unconfirmed := self._index.unconfirmed:
@@ -195,6 +212,23 @@ class RollbackStore:
         index = self._index
         stored = [_stored_digests(version) if version else {} for version in (index.present, index.former)]
         return [*stored, index.unconfirmed.texts if index.unconfirmed else {}]
+
+    def history(self) -> FileHistory:
+        history = self._index.history
+        if not history.texts:  # the index of an earlier release has only these two versions
+            for version in filter(None, (self._index.former, self._index.present)):
+                history = history.including(_stored_digests(version))
+        return history
+
+    @property
+    def was_shared(self) -> bool:
+        """Whether the configuration in use has been equal to that of the peers. A peer that now differs has then changed."""
+        present = self._index.present
+        return present is not None and present.meaning == self._index.shared_meaning
+
+    def mark_as_shared(self) -> None:
+        if self._index.present is not None and not self.was_shared:
+            self._write(replace(self._index, shared_meaning=self._index.present.meaning), invalidates=False)
 
     # -- the index and the copies ------------------------------------------------------------------------------
 
@@ -246,11 +280,11 @@ class RollbackStore:
     def _refusal(self) -> str:
         return f"{self.directory} was written by a later release and is left unchanged" if self._index.format > FORMAT else ""
 
-    def _write(self, index: _Index) -> None:
+    def _write(self, index: _Index, *, invalidates: bool = True) -> None:
         before, self._index = self._index, index
         if index != before:  # the index is written first, so that it never lists a deleted copy
             # A stale index is ignored, but one that lacks only the progress of a verification still has the right fallback.
-            invalidates = index.unconfirmed is None or index.unconfirmed.fallback not in (before.present, _fallback_of(before))
+            invalidates &= index.unconfirmed is None or index.unconfirmed.fallback not in (before.present, _fallback_of(before))
             self._state.write(StateName.ROLLBACK_INDEX, msgspec.json.encode(index), invalidates=invalidates)
         needed = _copies_in(index)
         for name in sorted(_copies_in(before)):

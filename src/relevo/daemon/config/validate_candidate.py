@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.daemon.config.load_protocol import CHUNK, LOAD_TIMEOUT_S, LoadRequest, LoadResult, SourceFiles
+from relevo.daemon.config.load_protocol import CHUNK, LOAD_TIMEOUT_S, LoadRequest, LoadResult, Source, StagedFiles
 from relevo.daemon.config.reader_process import TIMED_OUT, decode_result, fork_failure, fork_reader
 from relevo.daemon.config.rollback_store import RollbackStore
 from relevo.daemon.options import Options, apply_options
@@ -33,7 +33,7 @@ _CREATE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | o
 
 
 async def read_candidate(
-    file: str | SourceFiles,
+    file: Source,
     options: Options,
     current: Configuration,
     plane: str,
@@ -135,15 +135,16 @@ def write_check_log(path: str, candidate: LoadResult, report: Reporter) -> None:
             report(Incident(f"cannot write reload_check_config {path}: {error.strerror}", kind=IncidentKind.NOT_WRITTEN))
 
 
-async def load_async(file: str | SourceFiles, options: Options, *, check_host: bool = True) -> LoadResult:
+async def load_async(file: Source, options: Options, *, check_host: bool = True) -> LoadResult:
     """Read and compile ``file`` in child processes, without blocking the event loop."""
     request = LoadRequest(
-        file,
+        file.path if isinstance(file, StagedFiles) else file,
         options.config_id,
         options.strict,
         check_host=check_host,
         snmp=options.snmp,
         includes_required=options.includes_required,
+        stage=file.stage if isinstance(file, StagedFiles) else 0,
     )
     try:
         pid, sock = fork_reader(request)

@@ -158,7 +158,12 @@ async def _verified_reload(request: schema.VerifiedReload, daemon: Daemon) -> sc
 
 @dispatch.register
 async def _reload_progress(request: schema.ReloadProgress, daemon: Daemon) -> schema.Verification:
-    return daemon.find(VerifiedReloads).progress(request.change)
+    return daemon.find(VerifiedReloads).progress(request.change, omits_plan=request.omits_plan)
+
+
+@dispatch.register
+async def _reload_decision(request: schema.ReloadDecision, daemon: Daemon) -> schema.Verification:
+    return daemon.find(VerifiedReloads).decide(request)
 
 
 @dispatch.register

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections import deque
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
@@ -11,10 +12,11 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.daemon.component import Component, Daemon
-from relevo.daemon.config.rollback_store import source_digests
+from relevo.daemon.config.rollback_store import RollbackStore, source_digests
 from relevo.errors import OutcomeUnknown
 
 if TYPE_CHECKING:
+    from relevo.daemon.verified_reload.coordinator import Coordinator
     from relevo.daemon.verified_reload.participant import Participant
 
 MAX_REPORTS: Final = 16
@@ -26,7 +28,7 @@ class VerifiedReloads(Component):
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self._changes: deque[tuple[schema.Verification, asyncio.Task[None]]] = deque(maxlen=MAX_REPORTS)
+        self._changes: deque[tuple[Coordinator, asyncio.Task[None]]] = deque(maxlen=MAX_REPORTS)
 
     @cached_property
     def participant(self) -> Participant:
@@ -37,34 +39,51 @@ class VerifiedReloads(Component):
     async def begin(self, request: schema.VerifiedReload, by: str) -> schema.Verification:
         from relevo.daemon.verified_reload.coordinator import Coordinator
 
-        coordinator = Coordinator(self.daemon, self.participant, by, all_nodes=request.all_nodes)
+        coordinator = Coordinator(self.daemon, self.participant, by, request)
         task = self.daemon.start_task(coordinator.run(), "reload coordinator")
-        self._changes.append((coordinator.report, task))
+        self._changes.append((coordinator, task))
         if request.wait:
             await asyncio.shield(task)
         return self.progress(coordinator.report.change)
 
-    def progress(self, change: int) -> schema.Verification:
-        for report, task in self._changes:
-            has_crashed = task.done() and report.result is None
-            if report.change == change and not has_crashed:
-                return replace(report)  # the control socket reuses the encoding of an identical object
+    def progress(self, change: int, *, omits_plan: bool = False) -> schema.Verification:
+        report = self._coordinator_of(change).report
+        return replace(report, plan=None if omits_plan else report.plan)  # the control socket reuses the encoding of an object
+
+    def decide(self, decision: schema.ReloadDecision) -> schema.Verification:
+        self._coordinator_of(decision.change).decide(decision.refusal)
+        return self.progress(decision.change, omits_plan=True)
+
+    def _coordinator_of(self, change: int) -> Coordinator:
+        for coordinator, task in self._changes:
+            has_crashed = task.done() and coordinator.report.result is None
+            if coordinator.report.change == change and not has_crashed:
+                return coordinator
         raise OutcomeUnknown("the daemon no longer coordinates this reload")
 
     async def prepare_copy(self) -> schema.SharedFiles:
         """List the files for ``--copy``. Raise ``ControlError`` if the reload could not begin."""
         from relevo.daemon.verified_reload.coordinator import Coordinator
-        from relevo.daemon.verified_reload.participant import other_procedure, read_usable
+        from relevo.daemon.verified_reload.planning import other_procedure, read_usable
 
         daemon = self.daemon
-        peers = await Coordinator(daemon, self.participant, "", all_nodes=True).find_nodes()
-        candidate = await read_usable(daemon)
-        if other_procedure(daemon, candidate.configuration, all_nodes=True):
+        peers = await Coordinator(daemon, self.participant, "", schema.VerifiedReload(all_nodes=True)).find_nodes()
+        candidate = await read_usable(daemon, daemon.options.file)
+        if await other_procedure(daemon, candidate.configuration, all_nodes=True):
             return schema.SharedFiles([], [])  # the reload then refuses the file, and records it as rejected
-        running, *others = daemon.rollback_store.known_texts()
-        new = source_digests(candidate.texts)
-        files: list[schema.SharedFile] = []
-        for path in new | running:
-            earlier = [texts[path] for texts in others if path in texts]
-            files.append(schema.SharedFile(path, new.get(path, ""), running.get(path, ""), earlier, is_main=not files))
-        return schema.SharedFiles(peers, files)
+        files = _shared_files(source_digests(candidate.texts), daemon.rollback_store)
+        directories = {os.path.dirname(file.path) for file in candidate.texts.files[1:] if file.including}
+        return schema.SharedFiles([peer.address for peer in peers], files, peers, sorted(directories))
+
+
+def _shared_files(new: dict[str, str], store: RollbackStore) -> list[schema.SharedFile]:
+    """List the main file first, and also the files that this node no longer includes."""
+    running, *others = store.known_texts()
+    history = store.history()
+    original = set(history.original)
+    files: list[schema.SharedFile] = []
+    for path in dict.fromkeys((*new, *running, *history.texts)):
+        earlier = [texts[path] for texts in others if path in texts]
+        file = schema.SharedFile(path, new.get(path, ""), running.get(path, ""), earlier, is_main=not files)
+        files.append(replace(file, history=history.texts.get(path, []), is_original=path in original))
+    return files

@@ -2,8 +2,10 @@
 
     1. poll all nodes                      an absent, older or busy node ends the command before any change
     2. plan on all nodes                   the planned configurations must agree
-    3. apply and verify, node by node      the backups first; a verified node continues to watch
-    4. confirm on all nodes                or abort on all nodes, after any failure in steps 2 and 3
+    3. await the operator's answer         only on a terminal, if the change removes a service that has clients
+    4. apply and verify, node by node      the backups first; a verified node continues to watch
+    5. await the installation              only with ``--copy``, whose files have only been staged so far
+    6. confirm on all nodes                or abort on all nodes, after any failure in steps 2 to 5
 
 No node is confirmed before all are verified. The nodes can therefore end with different configurations only if one fails or is
 reloaded by hand during the command. Their hellos then report the difference.
@@ -18,15 +20,16 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
-from relevo.api.schema import Verification, VerificationResult
+from relevo.api.schema import Awaited, ClusterRollback, SharedPeer, Verification, VerificationResult, VerifiedReload
 from relevo.daemon.component import Daemon
 from relevo.daemon.verified_reload.participant import POLL_S, Participant, now
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError
 from relevo.fsm.reload_phases import FINAL
 from relevo.model.cluster_commands import NodeProgress, Phase, ReloadAction, ReloadCommand
-from relevo.model.compared_settings import Section
+from relevo.model.compared_settings import FROM_TEXT, Section
 from relevo.non_utf8 import escape_line
 from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.plan_text import pluralise
@@ -37,6 +40,10 @@ SILENCE_LIMIT_S: Final = 6.0
 """Seconds without a response after which a node is considered lost. A reload may restart its VRRP process."""
 STEP_LIMIT_S: Final = 180.0
 """Timeout for one step. It exceeds the limits that each node has for reading a file and for a missing result."""
+AWAIT_LIMITS_S: Final = {Awaited.ANSWER: 120.0, Awaited.INSTALLATION: 30.0}
+"""A command that has been killed blocks other verified reloads for this long."""
+_UNVERIFIED: Final = (Phase.VERIFYING, Phase.VERIFIED)
+"""The phases that a rollback passes without any verification."""
 _FAILED: Final = (None, Phase.ROLLING_BACK, Phase.ROLLED_BACK, Phase.NOT_APPLIED, Phase.ABANDONED)
 
 
@@ -75,16 +82,24 @@ class _Node(msgspec.Struct, eq=False):
 class Coordinator:
     """One change. ``report`` has its progress, and finally its result."""
 
-    def __init__(self, daemon: Daemon, participant: Participant, by: str, *, all_nodes: bool) -> None:
+    def __init__(self, daemon: Daemon, participant: Participant, by: str, request: VerifiedReload) -> None:
         self.report = Verification(secrets.randbits(48))
         self._daemon = daemon
         self._participant = participant
         self._by = by
-        self._all_nodes = all_nodes
+        self._request = request
+        self._is_rollback = isinstance(request, ClusterRollback)
+        self._all_nodes = request.all_nodes or self._is_rollback
         self._nodes: list[_Node] = []
+        self._refusal = ""
 
-    async def find_nodes(self) -> list[str]:
-        """Return the addresses of the peers. Raise ``ControlError`` unless every node can take part."""
+    def decide(self, refusal: str) -> None:
+        """End the wait for the command. A refusal also aborts a change that is not waiting."""
+        self._refusal = self._refusal or refusal
+        self.report.awaits = None
+
+    async def find_nodes(self) -> list[SharedPeer]:
+        """Return the peers. Raise ``ControlError`` unless every node can take part."""
         snapshot = await self._daemon.snapshot()
         self._nodes = [_Node(snapshot.router_id, "", now())]
         if self._all_nodes:
@@ -94,15 +109,19 @@ class Coordinator:
                 if director.differs_in is None:
                     raise ControlError(f"{director.name} runs an older release: upgrade it, or reload each node separately")
             self._by = truncate(f"{self._by} on {snapshot.router_id}", MAX_TEXT)
-            peers = await self._daemon.find(VrrpComponent).send_to_peers(self._command(ReloadAction.POLL), time.monotonic())
-            for peer in peers:
+            poll = self._command(ReloadAction.POLL)
+            for peer in await self._daemon.find(VrrpComponent).send_to_peers(poll, time.monotonic()):
                 progress = peer.outcome.reload or NodeProgress()
                 self._nodes.append(_Node(peer.name or peer.address, peer.address, now(), progress, peer.outcome.error))
         await self._send(self._nodes[0], ReloadAction.POLL)
         for node in self._nodes:
             if reason := node.error or node.progress.reason:
                 raise ControlError(f"{node.name}: {reason}")
-        return [node.address for node in self._nodes[1:]]
+            if self._is_rollback and not node.progress.supports_options:
+                raise ControlError(f"{node.name} runs an older release: run relevo reload --rollback on each node")
+        equal = {peer.name for peer in snapshot.balancer.directors[1:] if FROM_TEXT.isdisjoint(peer.differs_in or ())}
+        peers = self._nodes[1:]
+        return [SharedPeer(node.address, node.name, node.progress.supports_options, node.name in equal) for node in peers]
 
     async def run(self) -> None:
         try:
@@ -113,8 +132,12 @@ class Coordinator:
             return
         try:
             await self._plan()
+            if self._request.asks and self.report.removals:
+                await self._await_command(Awaited.ANSWER)
             for node in sorted(self._nodes, key=lambda node: node.progress.is_active):
                 await self._apply(node)
+            if self._request.stage:
+                await self._await_command(Awaited.INSTALLATION)
         except ControlError as error:
             await self._abort(str(error))
         else:
@@ -127,14 +150,41 @@ class Coordinator:
             return all(node.failure or node.progress.phase is Phase.PLANNED for node in self._nodes)
 
         await self._repeat(ReloadAction.PLAN, self._nodes, have_planned)
-        self._require_no_failure()
         local, *peers = self._nodes
+        self.report.plan = self._participant.plan
+        removing = (node for node in self._nodes if node.progress.busy_removals)
+        self.report.removals = [escape_line(f"{node.progress.busy_removals} on {node.name}") for node in removing]
+        self._require_no_failure()
         for peer in peers:
             if sections := _new_differences(local.progress, peer.progress):
-                difference = f"the files of {local.name} and {peer.name} differ in {', '.join(sections)}"
-                if sections == [Section.ACCESS]:
-                    raise ControlError(f"{difference}: copy deny_file and allow_file to every node, which --copy does not do")
-                raise ControlError(f"{difference}: make the same change on every node, or use --copy")
+                self.report.nodes_differ = True
+                raise ControlError(self._describe_difference(f"{local.name} and {peer.name}", sections))
+
+    def _describe_difference(self, nodes: str, sections: list[Section]) -> str:
+        difference = f"{nodes} differ in {', '.join(sections)}"
+        if self._is_rollback:
+            return f"the previous configurations of {difference}: run relevo reload --rollback on the nodes that need it"
+        if sections == [Section.ACCESS]:
+            return f"the files of {difference}: copy deny_file and allow_file to every node, which --copy does not do"
+        if self._request.stage:
+            return f"the files of {difference}: make the same change in the files that are not copied"
+        return f"the files of {difference}: make the same change on every node, or use --copy"
+
+    async def _await_command(self, awaited: Awaited) -> None:
+        limit_s = AWAIT_LIMITS_S[awaited]
+        ends = now() + limit_s
+
+        def has_decided() -> bool:
+            self._require_no_failure()
+            if self.report.awaits is not None and now() >= ends:
+                raise ControlError(f"the command has not provided the {awaited} within {limit_s:g} s")
+            return self.report.awaits is None
+
+        self.report.awaits = awaited
+        try:
+            await self._repeat(ReloadAction.POLL, (), has_decided)
+        finally:
+            self.report.awaits = None
 
     async def _apply(self, target: _Node) -> None:
         def are_verified() -> bool:
@@ -151,13 +201,18 @@ class Coordinator:
         if others := [node for node in self._nodes if node.progress.phase is not Phase.CONFIRMED]:
             causes = "; ".join(node.failure or node.name for node in others)
             self._end(VerificationResult.INCOMPLETE, f"the change is not confirmed on {causes}")
-        else:
-            verified = f"verified on {', '.join(node.name for node in self._nodes)}"
-            caveats = (f"on {node.name}, {node.progress.reason}" for node in self._nodes if node.progress.reason)
-            self._end(VerificationResult.APPLIED, "; ".join((verified, *caveats, *self._remaining_differences())))
+            return
+        names = ", ".join(node.name for node in self._nodes)
+        done = f"rolled back on {names}" if self._is_rollback else f"verified on {names}"
+        removals = (f"removed {each}, which had clients" for each in self.report.removals)
+        caveats = (f"on {node.name}, {node.progress.reason}" for node in self._nodes if node.progress.reason)
+        differences = list(self._remaining_differences())
+        self.report.nodes_differ = bool(differences)
+        result = VerificationResult.INCOMPLETE if differences else VerificationResult.APPLIED
+        self._end(result, "; ".join((done, *removals, *caveats, *differences)))
 
     def _remaining_differences(self) -> Iterator[str]:
-        """Describe the differences that existed before. They are no failure, but the operator may expect equal nodes."""
+        """Describe the differences that existed before. They do not prevent a change."""
         local, *peers = self._nodes
         for peer in peers:
             tags = zip(Section, local.progress.sections_after, peer.progress.sections_after, strict=False)
@@ -195,8 +250,9 @@ class Coordinator:
         except ControlError as error:
             node.error = str(error)
             return
-        if progress.phase not in (None, node.progress.phase):
-            detail = pluralise(progress.changes, "change") if progress.phase is Phase.PLANNED else ""
+        is_hidden = self._is_rollback and progress.phase in _UNVERIFIED
+        if progress.phase not in (None, node.progress.phase) and not is_hidden:
+            detail = _describe_plan(node, progress) if progress.phase is Phase.PLANNED else ""
             if progress.reason != node.progress.reason:
                 detail = progress.reason
             self.report.progress.append(escape_line(": ".join(filter(None, (node.name, progress.phase, detail)))))
@@ -204,24 +260,32 @@ class Coordinator:
 
     async def _execute(self, node: _Node, command: ReloadCommand) -> NodeProgress:
         if not node.address:
-            return self._participant.execute(command, all_nodes=self._all_nodes)
+            return self._participant.execute(replace(command, stage=0), all_nodes=self._all_nodes)
         (peer,) = await self._daemon.find(VrrpComponent).send_to_peers(command, time.monotonic(), (node.address,))
         if peer.outcome.reload is None:
             raise ControlError(peer.outcome.error)
         return peer.outcome.reload
 
     def _command(self, action: ReloadAction) -> ReloadCommand:
-        return ReloadCommand(self.report.change, action, self._by)
+        return ReloadCommand(self.report.change, action, self._by, self._request.stage, self._request.force, self._is_rollback)
 
     def _require_no_failure(self) -> None:
         if self._daemon.stopping:
             raise ControlError("the daemon is stopping")
+        if self._refusal:
+            raise ControlError(self._refusal)
         for node in self._nodes:
             if node.failure:
                 raise ControlError(node.failure)
 
     def _end(self, result: VerificationResult, reason: str) -> None:
         self.report.result, self.report.reason = result, escape_line(reason)
+
+
+def _describe_plan(node: _Node, progress: NodeProgress) -> str:
+    """The command prints the whole plan of this node. A peer that has missed a change has another one."""
+    changes = pluralise(progress.changes, "change")
+    return f"{changes} in {progress.summary}" if node.address and progress.summary else changes
 
 
 def _new_differences(ours: NodeProgress, theirs: NodeProgress) -> list[Section]:

@@ -2,25 +2,38 @@
 
 The file is read once, so the configuration that is applied is the one that was planned. From then until its confirmation, it is
 recorded as unconfirmed on disk, so a daemon that restarts in any phase uses the previous configuration.
+
+With ``--copy``, a peer reads staged files. They replace its own only between the verification and the confirmation.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from typing import Final
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import ClassVar, Final
 
 from msgspec.structs import replace
 
+from relevo.api.schema import ReloadPlan
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.cluster.keys import ClusterKeys
 from relevo.daemon.cluster.publish_digests import DigestPublisher, access_digest
 from relevo.daemon.component import Daemon
 from relevo.daemon.config.file_changes import content_digests
-from relevo.daemon.config.load_protocol import LoadResult
-from relevo.daemon.config.validate_candidate import unintended_removal
-from relevo.daemon.verified_reload.script_trials import failed_scripts
+from relevo.daemon.config.load_protocol import LoadResult, StagedFiles
+from relevo.daemon.config.rollback_store import Unconfirmed, source_digests
+from relevo.daemon.config.validate_candidate import load_async
+from relevo.daemon.verified_reload.planning import (
+    changed_blocks,
+    list_failures,
+    other_procedure,
+    read_usable,
+    removed_busy_services,
+    require_passed_trials,
+    require_valid_file,
+)
 from relevo.daemon.verified_reload.verdict import PhaseResult, ReloadWatch, is_settling, receives_clients
 from relevo.errors import ControlError, RelevoError
 from relevo.fsm.reload_phases import FINAL, Symbol, VerifiedReloadMachine
@@ -34,8 +47,7 @@ from relevo.node.balancer.inputs import RunChangedChecks
 from relevo.node.vrrp.section_digests import SectionDigests, configuration_digests
 from relevo.non_utf8 import escape_line
 from relevo.observe.event_history import EventKind, EventState
-from relevo.observe.plan_text import MORE
-from relevo.observe.reload_impact.rolling import advert_obstacle, channel_obstacle
+from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
 
 POLL_S: Final = 0.2
@@ -47,28 +59,17 @@ def now() -> float:
     return asyncio.get_running_loop().time()
 
 
-async def read_usable(daemon: Daemon) -> LoadResult:
-    """Read the daemon's file. Raise ``ControlError`` if no reload could apply it."""
-    candidate = await daemon.read_candidate(daemon.options.file)
-    if candidate.error:
-        raise ControlError(candidate.error)
-    return candidate
-
-
-def other_procedure(daemon: Daemon, new: Configuration, *, all_nodes: bool) -> str:
-    """Return why a change cannot be verified, and how to apply it; empty if it can be verified."""
-    previous = daemon.configuration
-    if previous.directors.addresses and (obstacle := advert_obstacle(previous, new)):
-        return obstacle
-    return channel_obstacle(previous, new, daemon.rollback_store.changed_references()) if all_nodes else ""
-
-
 class Participant:
     """Takes part in one change at a time."""
 
     def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
         self._change: _Change | None = None
+
+    @property
+    def plan(self) -> ReloadPlan | None:
+        """The plan of the latest change."""
+        return None if self._change is None else self._change.plan
 
     def execute(self, command: ReloadCommand, *, all_nodes: bool = True) -> NodeProgress:
         change = self._change
@@ -79,15 +80,20 @@ class Participant:
         if self._daemon.starting or self._daemon.stopping:
             return NodeProgress(reason="the daemon is starting or stopping")
         if command.action is not ReloadAction.PLAN:
-            return NodeProgress()
-        self._change = _Change(self._daemon, command, all_nodes=all_nodes)
+            return NodeProgress(supports_options=True)
+        kind = _Rollback if command.rollback else _Change
+        self._change = kind(self._daemon, command, all_nodes=all_nodes)
         return self._change.execute(command.action)
 
 
 class _Change:
+    _ACTION: ClassVar[str] = "reload --all-nodes"
+
     def __init__(self, daemon: Daemon, command: ReloadCommand, *, all_nodes: bool) -> None:
         self.number, self.by = command.change, escape_line(command.by)
+        self.plan: ReloadPlan | None = None
         self._daemon = daemon
+        self._command = command
         self._all_nodes = all_nodes
         self._machine = VerifiedReloadMachine(now())
         self._progress = NodeProgress()
@@ -96,7 +102,10 @@ class _Change:
         self._referenced: dict[str, str] = {}
         self._changes_access = False
         self._watch: ReloadWatch | None = None
+        self._accepted_failures = ""
         self._caveat = ""
+        self._earlier_record: Unconfirmed | None = None
+        self._recorded_texts: dict[str, str] = {}
         self._is_recorded = self._is_applied = self.is_finished = False
         self._has_command = asyncio.Event()
         daemon.start_task(self._run(), "verified reload")
@@ -117,7 +126,8 @@ class _Change:
         if machine.phase in FINAL:
             self._finish()  # the result is stored before it is reported
         has_passed = machine.phase in (Phase.VERIFIED, Phase.CONFIRMED)
-        return replace(self._progress, phase=machine.phase, reason=self._caveat if has_passed else "; ".join(machine.reasons))
+        reasons = filter(None, (self._accepted_failures, self._caveat)) if has_passed else machine.reasons
+        return replace(self._progress, phase=machine.phase, reason="; ".join(reasons))
 
     async def _run(self) -> None:
         machine = self._machine
@@ -151,33 +161,40 @@ class _Change:
         return PhaseResult(Symbol.PASSED)
 
     async def _plan(self) -> None:
-        daemon = self._daemon
+        daemon, stage = self._daemon, self._command.stage
         while not self.is_finished and is_settling(await daemon.snapshot(age_s=1.0)):
             await asyncio.sleep(POLL_S)
         async with daemon.reload_lock:
             self._plain_reloads = daemon.plain_reloads
-            candidate = self._candidate = await read_usable(daemon)
+            candidate = self._candidate = await read_usable(daemon, StagedFiles(daemon.options.file, stage))
             if self.is_finished:
                 return
             self._referenced = content_digests(candidate.configuration)
+            self._earlier_record = daemon.rollback_store.unconfirmed
+            self._recorded_texts = source_digests(candidate.texts)
             self._is_recorded = True
-            daemon.rollback_store.record_unconfirmed(candidate.texts, candidate.configuration)
-        if procedure := other_procedure(daemon, candidate.configuration, all_nodes=self._all_nodes):
+            daemon.rollback_store.record_unconfirmed(candidate.texts, candidate.configuration, is_staged=bool(stage))
+        new = candidate.configuration
+        if procedure := await other_procedure(daemon, new, all_nodes=self._all_nodes):
             raise ControlError(procedure)
-        if candidate.ignored_errors and not daemon.ignored_errors:
-            raise ControlError(candidate.ignored_errors)
-        if removal := await unintended_removal(candidate, daemon.rollback_store, daemon.options):
-            raise ControlError(removal)
+        await require_valid_file(daemon, candidate)
         plan = await daemon.plan_candidate(candidate, {}, run_checks=True)
-        rejections = [line for line in plan.rejections if line not in plan.existing_problems]
         snapshot = await daemon.snapshot(age_s=1.0)
-        scripts = await failed_scripts(daemon.configuration, candidate.configuration, snapshot)
-        _require_none(plan.problems, rejections, plan.outages, plan.failed_trials, scripts)
+        self._publish(plan, new, {}, snapshot)
+        if accepted := await require_passed_trials(daemon, new, plan, snapshot, force=self._command.force):
+            self._accepted_failures = f"--force has accepted that {accepted}"
         self._changes_access = any(each.reason.kind == ReasonKind.CHANGES_ACCESS for each in plan.consequences or ())
-        self._progress = NodeProgress(changes=len(plan.changes), is_active=receives_clients(snapshot))
+
+    def _publish(self, plan: ReloadPlan, new: Configuration, lists: Mapping[str, str], snapshot: Snapshot) -> None:
+        """Put the plan into the responses to the coordinator. ``lists`` are the copies that would replace the prefix lists."""
+        self.plan = plan
+        is_active = receives_clients(snapshot)
+        removals = ", ".join(removed_busy_services(snapshot, new)) if is_active else ""
+        summary = changed_blocks(plan)
+        self._progress = NodeProgress(changes=len(plan.changes), is_active=is_active, summary=summary, busy_removals=removals)
         if self._all_nodes:
-            before = self._section_tags(daemon.configuration, daemon.find(DigestPublisher).access_digest)
-            after = self._section_tags(candidate.configuration, access_digest(candidate.configuration))
+            before = self._section_tags(self._daemon.configuration, self._daemon.find(DigestPublisher).access_digest)
+            after = self._section_tags(new, access_digest(new, lists))
             self._progress = replace(self._progress, sections_before=before, sections_after=after)
 
     def _section_tags(self, configuration: Configuration, access: bytes) -> tuple[int, ...]:
@@ -199,6 +216,8 @@ class _Change:
         _require_none(reloaded.problems)
         daemon.find(BalancerComponent).send(RunChangedChecks())
         self._watch = ReloadWatch(before, previous, daemon.configuration, now(), changes_access=self._changes_access)
+        if self._accepted_failures:
+            self._watch.accept_failed_trials()
 
     async def _observe(self) -> PhaseResult:
         """Judge the next snapshot. A command that changes the phase ends the wait."""
@@ -235,24 +254,83 @@ class _Change:
         self.is_finished = True
         daemon, phase = self._daemon, self._machine.phase
         if phase is Phase.CONFIRMED:
-            daemon.rollback_store.confirm()
+            if self._is_recorded:
+                daemon.rollback_store.confirm()
             state, text = EventState.DONE, self.by
         else:
             reason = "; ".join(self._machine.reasons) or "the change did not succeed on all nodes"
             state = EventState.REFUSED if phase is Phase.NOT_APPLIED else EventState.FAILED
             text = f"{self.by}: {phase}: {reason}"
             if self._is_recorded and not self._detect_other_reload():
-                daemon.rollback_store.reject(reason)
-                daemon.report_rejected_file()
-        action = "reload --all-nodes" if self._all_nodes else "reload --verify"
+                self._reject(reason)
+        action = self._ACTION if self._all_nodes else "reload --verify"
         daemon.log(f"request: {action}: {state}, by {text}", Severity.NOTICE)
         daemon.history_store.add(EventKind.REQUEST, action, state, text)
 
+    def _reject(self, reason: str) -> None:
+        self._daemon.rollback_store.reject(reason)
+        if self._command.stage:
+            self._daemon.start_task(self._report_if_installed(), "rejected stage")
+        else:
+            self._daemon.report_rejected_file()
+
+    async def _report_if_installed(self) -> None:
+        """A rejected text is a problem only if it is in this node's files. Usually it has only been staged."""
+        daemon, store = self._daemon, self._daemon.rollback_store
+        async with daemon.reload_lock:
+            if store.unconfirmed is None or store.unconfirmed.texts != self._recorded_texts:  # another reload has followed
+                return
+            live = await load_async(daemon.options.file, daemon.options, check_host=False)
+            if source_digests(live.texts) != self._recorded_texts:
+                store.withdraw(self._earlier_record)
+            daemon.report_rejected_file()
+
+
+class _Rollback(_Change):
+    """Returns to the previous configuration. Clients may be failing, so it has no trials and no verification."""
+
+    _ACTION = "reload --all-nodes --rollback"
+
+    async def _plan(self) -> None:
+        daemon = self._daemon
+        async with daemon.reload_lock:
+            self._plain_reloads = daemon.plain_reloads
+            previous = daemon.rollback_store.previous()
+            candidate = await read_usable(daemon, previous.texts)
+        if procedure := await other_procedure(daemon, candidate.configuration, all_nodes=True):
+            raise ControlError(procedure)
+        plan = await daemon.plan_candidate(candidate, previous.lists, run_checks=False)
+        self._publish(plan, candidate.configuration, previous.lists, await daemon.snapshot(age_s=1.0))
+
+    async def _apply(self) -> None:
+        daemon = self._daemon
+        async with daemon.reload_lock:
+            live = await load_async(daemon.options.file, daemon.options, check_host=False)
+            if self._detect_other_reload():
+                return
+            # The rollback then marks the file as rejected, so that a restart does not load it. A full disk must not prevent it.
+            with contextlib.suppress(ControlError):
+                daemon.rollback_store.record_unconfirmed(live.texts, live.configuration)
+            self._is_applied = True
+        reloaded = await daemon.reload(previous=True)
+        if isinstance(reloaded, str):
+            self._is_applied = False
+            raise ControlError(reloaded)
+        _require_none(reloaded.problems)
+
+    async def _observe(self) -> PhaseResult:
+        await super()._observe()  # without a watch, it only waits
+        return PhaseResult(Symbol.PASSED if self._is_applied else Symbol.PENDING)
+
+    async def _roll_back(self) -> None:
+        if self._is_applied:
+            raise ControlError("this node already has the previous configuration")
+
+    def _detect_other_reload(self) -> bool:
+        """The rollback itself is a plain reload."""
+        return not self._is_applied and super()._detect_other_reload()
+
 
 def _require_none(*groups: Sequence[str]) -> None:
-    """Raise ``ControlError`` with the first failure of each group, if there is any."""
-    listed = [failures[0] for failures in groups if failures]
-    if omitted := sum(map(len, groups)) - len(listed):
-        listed.append(MORE.format(omitted))
-    if listed:
-        raise ControlError("; ".join(listed))
+    if failures := list_failures(*groups):
+        raise ControlError(failures)

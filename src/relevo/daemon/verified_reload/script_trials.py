@@ -7,11 +7,11 @@ may be meant to fail on some nodes, so it only needs to be able to start.
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from typing import Final, NamedTuple
 
 from relevo.errors import HostError
 from relevo.host.processes.run_command import Outcome, run_command
-from relevo.host.processes.script_security import prepare, start_error
+from relevo.host.processes.script_security import Command, prepare, start_error
 from relevo.model import Configuration, GlobalDefs, TrackerKind, VrrpScript
 from relevo.observe.snapshot import Snapshot
 
@@ -20,19 +20,30 @@ MAX_WAIT_S: Final = 6.0
 STARTS_AT_ONCE: Final = 4
 
 
-async def failed_scripts(previous: Configuration, new: Configuration, before: Snapshot) -> list[str]:
-    """Describe each changed script that cannot run, or that has succeeded so far and now fails."""
+class ScriptFailures(NamedTuple):
+    unusable: list[str]
+    failing: list[str]
+    """The scripts that have succeeded so far."""
+
+
+async def try_scripts(previous: Configuration, new: Configuration, before: Snapshot) -> ScriptFailures:
     old_commands = {script.name: script.script for script in previous.trackers.scripts}
     lines = [line for instance in new.vrrp_instances for line in instance.tracked if line.kind is TrackerKind.SCRIPT]
     tracked = {line.name for line in lines}
     must_succeed = _succeeding_scripts(before) - {line.name for line in lines if line.reverse}
     starting = asyncio.Semaphore(STARTS_AT_ONCE)
-    trials = [
-        _try(script, new.global_defs, starting, must_succeed=script.name in must_succeed)
-        for script in new.trackers.scripts
-        if script.name in tracked and script.script != old_commands.get(script.name)
-    ]
-    return [failure for failure in await asyncio.gather(*trials) if failure]
+    unusable, trials = [], []
+    for script in new.trackers.scripts:
+        if script.name not in tracked or script.script == old_commands.get(script.name):
+            continue
+        try:
+            command = _command_of(script, new.global_defs)
+        except HostError as error:
+            unusable.append(f"vrrp_script {script.name} cannot run: {error}; install it on every node first")
+            continue
+        if script.name in must_succeed:
+            trials.append(_run(script, command, starting))
+    return ScriptFailures(unusable, [failure for failure in await asyncio.gather(*trials) if failure])
 
 
 def _succeeding_scripts(snapshot: Snapshot) -> set[str]:
@@ -40,15 +51,14 @@ def _succeeding_scripts(snapshot: Snapshot) -> set[str]:
     return {tracker.name for tracker in trackers if tracker.kind == TrackerKind.SCRIPT and tracker.value}
 
 
-async def _try(script: VrrpScript, defaults: GlobalDefs, starting: asyncio.Semaphore, *, must_succeed: bool) -> str:
-    try:
-        command = prepare(script.script, defaults)
-    except HostError as error:
-        return f"vrrp_script {script.name} cannot run: {error}"
+def _command_of(script: VrrpScript, defaults: GlobalDefs) -> Command:
+    command = prepare(script.script, defaults)
     if problem := start_error(command):
-        return f"vrrp_script {script.name} cannot run: {problem}"
-    if not must_succeed:
-        return ""
+        raise HostError(problem)
+    return command
+
+
+async def _run(script: VrrpScript, command: Command, starting: asyncio.Semaphore) -> str:
     timeout_s = min(script.timeout_s, MAX_WAIT_S)
     result = await run_command(command.argv, timeout_s=timeout_s, identity=command.identity, file=command.file, starting=starting)
     has_no_result = result.outcome is Outcome.TIMED_OUT and timeout_s < script.timeout_s

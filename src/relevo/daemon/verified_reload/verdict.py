@@ -95,6 +95,11 @@ class ReloadWatch:
         self._applied_at = self._decided_at = now
         self._active_since = now if receives_clients(before) else None
 
+    def accept_failed_trials(self) -> None:
+        """Judge only the services, the clients and the instances, because the operator expects a changed check to fail."""
+        self._changed = []
+        self._earlier_values = {}
+
     def judge(self, snapshot: Snapshot, now: float) -> PhaseResult:
         findings = list(self._findings(snapshot, now))
         for finding in findings:

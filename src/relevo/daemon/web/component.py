@@ -51,8 +51,8 @@ def rejection_reason(request: Request, web: Web | None) -> str:
         return "this request is not allowed through the web process"
     if changes and not may_change:
         return "changes are disabled: the web block has no write_token"
-    if isinstance(request, schema.VerifiedReload) and request.all_nodes:
-        return "only this node can be reloaded through the web process"
+    if isinstance(request, schema.VerifiedReload) and request != schema.VerifiedReload(wait=request.wait, by=request.by):
+        return "only this node can be reloaded through the web process, and only without options"
     if isinstance(request, schema.Plan) and (request.file or request.former):
         return "only the daemon's own configuration file can be planned through the web process"
     if isinstance(request, schema.Plan) and request.run_checks and not may_change:  # that sends packets to servers

@@ -14,6 +14,7 @@ from typing import Final
 
 from relevo.errors import ConfigurationError
 from relevo.host.files.configuration_file import MAX_CONFIGURATION, read_configuration
+from relevo.host.files.staged_files import LIVE_FILES, Stage
 from relevo.model.included_file import Included
 from relevo.non_utf8 import encode_lossless
 
@@ -28,7 +29,7 @@ _FNM_PERIOD: Final = 4
 """A flag of fnmatch(3): as in a shell, a wildcard does not match the dot of a hidden file."""
 
 
-def read_included(pattern: str, including: str) -> list[Included]:
+def read_included(pattern: str, including: str, stage: Stage = LIVE_FILES) -> list[Included]:
     """Return the files that match ``pattern``, with their texts or errors. ``including`` is the file with the ``include``.
 
     An alternative without a match is returned as missing. An include beyond the limits is returned as a single error.
@@ -36,7 +37,7 @@ def read_included(pattern: str, including: str) -> list[Included]:
     directory = os.path.dirname(os.path.abspath(including))
     files: list[Included] = []
     size = 0
-    glob = _LimitedGlob()
+    glob = _LimitedGlob(stage)
     try:
         for alternative in _expand_braces(pattern):
             path = os.fsdecode(encode_lossless(alternative))
@@ -46,7 +47,7 @@ def read_included(pattern: str, including: str) -> list[Included]:
             if not matches:
                 files.append(Included(_missing_path(directory, path), error="no file matches", missing=True))
             for match in sorted(matches):
-                files.append(_read_file(match))
+                files.append(_read_file(match, stage.source_of(match)))
                 size += len(files[-1].text)
                 if size > MAX_CONFIGURATION:
                     raise ConfigurationError(f"the included files total more than {MAX_CONFIGURATION} characters")
@@ -62,13 +63,13 @@ def _missing_path(directory: str, pattern: str) -> str:
     return parent if is_parent_missing else os.path.join(directory, pattern)
 
 
-def _read_file(path: str) -> Included:
+def _read_file(path: str, source: str) -> Included:
     """Read one file. As in keepalived, it must be a regular file that is not executable."""
     try:
-        mode = os.stat(path).st_mode
+        mode = os.stat(source).st_mode
         if stat.S_ISREG(mode) and mode & (stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH):
             return Included(path, error="executable files cannot be included (use chmod -x)")
-        return Included(path, read_configuration(path))
+        return Included(path, read_configuration(source))
     except OSError as error:
         return Included(path, error=error.strerror or str(error))
     except ConfigurationError as error:
@@ -94,7 +95,8 @@ def _expand_braces(pattern: str) -> list[str]:
 class _LimitedGlob:
     """glob(3) with a limit: it raises ``ConfigurationError`` after ``MAX_SCANNED_ENTRIES`` directory entries."""
 
-    def __init__(self) -> None:
+    def __init__(self, stage: Stage) -> None:
+        self._stage = stage
         self._scanned = 0
 
     def matches(self, directory: str, pattern: str) -> list[str]:
@@ -105,13 +107,13 @@ class _LimitedGlob:
                 paths = [os.path.join(path, part) for path in paths]
             else:
                 paths = [os.path.join(path, name) for path in paths for name in self._names(path, part)]
-        return list(filter(os.path.lexists, paths))
+        return list(filter(self._stage.has, paths))
 
     def _names(self, directory: str, pattern: str) -> list[str]:
         import ctypes  # imported lazily for fast startup: few configurations have a wildcard
 
         try:
-            names = os.listdir(directory)
+            names = self._stage.with_new_names(os.listdir(directory))
         except OSError:
             return []
         self._scanned += len(names)

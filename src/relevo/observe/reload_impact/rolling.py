@@ -20,12 +20,23 @@ def advert_obstacle(previous: Configuration, new: Configuration) -> str:
     return ""
 
 
-def channel_obstacle(previous: Configuration, new: Configuration, changed_files: Collection[str]) -> str:
+def channel_obstacle(
+    previous: Configuration, new: Configuration, changed_files: Collection[str], *, nodes_share_keys: bool
+) -> str:
     """Return why the commands that confirm or abort a change might not arrive after it, or an empty string."""
     if set(previous.directors.addresses) != set(new.directors.addresses):
         return "directors cannot change with --all-nodes: run relevo reload --verify on each node, the backups first"
-    if previous.directors.key_file != new.directors.key_file or new.directors.key_file in changed_files:
-        return "directors_key cannot change with --all-nodes: rotate it with secondary_key, and run relevo reload on each node"
+    old_file, new_file = previous.directors.key_file, new.directors.key_file
+    if old_file == new_file and new_file not in changed_files:
+        return ""
+    # Nodes that sign with different keys hear each other only if both accept both keys.
+    exchanges_keys = (old_file, new_file) == (new.global_defs.secondary_key_file, previous.global_defs.secondary_key_file)
+    if not exchanges_keys or old_file in changed_files or new_file in changed_files:
+        return (
+            "directors_key can only be exchanged with secondary_key: first load the new key as secondary_key, from its own file"
+        )
+    if not nodes_share_keys:
+        return "directors_key cannot change while the nodes have different keys: copy the key files, and reload all nodes first"
     return ""
 
 

@@ -23,7 +23,7 @@ MAX_OPERATION: Final = MAX_HELLO - 100
 """Maximum size of an encoded operation in bytes. The tag and the other fields of a ``Command`` need less than 100,
 as long as the counters have at most 32 bits."""
 MAX_TEXT: Final = 240
-"""Maximum size in bytes of each of the five texts in a response."""
+"""Maximum size in bytes of each text in a response, which has at most five."""
 _MARKER: Final = b"\xc1"
 
 S = TypeVar("S", bound=msgspec.Struct)

@@ -10,9 +10,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from relevo.daemon.config.load_protocol import LoadResult, SourceFiles
+from relevo.daemon.config.load_protocol import LoadResult, SourceFile, SourceFiles
 from relevo.daemon.config.reader_process import load_in_child
-from relevo.daemon.config.rollback_store import RollbackStore
+from relevo.daemon.config.rollback_store import RollbackStore, source_digests, text_digest
 from relevo.daemon.config.validate_candidate import load_async
 from relevo.daemon.options import Options
 from relevo.daemon.state_store import StateStore
@@ -158,3 +158,28 @@ def test_error_states_why_the_previous_configuration_is_lost(tmp_path, content, 
         os.link(index, f"{index}.stale")  # the marker has the modification time of the file
     with pytest.raises(ControlError, match=cause):
         RollbackStore(StateStore(tmp_path, tmp_path, Mock())).previous()
+
+
+def test_history_has_every_text_of_this_node_but_no_rejected_stage(tmp_path):
+    node = Node(tmp_path)
+    loaded = [node.use(name) for name in "abcd"]
+    include = str(tmp_path / "d/a.conf")
+    assert open_store(tmp_path).history().texts[include] == [source_digests(each.texts)[include] for each in loaded]
+    staged = SourceFiles([SourceFile(include, "staged")])
+    node.store.record_unconfirmed(staged, loaded[0].configuration, is_staged=True)
+    node.store.store(staged, loaded[0].configuration, is_confirmed=False)
+    assert text_digest("staged") not in node.store.history().texts[include]
+    node.store.confirm()
+    assert text_digest("staged") in node.store.history().texts[include]
+
+
+def test_configuration_stays_shared_across_a_restart_until_its_settings_change(tmp_path):
+    node = Node(tmp_path)
+    node.use("a")
+    assert not node.store.was_shared
+    node.store.mark_as_shared()
+    node.store = open_store(tmp_path)
+    node.use("a", "another comment")
+    assert node.store.was_shared
+    node.use("b")
+    assert not node.store.was_shared

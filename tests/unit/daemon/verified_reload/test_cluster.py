@@ -2,7 +2,7 @@
 
 import asyncio
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -12,7 +12,7 @@ from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.balancer.ipc_messages import RunChangedChecks
 from relevo.daemon.cluster.keys import ClusterKeys
 from relevo.daemon.cluster.publish_digests import DigestPublisher, access_digest
-from relevo.daemon.config.load_protocol import LoadResult
+from relevo.daemon.config.load_protocol import LoadResult, SourceFile, SourceFiles
 from relevo.daemon.verified_reload import coordinator, participant
 from relevo.daemon.verified_reload.component import VerifiedReloads
 from relevo.daemon.verified_reload.coordinator import Coordinator
@@ -21,12 +21,16 @@ from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.host.files.secret_files import Key
 from relevo.model import Configuration, GlobalDefs
 from relevo.model.cluster_commands import NodeProgress, Outcome, PeerOutcome, Phase, ReloadAction, ReloadCommand
+from relevo.model.compared_settings import Section
 from relevo.model.configuration import Directors
 from relevo.wire.cluster import cluster_command, hello
+from tests.unit.observe.reloads import edited
 from tests.unit.observe.snapshots import DOWN, PEER, node, router, server, service
 from tests.unit.virtual_time import elapsed_s, on_virtual_clock
 
-OLD, NEW = Configuration(), Configuration(global_defs=GlobalDefs(mh_table_size=251))
+OLD = Configuration(virtual_servers=edited().virtual_servers)
+NEW = replace(OLD, global_defs=GlobalDefs(mh_table_size=251))
+EMPTY = Configuration()
 OTHER_NODES = Configuration(global_defs=GlobalDefs(directors=Directors(("192.0.2.9",))))
 
 
@@ -73,11 +77,12 @@ class Node:
             service(server(1, **health)), balancer={"directors": peers}, router_id=self.name, cluster_commands=True, **role
         )
 
-    async def read_candidate(self, _):
+    async def read_candidate(self, source):
+        self.source = source
         return self.candidate
 
     async def plan_candidate(self, *_, run_checks):
-        assert run_checks
+        self.has_run_checks = run_checks
         return self.plan
 
     async def apply_unconfirmed(self, candidate):
@@ -98,10 +103,22 @@ class Node:
         self.on_command(command)
         return Outcome("unreachable") if self.is_cut_off else Outcome(reload=self.participant.execute(command))
 
-    async def reload(self):
-        leader = Coordinator(self, self.participant, "anna", all_nodes=True)
-        await leader.run()
-        return leader.report.describe()
+    async def reload(self, *, previous=False, kind=schema.VerifiedReload, **options):
+        """Lead a change or, with ``previous``, do the daemon's own rollback."""
+        if previous:
+            self.plain_reloads += 1
+            return await self.restore_fallback(None)
+        self.leader = Coordinator(self, self.participant, "anna", kind(all_nodes=True, **options))
+        await self.leader.run()
+        return self.leader.report.describe()
+
+    async def decide(self, awaited, refusal=""):
+        """Act as the command, and return the nodes that had applied something meanwhile."""
+        await asyncio.sleep(1)
+        while self.leader.report.awaits is not awaited:
+            await asyncio.sleep(1)
+        self.leader.decide(refusal)
+        return "".join(each.name for each in self.nodes if each.applied)
 
 
 def cluster():
@@ -119,6 +136,7 @@ async def test_backups_are_verified_before_the_master_and_a_second_change_follow
     a, b, c = nodes = cluster()
     assert (await a.reload(), changed(nodes)) == ("Applied: verified on a, b, c", "abc")
     assert b.applied[0] + 4 <= c.applied[0] + 2 <= a.applied[0] <= elapsed_s() - 8
+    assert all(each.has_run_checks for each in nodes)
     assert [each.balancer_messages for each in nodes] == [[RunChangedChecks()]] * 3
     assert await b.reload() == "Applied: verified on b, a, c"
     assert [(each.rollback_store.confirm.call_count, each.rollback_store.reject.called) for each in nodes] == [(2, False)] * 3
@@ -215,12 +233,12 @@ async def test_two_operators_at_once_do_not_mix_their_changes():
 
 
 @on_virtual_clock
-async def test_existing_difference_and_existing_errors_are_accepted():
+async def test_existing_difference_and_existing_errors_prevent_no_change_but_the_result_is_incomplete():
     a, b, _ = cluster()
     b.configuration, b.ignored_errors = OLD, "typo"
     b.candidate = LoadResult(OLD, ignored_errors="typo")
     a.configuration = NEW
-    assert await a.reload() == "Applied: verified on a, b, c; a and b still differ in global_defs"
+    assert await a.reload() == "Incomplete: verified on a, b, c; a and b still differ in global_defs"
 
 
 @on_virtual_clock
@@ -245,11 +263,13 @@ async def test_repeated_commands_have_no_effect():
     await a.reload()
     commands.append(replace(commands[0], action=ReloadAction.ABORT))
     assert {b.participant.execute(command).phase for command in commands} == {Phase.CONFIRMED}
-    assert b.participant.execute(ReloadCommand(1, ReloadAction.APPLY)) == NodeProgress()
+    assert b.participant.execute(ReloadCommand(1, ReloadAction.APPLY)) == NodeProgress(supports_options=True)
 
 
 def test_response_with_a_long_reason_fits_in_a_datagram():
-    response = cluster_command.CommandResponse(1, 1, Outcome(reload=NodeProgress(reason="x" * 5000)))
+    tags, text = (2**32 - 1,) * len(Section), "x" * 5000
+    progress = NodeProgress(Phase.ROLLING_BACK, text, 2**31, True, tags, tags, True, text, text)
+    response = cluster_command.CommandResponse(1, 1, Outcome(reload=progress))
     assert len(cluster_command.encode(response, b"k", "192.0.2.1", "192.0.2.2")) < hello.MAX_HELLO
 
 
@@ -281,3 +301,74 @@ async def test_result_names_a_service_that_is_no_longer_measured():
     with_clients(a, {OLD: 9, NEW: None})
     caveat = "on a, the success of the clients of [192.0.2.80]:tcp:80 is no longer measured"
     assert await b.reload() == f"Applied: verified on b, a, c; {caveat}"
+
+
+@on_virtual_clock
+async def test_force_accepts_a_failed_trial_but_no_outage():
+    a, _, c = cluster()
+    c.plan = schema.ReloadPlan(failed_trials=["x fails"])
+    assert await a.reload() == "Refused: c: x fails; fix that, or accept it with --force"
+    assert await a.reload(force=True) == "Applied: verified on a, b, c; on c, --force has accepted that x fails"
+    c.plan = schema.ReloadPlan(outages=["y stops"])
+    assert await a.reload(force=True) == "Refused: c: y stops; if that is intended, use a plain reload"
+
+
+@pytest.mark.parametrize(
+    ("refusal", "result"),
+    [("", "Applied: verified on b, a, c; removed [192.0.2.80]:tcp:80 on a, which had clients"), ("no", "Refused: no")],
+)
+@on_virtual_clock
+async def test_nothing_is_applied_before_the_answer_about_a_service_with_clients(refusal, result):
+    a, b, _ = nodes = cluster()
+    for each in nodes:
+        each.candidate = LoadResult(EMPTY)
+    with_clients(a, {OLD: 9, EMPTY: 9})
+    assert await asyncio.gather(b.reload(asks=True), b.decide(schema.Awaited.ANSWER, refusal)) == [result, ""]
+
+
+@pytest.fixture
+def live_file(monkeypatch):
+    """Return the files that every node has on its disk. The candidates have none."""
+    texts = SourceFiles([SourceFile("file", "old")])
+    monkeypatch.setattr(participant, "load_async", AsyncMock(return_value=LoadResult(texts=texts)))
+    return texts.files
+
+
+@on_virtual_clock
+async def test_only_the_peers_read_staged_files_and_all_are_confirmed_after_their_installation():
+    a, _, _ = nodes = cluster()
+    results = await asyncio.gather(a.reload(stage=5), a.decide(schema.Awaited.INSTALLATION))
+    assert results == ["Applied: verified on a, b, c", "abc"]
+    assert [each.source.stage for each in nodes] == [0, 5, 5]
+
+
+@pytest.mark.parametrize("is_installed", [False, True])
+@on_virtual_clock
+async def test_killed_command_causes_a_rollback_and_only_an_installed_file_stays_rejected(live_file, is_installed):
+    a, b, _ = nodes = cluster()
+    b.rollback_store.unconfirmed.texts = {}
+    if is_installed:
+        live_file.clear()
+    assert await a.reload(stage=5) == "Rolled back: the command has not provided the installation within 30 s"
+    assert (changed(nodes), b.rollback_store.withdraw.called) == ("", not is_installed)
+
+
+@pytest.mark.usefixtures("live_file")
+@on_virtual_clock
+async def test_rollback_of_all_nodes_needs_equal_previous_configurations_and_has_no_trials():
+    a, _, c = nodes = cluster()
+    for each in nodes:
+        each.configuration, each.candidate = NEW, LoadResult(OLD)
+        each.rollback_store.previous.return_value.lists = {}
+    c.candidate = LoadResult(NEW)
+    assert (await a.reload(kind=schema.ClusterRollback)).startswith("Refused: the previous configurations of a and c differ")
+    c.candidate = LoadResult(OLD)
+    assert (await a.reload(kind=schema.ClusterRollback), changed(nodes)) == ("Applied: rolled back on a, b, c", "")
+    assert [(each.has_run_checks, each.rollback_store.confirm.called) for each in nodes] == [(False, False)] * 3
+
+
+@on_virtual_clock
+async def test_rollback_is_not_sent_to_a_node_that_would_reload_its_file():
+    a, _, c = cluster()
+    c.participant.execute = lambda _: NodeProgress()
+    assert (await a.reload(kind=schema.ClusterRollback)).startswith("Refused: c runs an older release")

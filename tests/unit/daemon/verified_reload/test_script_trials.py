@@ -29,10 +29,11 @@ def before(value):
     ],
 )
 async def test_only_a_script_that_the_change_breaks_is_named(previous, value, new, expected):
-    failures = await script_trials.failed_scripts(previous, new, before(value))
+    unusable, failing = await script_trials.try_scripts(previous, new, before(value))
+    failures = unusable + failing
     assert [expected in failure for failure in failures] == [True] * bool(expected), failures
 
 
 async def test_script_that_outlasts_the_trial_is_no_failure(monkeypatch):
     monkeypatch.setattr(script_trials, "MAX_WAIT_S", 0.05)
-    assert await script_trials.failed_scripts(WORKING, with_script("/bin/sleep 9", settings="timeout 30"), before(1)) == []
+    assert await script_trials.try_scripts(WORKING, with_script("/bin/sleep 9", settings="timeout 30"), before(1)) == ([], [])

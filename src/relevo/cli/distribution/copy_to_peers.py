@@ -1,0 +1,176 @@
+"""The steps of ``relevo reload --copy`` on all nodes. The daemons plan, apply and verify the change between two of them.
+
+    prepare   inspect every peer, print what changes there, obtain any consent, and stage the files
+    install   replace the live files, after every node has verified the staged ones
+    restore   undo ``install``, if the change fails after all
+    record    note on every node what was distributed
+
+A peer of 0.3.0 cannot read staged files, so it gets them before the reload.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from relevo.api.schema import SharedFiles, SharedPeer
+from relevo.cli.distribution.node_files import NodeFiles, path_of
+from relevo.cli.distribution.select_files import Action, Record, Selection, record_after, select
+from relevo.cli.distribution.shell import Operator, Shell, ShellError
+from relevo.cli.output import echo
+from relevo.errors import ControlError
+from relevo.host.files.staged_files import Stage
+
+EDIT_HINT: Final = "nothing was changed; merge that edit into this node's file, or discard it with --force"
+MAIN_HINT: Final = "if each node has its own file, merge them into one with @ID lines, or omit --copy"
+
+
+@dataclass
+class _Peer:
+    node: SharedPeer
+    files: NodeFiles
+    record: Record
+    selections: list[Selection]
+    may_have_installed: bool = False
+
+    @property
+    def changes(self) -> list[Selection]:
+        return [each for each in self.selections if each.action in (Action.WRITE, Action.DELETE)]
+
+
+class Distribution(contextlib.ExitStack):
+    """Its end closes the shells, which removes the files that are still staged."""
+
+    def __init__(self, shared: SharedFiles, operator: Operator) -> None:
+        super().__init__()
+        self.stage = Stage(1 + secrets.randbits(48))
+        self._shared = shared
+        self._operator = operator
+        # A file that is no longer included, but still exists, needs no change.
+        self._files = [file for file in shared.files if file.new or not os.path.lexists(path_of(file))]
+        self._peers: list[_Peer] = []
+
+    def prepare(self, confirm: Callable[[str], bool], *, force: bool) -> None:
+        """Raise ``ControlError`` if a file must not or cannot be copied."""
+        for node in self._shared.nodes or [SharedPeer(address, address) for address in self._shared.peers]:
+            with _failure_of(node):
+                self._peers.append(self._inspect(node, force=force))
+        for peer in self._peers:
+            for line in _describe(peer):
+                echo(line, err=True)
+        if not force:
+            for peer in self._peers:
+                _require_consent(peer, confirm)
+        for peer in self._peers:
+            if peer.changes:
+                with _failure_of(peer.node):
+                    peer.files.stage(peer.changes, self.stage)
+        self._install([peer for peer in self._peers if not peer.node.reads_staged_files])
+
+    def install(self) -> None:
+        """Raise ``ControlError`` if that fails on some peer."""
+        self._install([peer for peer in self._peers if peer.node.reads_staged_files])
+
+    def restore(self) -> bool:
+        """Return whether all peers have their previous files."""
+        is_complete = True
+        for peer in (each for each in self._peers if each.may_have_installed):
+            peer.may_have_installed = False
+            try:
+                peer.files.restore(peer.changes, self.stage)
+            except ShellError as error:
+                echo(f"relevo: cannot restore the files of {peer.node.name}: {error}", err=True)
+                is_complete = False
+            else:
+                echo(f"{peer.node.name}: restored its files", err=True)
+        return is_complete
+
+    def record(self) -> None:
+        """A failure is only reported. Without the record, a later command may ask for consent that it would not need."""
+        for peer in self._peers:
+            with _warning_for(peer.node.name):
+                peer.files.write_record(record_after(peer.selections, peer.record))
+        if not self._peers:
+            return
+        with _warning_for("this node"), contextlib.closing(Shell(["sh"])) as shell:
+            local = NodeFiles(shell, self._files[0])
+            # A file that is specific to any peer must be the last selection for its path.
+            selections = sorted((each for peer in self._peers for each in peer.selections), key=_is_specific)
+            local.write_record(record_after(selections, local.read_record()))
+
+    def other_files(self) -> Iterator[str]:
+        """Describe the files that only a peer has. They may be the cause of a difference."""
+        for peer in self._peers:
+            with contextlib.suppress(ShellError):
+                for path in peer.files.list_files(self._shared.include_directories):
+                    if not os.path.lexists(path):
+                        yield f"{peer.node.name}: only that node has {path}"
+
+    def _inspect(self, node: SharedPeer, *, force: bool) -> _Peer:
+        main = self._files[0]
+        shell = self._operator.connect(node.address, os.path.dirname(path_of(main)))
+        self.callback(shell.close)
+        files = NodeFiles(shell, main)
+        record, theirs = files.read_record(), files.read(self._files)
+        if not theirs[0].sha256:
+            raise ShellError(f"it has no {main.path}", hint="use the same path on all nodes")
+        selections = []
+        for file, peer_file in zip(self._files, theirs, strict=True):
+            selection = select(file, peer_file, record, runs_same_settings=node.is_equal)
+            if force and selection.action is Action.UNKNOWN:
+                selection = selection._replace(action=Action.WRITE, loses_edit=bool(peer_file.sha256))
+            selections.append(selection)
+        return _Peer(node, files, record, selections)
+
+    def _install(self, peers: list[_Peer]) -> None:
+        for peer in (each for each in peers if each.changes):
+            peer.may_have_installed = True
+            with _failure_of(peer.node):
+                peer.files.install(peer.changes, self.stage)
+            echo(f"{peer.node.name}: installed its files", err=True)
+
+
+def _describe(peer: _Peer) -> Iterator[str]:
+    name = peer.node.name
+    for file, _, action, loses_edit in peer.selections:
+        if action in (Action.WRITE, Action.DELETE):
+            yield f"{name}: {action.value} {file.path}{', which was edited there' if loses_edit else ''}"
+        elif action is Action.UNKNOWN:
+            yield f"{name}: skip {file.path}, which may be specific to a node; --force copies it"
+        elif action is Action.SPECIFIC and (file.new != file.running or file.path not in peer.record.specific):
+            yield f"{name}: skip {file.path}, which is specific to a node"
+
+
+def _require_consent(peer: _Peer, confirm: Callable[[str], bool]) -> None:
+    for file, _, action, loses_edit in peer.changes:
+        was_shared = file.path in peer.record.shared
+        cause = f"its {file.path} {'was edited there' if was_shared else 'is specific to that node, or was edited there'}"
+        verb = "Overwrite" if action is Action.WRITE else "Delete"
+        if loses_edit and not confirm(f"{peer.node.name}: {cause}. {verb} it?"):
+            hint = f"{EDIT_HINT}; {MAIN_HINT}" if file.is_main and not was_shared else EDIT_HINT
+            raise ControlError(f"cannot copy to {peer.node.name}: {cause}", hint=hint)
+
+
+def _is_specific(selection: Selection) -> bool:
+    return selection.action is Action.SPECIFIC
+
+
+@contextlib.contextmanager
+def _failure_of(node: SharedPeer) -> Iterator[None]:
+    try:
+        yield
+    except (ShellError, OSError) as error:
+        hint = getattr(error, "hint", "") or "fix the cause and repeat the command"
+        raise ControlError(f"cannot copy to {node.name} ({node.address}): {error}", hint=hint) from error
+
+
+@contextlib.contextmanager
+def _warning_for(node: str) -> Iterator[None]:
+    try:
+        yield
+    except ShellError as error:
+        echo(f"relevo: cannot record the distributed files on {node}: {error}", err=True)

@@ -1,0 +1,102 @@
+"""Decides whether this node accepts the configuration of a verified reload. Nothing is applied here.
+
+Each refusal is a ``ControlError`` whose text names the way forward, because a peer passes only that text to the command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from relevo.api.schema import ReloadPlan
+from relevo.daemon.component import Daemon
+from relevo.daemon.config.load_protocol import LoadResult, Source
+from relevo.daemon.config.validate_candidate import unintended_removal
+from relevo.daemon.verified_reload.script_trials import try_scripts
+from relevo.errors import ControlError
+from relevo.model import Configuration
+from relevo.model.compared_settings import Section
+from relevo.observe.plan_text import MORE
+from relevo.observe.reload_impact.rolling import advert_obstacle, channel_obstacle
+from relevo.observe.snapshot import ServiceSnapshot, Snapshot
+from relevo.wire.cluster.cluster_command import MAX_TEXT
+from relevo.wire.cluster.hello import truncate
+
+FORCE_HINT: Final = "fix that, or accept it with --force"
+OUTAGE_HINT: Final = "if that is intended, use a plain reload"
+
+
+async def read_usable(daemon: Daemon, source: Source) -> LoadResult:
+    """Raise ``ControlError`` if no reload could apply the configuration."""
+    candidate = await daemon.read_candidate(source)
+    if candidate.error:
+        raise ControlError(candidate.error)
+    return candidate
+
+
+async def other_procedure(daemon: Daemon, new: Configuration, *, all_nodes: bool) -> str:
+    """Return why a change cannot be verified, and how to apply it; empty if it can be verified."""
+    previous = daemon.configuration
+    if previous.directors.addresses and (obstacle := advert_obstacle(previous, new)):
+        return obstacle
+    if not all_nodes:
+        return ""
+    peers = (await daemon.snapshot(age_s=1.0)).balancer.directors[1:]
+    share_keys = not any(Section.KEYS in (peer.differs_in or ()) for peer in peers)
+    return channel_obstacle(previous, new, daemon.rollback_store.changed_references(), nodes_share_keys=share_keys)
+
+
+async def require_valid_file(daemon: Daemon, candidate: LoadResult) -> None:
+    if candidate.ignored_errors and not daemon.ignored_errors:
+        raise ControlError(candidate.ignored_errors)
+    if removal := await unintended_removal(candidate, daemon.rollback_store, daemon.options):
+        raise ControlError(removal)
+
+
+async def require_passed_trials(daemon: Daemon, new: Configuration, plan: ReloadPlan, before: Snapshot, *, force: bool) -> str:
+    """Return the failed trials that ``force`` has accepted."""
+    scripts = await try_scripts(daemon.configuration, new, before)
+    rejections = [line for line in plan.rejections if line not in plan.existing_problems]
+    trials = (plan.failed_trials, scripts.failing)
+    if failures := list_failures(plan.problems, rejections, scripts.unusable):
+        raise ControlError(failures)
+    if plan.outages:
+        raise ControlError(_with_hint(list_failures(plan.outages, *trials), "" if any(trials) else OUTAGE_HINT))
+    failures = list_failures(*trials)
+    if failures and not force:
+        raise ControlError(_with_hint(failures, FORCE_HINT))
+    return failures
+
+
+def changed_blocks(plan: ReloadPlan) -> str:
+    """Name the blocks that a plan changes. A value may be a secret, and the response of a peer is not encrypted."""
+    return ", ".join(dict.fromkeys(" ".join(change.path[:2]) for change in plan.changes))
+
+
+def removed_busy_services(before: Snapshot, new: Configuration) -> list[str]:
+    """Return the services with recent clients that a change removes. One that moves into a group is not removed."""
+    names = {service.name for service in new.virtual_servers}
+    keys = {key for service in new.virtual_servers for key in service.keys}
+    removed = (service for service in before.balancer.services if service.name not in names and service.key not in keys)
+    return [service.name for service in removed if _has_recent_clients(service)]
+
+
+def _has_recent_clients(service: ServiceSnapshot) -> bool:
+    has_traffic = service.rates is not None and (service.rates.connections > 0 or bool(service.rates.packets_in))
+    return has_traffic or bool(service.recent_attempts) or any(server.active for server in service.servers)
+
+
+def list_failures(*groups: Sequence[str]) -> str:
+    """Return the first failure of each group, and the number of the others."""
+    listed = [failures[0] for failures in groups if failures]
+    if omitted := sum(map(len, groups)) - len(listed):
+        listed.append(MORE.format(omitted))
+    return "; ".join(listed)
+
+
+def _with_hint(failures: str, hint: str) -> str:
+    """The response of a peer is truncated, and the hint must not be the part that is lost."""
+    if not hint:
+        return failures
+    suffix = f"; {hint}"
+    return truncate(failures, MAX_TEXT - len(suffix)) + suffix

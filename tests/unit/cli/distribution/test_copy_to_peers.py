@@ -1,0 +1,210 @@
+"""``--copy`` with real shells. Each peer is a directory, in which a substitute for ``ssh`` starts the shell."""
+
+import os
+import struct
+from pathlib import Path
+
+import pytest
+
+from relevo.api.schema import SharedFile, SharedFiles, SharedPeer
+from relevo.cli.distribution.copy_to_peers import Distribution
+from relevo.cli.distribution.shell import Operator
+from relevo.daemon.config.rollback_store import text_digest
+from relevo.errors import ControlError
+from relevo.host.files.read_includes import read_included
+
+MAIN, NAME = "etc/main.conf", "etc/it's $(touch x) `y`; z.inc"
+PEER = Path("peer")
+ACL = "system.posix_acl_access"
+
+
+@pytest.fixture(autouse=True)
+def nodes(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for node in ("", "peer", "other"):
+        Path(node, "etc").mkdir(parents=True)
+        Path(node, MAIN).write_text("main")
+    Path("ssh").write_text('#!/bin/sh\nwhile [ "$1" != -- ]; do shift; done\ncd "$2" && exec sh\n')
+    Path("ssh").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.delenv("SUDO_USER", raising=False)
+
+
+def distribution(new="new", running="old", *, name=NAME, peers=("peer",), is_equal=False, is_staged=True, **fields):
+    """This node has had the texts "older" and, long ago, "oldest"."""
+    if new:
+        Path(name).write_text(new)
+    else:
+        Path(name).unlink(missing_ok=True)
+    new, running, main = (text and text_digest(text) for text in (new, running, "main"))
+    file = SharedFile(name, new, running, [text_digest("older")], history=[text_digest("oldest")], **fields)
+    shared_peers = [SharedPeer(peer, peer, is_staged, is_equal) for peer in peers]
+    shared = SharedFiles(list(peers), [SharedFile(MAIN, main, main, is_main=True), file], shared_peers, ["etc"])
+    return Distribution(shared, Operator(has_terminal=False))
+
+
+def copy(*texts, force=False, consent=False, **options):
+    with distribution(*texts, **options) as copying:
+        copying.prepare(lambda _: consent, force=force)
+        copying.install()
+        copying.record()
+
+
+def text_on_peer():
+    return (PEER / NAME).read_text() if (PEER / NAME).exists() else None
+
+
+def tree():
+    return {path: path.is_file() and path.read_bytes() for path in PEER.rglob("*")}
+
+
+@pytest.mark.parametrize(
+    ("theirs", "new", "running", "options", "expected"),
+    [
+        ("older", "old", "old", {}, "old"),
+        ("oldest", "new", "old", {}, "new"),
+        (None, "new", "", {}, "new"),
+        (None, "old", "old", {}, "old"),
+        (None, "new", "old", {"is_equal": True}, None),
+        (None, "old", "old", {"is_original": True}, None),
+        (None, "old", "old", {"is_original": True, "force": True}, "old"),
+        ("own", "old", "old", {}, "own"),
+        ("own", "old", "old", {"is_equal": True, "force": True}, "own"),
+        ("oldest", "old", "old", {"is_equal": True}, "oldest"),
+        ("own", "new", "old", {"force": True}, "new"),
+        ("own", "new", "old", {"consent": True}, "new"),
+        ("old", "", "old", {}, None),
+        ("oldest", "", "", {}, None),
+        ("own", "", "", {}, "own"),
+    ],
+)
+def test_only_shared_files_are_changed(theirs, new, running, options, expected):
+    if theirs:
+        (PEER / NAME).write_text(theirs)
+    copy(new, running, **options)
+    assert text_on_peer() == expected
+    assert not (PEER / "x").exists()
+
+
+def test_distributed_text_is_replaced_however_many_changes_the_peer_has_missed():
+    copy("first", "")
+    copy("tenth", "ninth")
+    assert text_on_peer() == "tenth"
+    assert [file.read_text() for file in PEER.glob("etc/.*T*")] == ["first"]
+
+
+@pytest.mark.parametrize(("edit", "new"), [("edited", "first"), ("edited", ""), (None, "first")])
+def test_edit_on_one_peer_prevents_the_copy_to_all(edit, new):
+    copy("first", "", peers=("other", "peer"))
+    if edit is None:
+        (PEER / NAME).unlink()
+    else:
+        (PEER / NAME).write_text(edit)
+    with pytest.raises(ControlError, match=r"peer: its .*inc was edited there") as refusal:
+        copy(new, "first", peers=("other", "peer"))
+    assert (text_on_peer(), Path("other", NAME).read_text(), "--force" in refusal.value.hint) == (edit, "first", True)
+
+
+def test_file_that_was_recorded_as_specific_is_protected_from_force(capsys):
+    (PEER / NAME).write_text("own")
+    copy("old", "old", is_equal=True)
+    copy("new", "old", force=True)
+    assert text_on_peer() == "own"
+    assert "which is specific to a node" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("theirs", "new"), [("old", "new"), (None, "new"), ("old", "")])
+def test_only_a_reader_of_the_stage_sees_the_change_and_an_abort_leaves_no_trace(theirs, new):
+    if theirs:
+        (PEER / NAME).write_text(theirs)
+    before = tree()
+    with distribution(new, theirs or "") as copying:
+        copying.prepare(lambda _: False, force=False)
+        for pattern in ("*.inc", os.path.basename(NAME)):
+            assert [file.text for file in read_included(pattern, str(PEER / MAIN))] == [theirs or ""]
+            assert [file.text for file in read_included(pattern, str(PEER / MAIN), copying.stage)] == [new]
+    assert tree() == before
+
+
+@pytest.mark.parametrize("is_staged", [True, False], ids=["current", "0.3.0"])
+@pytest.mark.parametrize(("theirs", "new"), [("old", "new"), (None, "new"), ("old", "")])
+def test_installed_files_can_be_restored(theirs, new, is_staged):
+    if theirs:
+        (PEER / NAME).write_text(theirs)
+    before = tree()
+    with distribution(new, theirs or "", is_staged=is_staged) as copying:
+        copying.prepare(lambda _: False, force=False)
+        assert text_on_peer() == (theirs if is_staged else new or None)
+        copying.install()
+        assert text_on_peer() == (new or None)
+        assert copying.restore()
+    assert tree() == before
+
+
+def test_file_that_is_edited_during_the_command_is_not_replaced():
+    (PEER / NAME).write_text("old")
+    with distribution() as copying:
+        copying.prepare(lambda _: False, force=False)
+        (PEER / NAME).write_text("edited")
+        with pytest.raises(ControlError, match="has changed during the command"):
+            copying.install()
+        assert copying.restore()
+    assert text_on_peer() == "edited"
+    with distribution("new", "edited") as copying:
+        Path(NAME).write_text("newer")
+        with pytest.raises(ControlError, match="has changed during the command"):
+            copying.prepare(lambda _: False, force=False)
+
+
+def test_symbolic_link_on_the_peer_stays():
+    (PEER / "target").write_text("old")
+    (PEER / NAME).symlink_to("../target")
+    copy()
+    assert ((PEER / NAME).is_symlink(), (PEER / "target").read_text()) == (True, "new")
+
+
+def test_peer_without_the_main_file_is_refused_and_its_other_files_are_named():
+    (PEER / "etc/own.inc").touch()
+    with distribution() as copying:
+        copying.prepare(lambda _: False, force=False)
+        assert list(copying.other_files()) == ["peer: only that node has etc/own.inc"]
+    (PEER / MAIN).unlink()
+    with pytest.raises(ControlError, match=r"it has no etc/main\.conf"):
+        copy()
+
+
+def permit_nobody(path, mode):
+    """Set an access control list in which the owning group has no access, although the mode suggests it."""
+    entries = [(0x1, mode, 2**32 - 1), (0x2, 4, 65534), (0x4, 0, 2**32 - 1), (0x10, 4, 2**32 - 1), (0x20, 0, 2**32 - 1)]
+    try:
+        os.setxattr(path, ACL, struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *entry) for entry in entries))
+    except OSError as error:
+        pytest.skip(f"cannot set an access control list: {error.strerror}")
+
+
+def permissions(path):
+    return path.stat().st_mode, [os.getxattr(path, ACL) for name in os.listxattr(path) if name == ACL]
+
+
+@pytest.mark.parametrize("has_acl", [False, True])
+def test_new_file_and_its_directories_get_the_permissions_of_the_originals(has_acl):
+    file = Path("etc/a/b/new.inc")
+    file.parent.mkdir(parents=True, mode=0o700)
+    file.touch(0o640)
+    if has_acl:
+        permit_nobody(file, 6)
+        permit_nobody(file.parent, 7)
+    with distribution("new", "", name=str(file)) as copying:
+        copying.prepare(lambda _: False, force=False)
+    assert not (PEER / "etc/a").exists()
+    copy("new", "", name=str(file))
+    for path in (file, file.parent, file.parent.parent):
+        assert permissions(PEER / path) == permissions(path)
+
+
+def test_replaced_file_keeps_its_permissions():
+    (PEER / NAME).write_text("old")
+    permit_nobody(PEER / NAME, 6)
+    before = permissions(PEER / NAME)
+    copy()
+    assert (text_on_peer(), permissions(PEER / NAME)) == ("new", before)
