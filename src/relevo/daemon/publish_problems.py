@@ -35,7 +35,7 @@ from relevo.node.problem_registry import Change, Key
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.hello_exchange import HealthSummary
 from relevo.node.vrrp.inputs import Standby
-from relevo.observe.backup_readiness import readiness_of
+from relevo.observe.backup_readiness import equals_its_peers, readiness_of
 from relevo.observe.event_history import EventKind, EventState
 from relevo.observe.health import derived_problems, health_of, noticed_key
 from relevo.observe.problem_grouping import group_by_cause, truncate_fairly
@@ -178,6 +178,8 @@ class ProblemsComponent(Component):
             self.daemon.broadcast(
                 HealthSummary(health.level, len(health.problems), str(worst or ""), worst, readiness_of(snapshot))
             )
+            if not self.daemon.reload_lock.locked() and equals_its_peers(snapshot):
+                self.daemon.rollback_store.mark_as_shared()
 
     # -- events and alerts -------------------------------------------------------------------------------------
 

@@ -5,8 +5,9 @@ wait, a lower-priority advert restarts that timer like any other advert. So noth
 has stopped sending adverts.
 
 The first reason that applies wins: ``nopreempt``, a planned failover, a data plane that is not ready or is failing, incomplete
-connection sync (``preempt_when_synced``), a ``preempt_delay`` that has not elapsed, the first health checks after a
-start, and a tracker that has no result yet. An instance in maintenance has the lowest priority, so it never preempts.
+connection sync (``preempt_when_synced``), a ``preempt_delay`` that has not elapsed, an outdated configuration or the first
+health checks after a start, and a tracker that has no result yet. An instance in maintenance has the lowest priority, so it never
+preempts.
 
 A script that Relevo refuses to run never has a result. This node may be failing, so it preempts only a master that shows a
 failure of its own by lowering its priority.
@@ -36,6 +37,7 @@ class PreemptionWait(enum.StrEnum):
     DELAY = "preempt_delay"
     TRACKER = "tracker"
     CHECKS = "checks"
+    OUTDATED = "outdated_configuration"
 
 
 class PreemptionDecision(msgspec.Struct, frozen=True):
@@ -53,6 +55,7 @@ class Preemption:
         self.suppressed = False
         self.in_maintenance = False
         self.awaits_checks = False
+        self.is_outdated = False
         self.synced = False
         self.plane_ready = True
         self.plane_failing = False
@@ -101,6 +104,8 @@ class Preemption:
         if now < self.lower_since + self.instance.preempt_delay_s:
             return PreemptionWait.DELAY
         master_fails = priority < self._highest_priority or priority == PRIORITY_LAST_RESORT
+        if self.is_outdated and not master_fails:
+            return PreemptionWait.OUTDATED
         if self.awaits_checks and not master_fails:
             return PreemptionWait.CHECKS
         if self.refused_tracker and not master_fails:
@@ -127,6 +132,8 @@ class Preemption:
                 )
             case PreemptionWait.CHECKS:
                 return f"({name}) Waiting for the first health checks to pass before preempting {master}"
+            case PreemptionWait.OUTDATED:
+                return f"({name}) Not preempting {master}, because its configuration is newer than that of this node"
             case PreemptionWait.DELAY:
                 return f"({name}) start preempt delay ({instance.preempt_delay_s:g} secs)"
             case PreemptionWait.TRACKER if self.refused_tracker:

@@ -10,7 +10,7 @@ import zlib
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
-from relevo.model.compared_settings import Section
+from relevo.model.compared_settings import FROM_TEXT, Section
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.readiness import FILTER_BYTES, MAX_UNSERVED, Readiness
 from relevo.model.reason import Reason, ReasonKind, join_reasons, text_reason
@@ -19,6 +19,8 @@ from relevo.observe.service_names import title
 from relevo.observe.snapshot import DirectorPeerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
 from relevo.wire.cluster.hello import MAX_MASTERS, MAX_NAME, truncate
 
+COMPARISON_DELAY_S: Final = 2.0
+"""For this long after a reload, a snapshot may still have the comparison of the previous configuration."""
 _RISKS: Final = (Kind.SEVERAL_WRITERS, Kind.WRITER_NOT_CHECKED)
 """Critical problems during which clients are served."""
 
@@ -211,6 +213,19 @@ def may_preempt(snapshot: Snapshot) -> bool:
             return True
         pending.difference_update(master.readiness.digests)
     return not pending
+
+
+def equals_its_peers(snapshot: Snapshot) -> bool:
+    """Whether the configuration is known to equal that of every peer that is up, and there is one."""
+    peers = snapshot.balancer.directors[1:]
+    if not peers or snapshot.taken_at - snapshot.reloaded_at < COMPARISON_DELAY_S:
+        return False
+    return all(peer.differs_in is not None and FROM_TEXT.isdisjoint(peer.differs_in) for peer in peers)
+
+
+def differs_from_healthy_master(snapshot: Snapshot) -> bool:
+    masters = (peer for peer in snapshot.balancer.directors[1:] if peer.masters and peer.level != Level.CRITICAL)
+    return any(not FROM_TEXT.isdisjoint(master.differs_in or ()) for master in masters)
 
 
 def _has_passed(service: ServiceSnapshot, snapshot: Snapshot) -> bool:

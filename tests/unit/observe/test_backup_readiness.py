@@ -7,7 +7,13 @@ from relevo.model.problem_kinds import Kind
 from relevo.model.readiness import HostReadiness, Readiness
 from relevo.model.reason import Reason
 from relevo.observe import health
-from relevo.observe.backup_readiness import failover_objection, may_preempt, readiness_of
+from relevo.observe.backup_readiness import (
+    differs_from_healthy_master,
+    equals_its_peers,
+    failover_objection,
+    may_preempt,
+    readiness_of,
+)
 from relevo.observe.cluster_nodes import Role, cluster_nodes
 from relevo.observe.snapshot import UnreachableDirectorSnapshot, VrrpSnapshot, WorkerSnapshot
 from tests.unit.observe.snapshots import AWAITED, DOWN, NOW, PEER, REFUSED, instance, node, router, server, service
@@ -173,3 +179,20 @@ def test_missing_servers_are_critical_once_a_change_has_had_time_to_be_applied()
 def test_error_in_one_health_rule_hides_no_other_problem(monkeypatch):
     monkeypatch.setattr(health, "_bgp", lambda _: {}["key"])
     assert problems(node(FAILED))[1:] == ["warning status_incomplete: KeyError"]
+
+
+@pytest.mark.parametrize(
+    ("master", "is_equal", "is_outdated"),
+    [
+        ({"differs_in": ()}, True, False),
+        ({"differs_in": ("overrides", "keys")}, True, False),
+        ({"differs_in": None}, False, False),
+        ({"differs_in": ("real_server",)}, False, True),
+        ({"differs_in": ("real_server",), "masters": ()}, False, False),
+        ({"differs_in": ("real_server",), **CRITICAL}, False, False),
+    ],
+)
+def test_only_a_healthy_master_with_other_settings_can_be_newer(master, is_equal, is_outdated):
+    snapshot = replace(cluster([UP], peer(UP, **{"masters": ("VI_1",)} | master)), reloaded_at=NOW - 9, taken_at=NOW)
+    assert (equals_its_peers(snapshot), differs_from_healthy_master(snapshot)) == (is_equal, is_outdated)
+    assert not equals_its_peers(replace(snapshot, reloaded_at=NOW - 1))

@@ -52,7 +52,7 @@ from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownR
 from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneFailing, PlaneReady, Standby, Synced
 from relevo.node.vrrp.resume_state import ResumeState
 from relevo.node.vrrp.section_digests import SectionDigests
-from relevo.observe.backup_readiness import may_preempt
+from relevo.observe.backup_readiness import differs_from_healthy_master, equals_its_peers, may_preempt
 from relevo.observe.describe_decision import describe_decision
 from relevo.observe.failover_cause import Amended
 from relevo.severity import Severity
@@ -60,6 +60,7 @@ from relevo.severity import Severity
 FAILOVER_TIMEOUT_S: Final = 3.0
 """Timeout of a planned failover, or two advert intervals if that is longer: the master waits for the longest skew time."""
 FIRST_CHECKS_POLL_S: Final = 0.5
+COMPARISON_POLL_S: Final = 0.2
 MAX_FIRST_CHECKS_POLL_S: Final = 5.0
 """The interval grows to this, because a node with a wrong health check waits until an operator corrects it."""
 COMMAND_MARGIN_S: Final = 2.0
@@ -94,6 +95,8 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         self._standby = Standby()
         self._awaits_checks = bool(_waiting_instances(daemon.configuration))
         self._first_checks: asyncio.Task[None] | None = None
+        self._is_outdated = False
+        self._comparison: asyncio.Task[None] | None = None
         self._node_status: dict[type, NodeStatus] = {}  # the last of each type, which the very first hello must contain
         self._link_ipv6 = VirtualLinkIpv6(self.report)
         self._realtime_priority: int | None = None  # of the current worker
@@ -167,6 +170,8 @@ class VrrpComponent(WorkerComponent[ToWorker]):
             case ServiceStatus() | HealthSummary() | StepDownReasons() | SectionDigests():
                 self._node_status[type(event)] = event
                 self.send(event)
+                if isinstance(event, SectionDigests) and self._comparison is None:
+                    self._comparison = self.daemon.start_task(self._compare_with_master(), "configuration comparison")
             case PlaneReady():
                 self._plane_ready = True  # the data plane forwards packets from now on, even if the balancer dies
                 if self._awaits_checks and self._first_checks is None:
@@ -255,8 +260,8 @@ class VrrpComponent(WorkerComponent[ToWorker]):
 
     async def shutdown(self) -> None:
         """Stop the worker, and ensure that no VIP remains, unless the daemon was started with ``--dont-release-vrrp``."""
-        if self._first_checks is not None:
-            self._first_checks.cancel()
+        for task in filter(None, (self._first_checks, self._comparison)):
+            task.cancel()
         daemon = self.daemon
         keep_vips = daemon.options.keep_vips and daemon.at_stop is not PlaneAtStop.REMOVE and not daemon.has_failed
         try:
@@ -287,7 +292,8 @@ class VrrpComponent(WorkerComponent[ToWorker]):
 
     def update_standby(self, configuration: Configuration) -> None:
         waiting = _waiting_instances(configuration) if self._awaits_checks else frozenset()
-        standby = Standby(self.maintenance.names(configuration), waiting)
+        outdated = frozenset(instance.name for instance in configuration.vrrp_instances if self._is_outdated)
+        standby = Standby(self.maintenance.names(configuration), waiting, outdated)
         if standby != self._standby:
             self._standby = standby
             self.send(standby)
@@ -304,6 +310,24 @@ class VrrpComponent(WorkerComponent[ToWorker]):
             self._awaits_checks = False
             if not self.daemon.stopping:
                 self.update_standby(self.daemon.configuration)
+
+    async def _compare_with_master(self) -> None:
+        """Keep a node that has missed a change from preempting, until it is master, is equal again, or has another file."""
+        daemon, pause_s = self.daemon, COMPARISON_POLL_S
+        try:
+            await asyncio.sleep(pause_s)
+            while daemon.rollback_store.was_shared and not self.masters:
+                snapshot = await daemon.snapshot()
+                if equals_its_peers(snapshot):
+                    break
+                self._is_outdated = differs_from_healthy_master(snapshot)
+                self.update_standby(daemon.configuration)
+                await asyncio.sleep(pause_s)
+                pause_s = min(1.2 * pause_s, MAX_FIRST_CHECKS_POLL_S)
+        finally:
+            was_outdated, self._is_outdated = self._is_outdated, False
+            if was_outdated and not daemon.stopping:
+                self.update_standby(daemon.configuration)
 
     # -- planned failover --------------------------------------------------------------------------------------
 

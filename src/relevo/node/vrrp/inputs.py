@@ -166,6 +166,8 @@ class Standby(msgspec.Struct, frozen=True, tag="Standby"):
     """``relevo failover --keep``."""
     awaiting_checks: frozenset[str] = frozenset()
     """The node has started, and its first health checks have not passed yet."""
+    outdated: frozenset[str] = frozenset()
+    """The node has started with a configuration that the master has since changed."""
 
 
 class Synced(msgspec.Struct, frozen=True, tag="Synced"):

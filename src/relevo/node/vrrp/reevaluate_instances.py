@@ -69,6 +69,7 @@ class InstanceEvaluator:
             router.machine.preemption.refused_tracker = context.tracker_values.first_refused(router.instance.tracked)
             router.machine.preemption.in_maintenance = name in self._routers.standby.in_maintenance
             router.machine.preemption.awaits_checks = name in self._routers.standby.awaiting_checks
+            router.machine.preemption.is_outdated = name in self._routers.standby.outdated
             effects += self._update_machine(router, faults, self._priority(router.instance, states), now)
         # Last: a state machine must have its faults before it starts, or it would be BACKUP for a moment.
         effects += self._stop_groups(now) if context.stopping else self._start(now)

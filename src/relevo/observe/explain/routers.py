@@ -22,6 +22,7 @@ WAITING: Final = {
     "data_plane": "Preemption is delayed until the data plane is ready.",
     "connections": "Preemption is delayed until all of the master's connections are synchronised.",
     "preempt_delay": "Preemption is delayed by preempt_delay.",
+    "outdated_configuration": "Preemption is delayed until this node has the newer configuration of the master.",
     "checks": "Preemption is delayed until this node's first health checks have passed.",
     "tracker": "Preemption is delayed until every tracker has a result.",
 }

@@ -6,7 +6,11 @@ from relevo.node.vrrp.inputs import Standby
 from tests.sim.vrrp_cluster import pair
 
 NAMES = frozenset(["VI_1"])
-HELD = [(Standby(in_maintenance=NAMES), "handed_over"), (Standby(awaiting_checks=NAMES), "checks")]
+HELD = [
+    (Standby(in_maintenance=NAMES), "handed_over"),
+    (Standby(awaiting_checks=NAMES), "checks"),
+    (Standby(outdated=NAMES), "outdated_configuration"),
+]
 
 
 def restarted(standby):
