@@ -14,6 +14,7 @@ def require_programs(request, namespaces):
         kernel = ("linux.uml", "modprobe", "ipvsadm") if scenario.user_mode_kernel else ()
         reference = ("keepalived",) if scenario.keepalived else ()
         firewall = (scenario.firewall, "nft") if scenario.has("firewall") else ()
+        firewall += ("dockerd",) if scenario.has("docker") else ()
         for name in ("ip", "iptables-legacy", *firewall, *DEPLOYMENTS[scenario.deployment].programs, *kernel, *reference):
             program(name)
         if scenario.plane == "ebpf":

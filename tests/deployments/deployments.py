@@ -127,7 +127,6 @@ def add_serving_nodes(site: Site, check: str, port: int) -> list[Machine]:
 
 
 def containers(site: Site) -> None:
-    """The option ``docker`` adds the guide's rule for ``DOCKER-USER``."""
     published, port = map(int, re.search(r"-p (\d+):(\d+)", documented(NODES_AS_SERVERS, "docker run")).groups())
     site.servers += (Container(site.network, node, published, port) for node in add_serving_nodes(site, "HTTP_GET", 80))
     site.sessions = (BUSY, IDLE)

@@ -47,7 +47,7 @@ def persistence(site: Site) -> None:
 
 def firewall(site: Site) -> None:
     """firewalld or ufw, set up as in the guide "Network setup". The rules of the site's other programs stay."""
-    for loader, text in site.firewall_rules.items():
+    for loader, text in site.firewall_rules["firewall"].items():
         if not loader.startswith("ip6tables"):
             flags = "" if loader.startswith("nft") else "--noflush"
             site.configure_nodes(f"{loader} {flags} <<'RULES'\n{text}\nRULES")
@@ -59,21 +59,12 @@ def firewall(site: Site) -> None:
 
 
 def docker(site: Site) -> None:
-    """Docker's rules for a published port, with the rule for the servers that "Host compatibility" requires."""
-    site.configure_nodes(f"""
-        ip link add docker0 up type bridge
-        ip address add 172.17.0.1/16 dev docker0
-        iptables -t nat -N DOCKER
-        iptables -t nat -A PREROUTING -m addrtype --dst-type LOCAL -j DOCKER
-        iptables -t nat -A DOCKER ! -i docker0 -p tcp --dport 3000 -j DNAT --to-destination 172.17.0.2:3000
-        iptables -t nat -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE
-        iptables -P FORWARD DROP
-        iptables -N DOCKER-USER
-        iptables -A FORWARD -j DOCKER-USER
-        iptables -A FORWARD -o docker0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
-        iptables -A FORWARD -i docker0 -j ACCEPT
-        iptables -A DOCKER-USER -s {site.servers[0].address}/24 -j ACCEPT
-    """)
+    """Docker with a published port, and the guide's rule for the replies of the servers."""
+    site.configure_nodes("ip link add docker0 up type bridge && ip address add 172.17.0.1/16 dev docker0")
+    for loader, text in site.firewall_rules["docker"].items():
+        site.configure_nodes(f"{loader} <<'RULES'\n{text}\nRULES")
+    _, accept_replies = programs.docker_guide_commands()
+    site.configure_nodes(accept_replies.replace("192.0.2.0", site.servers[0].address))
 
 
 def no_timestamps(site: Site) -> None:

@@ -64,14 +64,19 @@ def run(scenario: Scenario) -> Report:
         return msgspec.json.decode(file.read(), type=Report)
 
 
-def _firewall_rules(scenario: Scenario) -> dict[str, str]:
+def _firewall_rules(scenario: Scenario) -> dict[str, dict[str, str]]:
     """The programs run outside the site, because they would take minutes in a user-mode kernel."""
-    if not scenario.has("firewall"):
-        return {}
-    deployment = DEPLOYMENTS[scenario.deployment]
-    servers = deployment.nat_servers if scenario.plane == "ipvs" and scenario.has("sync") else ""
-    has_nftables = not scenario.user_mode_kernel
-    return programs.as_in_guide(scenario.firewall, deployment.ports, has_nftables=has_nftables, synced_servers=servers).by_loader
+    by_option = {}
+    if scenario.has("firewall"):
+        deployment = DEPLOYMENTS[scenario.deployment]
+        servers = deployment.nat_servers if scenario.plane == "ipvs" and scenario.has("sync") else ""
+        has_nftables = not scenario.user_mode_kernel
+        rules = programs.as_in_guide(scenario.firewall, deployment.ports, has_nftables=has_nftables, synced_servers=servers)
+        by_option["firewall"] = rules.by_loader
+    if scenario.has("docker"):
+        publish, _ = programs.docker_guide_commands()
+        by_option["docker"] = programs.docker(publish, variant="legacy").by_loader
+    return by_option
 
 
 def _play(scenario: Scenario, site: Site, report: Report) -> None:

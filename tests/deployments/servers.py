@@ -116,24 +116,14 @@ class DualStackNginx(Nginx):
 
 
 class Container(Nginx):
-    """nginx in its own network namespace, behind Docker's rules for a published port. HAProxy stands for docker-proxy."""
+    """nginx in its own network namespace, behind the rules of the option ``docker``. HAProxy stands for docker-proxy."""
 
-    ADDRESS: Final = "172.18.0.2"
+    ADDRESS: Final = "172.17.0.2"
 
     def __init__(self, network: Network, machine: Machine, published: int, port: int) -> None:
         self._network = network
         self._published = published
         self._hosts: dict[int, Host] = {}  # by the boot of the machine
-        rule = f"-m addrtype --dst-type LOCAL -p tcp --dport {published} -j DNAT --to-destination {self.ADDRESS}:{port}"
-        machine.configure(f"""
-            ip link add br-web up type bridge
-            ip address add 172.18.0.1/16 dev br-web
-            iptables -t nat -A PREROUTING ! -i br-web {rule}
-            iptables -t nat -A OUTPUT {rule}
-            iptables -t nat -A POSTROUTING -s 172.18.0.0/16 ! -o br-web -j MASQUERADE
-            iptables -A FORWARD -d {self.ADDRESS} -p tcp --dport {port} -j ACCEPT
-            iptables -A FORWARD -i br-web -j ACCEPT
-        """)
         super().__init__(machine, port)
 
     @property
@@ -144,8 +134,8 @@ class Container(Nginx):
         if self.machine.boots not in self._hosts:
             self._hosts[self.machine.boots] = self._network.add_host(f"{self.machine.name}-web-{self.machine.boots}")
             self.machine.host.add_veth("veth0", self.host, "eth0")
-            self.machine.host.ip("link set veth0 master br-web")
-            self.host.ip(f"address add {self.ADDRESS}/16 dev eth0", "route add default via 172.18.0.1")
+            self.machine.host.ip("link set veth0 master docker0")
+            self.host.ip(f"address add {self.ADDRESS}/16 dev eth0", "route add default via 172.17.0.1")
         self._proxy = DockerProxy(self.machine, self._published, f"{self.ADDRESS}:{self.port}")
         self.machine.programs.remove(self._proxy)  # it starts and ends with the container
         super().start()

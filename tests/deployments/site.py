@@ -83,8 +83,8 @@ class Site:
         self.bystanders: list[Bystander] = []
         self.writer: Database | None = None
         """The database that has the current data. A client that reaches another one is not served."""
-        self.firewall_rules: Mapping[str, str] = {}
-        """The rules of the option ``firewall``, by the command that loads them."""
+        self.firewall_rules: Mapping[str, Mapping[str, str]] = {}
+        """The rules of the options ``firewall`` and ``docker``, each by the command that loads them."""
         self.has_repairs = True
         self.delay_loop_s = 2
         self.round_s = 0.8

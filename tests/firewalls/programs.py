@@ -1,27 +1,35 @@
-"""Runs firewalld and ufw with the commands of the manual, and returns the rules that they generate.
+"""Runs firewalld, ufw, Docker and kube-proxy with the commands of the manual, and returns the rules that they generate.
 
-Each runs in its own network, mount and PID namespace, so neither changes the host. The rules can be loaded in another kernel.
+Each runs in its own network, mount and PID namespace, so none changes the host. The rules can be loaded in another kernel.
 """
 
 from __future__ import annotations
 
 import functools
 import re
+import select
 import subprocess
-from collections.abc import Sequence
+import sys
+import uuid
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
 from tests.conftest import program
-from tests.support.kernel import ROOT
+from tests.firewalls import kubernetes_api
+from tests.support.kernel import DOWNLOADS, LIMIT_S, ROOT
 from tests.support.network import COMMAND_LIMIT_S, PATH, Host
 
 GUIDE = ROOT / "docs/guides/network-setup.md"
+DOCKER_GUIDE = ROOT / "docs/guides/nodes-as-servers.md"
 EXAMPLE_PORT, EXAMPLE_SUBNET = "80/tcp", "10.2.0.0/24"
+KUBERNETES = "1.34"
+ISOLATED = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
 PRIVATE_FILES = """
 mount -t tmpfs tmpfs /run
 cp -a /etc/{name} /run/settings
 mount --bind /run/settings /etc/{name}
-ip link add eth0 type veth peer eth1
+ip link show eth0 >/dev/null 2>&1 || ip link add eth0 type veth peer eth1
 """
 START_FIREWALLD = """
 mkdir /run/dbus
@@ -29,6 +37,27 @@ dbus-daemon --system --fork --nopidfile
 firewalld --nofork --nopid --log-target console >&2 &
 until firewall-cmd --state >/dev/null 2>&1; do kill -0 $!; done
 """
+START_DOCKER = """
+mount -t tmpfs tmpfs /run
+mount -t tmpfs tmpfs /var/lib
+mount -t tmpfs tmpfs /etc/docker
+ip link set lo up
+dockerd --storage-driver vfs --cgroup-parent {cgroup} >&2 &
+trap 'docker rm --force $(docker ps -aq) >&2; find /sys/fs/cgroup -depth -type d -name {cgroup} -delete' EXIT
+until docker info >/dev/null 2>&1; do kill -0 $!; done
+ldd /bin/sleep | grep -o '/[^ ]*' | tar -c --dereference -T - /bin/sleep | docker import -c 'CMD ["/bin/sleep", "99"]' - nginx >&2
+"""
+"""The image has the name that the guide uses. Its program has no effect on the rules."""
+START_KUBE_PROXY = """
+mount -t tmpfs tmpfs /run
+ip link set lo up
+ip address add 10.1.0.1/24 dev lo
+{python} {api} >&2 &
+{program} --master http://127.0.0.1:{port} --hostname-override {node} --proxy-mode {mode} --cluster-cidr 10.244.0.0/16 \
+    --conntrack-max-per-core 0 --oom-score-adj 0 >&2 &
+until {save} | grep -q 10.244.0.5; do kill -0 $!; sleep 0.1; done
+"""
+"""The limit of tracked connections would apply to the whole host."""
 
 
 class Rules(NamedTuple):
@@ -41,9 +70,9 @@ class Rules(NamedTuple):
             host.run(*loader.split(), stdin=text)
 
 
-def guide_commands(name: str) -> list[list[str]]:
+def guide_commands(name: str, guide: Path = GUIDE) -> list[list[str]]:
     """Return the blocks of the guide that call a program."""
-    blocks = re.findall(r"^```\n(.*?)^```", GUIDE.read_text(), re.DOTALL | re.MULTILINE)
+    blocks = re.findall(r"^```\n(.*?)^```", guide.read_text(), re.DOTALL | re.MULTILINE)
     return [block.splitlines() for block in blocks if block.startswith(f"{name} ")]
 
 
@@ -53,6 +82,20 @@ def firewalld(*commands: str) -> Rules:
     script = [PRIVATE_FILES.format(name="firewalld"), START_FIREWALLD, *_quietly(commands), "nft list ruleset"]
     # Newer releases of firewalld own their table, which would be deleted when nft exits.
     return Rules({"nft -f -": re.sub(r"flags owner.*", "", _run(script))})
+
+
+def start_firewalld(host: Host, *commands: str) -> Callable[[str], None]:
+    """Run firewalld on a host until its network is closed. Return a function that runs a command beside it."""
+    program("firewalld")
+    shell = host.start([*ISOLATED, "sh", "-e"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
+
+    def run(command: str) -> None:
+        shell.stdin.write("\n".join((*_quietly([command]), "echo done\n")))
+        assert select.select([shell.stdout], [], [], COMMAND_LIMIT_S)[0], f"timeout: {command}"
+        assert shell.stdout.readline() == "done\n", f"failed: {command}"
+
+    run("\n".join((PRIVATE_FILES.format(name="firewalld"), START_FIREWALLD, *commands)))
+    return run
 
 
 @functools.cache
@@ -89,13 +132,46 @@ def ufw(*commands: str, variant: str = "nft") -> Rules:
     return Rules({f"iptables-{variant}-restore --wait": ipv4, f"ip6tables-{variant}-restore --wait": ipv6})
 
 
+@functools.cache
+def docker(*commands: str, variant: str = "nft") -> Rules:
+    """The policies that Docker leaves unchanged are omitted, so that the rules can be added to those of a firewall."""
+    program("dockerd")
+    script = [START_DOCKER.format(cgroup=f"relevo-test-{uuid.uuid4().hex}"), *_quietly(commands), "iptables-save"]
+    return Rules({f"iptables-{variant}-restore --wait --noflush": re.sub(r":\w+ ACCEPT .*\n", "", _run(script))})
+
+
+def docker_guide_commands() -> list[str]:
+    """Return the command that publishes a container, and the rule for the replies of the servers."""
+    (commands,) = guide_commands("docker", DOCKER_GUIDE)
+    return commands
+
+
+def kube_proxy(mode: str) -> Rules:
+    """Return the rules for the service of ``kubernetes_api``, and the counters to which they refer."""
+    save, loader = ("nft list ruleset", "nft -f -") if mode == "nftables" else ("iptables-save", "iptables-nft-restore")
+    api = {"python": sys.executable, "api": kubernetes_api.__file__, "port": kubernetes_api.PORT, "node": kubernetes_api.NODE}
+    rules = _run([START_KUBE_PROXY.format(program=_install_kube_proxy(), mode=mode, save=save, **api), save])
+    counters = [f"{program('nfacct')} add {name}" for name in re.findall(r"--nfacct-name +(\w+)", rules)]
+    return Rules({"sh -e": "\n".join(counters), loader: rules})
+
+
+def _install_kube_proxy() -> Path:
+    """Debian has no package for it."""
+    prefix = DOWNLOADS / f"kubernetes-{KUBERNETES}"
+    executable = prefix / "bin/kube-proxy"
+    if not executable.exists():
+        channel = ("--override-channels", "--channel", "conda-forge")
+        command = [program("micromamba"), "create", "--yes", "--prefix", prefix, *channel, f"kubernetes-node={KUBERNETES}"]
+        subprocess.run(command, capture_output=True, timeout=LIMIT_S, check=True)
+    return executable
+
+
 def _quietly(commands: Sequence[str]) -> list[str]:
     return ["{", ":", *commands, "} >&2"]
 
 
 def _run(script: Sequence[str]) -> str:
-    isolated = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
-    command = [*isolated, "sh", "-ec", "\n".join(script)]
+    command = [*ISOLATED, "--net", "sh", "-ec", "\n".join(script)]
     done = subprocess.run(command, env={"PATH": PATH}, capture_output=True, text=True, timeout=COMMAND_LIMIT_S, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout

@@ -1,4 +1,4 @@
-"""The reader with the rules that firewalld and ufw generate. ``tests/uml/test_firewalls.py`` sends connections through them."""
+"""The reader with the rules of the real programs. ``tests/uml/test_firewalls.py`` sends connections through them."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from relevo.planes.firewall_conflicts import Effect, find_conflicts
 from relevo.planes.firewall_review import review_services
 from relevo.wire.firewall.evaluate import Outcome
 from tests.firewalls import programs
+from tests.firewalls.kubernetes_api import NODE_PORT
 from tests.support.network import Network
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("namespaces")]
@@ -17,17 +18,22 @@ ADDRESSES = {4: ("10.1.0.", "10.2.0.", 24), 6: ("2001:db8:1::", "2001:db8:2::", 
 TRACKING = "global_defs {\nlvs_sysctls {\nconntrack 1\n}\n}\n"
 
 
-@pytest.fixture(params=["firewalld", "ufw"])
-def node(request):
-    """Enter a host that has the guide's rules for all nodes."""
-    commands = programs.guide_commands("ufw" if request.param == "ufw" else "firewall-cmd")[0]
+@pytest.fixture
+def host():
     with Network() as network:
         host = network.add_host("node")
         for side, interface in enumerate(("eth0", "eth1")):
             network.connect(host, f"lan{side}", *(f"{each[side]}1/{each[2]}" for each in ADDRESSES.values()), interface=interface)
-        getattr(programs, request.param)(*commands).load(host)
-        with host.inside():
-            yield
+        yield host
+
+
+@pytest.fixture(params=["firewalld", "ufw"])
+def node(request, host):
+    """Enter a host that has the guide's rules for all nodes."""
+    commands = programs.guide_commands("ufw" if request.param == "ufw" else "firewall-cmd")[0]
+    getattr(programs, request.param)(*commands).load(host)
+    with host.inside():
+        yield
 
 
 def configured(method, version=4, port=80, head="", is_local=False):
@@ -36,6 +42,19 @@ def configured(method, version=4, port=80, head="", is_local=False):
     instance = f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {{\n{outside}9\n}}\n}}\n"
     service = f"virtual_server {outside}9 {port} {{\nprotocol TCP\nlb_kind {method}\nreal_server {server} {port} {{\n}}\n}}\n"
     return compile_text(head + instance + service, "file").configuration
+
+
+def outcomes(host, head=""):
+    """Return the outcomes other than ``PASSES``, by data plane and forwarding method."""
+    sites = [("ipvs", method) for method in ("NAT", "DR", "TUN", "FULLNAT")] + [("ebpf", "NAT"), ("proxy", "NAT")]
+    with host.inside():
+        reviews = {f"{plane} {method}": review_services(configured(method, head=head), plane)[0] for plane, method in sites}
+    return {site: review.outcome for site, review in reviews.items() if review.outcome is not Outcome.PASSES}
+
+
+def conflicts(host, method, port=80):
+    with host.inside():
+        return [f"{each.message}: {each.hint}" for each in find_conflicts(configured(method, port=port), "ipvs").conflicts]
 
 
 def test_services_that_are_set_up_as_in_the_guide_pass(node):
@@ -62,3 +81,29 @@ def test_sysctl_is_named_where_it_decides(node, version):
     (conflict,) = find_conflicts(configured("DR", version, head=TRACKING), "ipvs").conflicts
     assert "after their SYN" in conflict.message
     assert "with net.ipv4.vs.conntrack" in conflict.hint
+
+
+@pytest.mark.parametrize("variant", ["nft", "legacy"])
+def test_docker_takes_its_published_port_and_drops_replies_until_the_guide_is_followed(host, variant):
+    publish, accept_replies = programs.docker_guide_commands()
+    programs.docker(publish, variant=variant).load(host)
+    assert outcomes(host) == {"ipvs NAT": Outcome.DROPPED, "ipvs FULLNAT": Outcome.DROPPED}
+    assert "DOCKER-USER -s 10.2.0.11" in conflicts(host, "NAT")[0]
+    assert "redirects its clients to 172.17.0.2:80" in conflicts(host, "DR", port=8080)[0]
+    host.shell(accept_replies.replace("iptables", f"iptables-{variant}").replace("192.0.2.0", "10.2.0.0"))
+    assert outcomes(host) == {}
+
+
+@pytest.mark.full
+def test_kube_proxy_with_iptables_drops_untracked_replies_and_takes_its_node_port(host):
+    programs.kube_proxy("iptables").load(host)
+    assert outcomes(host) == {"ipvs NAT": Outcome.DROPPED}
+    assert "lvs_sysctls { conntrack 1 }" in conflicts(host, "NAT")[0]
+    assert outcomes(host, TRACKING) == {}
+    assert "redirects its clients to 10.244.0.5:80" in conflicts(host, "DR", port=NODE_PORT)[0]
+
+
+@pytest.mark.full
+def test_kube_proxy_with_nftables_passes_all_services(host):
+    programs.kube_proxy("nftables").load(host)
+    assert outcomes(host) == outcomes(host, TRACKING) == {}

@@ -68,6 +68,20 @@ def test_firewalld_behaves_as_the_guide_says(tmp_path):
     assert not_passing(compare({"node": rules.by_loader}, emulated_kernel, tmp_path)) == AS_IN_THE_GUIDE
 
 
+def test_docker_drops_only_the_replies_of_nat_servers(tmp_path):
+    program("linux.uml")
+    rules = programs.docker(programs.docker_guide_commands()[0], variant="legacy")
+    failing = not_passing(compare({"node": rules.by_loader}, installed_kernel, tmp_path))
+    assert list(failing.values()) == [{"NAT TCP": "DROPPED", "NAT UDP": "DROPPED"}] * 2
+
+
+@pytest.mark.parametrize(("mode", "untracked"), [("iptables", {"NAT TCP": "DROPPED"}), ("nftables", {})])
+def test_kube_proxy_drops_at_most_the_untracked_replies_of_nat_servers(mode, untracked, tmp_path):
+    program("qemu-system-x86_64")
+    failing = not_passing(compare({"node": programs.kube_proxy(mode).by_loader}, emulated_kernel, tmp_path))
+    assert failing == {"node, conntrack 0": untracked, "node, conntrack 1": {}}
+
+
 def test_source_nat_with_the_match_ipvs_is_reported_for_its_service_until_it_applies(tmp_path):
     """The reader cannot know whether the server needs the rule, so the outcome is unknown."""
     program("linux.uml")
