@@ -75,10 +75,24 @@ class ClusterWithDifferences(SimulatedCluster):
         self._next_advert_at: dict[tuple[str, str], float] = {}  # after a preemption, by node and VIP
         self.runs_group_scripts = True
         """Whether a change of state that a sync group makes now starts its notify script."""
+        self.simulation.announce = partial(self._announce_unless_answered, self.simulation.announce)
         if Known.SPLIT_BRAIN in known:
             self.simulation.announce = partial(self._announce, self.simulation.announce)
         if Known.VIRTUAL_MAC in known:
             self.simulation.announce = partial(self._announce_virtual_mac, self.simulation.announce)
+
+    def _announce_unless_answered(
+        self, announce: Callable[[Host, str, str], None], host: Host, segment: str, address: str
+    ) -> None:
+        """The kernel of a killed master answers gratuitous ARP from the virtual MAC address, with either program.
+
+        The next advert corrects the switch, unless the adverts are blocked. The simulator has no switch that could show this.
+        """
+        has_virtual_mac = ":" not in address and any(router.instance.virtual_links for router in _routers(host))
+        is_answered = any(each.engine is None and each.has(address) for each in self.hosts.values())
+        is_blocked = any((event.node, event.fault) == (host.name, Fault.FILTER) for event in self.active_faults)
+        if not (has_virtual_mac and is_answered and is_blocked):
+            announce(host, segment, address)
 
     def _announce_virtual_mac(self, announce: Callable[[Host, str, str], None], host: Host, segment: str, address: str) -> None:
         """The old master answers the gratuitous ARP from the same MAC address. Only the next advert corrects the switch."""

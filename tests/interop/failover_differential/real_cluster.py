@@ -282,7 +282,7 @@ class RealCluster:
         return str(path)
 
     async def _start(self, node: str) -> float:
-        """Start a daemon and wait for its first script; return a time just before it opened its socket."""
+        """Start a daemon and wait for its first script; return when it opened its socket. Instances start between the two."""
         if node in self._daemons:
             await self._wait_until(node, lambda: self._daemons[node].poll() is not None)
             await asyncio.sleep(0.1)  # let its stop scripts finish
@@ -294,21 +294,12 @@ class RealCluster:
             argv += ["-l", "-f", self._write_file(node)]
             self._daemons[node] = subprocess.Popen([*DIE_WITH_PARENT, *argv], stdout=log, stderr=log, start_new_session=True)
         tables = [Path(f"/proc/{self._daemons[node].pid}/net/{name}") for name in ("raw", "raw6")]
-        earliest = spawned_at
 
         def has_notified() -> bool:
             return self._notified_at.get(node, 0.0) > spawned_at
 
-        def has_started() -> bool:
-            """An instance in FAULT may have no socket. The poll that finds one can be late, so the one before it is the bound."""
-            nonlocal earliest
-            polled_at = self.now
-            if has_notified() or any(f":{VRRP:04X} " in table.read_text() for table in tables):
-                return True
-            earliest = polled_at
-            return False
-
-        await self._wait_until(node, has_started)
+        # An instance in FAULT may have no socket.
+        await self._wait_until(node, lambda: has_notified() or any(f":{VRRP:04X} " in table.read_text() for table in tables))
         self._opened_at[node] = self.now
         with contextlib.suppress(PermissionError):
             os.setpriority(os.PRIO_PGRP, self._daemons[node].pid, NICENESS)
@@ -317,7 +308,7 @@ class RealCluster:
             if self._keepalived:  # Relevo does this by default
                 os.sched_setscheduler(int(Path(f"{own}.{spawned_at}.vrrp").read_text()), *REAL_TIME)
         await self._wait_until(node, has_notified)
-        return earliest
+        return self._opened_at[node]
 
     async def _reload(self, node: str, priority: int = 0) -> None:
         line = ": Reloading\n" if self._keepalived else "Reloaded the configuration"
