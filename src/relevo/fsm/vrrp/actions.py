@@ -492,11 +492,15 @@ class Actions:
         if not self.announces_after_stall:
             return []
         instance = self.instance
-        shortest_missed_s = min((instance.down_timer_adverts - 1) * instance.advert_interval_s, self.stall_detected_after_s)
-        if stall.seconds > shortest_missed_s and self._timers.get(Symbol.GARP_TIMER) is None:
+        if self.may_have_been_replaced(stall.seconds) and self._timers.get(Symbol.GARP_TIMER) is None:
             self._garp_count = instance.garp.repeat
             self._timers.set(Symbol.GARP_TIMER, now + LISTEN_INTERVALS * instance.advert_interval_s)
         return []
+
+    def may_have_been_replaced(self, stalled_s: float) -> bool:
+        """Whether a backup may have taken over during a stall of this master."""
+        instance = self.instance
+        return stalled_s > min((instance.down_timer_adverts - 1) * instance.advert_interval_s, self.stall_detected_after_s)
 
     def refresh(self, _: object, now: float) -> list[Effect]:
         self._timers.set(Symbol.REFRESH_TIMER, now + self.instance.garp.refresh_s)

@@ -54,7 +54,7 @@ from relevo.node.vrrp.sync_groups import SyncGroups
 from relevo.wire.vrrp import PRIORITY_STOP
 
 VIRTUAL_MAC_REPEATS_S: Final = (0.1, 0.3, 0.6, 1.2)
-"""Seconds after a takeover from a running master at which a virtual MAC address is announced again.
+"""Seconds after a takeover from a running master, or after a long stall, at which a virtual MAC address is announced again.
 
 The previous master has the address until it processes the first advert, and a switch follows the last frame that it has seen.
 """
@@ -130,6 +130,9 @@ class VirtualRouters:
                 self.standby = observed
                 return []
             case inputs.Stalled(seconds=seconds):
+                for each in self._context.routers.values():
+                    if each.machine.state is State.MASTER and each.machine.may_have_been_replaced(seconds):
+                        self._repeat_virtual_mac(each, now)
                 return self._feed_all(vrrp.StallDetected(seconds), now)
             case inputs.FailoverRequested():
                 return self._start_failover(observed, now)
@@ -359,6 +362,11 @@ class VirtualRouters:
                     effects += self.report(self.groups.by_member.get(name), symbol, name, now)
         return effects
 
+    def _repeat_virtual_mac(self, router: Router, now: float) -> None:
+        if router.instance.virtual_links and Extension.EXTRA_ANNOUNCEMENTS in self._context.extensions:
+            for delay_s in VIRTUAL_MAC_REPEATS_S:
+                self._announcements.announce_all(router, 1, now + delay_s)
+
     def _report_transition(self, router: Router, transition: vrrp.Transition, now: float) -> list[Effect]:
         """Report a change of state, and notify the sync group, whose other members then follow."""
         name, after = router.instance.name, transition.after
@@ -367,9 +375,8 @@ class VirtualRouters:
         change = InstanceChanged(name, state_name(after), router.machine.priority, transition.reason)
         if after is State.MASTER:
             had_running_master = transition.reason.kind not in (ReasonKind.NO_ADVERT, ReasonKind.MASTER_TIMED_OUT)
-            if router.instance.virtual_links and had_running_master and Extension.EXTRA_ANNOUNCEMENTS in self._context.extensions:
-                for delay_s in VIRTUAL_MAC_REPEATS_S:
-                    self._announcements.announce_all(router, 1, now + delay_s)
+            if had_running_master:
+                self._repeat_virtual_mac(router, now)
             return [change, *self.report(group, sync_group.Symbol.MASTER, name, now)]
         if after is State.BACKUP and transition.before is State.MASTER:
             return [change, *self.report(group, sync_group.Symbol.BACKUP, name, now)]

@@ -279,6 +279,16 @@ def test_virtual_mac_is_announced_again_after_priority_zero_and_after_a_preempti
         assert sorted({round(at - machine(successor).since, 3) for at, _, _ in successor.announced}) == [0.0, 0.1, 0.3, 0.6, 1.2]
 
 
+@pytest.mark.parametrize(("seconds", "is_repeated"), [(0.5, False), (5.0, True)])
+def test_virtual_mac_is_announced_again_after_a_stall_in_which_a_backup_may_have_taken_over(seconds, is_repeated):
+    master, _ = pair_with_virtual_mac("10.0.0.9")
+    master.announced.clear()
+    resumed_at = master.simulation.now
+    master._send_input(Stalled(seconds))
+    wait(master, 0.15)
+    assert [round(at - resumed_at, 3) for at, _, _ in master.announced] == [0.1] * is_repeated
+
+
 # -- a stalled node ---------------------------------------------------------------------------------------------------
 
 
