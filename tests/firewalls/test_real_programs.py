@@ -89,7 +89,7 @@ def test_docker_takes_its_published_port_and_drops_replies_until_the_guide_is_fo
     programs.docker(publish, variant=variant).load(host)
     assert outcomes(host) == {"ipvs NAT": Outcome.DROPPED, "ipvs FULLNAT": Outcome.DROPPED}
     assert "DOCKER-USER -s 10.2.0.11" in conflicts(host, "NAT")[0]
-    assert "redirects its clients to 172.17.0.2:80" in conflicts(host, "DR", port=8080)[0]
+    assert "redirects its clients to 172.17.0.2:80" in conflicts(host, "FULLNAT", port=8080)[0]
     host.shell(accept_replies.replace("iptables", f"iptables-{variant}").replace("192.0.2.0", "10.2.0.0"))
     assert outcomes(host) == {}
 
@@ -100,7 +100,7 @@ def test_kube_proxy_with_iptables_drops_untracked_replies_and_takes_its_node_por
     assert outcomes(host) == {"ipvs NAT": Outcome.DROPPED}
     assert "lvs_sysctls { conntrack 1 }" in conflicts(host, "NAT")[0]
     assert outcomes(host, TRACKING) == {}
-    assert "redirects its clients to 10.244.0.5:80" in conflicts(host, "DR", port=NODE_PORT)[0]
+    assert "redirects its clients to 10.244.0.5:80" in conflicts(host, "FULLNAT", port=NODE_PORT)[0]
 
 
 @pytest.mark.full

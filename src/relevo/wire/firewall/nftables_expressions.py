@@ -68,7 +68,14 @@ class Lookup(NamedTuple):
     data: memoryview | None = None
 
 
-SetSearch = Callable[[str, Callable[[int], bytes | None]], Lookup]
+class Key(NamedTuple):
+    """The value that is looked up in a set, and a mask of its known bits. The other bits are 0."""
+
+    value: bytes
+    known_bits: bytes
+
+
+SetSearch = Callable[[str, Callable[[int], Key]], Lookup]
 """Searches the set with a name. The function returns the key, given its size."""
 
 
@@ -203,7 +210,7 @@ class _Machine:
 
     def lookup(self, fields: Fields) -> _Result:
         name, source, register, _set_id, is_inverted = _first(5, fields)
-        is_found, data = self._search(read_text(name), lambda size: self._load(source, size))
+        is_found, data = self._search(read_text(name), lambda size: self._load_key(source, size))
         if register is None:
             return inverted_if(read_number(is_inverted), is_found)
         if is_found is None and read_number(register) == _VERDICT_REGISTER:
@@ -255,6 +262,15 @@ class _Machine:
         if any(self._known_bits.get(offset) != 0xFF for offset in offsets):
             return None
         return bytes(self._registers[offset] for offset in offsets)
+
+    def _load_key(self, register: memoryview | None, size: int) -> Key:
+        if register is None:
+            return Key(bytes(size), bytes(size))
+        offsets = range(_offset(register), _offset(register) + size)
+        known_bits = bytes(self._known_bits.get(offset, 0) for offset in offsets)
+        return Key(
+            bytes(self._registers.get(offset, 0) & bits for offset, bits in zip(offsets, known_bits, strict=True)), known_bits
+        )
 
     def _port(self, register: memoryview | None) -> int:
         return int.from_bytes(self._load(register, 2) or b"")

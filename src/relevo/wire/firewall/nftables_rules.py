@@ -15,7 +15,7 @@ from relevo.wire.firewall.evaluate import Action, BaseChain, Hook, Packet, Rule,
 from relevo.wire.firewall.legacy_rules import nat_priority
 from relevo.wire.firewall.nftables import attributes_of, family_of, read_constant, read_number
 from relevo.wire.firewall.nftables_changes import SUBSYSTEM
-from relevo.wire.firewall.nftables_expressions import Fields, Lookup, SetSearch, evaluate, may_set_mark
+from relevo.wire.firewall.nftables_expressions import Fields, Key, Lookup, SetSearch, evaluate, may_set_mark
 from relevo.wire.netlink import ACK, LIST, REQUEST, Message, attributes, message, read_text, repeated_attributes, text
 
 Dump = Callable[[Callable[[int], bytes]], Sequence[Message]]
@@ -81,18 +81,27 @@ class _Set:
         self._has_ranges = any(element.has_ranges for element in self._elements)
         self._has_intervals = not all(element.is_start for element in self._elements)
 
-    def search(self, key_of_size: Callable[[int], bytes | None]) -> Lookup:
+    def search(self, key_of_size: Callable[[int], Key]) -> Lookup:
         elements = self._elements
         if not elements:
             return Lookup(is_found=False)
-        key = key_of_size(len(elements[-1].key))
-        if key is None or self._has_ranges:
+        key, known_bits = key_of_size(len(elements[-1].key))
+        if self._has_ranges:
             return Lookup(is_found=None)
+        if set(known_bits) != {0xFF}:
+            return Lookup(is_found=None if self._may_contain(key, known_bits) else False)
         position = bisect.bisect_right(elements, key, key=lambda element: element.key)
         nearest = elements[position - 1]
         if position and nearest.is_start and (self._has_intervals or nearest.key == key):
             return Lookup(is_found=True, data=nearest.data)
         return Lookup(is_found=not elements[0].key, data=elements[0].data)
+
+    def _may_contain(self, key: bytes, known_bits: bytes) -> bool:
+        """The known address of a concatenation can exclude every element, whatever the port is."""
+        if self._has_intervals or not self._elements[0].key:
+            return True
+        value, mask = int.from_bytes(key), int.from_bytes(known_bits)
+        return any(int.from_bytes(element.key) & mask == value for element in self._elements)
 
 
 class _Rule:
@@ -164,6 +173,6 @@ class _Table:
                 elements.append(_Element(key, is_start, _ELEM_KEY_END in fields, fields.get(_ELEM_DATA)))
         return _Set(elements)
 
-    def _search(self, name: str, key_of_size: Callable[[int], bytes | None]) -> Lookup:
+    def _search(self, name: str, key_of_size: Callable[[int], Key]) -> Lookup:
         elements = self._set(name)
         return Lookup(is_found=None) if elements is None else elements.search(key_of_size)
