@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 
 import pytest
@@ -15,6 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.usefixtures("names
 
 NODES, VIP, SERVER, CLIENT = ("10.1.0.1", "10.1.0.2"), "10.1.0.9", "10.1.0.11", "10.1.0.50"
 RELOADS = 6
+"""Each drops new packets for less than ``advert_int``."""
 LIMIT_S = 30.0
 CONF = f"""
 global_defs {{
@@ -27,6 +29,7 @@ vrrp_instance V {{
     interface eth0
     virtual_router_id 1
     priority PRIORITY
+    advert_int 3
     no_accept
     virtual_ipaddress {{ {VIP}/24 }}
 }}
@@ -51,6 +54,14 @@ def assert_open(ours, theirs):
     for sender, receiver in ((ours, theirs), (theirs, ours)):
         sender.sendall(b"x")
         assert receiver.recv(1) == b"x"
+
+
+def wait_for_advert(backup):
+    def received():
+        return backup.snapshot().vrrp.instances[0].adverts_received
+
+    before = received()
+    wait_until(lambda: received() > before, LIMIT_S, "the backup receives an advert")
 
 
 @pytest.mark.parametrize("plane", ["ebpf", "proxy"])
@@ -84,8 +95,11 @@ def test_reloads_cause_no_failover_and_no_problem(plane, request, tmp_path):
         for _ in range(RELOADS):
             for run in firewalls:
                 run("firewall-cmd --reload")
+            wait_for_advert(daemons[1])
             assert_open(*session)
             assert_open(*map(network.enter_context, connect(client, listener)))
 
-        assert [daemon.log()[start:] for daemon, start in zip(daemons, starts, strict=True)] == ["", ""]
+        lines = [line for daemon, start in zip(daemons, starts, strict=True) for line in daemon.log()[start:].splitlines()]
+        events = [line for line in lines if re.search(r": (warning|error|critical):|Entering", line)]
+        assert [line for line in events if "cannot send an advert" not in line] == [], "firewalld may drop a single advert"
         assert f"{VIP} " in daemons[0].host.run("nft", "list", "set", "inet", "keepalived", "ip_held")

@@ -181,8 +181,8 @@ class Kind(enum.StrEnum):
     )
     """The neighbour has shut down the BFD session, so a failure of the path would not be detected."""
     CANNOT_SEND = "cannot_send", "cannot reach its peers", "check the routes and firewall rules of this node"
-    """Sending a VRRP advert failed, usually because there is no route to a ``unicast_peer`` or a local firewall rule rejects the
-    packet."""
+    """Sending consecutive VRRP adverts failed, usually because there is no route to a ``unicast_peer`` or a local firewall rule
+    rejects the packets."""
     ADVERTS_FLOOD = "adverts_flood", "is receiving a flood of VRRP adverts", "find and stop the sender"
     """A misconfigured or malicious host, or a switching loop, delivers VRRP adverts at an excessive rate."""
     CLOCKS_DIFFER = (

@@ -99,6 +99,7 @@ class Router:
         self.socket_backoff = Backoff(FaultKind.SOCKET)
         # Sending:
         self.send_errors: dict[str, str] = {}  # of the last advert, by destination
+        self.failing_since: dict[str, float] = {}  # by destination, the first of its consecutive failures
         self._failed_adverts = 0  # in a row
         self.send_backoff = Backoff(FaultKind.SENDING)
         self._other_master_until = 0.0  # that fault ends at this time, unless the other master sends another advert
@@ -328,6 +329,7 @@ class Router:
             self._failed_adverts = 0
             if self.send_backoff.fault is None:
                 self.send_backoff.attempts = 0
+        self.failing_since = {each: since for each, since in self.failing_since.items() if each in self.send_errors}
         self.send_errors.clear()
         return [
             SendPacket(self.instance.name, self.adverts.packet(priority, destination), destination)
@@ -343,6 +345,7 @@ class Router:
         if not self.instance.track_primary:  # dont_track_primary: failures on the interface are ignored
             return
         self.send_errors[destination] = reason
+        self.failing_since.setdefault(destination, now)
         if self._reached_any():  # that peer stays backup, so this router must stay master
             return
         if self.is_retrying_send:

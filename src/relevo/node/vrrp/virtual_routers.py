@@ -27,7 +27,7 @@ from relevo.fsm.sync_group import SyncGroupMachine
 from relevo.fsm.vrrp import State
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.extensions import Extension
-from relevo.model.problem_kinds import Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import ReasonKind
 from relevo.model.reload import changes
 from relevo.model.subject import Subject, SubjectKind
@@ -162,15 +162,21 @@ class VirtualRouters:
                 router.socket_backoff.record_failure(f"{reason} ({hint})" if hint else reason, now)
             case inputs.SendFailed(destination=destination, reason=reason):
                 router.record_send_failure(destination, reason, now)
-                # This is a problem of its own: a failure to one of several peers, or with dont_track_primary, causes no FAULT.
-                text = f"cannot send adverts to {destination}: {reason}"
-                lasts_s = 3 + 3 * router.instance.advert_interval_s
                 if router.machine.state is State.MASTER:  # not for a backup's final advert: its virtual link is down on purpose
-                    owner = Subject(SubjectKind.INSTANCE, router.instance.name)
-                    problem = RaiseProblem(Kind.CANNOT_SEND, owner.name, text, expires_after_s=lasts_s, owners=(owner,))
-                    effects = self._context.raise_throttled(problem, now)
+                    effects = self._report_send_failure(router, destination, reason, now)
         self.arm(router)
         return effects
+
+    def _report_send_failure(self, router: Router, destination: str, reason: str, now: float) -> list[Effect]:
+        """This is a problem of its own: a failure to one of several peers, or with dont_track_primary, causes no FAULT."""
+        instance, text = router.instance, f"cannot send adverts to {destination}: {reason}"
+        since = router.failing_since.get(destination)
+        if since is not None and now - since < instance.advert_interval_s / 2:  # a reload of firewalld drops a single advert
+            line = f"({instance.name}) cannot send an advert to {destination}: {reason}"
+            return self._context.warn_once((instance.name, destination), line, IncidentKind.CONTINUED)
+        owner, lasts_s = Subject(SubjectKind.INSTANCE, instance.name), 3 + 3 * instance.advert_interval_s
+        problem = RaiseProblem(Kind.CANNOT_SEND, owner.name, text, expires_after_s=lasts_s, owners=(owner,))
+        return self._context.raise_throttled(problem, now)
 
     def _start_failover(self, request: inputs.FailoverRequested, now: float) -> list[Effect]:
         """Start a planned failover of an instance, or allow preemption again. The members of a sync group stay together."""

@@ -853,6 +853,15 @@ def test_one_unreachable_destination_of_several_is_tolerated():
     assert texts(host).count("V cannot reach its peers: cannot send adverts to 10.0.0.3: No route to host") == 1
 
 
+def test_single_failed_advert_is_logged_but_is_no_problem():
+    host = started()
+    for failing in (True, False, True, False):
+        host.firewall = failing
+        wait(host, 1.0)
+    failures = [text for text in texts(host) if "cannot send" in text]
+    assert failures == ["(V) cannot send an advert to 224.0.0.18: Operation not permitted"]
+
+
 def test_intermittent_send_failures_are_not_a_fault():
     host = started()
     for _ in range(5):
