@@ -20,7 +20,6 @@ gives the entry the timeout of IPVS:
 
 from __future__ import annotations
 
-import socket
 import sys
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
@@ -34,6 +33,7 @@ from relevo.wire.firewall.snat_rule import (
     RANDOM_PORTS,
     SOURCE_PORTS,
     TRACKING_COMMENT,
+    UDP,
     SnatRule,
     parse_rule,
 )
@@ -151,7 +151,7 @@ def _translation(version: int, source: str) -> bytes:
 def _timeout_object(table: bytes, version: int, seconds: int) -> Change:
     """The kernel cannot change such an object, so each timeout has its own name."""
     protocols = attribute(_TIMEOUT_L3PROTO, _FAMILY[version].to_bytes(2))
-    protocols += attribute(_TIMEOUT_L4PROTO, bytes([socket.IPPROTO_UDP]))
+    protocols += attribute(_TIMEOUT_L4PROTO, bytes([UDP]))
     policy = nested(_TIMEOUT_DATA, number(_UDP_UNREPLIED, seconds) + number(_UDP_REPLIED, seconds))
     identity = text(_OBJ_NAME, f"udp_{seconds}") + number(_OBJ_TYPE, _OBJECT_CT_TIMEOUT)
     return Change(_NEWOBJ, CREATE, table + identity + nested(_OBJ_DATA, protocols + policy))

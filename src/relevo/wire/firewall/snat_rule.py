@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import socket
 from typing import Final, NamedTuple
 
 from relevo.model import Endpoint
@@ -20,6 +19,7 @@ SOURCE_PORTS: Final = (1024, 65535)
 """Without a range, the kernel maps a privileged port only to a few hundred others, which limits syslog and NTP clients."""
 PORTS_SPECIFIED: Final = 0x2
 """NF_NAT_RANGE_PROTO_SPECIFIED."""
+UDP: Final = 17
 _COMMENT: Final = re.compile(r"(\d+) \[(\S*)\]:(\d+)-(\d+) mark (\d+) to \[(\S*)\]:(\d+) 1/(\d+)")
 
 
@@ -42,7 +42,7 @@ class SnatRule(NamedTuple):
 
     @property
     def is_udp(self) -> bool:
-        return self.protocol == socket.IPPROTO_UDP
+        return self.protocol == UDP
 
     @property
     def comment(self) -> str:
