@@ -152,7 +152,7 @@ async def _reload(request: schema.Reload | schema.ReloadPrevious, daemon: Daemon
 
 
 @dispatch.register
-async def _verified_reload(request: schema.VerifiedReload, daemon: Daemon) -> schema.Verification:
+async def _verified_reload(request: schema.VerifiedReload | schema.ClusterRollback, daemon: Daemon) -> schema.Verification:
     return await daemon.find(VerifiedReloads).begin(request, _requester(request))
 
 
