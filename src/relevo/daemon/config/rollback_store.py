@@ -79,11 +79,11 @@ class _Format(msgspec.Struct, frozen=True):
 
 
 class _Index(_Format, frozen=True):
+    history: FileHistory = FileHistory()
+    shared_meaning: str = ""  # the last ``Version.meaning`` with which this node was equal to its peers
     unconfirmed: Unconfirmed | None = None
     present: Version | None = None
     former: Version | None = None
-    history: FileHistory = FileHistory()
-    shared_meaning: str = ""  # the last ``Version.meaning`` with which this node was equal to its peers
 
 
 class PreviousConfiguration(msgspec.Struct, frozen=True):
