@@ -25,7 +25,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.model import Tracked, TrackerKind
 from relevo.model.vrrp import PRIORITY_OWNER
 

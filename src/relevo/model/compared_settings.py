@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from relevo.model import shared_settings
+from relevo.model import peer_compatibility
 from relevo.model.checks import AgentCheck, BfdCheck, CheckTiming, NetworkCheck, SmtpCheck, SqlCheck, UdpCheck, Url
 from relevo.model.configuration import Configuration
 from relevo.model.discovery import Source
@@ -114,7 +114,7 @@ class _Extractor:
     def global_blocks(self) -> Iterator[ComparedBlock]:
         configuration, path = self._configuration, ("global_defs",)
         settings, directors = configuration.global_defs, configuration.directors
-        cluster = _shared_values(shared_settings.DIRECTORS_SETTINGS, directors)
+        cluster = _shared_values(peer_compatibility.DIRECTORS_SETTINGS, directors)
         cluster["fence_script"] = directors.fence is not None
         cluster["fence_timeout"] = settings.fence_timeout_s
         yield ComparedBlock(Section.DIRECTORS, "", path, cluster)
@@ -128,15 +128,15 @@ class _Extractor:
         if not settings.extensions:
             balancing["extensions"] = False
         yield ComparedBlock(Section.GLOBAL, "", path, balancing)
-        if daemon := shared_settings.resolved_sync_daemon(configuration):
-            yield ComparedBlock(Section.SYNC, "", path, _shared_values(shared_settings.SYNC_SETTINGS, daemon))
+        if daemon := peer_compatibility.resolved_sync_daemon(configuration):
+            yield ComparedBlock(Section.SYNC, "", path, _shared_values(peer_compatibility.SYNC_SETTINGS, daemon))
         if configuration.bgp is not None:
             routes = {each.route.prefix: (sorted(each.services), each.any_service) for each in configuration.bgp.announcements}
             yield ComparedBlock(Section.BGP, "", ("bgp",), routes)
 
     def instance_blocks(self, instance: VrrpInstance) -> Iterator[ComparedBlock]:
         identity, path = str(instance.virtual_router_id), ("vrrp_instance", instance.name)
-        settings = _shared_values(shared_settings.INSTANCE_SETTINGS, instance)
+        settings = _shared_values(peer_compatibility.INSTANCE_SETTINGS, instance)
         del settings["virtual_ipaddress"]
         if not self._with_secrets:
             del settings["auth_pass"]
@@ -198,7 +198,7 @@ def encoded(value: object) -> bytes:
     return msgspec.msgpack.encode(value, order="sorted")
 
 
-def _shared_values(settings: Iterable[shared_settings.SharedSetting[Any]], block: object) -> dict[str, Any]:
+def _shared_values(settings: Iterable[peer_compatibility.SharedSetting[Any]], block: object) -> dict[str, Any]:
     relevant = (setting for setting in settings if setting.severity != "note" and setting.applies(block, block))
     return {setting.keywords: setting.value(block) for setting in relevant if setting.value is not None}
 

@@ -330,7 +330,7 @@ SENTENCES: Final[dict[str, str]] = {
     **{reason: reason.sentence for reason in ReasonKind},
     **{kind: kind.sentence for kind in Kind},
     # The remaining kinds are enumerations in higher-level packages, so they can only be listed here by value.
-    # VRRP instance faults (``fsm.faults.FaultKind``):
+    # VRRP instance faults (``fsm.fault_kinds.FaultKind``):
     "interface_down": "interface {} is down",
     "interface_up": "interface {} is up",
     "interface_missing": "interface {} does not exist",

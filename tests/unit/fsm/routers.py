@@ -1,7 +1,7 @@
 """Helpers that build virtual routers in each state."""
 
 from relevo.fsm.events import Log
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.vrrp import AdvertReceived, BeginFailover, SetFaults, Start, State, Stop, VrrpMachine
 from relevo.model import GarpPolicy, VirtualAddress, VrrpInstance
 from relevo.wire.vrrp import Advert

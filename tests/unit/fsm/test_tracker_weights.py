@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.tracker_weights import TrackingResult, evaluate, tracker_effect
 from relevo.model import Tracked, TrackerKind
 

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from relevo.fsm.events import Log
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.reporting import Incident
 from relevo.fsm.vrrp import (
     AllowPreemption,

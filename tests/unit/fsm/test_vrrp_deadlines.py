@@ -2,7 +2,7 @@
 
 import pytest
 
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.vrrp import EarlyTakeover, OfferTakeover, SendAdvert, SetFaults, SetPriority, StallDetected, State
 from tests.unit.fsm.routers import HIGH, LOW, advert_from, backup, failing, logs, master
 from tests.unit.reasons import because

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from relevo.fsm.check import Failure
-from relevo.fsm.faults import FaultKind
+from relevo.fsm.fault_kinds import FaultKind
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES, Reason, ReasonKind, join_reasons, text_reason
 

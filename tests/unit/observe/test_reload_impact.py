@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from relevo.config import compile_text
 from relevo.fsm.check import Failure, Result
-from relevo.model import Configuration, VrrpInstance, shared_settings
+from relevo.model import Configuration, VrrpInstance, peer_compatibility
 from relevo.model.configuration import Directors
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.reload import Impact, Step, StepAction
@@ -105,8 +105,8 @@ def test_every_rule_refers_to_an_existing_field():
 @pytest.mark.parametrize(
     ("settings", "blocks"),
     [
-        (shared_settings.INSTANCE_SETTINGS, (VrrpInstance, Authentication)),
-        (shared_settings.DIRECTORS_SETTINGS, (Directors,)),
+        (peer_compatibility.INSTANCE_SETTINGS, (VrrpInstance, Authentication)),
+        (peer_compatibility.DIRECTORS_SETTINGS, (Directors,)),
     ],
 )
 def test_every_shared_setting_refers_to_existing_fields(settings, blocks):

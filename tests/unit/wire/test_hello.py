@@ -11,7 +11,7 @@ from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.single_writer import MAX_CHANGES, MAX_CLAIMS, MAX_TERM, Rank, WriterClaim
 from relevo.wire.cluster import cluster_command
 from relevo.wire.cluster.hello import MAX_HELLO, MAX_MASTERS, MAX_NAME, MAX_PREFIXES, MAX_TEXT, Hello, StepDownReport, truncate
-from relevo.wire.cluster.signed_hello import decode, encode
+from relevo.wire.cluster.sign_and_verify import decode, encode
 
 ADDRESSES = ("10.0.0.1", "10.0.0.2")
 FIRST = ("lb1", 1e9, 7, "services", "table", 1, ("192.0.2.1/32",), 12)

@@ -4,7 +4,7 @@ A diagnostic points into the second file, and gives the value and the line in th
 
     b.conf:7: error: virtual_router_id of 'VI_1' is 52 here but 51 at a.conf:7: the nodes ignore each other's adverts …
 
-Each file is valid by itself. ``model.shared_settings`` lists the settings that must agree. This module pairs the blocks of the two
+Each file is valid by itself. ``model.peer_compatibility`` lists the settings that must agree. This module pairs the blocks of the two
 files, applies that table, and checks what must differ: priorities, router IDs and the nodes' own addresses. For nodes with
 ``directors``, it also reports what the running nodes would (``model.compared_settings``).
 """
@@ -23,9 +23,9 @@ from relevo.config.text.diagnostics import Diagnostic, Diagnostics, Severity
 from relevo.config.text.position import Position, PositionIndex
 from relevo.config.tools.lint_weights import ineffective_weights
 from relevo.config.tools.own_addresses import own_addresses
-from relevo.model import Configuration, VrrpInstance, shared_settings
+from relevo.model import Configuration, VrrpInstance, peer_compatibility
 from relevo.model.compared_settings import Section, compared_blocks
-from relevo.model.shared_settings import SharedSetting
+from relevo.model.peer_compatibility import SharedSetting
 from relevo.model.vrrp import PRIORITY_OWNER
 
 T = TypeVar("T")
@@ -182,7 +182,7 @@ def _instances(first: Node, second: Node, pairs: Pairs, nodes: Sequence[Node]) -
     for in_first, in_second in pairs:
         one = Side(first, in_first, ("vrrp_instance", in_first.name))
         other = Side(second, in_second, ("vrrp_instance", in_second.name))
-        yield from _compare(shared_settings.INSTANCE_SETTINGS, one, other, f"'{in_second.name}'")
+        yield from _compare(peer_compatibility.INSTANCE_SETTINGS, one, other, f"'{in_second.name}'")
         yield from _priorities(one, other)
         low, high = sorted((in_first.priority, in_second.priority))
         if any(low < of_node.get(in_first.name, low) < high for of_node in priorities):  # a weight must pass only the next node
@@ -247,7 +247,7 @@ def _sync_groups(first: Node, second: Node, pairs: Pairs) -> Iterator[Diagnostic
 
 def _directors(first: Node, second: Node) -> Iterator[Diagnostic]:
     one, other = (Side(node, node.configuration.directors, ("global_defs",)) for node in (first, second))
-    yield from _compare(shared_settings.DIRECTORS_SETTINGS, one, other)
+    yield from _compare(peer_compatibility.DIRECTORS_SETTINGS, one, other)
     there, here = first.configuration.global_defs, second.configuration.global_defs
     if (there.fence_timeout_s or here.fence_timeout_s) and there.effective_fence_timeout_s != here.effective_fence_timeout_s:
         message = f"fence_timeout differs from the one in {first.describe()}: two masters may fence each other at the same time"
@@ -265,10 +265,10 @@ def _extensions(first: Node, second: Node) -> Iterator[Diagnostic]:
 
 
 def _sync_daemons(first: Node, second: Node) -> Iterator[Diagnostic]:
-    one, other = (shared_settings.resolved_sync_daemon(node.configuration) for node in (first, second))
+    one, other = (peer_compatibility.resolved_sync_daemon(node.configuration) for node in (first, second))
     if one is not None and other is not None:
         path = ("global_defs",)
-        yield from _compare(shared_settings.SYNC_SETTINGS, Side(first, one, path), Side(second, other, path))
+        yield from _compare(peer_compatibility.SYNC_SETTINGS, Side(first, one, path), Side(second, other, path))
     elif one is not None or other is not None:
         message = f"lvs_sync_daemon is missing from {(first if one is None else second).describe()}: connections do not survive a failover"
         yield second.diagnostic(Severity.WARNING, message, _DECLARE_ON_BOTH, "global_defs", "lvs_sync_daemon")
@@ -288,4 +288,4 @@ def _services(first: Node, second: Node) -> Iterator[Diagnostic]:
         else:
             path = ("virtual_server", name)
             sides = Side(first, one, path), Side(second, other, path)
-            yield from _compare(shared_settings.SERVICE_SETTINGS, *sides, f"virtual server {name}")
+            yield from _compare(peer_compatibility.SERVICE_SETTINGS, *sides, f"virtual server {name}")

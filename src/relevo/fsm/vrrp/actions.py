@@ -22,7 +22,7 @@ from typing import Final
 
 from relevo.fsm.base import Timers
 from relevo.fsm.events import Log
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.preemption import Preemption, PreemptionWait
 from relevo.fsm.reporting import Incident, ProblemLog
 from relevo.fsm.vrrp import timers

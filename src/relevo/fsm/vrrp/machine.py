@@ -31,7 +31,7 @@ from collections.abc import Callable
 from typing import Any, ClassVar, Final
 
 from relevo.fsm.base import Rule, Table, find_rule, ignored
-from relevo.fsm.faults import Fault
+from relevo.fsm.fault_kinds import Fault
 from relevo.fsm.preemption import PreemptionWait
 from relevo.fsm.vrrp.actions import Actions
 from relevo.fsm.vrrp.states_and_inputs import (

@@ -7,7 +7,7 @@ import enum
 import msgspec
 
 from relevo.fsm.events import Log
-from relevo.fsm.faults import Fault
+from relevo.fsm.fault_kinds import Fault
 from relevo.model import VrrpInstance
 from relevo.model.reason import Reason
 from relevo.wire.vrrp import Advert

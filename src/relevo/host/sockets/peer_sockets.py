@@ -15,7 +15,7 @@ from relevo.node.vrrp.inputs import HelloReceived
 from relevo.wire.cluster import cluster_command, heartbeat
 from relevo.wire.cluster.cluster_command import Command, CommandResponse, Rejection, is_command_message
 from relevo.wire.cluster.hello import MAX_HELLO, PORT, Hello
-from relevo.wire.cluster.signed_hello import decode, encode
+from relevo.wire.cluster.sign_and_verify import decode, encode
 
 _NO_SAMPLE: Final = 1 << 32
 

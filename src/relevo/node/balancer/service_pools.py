@@ -53,7 +53,7 @@ from relevo.node.balancer.inputs import (
     ServersReady,
     UseOverrides,
 )
-from relevo.node.balancer.writer.single_writer import WriterProblems, WriterSelection, problems_of, rank_of, report_problems
+from relevo.node.balancer.writer.select_writer import WriterProblems, WriterSelection, problems_of, rank_of, report_problems
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation
 from relevo.node.vrrp.tracker_values import tracked_services

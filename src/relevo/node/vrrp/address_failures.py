@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from relevo.fsm.base import earliest
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.vrrp.timers import master_down_s
 from relevo.model import VrrpInstance
 from relevo.model.vrrp import PRIORITY_LAST_RESORT

@@ -20,7 +20,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.model import Configuration, LinkKind, TrackerKind, VirtualLink, VrrpInstance
 from relevo.model.link import Link
 from relevo.node.vrrp.effects import (

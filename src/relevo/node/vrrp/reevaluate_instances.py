@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from relevo.fsm import sync_group, vrrp
 from relevo.fsm.events import Log
-from relevo.fsm.faults import GROUP_FAULT, Fault
+from relevo.fsm.fault_kinds import GROUP_FAULT, Fault
 from relevo.fsm.reporting import ProblemLog
 from relevo.fsm.tracker_weights import TrackingResult
 from relevo.fsm.vrrp import State

@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.fsm.base import earliest
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.reporting import Incident
 from relevo.fsm.tracker_weights import TrackingResult, evaluate
 from relevo.fsm.vrrp import State, VrrpMachine

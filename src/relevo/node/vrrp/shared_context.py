@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from relevo.fsm.faults import Fault
+from relevo.fsm.fault_kinds import Fault
 from relevo.fsm.reporting import Incident, RaiseProblem
 from relevo.model import Configuration
 from relevo.model.extensions import Extension

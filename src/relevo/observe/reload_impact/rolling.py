@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from relevo.model import Configuration, VrrpInstance
-from relevo.model.shared_settings import INSTANCE_SETTINGS
+from relevo.model.peer_compatibility import INSTANCE_SETTINGS
 
 
 def advert_obstacle(previous: Configuration, new: Configuration) -> str:

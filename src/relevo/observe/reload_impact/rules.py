@@ -2,7 +2,7 @@
 
 A field that holds a script needs no entry: ``rule_for`` recognises it by its type.
 A type that has rules is compared field by field. The rule of a field of such a type applies when a value is added or removed.
-The settings on which the nodes must agree come from ``model.shared_settings``; a more specific rule takes precedence.
+The settings on which the nodes must agree come from ``model.peer_compatibility``; a more specific rule takes precedence.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ import msgspec
 from relevo.model import checks as check
 from relevo.model.configuration import Configuration, Directors, DumpFiles, GlobalDefs, Mail
 from relevo.model.connection_log import ConnectionLog
+from relevo.model.peer_compatibility import DIRECTORS_SETTINGS, INSTANCE_SETTINGS
 from relevo.model.process import ReloadSettings
 from relevo.model.reason import ReasonKind
 from relevo.model.reload import Impact
 from relevo.model.script import script_fields
 from relevo.model.services import RealServer, VirtualServer
-from relevo.model.shared_settings import DIRECTORS_SETTINGS, INSTANCE_SETTINGS
 from relevo.model.trackers import Trackers
 from relevo.model.vrrp import Authentication, SyncGroup, VrrpInstance, VrrpNotify
 from relevo.model.web import Web

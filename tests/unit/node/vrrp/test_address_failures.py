@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.vrrp import State
 from relevo.model import SyncGroup
 from relevo.model.link import Link

@@ -20,7 +20,7 @@ from relevo.node.vrrp.command_exchange import (
     Transmit,
 )
 from relevo.node.vrrp.peer_table import PeerTable
-from relevo.wire.cluster import cluster_command, signed_hello
+from relevo.wire.cluster import cluster_command, sign_and_verify
 from relevo.wire.cluster.cluster_command import MAX_OPERATION, Command, CommandResponse
 from relevo.wire.cluster.hello import MAX_HELLO, Hello
 
@@ -168,13 +168,13 @@ def test_forged_and_reflected_commands_are_rejected(pair):
     assert is_rejected(first, second, sent, 1) == ["unauthenticated"]
     is_rejected(second, first, sent.replace(b"drain", b"maint"), 1)
     is_rejected(second, first, sent, 1, key=b"another key")
-    unsigned = bytes(signed_hello.TAG_SIZE) + sent[signed_hello.TAG_SIZE :]
+    unsigned = bytes(sign_and_verify.TAG_SIZE) + sent[sign_and_verify.TAG_SIZE :]
     assert is_rejected(second, first, unsigned, 1, key=b"") == 3 * ["unauthenticated"]
 
 
 def test_signed_message_of_an_unknown_type_is_rejected(pair):
     first, second = pair
-    data = signed_hello.sign(b"\xc1\x91\xa3new", KEY, first.address, second.address)
+    data = sign_and_verify.sign(b"\xc1\x91\xa3new", KEY, first.address, second.address)
     assert is_rejected(second, first, data, 1) == ["malformed"]
 
 

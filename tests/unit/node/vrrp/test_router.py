@@ -2,7 +2,7 @@
 
 import pytest
 
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.reporting import Incident
 from relevo.fsm.vrrp import Start
 from relevo.model import VrrpTransport

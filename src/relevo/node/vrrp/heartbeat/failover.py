@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from relevo.fsm import vrrp
 from relevo.fsm.base import NextUpdate, earliest
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.heartbeat import (
     DOUBTED_AFTER,
     ECHO_TOLERANCE_S,

@@ -6,7 +6,7 @@ import math
 from typing import Final
 
 from relevo.fsm.base import NextUpdate
-from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.fault_kinds import Fault, FaultKind
 from relevo.fsm.heartbeat import DOUBTED_AFTER_S, LOST_AFTER_S, POLL_INTERVAL_S
 from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
 from relevo.node.vrrp.inputs import InterfaceAddress, ObservedAddress

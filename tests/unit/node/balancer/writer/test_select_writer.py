@@ -17,7 +17,7 @@ from relevo.model.services import UNLISTED_SOURCE
 from relevo.model.single_writer import Rank, WriterChoice, WriterClaim, WriterVersion
 from relevo.node.balancer.effects import CancelProbe, ReconcileTable, StartProbe
 from relevo.node.balancer.inputs import CountersRead, PeerWriters, ProbeFinished, ServersReady, UseConfiguration, UseOverrides
-from relevo.node.balancer.writer.single_writer import describe_conflict, rank_of
+from relevo.node.balancer.writer.select_writer import describe_conflict, rank_of
 from relevo.node.balancer.writer.writer_checks import Condition, classify
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.health import derived_problems

@@ -1,4 +1,4 @@
-"""Selects the one server of each ``single_writer`` service that receives connections. ``fsm.single_writer`` has its tables.
+"""Selects the one server of each ``single_writer`` service that receives connections. ``fsm.writer_transitions`` has its tables.
 
 Using every server that passes would send writes to two databases, because an old primary can pass its check beside the new one,
 and nodes see a switchover at different times. The selection therefore has a memory, which the nodes exchange in their hellos.
@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from relevo.fsm.pool import PoolMachine
 from relevo.fsm.pool_entries import at_port
 from relevo.fsm.reporting import raise_or_clear
-from relevo.fsm.single_writer import SERVER_TRANSITIONS, WRITER_TRANSITIONS, ServerSymbol, WriterSymbol
+from relevo.fsm.writer_transitions import SERVER_TRANSITIONS, WRITER_TRANSITIONS, ServerSymbol, WriterSymbol
 from relevo.model import Endpoint, ServiceKey, VirtualServer
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, ReasonKind

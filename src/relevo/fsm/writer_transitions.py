@@ -1,6 +1,6 @@
 """The two transition tables of ``single_writer``: the state of the writer, and the eligibility of each server to replace it.
 
-``node.balancer.writer.single_writer`` supplies the symbols, and states the invariants.
+``node.balancer.writer.select_writer`` supplies the symbols, and states the invariants.
 """
 
 from __future__ import annotations
