@@ -76,7 +76,7 @@ RESULTS = {
     "service port": "Refused: .*:88 fails HTTP_GET: connection refused",
     "tunnel": r"Refused: .*fails the path check: .*\(TUN\)",
     "NAT": r"Refused: .*fails the path check: .*\(NAT\)",
-    "weight": "Refused: .*:80 would stop working: no real server could receive connections$",
+    "weight": "Refused: .*:80 would stop working: no real server could receive connections; if that is intended, use a plain",
     "check type": "Refused: .*fails REDIS_CHECK: wrong reply",
     "advert interval": "Refused: lb1: advert_int of V cannot change node by node",
     "VRRP password": "Refused: lb1: auth_type of V cannot change node by node",
