@@ -72,6 +72,7 @@ GROUPS: Final = (
     Group("process-events", ("tests/platforms/test_process_events.py",)),
     Group("python-versions", ("tests/platforms/test_python_versions.py",)),
     Group("ansible", ("tests/platforms/test_ansible.py",)),
+    Group("sudo-changes", ("tests/platforms/test_changes_with_sudo.py",), reads=("docs/guides",)),
     Group("ipvs-upgrade", ("tests/platforms/test_ipvs_upgrade.py",)),
     Group("soak", ("tests/soak",), processes=3),
 )
