@@ -311,6 +311,17 @@ class Extensions(_Request[ExtensionList], frozen=True, tag="extensions"):
     """Return what the active configuration changes or sends beyond keepalived."""
 
 
+class ScriptLines(msgspec.Struct, frozen=True):
+    """Response to ``ScriptOutput``."""
+
+    last_lines: dict[str, str] = {}
+    """The last line of output of each ``vrrp_script`` whose last run has failed, by its name."""
+
+
+class ScriptOutput(_Request[ScriptLines], frozen=True, tag="script_output"):
+    """Return the output of the failed track scripts. It may contain secrets, so the web interface cannot request it."""
+
+
 class ConnectionList(msgspec.Struct, frozen=True):
     """Connections in the data plane."""
 
@@ -643,6 +654,7 @@ Request = (
     | Stop
     | Plane
     | Extensions
+    | ScriptOutput
     | Connections
     | Watch
     | Access

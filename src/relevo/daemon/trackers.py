@@ -21,7 +21,7 @@ from relevo.host import visibility
 from relevo.host.files import track_files
 from relevo.host.files.track_files import read_number
 from relevo.host.files.watched_files import FileWatcher
-from relevo.host.processes.run_command import CommandResult, Outcome, run_command
+from relevo.host.processes.run_command import CommandResult, Outcome, run_with_last_line
 from relevo.host.processes.script_security import Command, Identity, InsecureDependency, prepare, prepare_as, start_error
 from relevo.model import Configuration, TrackerKind, TrackFile
 from relevo.model.problem_kinds import IncidentKind, Kind
@@ -155,12 +155,10 @@ class TrackersComponent(Component):
     async def _run(self, script: RunScript) -> None:
         try:
             command = await self._wait_until_permitted(script)
-            result = await run_command(
-                command.argv, timeout_s=script.timeout_s, identity=command.identity, file=command.file, starting=self._starting
-            )
+            result, last_line = await run_with_last_line(command, script.timeout_s, self._starting)
         finally:  # also when it is cancelled; such a run has no result
             del self._running[script.run]
-        self._execute(self.trackers.script_ended(script.run, _reason(result), time.monotonic()))
+        self._execute(self.trackers.script_ended(script.run, _reason(result), time.monotonic(), last_line))
 
     async def _wait_until_permitted(self, script: RunScript) -> Command:
         """Return the command of a run. While it is rejected, the tracker keeps its status: a failure could stop every node."""
@@ -216,12 +214,12 @@ class TrackersComponent(Component):
             self._denied.add(file.path)
             return self.trackers.cannot_observe(TrackerKind.FILE, file.name, f"cannot read {file.path}: Permission denied")
         self._denied.discard(file.path)
-        doubt = ""
-        if not os.path.exists(file.path) and (directory := visibility.private_directory_of(file.path)):
+        doubt, exists = "", os.path.exists(file.path)
+        if not exists and (directory := visibility.private_directory_of(file.path)):
             doubt = f"{file.path} is treated as missing, but PrivateTmp hides the host's {directory}; move the file to /run"
         if self.trackers.needs_directory(file.name) and not os.path.isdir(os.path.dirname(file.path) or os.curdir):
             return self.trackers.cannot_observe(TrackerKind.FILE, file.name, f"the directory of {file.path} does not exist")
-        return self.trackers.file_read(file.name, read_number(file.path), doubt)
+        return self.trackers.file_read(file.name, read_number(file.path), doubt, exists=exists)
 
     def _watch_processes(self, effect: WatchProcesses) -> None:
         if not effect.processes:

@@ -73,6 +73,7 @@ class ScriptMachine:
         previous, self.script, self.due = self.script, script, now
         if previous.script != script.script:  # the caller terminates the previous command
             self.running, self._use_thresholds, self._streak = False, self.state is UP, 0
+            self.last_at = None
 
     def deadline(self) -> float | None:
         """Return when the next run starts; ``None`` while one is in progress."""

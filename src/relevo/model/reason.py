@@ -58,6 +58,12 @@ class ReasonKind(enum.StrEnum):
     HANDED_OVER_TO_BY = "handed_over_to_by", "planned failover to {} requested by {}"
     RECONFIGURED = "reconfigured", "{} changed"
     AWAITS_TRACKER = "awaits_tracker", "waiting for the first result of {}"
+    # -- what a tracker has found
+    RUN_SUCCEEDED = "run_succeeded", "the last run of {} succeeded"
+    RUN_FAILED = "run_failed", "the last run of {} failed ({})"
+    FILE_READ = "file_read", "read from {}"
+    FILE_MISSING = "file_missing", "{} does not exist"
+    PROCESSES_FOUND = "processes_found", "processes named {}: {} running, {} required"
     # -- why the previous master was lost, as observed by this node
     STEP_DOWN_CAUSE_UNKNOWN = "gave_up_untold", "planned failover, FAULT state, or its daemon stopped or crashed"
     TIMEOUT_CAUSE_UNKNOWN = "silent_untold", "crash or network partition"

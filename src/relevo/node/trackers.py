@@ -23,8 +23,9 @@ from relevo.fsm.track_process import ProcessMachine
 from relevo.fsm.track_script import ScriptMachine
 from relevo.model import Configuration, Script, Tracked, TrackerKind, TrackFile, TrackProcess, VrrpInstance, VrrpScript
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.reason import Reason, ReasonKind, text_reason
 from relevo.model.subject import Subject, SubjectKind
-from relevo.model.trackers import DECLARED_BY
+from relevo.model.trackers import DECLARED_BY, MAX_QUORUM
 from relevo.node.vrrp.inputs import Observation
 from relevo.node.vrrp.tracker_values import SourceKey, declared_trackers, tracked_services
 
@@ -70,9 +71,12 @@ class Trackers:
         self.scripts: dict[str, ScriptMachine] = {}
         self.processes: dict[str, ProcessMachine] = {}
         self.observed: dict[SourceKey, int | None] = {}
+        self.last_lines: dict[str, str] = {}
+        """The last output of each script whose last run has failed. It may contain secrets, so it is in no snapshot."""
+        self._missing_files: set[str] = set()
         self._services: frozenset[str] = frozenset()
         self._files: tuple[TrackFile, ...] = ()
-        self._unusable: set[str] = set()
+        self._unusable: dict[str, str] = {}  # why a script cannot run
         self._replaced: set[str] = set()  # the scripts whose status is still that of their previous command
         self._refused: set[SourceKey] = set()
         self._ignored: set[str] = set()  # the subjects of the problems about ignored lines
@@ -146,27 +150,32 @@ class Trackers:
                     effects += self._stop(name)
                     self._replaced.add(name)
                 machine.reconfigure(script, now)
-        effects += [ClearProblem(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(self._unusable - unusable.keys())]
+        cleared = self._unusable.keys() - unusable.keys()
+        effects += [ClearProblem(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(cleared)]
         for name, reason in unusable.items():
             owner, command = Subject(SubjectKind.SCRIPT, name), "relevo check"
             effects.append(RaiseProblem(Kind.CHECK_NOT_RUN, str(owner), reason, suggested_command=command, owners=(owner,)))
             effects += self._observe(TrackerKind.SCRIPT, name, None)  # so that no instance waits for its first result
-        self._unusable = set(unusable)
+        self._unusable = dict(unusable)
         return effects
 
     def _stop(self, name: str) -> list[Effect]:
+        self.last_lines.pop(name, None)
         run = self._run_of.pop(name, None)
         if run is None:
             return []
         del self._runs[run]
         return [StopScript(run)]
 
-    def script_ended(self, run: int, reason: str, now: float) -> list[Effect]:
+    def script_ended(self, run: int, reason: str, now: float, last_line: str = "") -> list[Effect]:
         """Process the result of a run; ``reason`` is the cause of its failure, or empty after a success."""
         name = self._runs.pop(run, None)
         if name is None:
             return []
         del self._run_of[name]
+        self.last_lines.pop(name, None)
+        if reason and last_line:
+            self.last_lines[name] = last_line
         machine = self.scripts[name]
         status = machine.receive(reason, now)
         is_first_own_status = name in self._replaced and machine.up is (not reason)
@@ -174,15 +183,20 @@ class Trackers:
             self._replaced.discard(name)
         if status is None:  # the VRRP process may have forgotten the status of the previous command
             return [self.observation(TrackerKind.SCRIPT, name)] if is_first_own_status else []
-        line = Log(f"VRRP_Script({name}) succeeded")
+        lines: list[Effect] = [Log(f"VRRP_Script({name}) succeeded")]
         if not status.up:
-            line = ProblemLog(f"VRRP_Script({name}) failed ({status.reason})", kind=Kind.TRACKER_FAILS)
-        return [line, *self._observe(TrackerKind.SCRIPT, name, status.up)]
+            lines = [ProblemLog(f"VRRP_Script({name}) failed ({status.reason})", kind=Kind.TRACKER_FAILS)]
+        if name in self.last_lines:
+            lines.append(Log(f"Last output of vrrp_script {name}: {last_line}"))
+        return lines + self._observe(TrackerKind.SCRIPT, name, status.up)
 
     # -- files, processes and services -------------------------------------------------------------------------
 
-    def file_read(self, name: str, number: int, doubt: str = "") -> list[Effect]:
+    def file_read(self, name: str, number: int, doubt: str = "", *, exists: bool = True) -> list[Effect]:
         """Process the number in a file. A missing file is treated as 0; ``doubt`` is a reason why it may exist nevertheless."""
+        self._missing_files.discard(name)
+        if not exists:
+            self._missing_files.add(name)
         effects = self._set_hidden((TrackerKind.FILE, name), doubt)
         if not MIN_NUMBER <= number <= MAX_NUMBER:
             return [*effects, Incident(f"track_file {name}: ignoring a value that is out of range", kind=IncidentKind.IGNORED)]
@@ -258,6 +272,30 @@ class Trackers:
     def observation(self, kind: TrackerKind, name: str) -> Observation:
         return Observation(kind, self.observed[kind, name], name, is_refused=(kind, name) in self._refused)
 
+    # -- the status --------------------------------------------------------------------------------------------
+
+    def findings(self) -> dict[SourceKey, Reason]:
+        """Return what each tracker has looked for and found. The arguments of a command or process may contain secrets."""
+        found: dict[SourceKey, Reason] = {}
+        for name, script in self.scripts.items():
+            if script.last_at is None:
+                continue
+            program = script.script.script.argv[0]
+            if script.reason:
+                found[TrackerKind.SCRIPT, name] = Reason(ReasonKind.RUN_FAILED, (program, script.reason))
+            else:
+                found[TrackerKind.SCRIPT, name] = Reason(ReasonKind.RUN_SUCCEEDED, (program,))
+        for name, reason in self._unusable.items():
+            found[TrackerKind.SCRIPT, name] = Reason(ReasonKind.CHECK_NOT_RUN, (reason,))
+        for file in self._files:
+            kind = ReasonKind.FILE_MISSING if file.name in self._missing_files else ReasonKind.FILE_READ
+            found[TrackerKind.FILE, file.name] = Reason(kind, (file.path,))
+        for name, machine in self.processes.items():
+            if machine.up is not None:
+                values = machine.process.process, str(machine.count), _required_count(machine.process)
+                found[TrackerKind.PROCESS, name] = Reason(ReasonKind.PROCESSES_FOUND, values)
+        return found | {key: text_reason(reason) for key, reason in self._hidden.items()}
+
     # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
@@ -279,3 +317,9 @@ class Trackers:
             if process.expire(now):
                 effects += self._report_processes(process)
         return effects
+
+
+def _required_count(process: TrackProcess) -> str:
+    if process.quorum_max in (MAX_QUORUM, process.quorum):
+        return str(process.quorum)
+    return f"{process.quorum}..{process.quorum_max}"

@@ -47,6 +47,8 @@ class TrackerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Amount that the tracker currently adds to the effective priority."""
     fault: bool = False
     """Whether the tracker keeps the instance in ``FAULT``."""
+    finding: Reason | UnsetType = UNSET
+    """What a script, file or process tracker has looked for and found, or why it has no result."""
 
 
 class DroppedSnapshot(msgspec.Struct, frozen=True):

@@ -6,22 +6,24 @@ is added to every timestamp, but not to durations.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from msgspec import UNSET
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from relevo.fsm.bfd import BfdMachine
 from relevo.fsm.tracker_weights import tracker_effect
 from relevo.fsm.vrrp import State
-from relevo.model import VrrpInstance
+from relevo.model import TrackerKind, VrrpInstance
+from relevo.model.reason import Reason
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.heartbeat.outlook import outlook
 from relevo.node.vrrp.inputs import NetworkState
 from relevo.node.vrrp.reconcile_addresses import resolve, static_network, virtual_addresses
 from relevo.node.vrrp.reconcile_routes import entries_of, missing_entries
 from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.tracker_values import SourceKey
 from relevo.observe.network_entries import Entry, entry_name
 from relevo.observe.snapshot import (
     BfdSnapshot,
@@ -140,3 +142,14 @@ def _trackers(engine: VrrpEngine, router: Router) -> tuple[TrackerSnapshot, ...]
         )
         for effect in effects
     )
+
+
+def with_findings(snapshot: VrrpSnapshot, findings: Mapping[SourceKey, Reason]) -> VrrpSnapshot:
+    """Add what the trackers have found. They run in the supervisor, and the VRRP process knows only their values."""
+    if not findings:
+        return snapshot
+    instances = []
+    for instance in snapshot.instances:
+        trackers = (replace(each, finding=findings.get((TrackerKind(each.kind), each.name), UNSET)) for each in instance.trackers)
+        instances.append(replace(instance, trackers=tuple(trackers)))
+    return replace(snapshot, instances=tuple(instances))

@@ -99,7 +99,7 @@ def test_unhandled_exception_makes_the_node_critical(
     place: str, tmp_path: Path, served_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if place == "task of the supervisor":
-        monkeypatch.setattr(trackers, "run_command", fail)
+        monkeypatch.setattr(trackers, "run_with_last_line", fail)
     elif place == "callback of the supervisor":
         monkeypatch.setattr(trackers.TrackersComponent, "_expire", fail)
     else:

@@ -24,7 +24,7 @@ async def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
             present.remove(argv)
         return CommandResult(Outcome.EXITED)
 
-    monkeypatch.setattr(component, "run_command", run_command)
+    monkeypatch.setattr("relevo.host.processes.run_command.run_command", run_command)
     scripts = tuple(VrrpScript(name=str(n), script=Script(("/bin/true", str(n)))) for n in range(3 * STARTS_AT_ONCE))
 
     daemon = FakeDaemon(tmp_path)

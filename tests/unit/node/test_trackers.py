@@ -241,3 +241,42 @@ def test_directory_is_needed_only_for_the_first_value_of_a_reversed_file():
     assert (trackers.needs_directory("mode"), trackers.needs_directory("other")) == (True, False)
     trackers.file_read("mode", 0)
     assert not trackers.needs_directory("mode")
+
+
+def findings(trackers):
+    return {name: str(finding) for (_, name), finding in trackers.findings().items()}
+
+
+def test_each_tracker_says_what_it_has_looked_for_and_found():
+    limited = TrackProcess(name="few", process="haproxy", parameters=("secret",), quorum=2, quorum_max=4)
+    trackers = started(file(scripts=(CHK,), files=(MODE,), processes=(WEB, limited)))
+    run(trackers, "timed out", 0.0)
+    trackers.file_read("mode", 0, exists=False)
+    trackers.processes_counted("web", 0, 0.0)
+    trackers.processes_counted("few", 5, 0.0)
+    assert findings(trackers) == {
+        "chk": "the last run of /bin/check failed (timed out)",
+        "mode": "/run/mode does not exist",
+        "web": "processes named nginx: 0 running, 1 required",
+        "few": "processes named haproxy: 5 running, 2..4 required",
+    }
+    run(trackers, "", 2.0)
+    trackers.file_read("mode", 3)
+    trackers.cannot_observe(TrackerKind.PROCESS, "web", "hidepid")
+    expected = {"chk": "the last run of /bin/check succeeded", "mode": "read from /run/mode", "web": "hidepid"}
+    assert expected.items() <= findings(trackers).items()
+
+
+def test_last_output_is_logged_once_and_ends_with_the_failure_or_the_command():
+    trackers = started(file(scripts=(CHK,)))
+    logged = []
+    for now, line in ((0.0, "refused"), (2.0, "no route")):
+        (start,) = trackers.expire(now)
+        logged += [each for each in trackers.script_ended(start.run, "exited with status 7", now, line) if type(each) is Log]
+    assert logged == [Log("Last output of vrrp_script chk: refused")]
+    assert trackers.last_lines == {"chk": "no route"}
+    trackers.configure(file(scripts=(VrrpScript(name="chk", script=Script(("/bin/other",))),)), {}, 3.0)
+    assert (trackers.last_lines, findings(trackers)) == ({}, {})
+    (start,) = trackers.expire(3.0)
+    trackers.script_ended(start.run, "", 3.0, "fine")
+    assert trackers.last_lines == {}

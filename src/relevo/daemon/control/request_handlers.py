@@ -24,6 +24,7 @@ from relevo.daemon.component import Daemon
 from relevo.daemon.connection_log.component import ConnectionLogComponent
 from relevo.daemon.control import planned_failover
 from relevo.daemon.mail.component import AlertsComponent
+from relevo.daemon.trackers import TrackersComponent
 from relevo.daemon.verified_reload.component import VerifiedReloads
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError, NoResponse, RelevoError
@@ -215,6 +216,11 @@ async def _extensions(_: schema.Extensions, daemon: Daemon) -> schema.ExtensionL
     plane = daemon.plane.name if daemon.configuration.virtual_servers else ""
     extensions = expected_extensions(daemon.configuration, plane, ephemeral_range(), local_addresses_if_known())
     return schema.ExtensionList(daemon.options.file, plane, [extension.name for extension in extensions])
+
+
+@dispatch.register
+async def _script_output(_: schema.ScriptOutput, daemon: Daemon) -> schema.ScriptLines:
+    return schema.ScriptLines(daemon.find(TrackersComponent).trackers.last_lines)
 
 
 @dispatch.register

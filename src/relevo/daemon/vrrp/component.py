@@ -55,6 +55,7 @@ from relevo.node.vrrp.section_digests import SectionDigests
 from relevo.observe.backup_readiness import differs_from_healthy_master, equals_its_peers, may_preempt
 from relevo.observe.describe_decision import describe_decision
 from relevo.observe.failover_cause import Amended
+from relevo.observe.vrrp_snapshot import with_findings
 from relevo.severity import Severity
 
 FAILOVER_TIMEOUT_S: Final = 3.0
@@ -217,9 +218,9 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         return {"maintenance": tuple(sorted(self._standby.in_maintenance)), **await super().snapshot()}
 
     def snapshot_fields(self, response: SnapshotResponse) -> Mapping[str, Any]:
-        processes = self.daemon.find(TrackersComponent).trackers.processes
-        counts = {name: machine.count for name, machine in processes.items() if machine.up is not None}
-        snapshot = self.failover_reasons.annotate_snapshot(response.snapshot)
+        trackers = self.daemon.find(TrackersComponent).trackers
+        counts = {name: machine.count for name, machine in trackers.processes.items() if machine.up is not None}
+        snapshot = with_findings(self.failover_reasons.annotate_snapshot(response.snapshot), trackers.findings())
         return {
             "vrrp": replace(snapshot, process_counts=counts, realtime=self._scheduling or snapshot.realtime),
             "balancer.directors": response.directors,

@@ -7,7 +7,7 @@
     start, terminate_session   start and stop a long-running command
 
 ``script_security`` finds the program and the user. The callers decide which commands run, how many at once, and what a failure
-means. The output of a script may contain secrets, so it is written only to the log, and is never part of a reason.
+means. The output of a script may contain secrets, so it goes only to the log and to ``relevo explain``, never into a reason.
 """
 
 from __future__ import annotations

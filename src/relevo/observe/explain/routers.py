@@ -5,7 +5,7 @@
     The master is 192.0.2.1, with priority 150.                         current master and takeover conditions
     If the master stops advertising, this node takes over 3.69 s after the last advert.
 
-These are followed by any dropped adverts, and by trackers that cause a fault or have no result.
+These are followed by any dropped adverts, and by the effects and the findings of the trackers.
 """
 
 from __future__ import annotations
@@ -47,7 +47,11 @@ def instance(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[Sentence]
     yield _priority(router)
     yield from _next_transition(router, snapshot)
     yield from _dropped(router, now)
-    yield from (_tracked(tracker) for tracker in router.trackers if tracker.fault or tracker.value is None)
+    for tracker in router.trackers:
+        if tracker.fault or tracker.value is None:
+            yield _tracked(tracker)
+        if tracker.finding:
+            yield Sentence("track_{kind} {name}: {finding}.", kind=tracker.kind, name=tracker.name, finding=tracker.finding)
 
 
 def _priority(router: InstanceSnapshot) -> Sentence:
