@@ -88,6 +88,7 @@ def _instance(engine: VrrpEngine, router: Router, not_set: tuple[str, ...], offs
     counters, last = asdict(machine.counters), router.dropped
     counters["refused"] = {str(reason): count for reason, count in machine.counters.refused.items()}
     takeover = outlook(router, engine.heartbeat_failover, engine.configuration.directors, engine.peer_probes, now)
+    master_address, master_priority = router.current_master(now)
     return InstanceSnapshot(
         name=instance.name,
         state=machine.state.value,
@@ -116,8 +117,8 @@ def _instance(engine: VrrpEngine, router: Router, not_set: tuple[str, ...], offs
         not_set=not_set,
         advertised=len(instance.addresses),
         own_address=machine.own_address,
-        master_address=machine.master_address,
-        master_priority=machine.master_priority,
+        master_address=master_address,
+        master_priority=master_priority,
         master_hardware_address=machine.master_mac,
         faults=tuple(map(str, machine.faults)),
         trackers=_trackers(engine, router),

@@ -80,3 +80,22 @@ def test_field_that_an_older_daemon_omits_is_zero_or_false():
     defaults = [(each.name, each.default) for kind in structs for each in fields(kind) if isinstance(each.default, int | float)]
     assert [pair for pair in defaults if pair[1]] == [("pace_s", 1), ("rate_known", True), ("answered", True)]
     assert snapshot.Usage(used=1, peak=1).fraction is None
+
+
+def test_instance_in_fault_state_names_the_master_while_its_adverts_arrive():
+    host = started(instance(tracked=(Tracked(TrackerKind.INTERFACE, "eth1", reverse=True),)))
+
+    def master():
+        (shown,) = vrrp_snapshot(host.engine, OFFSET, "", host.simulation.now).instances
+        assert shown.state == "FAULT"
+        return shown.master_address, shown.master_priority
+
+    assert master() == ("", 0)
+    receive_advert(host, 90)
+    wait(host, 2.5)
+    assert master() == (PEER, 90)
+    wait(host, 1.0)
+    assert master() == ("", 0), "the adverts have stopped"
+    receive_advert(host, 90)
+    receive_advert(host, 0)
+    assert master() == ("", 0), "the master has resigned"

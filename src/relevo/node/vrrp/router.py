@@ -319,6 +319,17 @@ class Router:
             del self.last_adverts[min(self.last_adverts, key=self.last_adverts.__getitem__)]
         self.last_adverts[source] = now, priority
 
+    def current_master(self, now: float) -> tuple[str, int]:
+        """Return the address and the priority of the master; empty and 0 if none is known.
+
+        The state machine ignores adverts in FAULT. The status needs them, because clients are served while a master exists.
+        """
+        if self.machine.state is not State.FAULT or now >= self._other_master_until or not self.last_adverts:
+            return self.machine.master_address, self.machine.master_priority
+        source = max(self.last_adverts, key=self.last_adverts.__getitem__)
+        _, priority = self.last_adverts[source]
+        return ("", 0) if priority == PRIORITY_STOP else (source, priority)
+
     def send(self, priority: int) -> list[SendPacket]:
         """Return the packets of one advert, one for each destination."""
         # The socket is reopened when the carrier returns, which is also when a previous master repeats its priority 0.

@@ -86,6 +86,9 @@ def _next_transition(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[S
         case "FAULT":
             faults = router.structured_reason or router.reason
             yield Sentence("It rejoins the election when the fault clears: {faults}.", faults=faults)
+            if router.master_address:
+                master, priority = router.master_address, router.master_priority
+                yield Sentence("The master is {master}, with priority {priority}.", master=master, priority=priority)
 
 
 def _seconds(seconds: float) -> str:
