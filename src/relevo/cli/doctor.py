@@ -28,6 +28,7 @@ from relevo.daemon.config.suggestions import suggestions
 from relevo.errors import ConfigurationError, ControlError, PlaneError, RelevoError
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.host.files.run_dir import directory_of_daemon, is_locked
+from relevo.host.files.systemd_unit import UNIT, UNIT_USER, uses_unprivileged_unit
 from relevo.host.network.local_addresses import local_addresses_if_known
 from relevo.lab.namespaces import unavailable_reason as namespaces_unavailable
 from relevo.model import Configuration, ServiceKey
@@ -169,11 +170,8 @@ def _namespaces() -> CheckResult:
 
 def _isolation() -> CheckResult:
     missing = sandbox.unavailable_features(ROLES)
-    return CheckResult(
-        "isolation",
-        not missing,
-        "; ".join(missing) or "each process runs as its own user, with restricted files and system calls",
-    )
+    users = f"under {UNIT}, all processes run as {UNIT_USER}" if uses_unprivileged_unit() else "each process runs as its own user"
+    return CheckResult("isolation", not missing, "; ".join(missing) or f"{users}, with restricted files and system calls")
 
 
 def _forwarding() -> list[CheckResult]:
@@ -221,13 +219,11 @@ def _for_configuration(
 
 
 def _for_services(report: ExtensionReport, config_id: str | None) -> list[CheckResult]:
-    if not report.plane:
-        return []
     try:
         configuration = report.configuration or _compile(report.file, config_id)
-        results = _firewall(review_services(configuration, report.plane))
+        results = _firewall(review_services(configuration, report.plane)) if report.plane else []
     except RelevoError as error:
-        return [CheckResult("firewall", ok=False, found=f"unknown: {error}")]
+        return [CheckResult("firewall" if report.plane else "suggestion", ok=False, found=f"unknown: {error}")]
     for message, hint in suggestions(configuration, report.plane):
         results.append(CheckResult("suggestion", ok=True, found=f"{message}; {hint}"))
     return results

@@ -47,7 +47,9 @@ def test_output_of_failing_scripts_is_only_in_the_log_and_in_explain(tmp_path: P
     """
     with RunningDaemon(tmp_path / "daemon", text) as daemon:
         wait_until(
-            lambda: all(f"password=secret-{use}" in daemon.log() for use in ("startup", "notify", "check", "tracker")), 30, "the log lines"
+            lambda: all(f"password=secret-{use}" in daemon.log() for use in ("startup", "notify", "check", "tracker")),
+            30,
+            "the log lines",
         )
         failures = ("line 1: invalid server", "startup_script", "notify_failed", "script failed: exited with status 1")
         snapshot = daemon.wait_for(lambda snapshot: all(failure in repr(snapshot) for failure in failures))

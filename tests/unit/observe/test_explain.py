@@ -216,3 +216,20 @@ def test_durations_have_their_two_largest_units():
     expected = {-1: "0.0 s", 9.94: "9.9 s", 10: "10 s", 3599: "59 min 59 s", 7199: "1 h 59 min", 86400: "1 d 0 h"}
     assert {seconds: format_duration(seconds) for seconds in expected} == expected
     assert [format_milliseconds(seconds) for seconds in (0.00123, 0.01, 2.502)] == ["1.2 ms", "10 ms", "2502 ms"]
+
+
+@pytest.mark.parametrize(
+    ("addresses", "is_up", "instance", "is_named"),
+    [
+        (["192.0.2.1"], False, {}, True),
+        (["127.0.0.1"], False, {}, True),
+        (["192.0.2.1"], True, {}, False),
+        (["192.0.2.1", "192.0.2.2"], False, {}, False),
+        (["192.0.2.1"], False, {"state": "BACKUP"}, False),
+        (["192.0.2.1"], False, {"trackers": (TrackerSnapshot(kind="virtual_server", name="web", weight=-10),)}, False),
+    ],
+)
+def test_master_whose_own_servers_are_down_names_track_virtual_server(addresses, is_up, instance, is_named):
+    servers = (server(1, address=address, **({} if is_up else DOWN)) for address in addresses)
+    ((_, sentences),) = explain(node(service(*servers), **router(**instance)), "192.0.2.80:80")
+    assert any("add track_virtual_server to VI_1" in str(sentence) for sentence in sentences) is is_named

@@ -200,4 +200,6 @@ def _report_extra_arguments(keyword: Keyword[Any], cursor: Cursor) -> None:
         position = statement.position(cursor.position + 1)
         diagnostics.add(Severity.NOTE, position, f"{ignored} on this line is ignored", "", keyword.name)
     if statement.block is not None and not keyword.argument.takes_block:
-        diagnostics.add(Severity.ERROR, statement.position(), f"'{keyword.name}' takes no block: ignored")
+        # In `weight 3 HTTP_GET { … }`, the block belongs to the ignored words.
+        hint = "start the next keyword on a new line" if cursor.position < len(statement.args) else ""
+        diagnostics.add(Severity.ERROR, statement.position(), f"'{keyword.name}' takes no block: ignored", hint)

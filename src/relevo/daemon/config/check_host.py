@@ -22,9 +22,11 @@ from relevo.daemon.config.check_network import check_network
 from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_files, check_prefix_lists, permission_note
 from relevo.daemon.config.check_startup import check_startup
 from relevo.errors import HostError, PlaneError
+from relevo.host.files.run_dir import SUDO_HINT
 from relevo.host.health_check_libraries import install_command, missing_libraries, types_with_libraries
 from relevo.host.network.interfaces import Interfaces
 from relevo.host.network.local_addresses import local_addresses
+from relevo.host.processes import privileges
 from relevo.host.processes.script_security import missing_identity, needs_shell, prepare, script_of, start_error
 from relevo.model import Configuration, GlobalDefs, Script
 from relevo.model.checks import MiscCheck, TlsCheck
@@ -63,8 +65,10 @@ class HostChecks:
         self.notices: list[ModelDiagnostic] = []  # these are no fault of the file, so ``--strict`` accepts them
         self.plane = model.global_defs.plane  # after the checks, the data plane that "auto" selects on this host
         self._sync_path = sync_path
+        self._has_fewer_privileges = False  # than the daemon will have
 
     def run(self) -> None:
+        self._has_fewer_privileges = not self._as_keepalived and not privileges.can_configure_network()
         self.run_in_daemon()
         self._check_regexes()
         self._check_mail_server()
@@ -237,7 +241,11 @@ class HostChecks:
         try:
             plane = selection.choose(self.model)
         except PlaneError as error:
-            self._add(Severity.FATAL, str(error), error.hint, "global_defs", "data_plane")
+            if self._has_fewer_privileges:
+                message = f"the data plane has not been tested, because this user lacks the privileges ({error})"
+                self.notices.append(ModelDiagnostic(Severity.NOTE, message, SUDO_HINT, ("global_defs", "data_plane")))
+            else:
+                self._add(Severity.FATAL, str(error), error.hint, "global_defs", "data_plane")
             return
         self.plane, capabilities = plane.name, registry.capabilities(plane.name)
         if plane.instead_of and self.model.virtual_servers:

@@ -7,17 +7,25 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_address
+from typing import Final
 
 from relevo.errors import HostError
+from relevo.host.network.listening_ports import has_listener, listening_endpoints
 from relevo.host.network.local_addresses import local_addresses, local_networks
-from relevo.model import Configuration, Forwarding, Sysctl, VirtualServer, VrrpInstance
+from relevo.model import Configuration, Endpoint, Forwarding, Protocol, Sysctl, VirtualServer, VrrpInstance
 from relevo.planes import registry
+from relevo.wire.cluster import heartbeat, hello
 
 Suggestion = tuple[str, str]
 """What applies now, and how to change it."""
+RELEVO_PORTS: Final = frozenset((hello.PORT, heartbeat.PORT))
 
 
 def suggestions(configuration: Configuration, plane: str) -> Iterator[Suggestion]:
+    """``plane`` is empty for a file without virtual servers."""
+    if not configuration.virtual_servers:
+        yield from _ports_closed_on_vips(configuration)
+        return
     yield from _lost_connections(configuration, plane)
     daemon = configuration.global_defs.lvs_sync_daemon
     if daemon is not None and not daemon.key_file and registry.capabilities(plane).sync_keys:
@@ -25,6 +33,35 @@ def suggestions(configuration: Configuration, plane: str) -> Iterator[Suggestion
         yield message, "set lvs_sync_key file:PATH if all nodes run Relevo"
     if plane != "proxy":  # with the proxy, real servers reply to the proxy itself
         yield from _one_arm_nat(configuration)
+
+
+def _ports_closed_on_vips(configuration: Configuration) -> Iterator[Suggestion]:
+    """Yield the ports that are open on this node's address beside a VIP, but on no VIP of that subnet.
+
+    A program that binds the addresses that exist at its start passes a local check, and refuses the clients of the VIP.
+    """
+    try:
+        networks = local_networks()
+    except HostError:  # the lines for the interfaces report that
+        return
+    all_vips = configuration.virtual_addresses()
+    for network in dict.fromkeys(networks):
+        vips = sorted(vip for vip in all_vips if ip_address(vip) in network)
+        closed = _closed_on(vips, network) if vips else []
+        if closed:
+            message = f"this node accepts {', '.join(closed)} on its own address, but not on the VIP {vips[0]}"
+            sysctl = f"net.ipv{network.version}.ip_nonlocal_bind=1"
+            yield message, f"if clients use the VIP, let the program listen on all addresses, or on the VIP with {sysctl}"
+
+
+def _closed_on(vips: list[str], network: IPv4Network | IPv6Network) -> list[str]:
+    closed = []
+    for protocol in (Protocol.TCP, Protocol.UDP):
+        ports = {own.port for own in listening_endpoints(protocol) if ip_address(own.address) in network}
+        for port in sorted(ports - RELEVO_PORTS):
+            if not any(has_listener(protocol, Endpoint(vip, port)) for vip in vips):
+                closed.append(f"{protocol.name} port {port}")
+    return closed
 
 
 def _one_arm_nat(configuration: Configuration) -> Iterator[Suggestion]:

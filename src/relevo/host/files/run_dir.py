@@ -20,6 +20,7 @@ from typing import Final
 
 from relevo.errors import ControlError, HostError
 from relevo.host.files.path_security import create_directories
+from relevo.host.files.systemd_unit import uses_unprivileged_unit
 
 DEFAULT_RUN_DIR: Final = Path("/run/relevo")
 SOCKET_NAME: Final = "control.sock"
@@ -149,7 +150,8 @@ def directory_of_daemon(run_dir: str | None) -> Path:
     except PermissionError as error:
         raise HostError(f"cannot access {path}: {error.strerror}", hint=SUDO_HINT) from error
     except OSError as error:
-        raise ControlError(f"no daemon is running: {path} does not exist", hint="start it with relevo run") from error
+        command = "systemctl start relevo" if run_dir is None and uses_unprivileged_unit() else "relevo run"
+        raise ControlError(f"no daemon is running: {path} does not exist", hint=f"start it with {command}") from error
     if not stat.S_ISDIR(status.st_mode) or status.st_mode & _WRITABLE_BY_OTHERS:
         raise HostError(
             f"{path} is not a directory that only its owner can write to", hint="choose another directory with --run-dir"

@@ -39,6 +39,10 @@ def listeners(ports: Collection[int]) -> Iterator[Listener]:
                         yield Listener(endpoint, int(process.name), name.strip(), command_line.split("\0"))
 
 
+def listening_endpoints(protocol: Protocol) -> set[Endpoint]:
+    return {endpoint for endpoint, _ in _listening_sockets(protocol)}
+
+
 def has_listener(protocol: Protocol, endpoint: Endpoint) -> bool:
     """Whether a socket may accept the clients of an address and port. This is assumed for SCTP."""
     if protocol is Protocol.SCTP:

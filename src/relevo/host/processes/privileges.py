@@ -48,6 +48,10 @@ def change_user(uid: int, gid: int, kept: frozenset[int]) -> None:
     libc.keep_capabilities(kept)  # makes the permitted ones effective again
 
 
+def can_configure_network() -> bool:
+    return bool(libc.effective_capabilities() >> CAP_NET_ADMIN & 1)
+
+
 def can_load_bpf() -> bool:
     """Whether this process may load and attach BPF programs. CAP_SYS_ADMIN includes CAP_BPF and CAP_PERFMON."""
     held = libc.effective_capabilities()

@@ -9,9 +9,12 @@ The data plane has failed: …                                flood protection, 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from ipaddress import ip_address
 
+from relevo.model import TrackerKind
 from relevo.model.reason import Reason, ReasonKind, join_reasons, text_reason
 from relevo.model.service_table import FloodProtectionState
+from relevo.observe.backup_readiness import vips_of
 from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
 from relevo.observe.explain.servers import idle_reason
 from relevo.observe.health import MAX_LISTED
@@ -123,6 +126,22 @@ def not_master_here(snapshot: Snapshot, virtual: ServiceSnapshot) -> Iterator[Se
         yield Sentence(
             "This node receives no client traffic because {name} is in {state} state.", name=router.name, state=router.state
         )
+
+
+def keeps_vip_without_servers(snapshot: Snapshot, virtual: ServiceSnapshot) -> Iterator[Sentence]:
+    """Explain why no peer takes over when the only servers are on this node. Their failure says nothing about the peer's."""
+    if virtual.up or virtual.awaiting_checks or not virtual.real_servers:
+        return
+    for router in snapshot.vrrp.instances:
+        if router.state != "MASTER" or virtual.address not in vips_of((router,)):
+            continue
+        is_tracked = any(tracker.kind == TrackerKind.SERVICE for tracker in router.trackers)
+        addresses = {real.address for real in virtual.real_servers} - {router.own_address, virtual.address}
+        if not is_tracked and all(ip_address(address).is_loopback for address in addresses):
+            yield Sentence(
+                "The VIP stays on this node. To move it when its own servers fail, add track_virtual_server to {name}.",
+                name=router.name,
+            )
 
 
 def inactive_instance(snapshot: Snapshot, address: str) -> InstanceSnapshot | None:

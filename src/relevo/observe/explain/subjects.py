@@ -8,7 +8,7 @@ from relevo.model.reason import Reason, ReasonKind
 from relevo.observe.explain.routers import instance, route
 from relevo.observe.explain.sentence import Sentence, format_duration
 from relevo.observe.explain.servers import server
-from relevo.observe.explain.services import not_master_here, service, unmanaged_service
+from relevo.observe.explain.services import keeps_vip_without_servers, not_master_here, service, unmanaged_service
 from relevo.observe.resolve_names import Resolved, resolve
 from relevo.observe.service_names import at_named_port, server_label, service_label, title
 from relevo.observe.snapshot import Snapshot
@@ -33,7 +33,8 @@ def explain(snapshot: Snapshot, subject: str, *, with_names: bool = False) -> li
 def _services(snapshot: Snapshot, resolved: Resolved, *, with_names: bool) -> Iterator[Explanation]:
     balancer, now, heading = snapshot.balancer, snapshot.taken_at, service_label if with_names else title
     for virtual in resolved.services:
-        yield heading(virtual), [*service(virtual, balancer, now), *not_master_here(snapshot, virtual)]
+        about_vip = [*not_master_here(snapshot, virtual), *keeps_vip_without_servers(snapshot, virtual)]
+        yield heading(virtual), [*service(virtual, balancer, now), *about_vip]
     for virtual, real in resolved.servers:
         name = server_label(real) if with_names else real.endpoint
         yield f"{name} of {heading(virtual)}", [*server(real, now), *not_master_here(snapshot, virtual)]

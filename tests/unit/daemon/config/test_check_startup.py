@@ -15,6 +15,7 @@ from relevo.node.discovery.validate_servers import MAX_DISCOVERED
 from relevo.planes import registry
 from relevo.planes.ebpf import layout
 from relevo.planes.ebpf.requirements import MAX_SERVERS
+from tests.processes import write_script
 from tests.unit.daemon.config.check_command import HEAD, INSTANCE, SERVICE, run_check
 
 WEB_SERVICE = SERVICE % (80, "NAT", 80, "")
@@ -155,3 +156,65 @@ def test_no_accept_needs_nft(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(no_accept_rules, "DEFAULT_PATH", str(tmp_path))
     text = INSTANCE % ("A", "lo", 1, "192.0.2.1", "no_accept")
     assert warnings(tmp_path, text) == ["nft is not installed: packets for no_accept addresses are not dropped"]
+
+
+@pytest.fixture
+def units(tmp_path, monkeypatch):
+    """The unit directories of a booted host that has Relevo's package."""
+    for name, directory in (("PACKAGED_UNITS", "lib"), ("LOCAL_UNITS", "etc"), ("RUNNING_SYSTEMD", "run")):
+        (tmp_path / directory / "multi-user.target.wants").mkdir(parents=True)
+        monkeypatch.setattr(f"relevo.host.files.systemd_unit.{name}", str(tmp_path / directory))
+    (tmp_path / "lib/relevo.service").touch()
+    return tmp_path
+
+
+def has_signal_warning(directory, command):
+    text = f'vrrp_script chk {{\nscript "{command}"\n}}\n' + INSTANCE % ("A", "lo", 1, "192.0.2.1", "track_script {\nchk\n}")
+    return any("fails under relevo.service" in message for message in warnings(directory, text))
+
+
+@pytest.mark.parametrize(
+    ("command", "is_reported"),
+    [
+        ("/usr/bin/killall -0 haproxy", True),
+        ("pkill -0 nginx", True),
+        ("/bin/sh -c 'kill -s 0 $(cat /run/x.pid)'", True),
+        ("/usr/bin/sudo killall -0 haproxy", False),
+        ("/usr/bin/pgrep haproxy # not killall -0", False),
+        ("/usr/bin/skill -0", False),
+    ],
+)
+def test_signal_test_is_reported_in_a_command_and_in_a_script(units, command, is_reported):
+    assert has_signal_warning(units, command) is is_reported
+    assert has_signal_warning(units, write_script(units / "check", command)) is is_reported
+
+
+@pytest.mark.parametrize(
+    ("files", "is_reported"),
+    [
+        (["lib/keepalived.service"], False),
+        (["etc/keepalived.service"], False),
+        (["lib/keepalived.service", "etc/multi-user.target.wants/relevo.service"], True),
+    ],
+)
+def test_signal_test_is_accepted_where_scripts_run_as_root(units, files, is_reported):
+    for file in files:
+        (units / file).touch()
+    assert has_signal_warning(units, "killall -0 haproxy") is is_reported
+
+
+@pytest.mark.parametrize(("is_privileged", "severity", "hint"), [(True, "fatal", "data_plane auto"), (False, "note", "sudo")])
+def test_missing_privileges_of_the_user_are_no_fault_of_the_file(tmp_path, monkeypatch, is_privileged, severity, hint):
+    monkeypatch.setattr("relevo.host.processes.privileges.can_configure_network", lambda: is_privileged)
+    monkeypatch.setattr("relevo.planes.ebpf.unavailable_reason", lambda: "not permitted")
+    diagnostics = run_check(tmp_path, "global_defs {\ndata_plane ebpf\n}\n")
+    (diagnostic,) = (each for each in diagnostics if "not permitted" in each["message"])
+    assert diagnostic["severity"] == severity
+    assert hint in diagnostic["hint"]
+
+
+def test_keyword_before_a_block_on_one_line_gets_the_advice_to_use_a_new_line(tmp_path):
+    diagnostics = run_check(tmp_path, SERVICE % (80, "NAT", 80, "weight 3 TCP_CHECK { }"), "--offline")
+    assert [each["hint"] for each in diagnostics if "takes no block" in each["message"]] == [
+        "start the next keyword on a new line"
+    ]

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import re
+import socket
 from ipaddress import ip_network
 from pathlib import Path
 
@@ -9,6 +12,7 @@ import pytest
 
 from relevo.config import compile_text
 from relevo.daemon.config.suggestions import suggestions
+from tests.conftest import free_ports
 from tests.unit.daemon.config.check_command import INSTANCE, SERVICE, run_check
 
 SERVED = SERVICE % (80, "NAT", 80, "")
@@ -98,3 +102,18 @@ def test_source_nat_is_suggested_once_for_remote_nat_servers_in_the_subnet_of_th
 def test_check_prints_no_suggestion(tmp_path: Path) -> None:
     assert suggested(instance() + SERVED)
     assert run_check(tmp_path, instance() + SERVED, "--offline") == []
+
+
+@pytest.mark.parametrize(
+    ("addresses", "is_named"),
+    [(["127.0.0.2"], True), (["127.0.0.2", "127.0.0.9"], False), (["0.0.0.0"], False), (["127.0.1.2"], False)],
+)
+def test_port_that_is_open_on_the_own_address_but_not_on_the_vip_is_named(monkeypatch, addresses, is_named):
+    monkeypatch.setattr("relevo.daemon.config.suggestions.local_networks", lambda: [ip_network("127.0.0.0/24")])
+    [port] = free_ports(1, socket.SOCK_DGRAM)
+    with contextlib.ExitStack() as stack:
+        for address in addresses:
+            stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((address, port))
+        found = suggested(INSTANCE % ("A", "lo", 1, "127.0.0.9", ""))
+    named = [hint for message, hint in found if re.search(rf"UDP port {port}\b.* not on the VIP 127.0.0.9", message)]
+    assert ["net.ipv4.ip_nonlocal_bind=1" in hint for hint in named] == [True] * is_named

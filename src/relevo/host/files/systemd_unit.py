@@ -1,0 +1,25 @@
+"""Finds out whether this host runs Relevo with the unprivileged unit of its packages."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+UNIT: Final = "relevo.service"
+UNIT_USER: Final = "relevo"
+PACKAGED_UNITS: Final = "/lib/systemd/system"
+LOCAL_UNITS: Final = "/etc/systemd/system"
+RUNNING_SYSTEMD: Final = "/run/systemd/system"
+"""This directory exists if systemd has booted the host (sd_booted(3))."""
+
+
+def uses_unprivileged_unit() -> bool:
+    """Whether the unit is enabled or, before the first start, is installed on a host without keepalived.
+
+    keepalived's users, and ``relevo-keepalived.service``, have a unit named ``keepalived.service``, whose scripts run as root.
+    """
+    if os.path.lexists(f"{LOCAL_UNITS}/multi-user.target.wants/{UNIT}"):
+        return True
+    if any(os.path.lexists(f"{directory}/keepalived.service") for directory in (LOCAL_UNITS, PACKAGED_UNITS)):
+        return False
+    return os.path.isdir(RUNNING_SYSTEMD) and os.path.exists(f"{PACKAGED_UNITS}/{UNIT}")
