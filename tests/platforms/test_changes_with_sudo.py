@@ -40,7 +40,9 @@ ACCOUNT = """
 useradd --create-home --shell /bin/bash --groups sudo anna
 echo "anna:$(cat /root/password)" | chpasswd
 install -o anna -m 600 /root/password /home/anna/password
-runuser -u anna -- sh -c 'cd && ssh-keygen -q -t ed25519 -N "" -f .ssh/id_ed25519 && cp .ssh/id_ed25519.pub .ssh/authorized_keys'
+runuser -u anna -- mkdir -m 700 /home/anna/.ssh
+runuser -u anna -- ssh-keygen -q -t ed25519 -N "" -f /home/anna/.ssh/id_ed25519
+runuser -u anna -- cp /home/anna/.ssh/id_ed25519.pub /home/anna/.ssh/authorized_keys
 echo 'PermitRootLogin no' >/etc/ssh/sshd_config.d/site.conf
 """
 
@@ -69,7 +71,8 @@ class Pair:
         return self.type(COPY, LOCAL_PASSWORD, PEER_PASSWORD)
 
     def set_weight(self, weight: int) -> None:
-        self.master.run(f"sed -i 's/192.0.2.11 80 {{ .*TCP_CHECK/192.0.2.11 80 {{ weight {weight} TCP_CHECK/' {FILE}")
+        file = self.master.root / FILE.lstrip("/")
+        file.write_text(file.read_text().replace("192.0.2.11 80 {", f"192.0.2.11 80 {{\n weight {weight}\n"))
 
     def files_of_peer(self) -> str:
         return self.peer.run("cd /etc/keepalived && find . -type f | sort | xargs sha256sum")
@@ -124,6 +127,8 @@ def cluster(package: Path) -> Iterator[Pair]:
             nodes.append(node := stack.enter_context(contextlib.closing(BootedSystem(directory / f"director-{number}"))))
             network.add_port(node.init_pid(), "outside")
             node.run(f"hostname director-{number} && ip address add 192.0.2.{number}/24 dev eth0 && ip link set eth0 up")
+        nodes[1].run(f"mount -t tmpfs -o size=1m,mode=755 tmpfs /etc/keepalived && cp /root/keepalived.conf {FILE}")  # to fill it
+        for node in nodes:
             node.run("systemctl enable --now relevo")
         yield Pair(network, *nodes)
 
@@ -138,7 +143,10 @@ def pair(cluster: Pair) -> Pair:
     def statuses() -> str:
         return "".join(node.run("relevo status; echo exit $?") for node in (cluster.master, cluster.peer))
 
-    wait_until(lambda: statuses().count("exit 0") == 2 and VIP in cluster.master.run("ip address"), LIMIT_S, statuses, 1.0)
+    def is_ready() -> bool:
+        return statuses().count("exit 0") == 2 and VIP in cluster.master.run("ip address")
+
+    wait_until(is_ready, LIMIT_S, statuses, interval_s=1.0)
     return cluster
 
 
@@ -163,7 +171,7 @@ def test_refused_change_leaves_the_files_of_the_peer_unchanged(pair: Pair) -> No
     pair.master.run(f"sed -i 's/TCP_CHECK {{ }}/TCP_CHECK {{ connect_port 8080 }}/' {FILE}")
     status, output = pair.copy()
     assert status == 1
-    assert re.search(rf"^Refused: .*{DR_SERVERS[0]}.*--force", output, re.MULTILINE | re.DOTALL), output
+    assert re.search(rf"^Refused: .*{DR_SERVERS[0]}.*use a plain reload$", output, re.MULTILINE), output
     assert pair.files_of_peer() == before
 
 
@@ -214,18 +222,15 @@ def test_forced_command_on_the_peer_changes_nothing(pair: Pair) -> None:
 
 
 def test_full_disk_on_the_peer_changes_nothing_and_a_repetition_succeeds(pair: Pair) -> None:
-    pair.peer.run(f"mount -t tmpfs -o size=64k,mode=755 tmpfs /etc/keepalived && cp /root/keepalived.conf {FILE}")
-    try:
-        pair.peer.run("! cat /dev/zero >/etc/keepalived/filler")
-        before = pair.files_of_peer()
-        pair.set_weight(7)
-        status, output = pair.copy()
-        assert status == 1
-        assert "No space left on device" in output
-        assert pair.files_of_peer() == before
-        pair.peer.run("rm /etc/keepalived/filler")
-        status, output = pair.copy()
-        assert status == 0, output
-        assert pair.have_equal_files()
-    finally:
-        pair.peer.run("umount /etc/keepalived")
+    pair.peer.run("! cat /dev/zero >/etc/keepalived/filler")
+    before = pair.files_of_peer()
+    pair.set_weight(7)
+    status, output = pair.copy()
+    after = pair.files_of_peer()
+    pair.peer.run("rm /etc/keepalived/filler")
+    assert status == 1
+    assert "No space left on device" in output
+    assert after == before
+    status, output = pair.copy()
+    assert status == 0, output
+    assert pair.have_equal_files()

@@ -24,6 +24,8 @@ from relevo.wire.cluster.hello import truncate
 
 FORCE_HINT: Final = "fix that, or accept it with --force"
 OUTAGE_HINT: Final = "if that is intended, use a plain reload"
+FILE_HINT: Final = "fix the file with the help of relevo check"
+RETRY_HINT: Final = "fix that, and repeat the command"
 
 
 async def read_usable(daemon: Daemon, source: Source) -> LoadResult:
@@ -48,7 +50,7 @@ async def other_procedure(daemon: Daemon, new: Configuration, *, all_nodes: bool
 
 async def require_valid_file(daemon: Daemon, candidate: LoadResult) -> None:
     if candidate.ignored_errors and not daemon.ignored_errors:
-        raise ControlError(candidate.ignored_errors)
+        raise ControlError(_with_hint(candidate.ignored_errors, FILE_HINT))
     if removal := await unintended_removal(candidate, daemon.rollback_store, daemon.options):
         raise ControlError(removal)
 
@@ -59,9 +61,9 @@ async def require_passed_trials(daemon: Daemon, new: Configuration, plan: Reload
     rejections = [line for line in plan.rejections if line not in plan.existing_problems]
     trials = (plan.failed_trials, scripts.failing)
     if failures := list_failures(plan.problems, rejections, scripts.unusable):
-        raise ControlError(failures)
+        raise ControlError(_with_hint(failures, RETRY_HINT))
     if plan.outages:
-        raise ControlError(_with_hint(list_failures(plan.outages, *trials), "" if any(trials) else OUTAGE_HINT))
+        raise ControlError(_with_hint(list_failures(plan.outages, *trials), OUTAGE_HINT))
     failures = list_failures(*trials)
     if failures and not force:
         raise ControlError(_with_hint(failures, FORCE_HINT))
@@ -96,7 +98,5 @@ def list_failures(*groups: Sequence[str]) -> str:
 
 def _with_hint(failures: str, hint: str) -> str:
     """The response of a peer is truncated, and the hint must not be the part that is lost."""
-    if not hint:
-        return failures
     suffix = f"; {hint}"
     return truncate(failures, MAX_TEXT - len(suffix)) + suffix
