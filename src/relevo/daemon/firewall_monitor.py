@@ -21,6 +21,7 @@ from relevo.daemon.mail.component import AlertsComponent
 from relevo.errors import HostError
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
 from relevo.host.background_tasks import in_daemon_thread
+from relevo.host.network.listening_ports import has_listener
 from relevo.model import Configuration, Forwarding, ServiceKey
 from relevo.model.path_check import PathResult, PathStatus, PathTarget, forwarding_sysctl, is_active
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
@@ -56,6 +57,7 @@ class FirewallMonitor(Component):
         self._took_over_at = -math.inf
         self._conflicts: Sequence[Conflict] = ()
         self._found: set[tuple[ServiceKey, Effect]] | None = None  # by the last search
+        self._connections_when_closed: dict[ServiceKey, int] = {}
         self._raised: frozenset[str] = frozenset()
         self._has_reported_gap = False
         self._readiness = HostReadiness()
@@ -126,8 +128,10 @@ class FirewallMonitor(Component):
         self._publish(readiness, configuration, settled)
         if search.unchecked:
             self._report_gap(search.unchecked)
-        first = {each.key: each for each in reversed(self._conflicts) if each.effect is not Effect.CLOSED}
         floating = configuration.virtual_addresses()
+        closed = [each for each in self._conflicts if each.effect is Effect.CLOSED and is_active(each.key, settled, floating)]
+        others = [each for each in self._conflicts if each.effect not in (Effect.CLOSED, Effect.RESTRICTED)]
+        first = {each.key: each for each in reversed([*others, *await self._without_connections(closed)])}
         outages = await _outages([each for each in first.values() if is_active(each.key, self._local, floating)])
         for key, conflict in first.items():
             subject = subject_of(key)
@@ -136,6 +140,18 @@ class FirewallMonitor(Component):
             self.report(RaiseProblem(Kind.FIREWALL_CONFLICT, subject, reason, level, owners=owners(SubjectKind.SERVICE, subject)))
         self._clear_except(frozenset(map(subject_of, first)))
         return cpu_s
+
+    async def _without_connections(self, closed: Sequence[Conflict]) -> list[Conflict]:
+        """Return the closed ports that have had no connection since an earlier round found them.
+
+        The search knows only the usual interfaces, so a connection shows that the clients are on this host or at another one.
+        """
+        services = (await self.daemon.snapshot(age_s=1.0)).balancer.services if closed else ()
+        totals = {service.key: sum(server.connections for server in service.servers) for service in services}
+        earlier = self._connections_when_closed
+        counted = [each for each in closed if each.key in totals]
+        self._connections_when_closed = {each.key: earlier.get(each.key, totals[each.key]) for each in counted}
+        return [each for each in counted if earlier.get(each.key) == totals[each.key]]
 
     async def _confirmed_search(self, configuration: Configuration, local: frozenset[str]) -> tuple[Search, HostReadiness, float]:
         timed_search = partial(_timed_search, configuration, self.daemon.plane.name, local)
@@ -191,10 +207,13 @@ async def _outages(conflicts: Sequence[Conflict]) -> set[ServiceKey]:
     outages = set()
     targets: list[PathTarget] = []
     for conflict in conflicts:
-        if conflict.effect is Effect.REDIRECTED:
-            targets += (PathTarget(conflict.key, ServerEntry(endpoint=each), is_active=True) for each in conflict.endpoints)
-        elif conflict.affects_all_servers:
+        if conflict.affects_all_servers:
             outages.add(conflict.key)
+        for destination in conflict.endpoints if conflict.effect is Effect.REDIRECTED else ():
+            if destination.address:
+                targets.append(PathTarget(conflict.key, ServerEntry(endpoint=destination), is_active=True))
+            elif not has_listener(conflict.key.protocol, destination):
+                outages.add(conflict.key)
     if targets:
         from relevo.probes.path_check import check_paths  # a healthy node never needs it
 

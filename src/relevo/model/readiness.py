@@ -27,6 +27,8 @@ class HostReadiness(msgspec.Struct, frozen=True, kw_only=True):
     """The obstacles that a notify script may remove at a takeover. They are not in ``obstacles``."""
     cleared_by_script: tuple[str, ...] = ()
     """The virtual servers whose obstacles have disappeared at this node's last takeover."""
+    restricted: tuple[str, ...] = ()
+    """The virtual servers for which the firewall admits only some client addresses."""
 
 
 class Readiness(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -44,3 +46,5 @@ class Readiness(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A Bloom filter of the node's virtual servers and VIPs; empty if they are unknown."""
     needs_script: tuple[int, ...] = ()
     """The CRC-32 of up to 16 virtual servers that the node serves only if its notify script changes the host."""
+    restricted: tuple[int, ...] = ()
+    """The CRC-32 of up to 16 virtual servers for which the node's firewall admits only some client addresses."""

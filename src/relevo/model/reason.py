@@ -105,6 +105,7 @@ class ReasonKind(enum.StrEnum):
     )
     PEER_HAS_CRITICAL = "peer_has_critical", "peer {} has a critical problem: {}"
     PEER_IN_MAINTENANCE = "peer_in_maintenance", "peer {} is in maintenance"
+    ADMITS_FEW = "admits_few", "{}, for which its firewall admits only some addresses"
     MORE_SERVICES = "more_services", "{} virtual servers"
     NO_DEFAULT_ROUTE = "no_default_route", "this node has no default route for {}, but peer {} has one"
     PEER_CUT_OFF = "peer_cut_off", "peer {} is unreachable on {}"

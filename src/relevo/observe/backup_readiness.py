@@ -40,6 +40,7 @@ def readiness_of(snapshot: Snapshot) -> Readiness | None:
         maintenance=tuple(truncate(name, MAX_NAME) for name in snapshot.maintenance[:MAX_MASTERS]),
         configured=_configured(snapshot),
         needs_script=tuple(map(_digest, _needing_script(snapshot)[:MAX_UNSERVED])),
+        restricted=tuple(map(_digest_of_title, snapshot.host.restricted[:MAX_UNSERVED])),
     )
 
 
@@ -82,7 +83,11 @@ def _is_suspended(service: ServiceSnapshot) -> bool:
 
 
 def _digest(service: ServiceSnapshot) -> int:
-    return zlib.crc32(title(service).encode(errors="replace"))
+    return _digest_of_title(title(service))
+
+
+def _digest_of_title(name: str) -> int:
+    return zlib.crc32(name.encode(errors="replace"))
 
 
 def _configured(snapshot: Snapshot) -> bytes:
@@ -106,15 +111,24 @@ def _filter_bits(name: str) -> int:
 def unserved_only_by(peer: DirectorPeerSnapshot, services: Sequence[ServiceSnapshot], snapshot: Snapshot) -> Reason | None:
     """Name those of the services that this node could serve, and the peer could not."""
     report = peer.readiness
-    if report is None or not report.unserved:
+    if report is None or not (report.unserved or report.restricted):
         return None
     served = [service for service in services if not _is_unserved(service, snapshot)]
     if names := [title(service) for service in served if _digest(service) in report.digests]:
         return text_reason(", ".join(names))
+    if names := _restricted_only_by(report, served, snapshot):
+        return Reason(ReasonKind.ADMITS_FEW, (", ".join(names),))
     is_truncated = report.unserved > len(report.digests)
     if served and is_truncated and report.unserved > len(_unserved(snapshot)):
         return Reason(ReasonKind.MORE_SERVICES, (str(report.unserved),))
     return None
+
+
+def _restricted_only_by(report: Readiness, served: Sequence[ServiceSnapshot], snapshot: Snapshot) -> list[str]:
+    """An allow list is intended if the master has one too. On a backup alone, it is a closed port with a few trusted hosts."""
+    held = vips_of(router for router in snapshot.vrrp.instances if router.state == "MASTER")
+    restricted = (title(service) for service in served if service.address in held and _digest(service) in report.restricted)
+    return [name for name in restricted if name not in snapshot.host.restricted]
 
 
 def failover_objection(snapshot: Snapshot, members: Sequence[InstanceSnapshot]) -> Reason | None:

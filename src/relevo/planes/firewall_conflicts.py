@@ -9,7 +9,8 @@
     UNREACHABLE  ipvs          a local server is a published port without docker-proxy, and IPVS delivers after DNAT
     IGNORED      ebpf          DNAT sends clients to a service, but the programs receive packets before it and send the replies
     UNMARKED     ipvs, ebpf    no rule sets the firewall mark of a service, because it was not saved or has another number
-    CLOSED       all           an input chain drops every client of a VIP; searched only for ``host_readiness``
+    CLOSED       all           an input chain drops every client of a VIP; searched only on request
+    RESTRICTED   all           likewise, except for some addresses; it matters only if a peer admits every client
 
 A rule that affects only some clients is assumed to be intended. The requests of a service with a firewall mark are unknown,
 so only the rule for its mark and its replies are tested.
@@ -31,6 +32,7 @@ from relevo.host.network.inspect_firewall_and_routing import survey_host_network
 from relevo.host.network.listening_ports import has_listener
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, ServiceKey, VirtualServer
 from relevo.planes.service_connections import (
+    ANY,
     REMOTE_CLIENTS,
     ServiceConnections,
     any_connection,
@@ -56,6 +58,7 @@ class Effect(enum.Enum):
     IGNORED = enum.auto()
     UNMARKED = enum.auto()
     CLOSED = enum.auto()
+    RESTRICTED = enum.auto()
 
 
 class Conflict(NamedTuple):
@@ -63,7 +66,7 @@ class Conflict(NamedTuple):
     key: ServiceKey
     effect: Effect
     endpoints: tuple[Endpoint, ...]
-    """The affected servers or, for ``REDIRECTED``, the new destination if it is known."""
+    """The affected servers or, for ``REDIRECTED``, the new destination if it is known. A port of this host has no address."""
     message: str
     hint: str
 
@@ -162,17 +165,14 @@ class ConflictSearch:
         found = self._dnat(key.protocol, key.endpoint)
         if found is None:
             return
-        rule, target = found
+        rule, target, is_local = found
         if self._leads_to_service(key, target):
             return
-        yield Conflict(
-            service,
-            key,
-            Effect.REDIRECTED,
-            (target,) if target.address else (),
-            f"{rule} redirects its clients to {_describe(target)} (DNAT) before they are balanced",
-            "exclude the VIP from that rule: publish a container on another port, or only on the node's own address",
-        )
+        message = f"{rule} redirects its clients to {_describe(target)} (DNAT) before they are balanced"
+        hint = "exclude the VIP from that rule"
+        if not is_local:
+            hint += ": publish a container on another port, or only on the node's own address"
+        yield Conflict(service, key, Effect.REDIRECTED, (target,) if target.address or is_local else (), message, hint)
 
     def _ignored_dnat(self, service: VirtualServer, key: ServiceKey) -> Conflict | None:
         if self._is_direct_backup(service, key):
@@ -232,7 +232,7 @@ class ConflictSearch:
             endpoint = Endpoint(server.endpoint.address, server.endpoint.port or key.endpoint.port)
             found = self._dnat(key.protocol, endpoint)
             if found is not None and not has_listener(key.protocol, endpoint):
-                rule, target = found
+                rule, target, _ = found
                 message = f"{rule} redirects {endpoint} to {_describe(target)} (DNAT), but IPVS bypasses it on this node"
                 hint = (
                     "enable Docker's userland-proxy, use the container's own address as the real server, or use data_plane ebpf"
@@ -243,14 +243,23 @@ class ConflictSearch:
         vip = key.endpoint.address
         if vip not in self._vips:
             return
-        rule = ""
-        for interface in (*self._connections.client_interfaces(vip), *self._connections.configured_interfaces(vip)):
-            answer = self._connections.answer_to_request(any_connection(key, interface))
-            if answer.outcome is not Outcome.DROPPED:
-                return
-            rule = rule or answer.rule
-        if rule and not self._connections.bypass_firewall():
+        rule = self._rule_against(key, Endpoint(REMOTE_CLIENTS[ip_address(vip).version]))
+        if not rule or self._connections.bypass_firewall():
+            return
+        if self._rule_against(key, ANY):
             yield Conflict(service, key, Effect.CLOSED, (), f"{rule} drops its clients", "open the port")
+        else:
+            yield Conflict(service, key, Effect.RESTRICTED, (), f"{rule} drops most addresses", "open the port")
+
+    def _rule_against(self, key: ServiceKey, client: Endpoint) -> str:
+        """Return the rule that drops a client's first packet, if one does so at every interface of the VIP."""
+        vip, rule = key.endpoint.address, ""
+        for interface in (*self._connections.client_interfaces(vip), *self._connections.configured_interfaces(vip)):
+            answer = self._connections.answer_to_request(any_connection(key, interface)._replace(client=client))
+            if answer.outcome is not Outcome.DROPPED:
+                return ""
+            rule = rule or answer.rule
+        return rule
 
     def _is_direct_backup(self, service: VirtualServer, key: ServiceKey) -> bool:
         """A backup that is also a DR server uses a DNAT rule to accept the master's packets."""
@@ -264,7 +273,7 @@ class ConflictSearch:
         found = self._dnat(key.protocol, key.endpoint)
         if found is None:
             return ""
-        rule, target = found
+        rule, target, _ = found
         if self._leads_to_service(key, target) or netfilter_unavailable_reason():
             return f"{rule} redirects its clients to {_describe(target)}"
         return ""
@@ -299,8 +308,8 @@ class ConflictSearch:
                 rules.setdefault(verdict.target.address, []).append((rule, verdict))
         return rules
 
-    def _dnat(self, protocol: Protocol, destination: Endpoint) -> tuple[str, Endpoint] | None:
-        """Return the rule that redirects a new client, and the new destination."""
+    def _dnat(self, protocol: Protocol, destination: Endpoint) -> tuple[str, Endpoint, bool] | None:
+        """Return the rule that redirects a new client, the new destination, and whether that is a port of this host."""
         packet = self._first_packet(protocol, destination)
         if packet is None:
             return None
@@ -308,7 +317,7 @@ class ConflictSearch:
         if decision is None:
             return None
         target = decision.verdict.target
-        return decision.rule, Endpoint(target.address, target.port or destination.port)
+        return decision.rule, Endpoint(target.address, target.port or destination.port), decision.verdict.is_redirect
 
     def _first_packet(self, protocol: Protocol, destination: Endpoint) -> Packet | None:
         """Return the packet of a new remote client, unless no interface leads to one."""

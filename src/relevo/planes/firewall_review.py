@@ -52,7 +52,8 @@ def _review(
     connections: ServiceConnections, search: ConflictSearch, service: VirtualServer, key: ServiceKey
 ) -> tuple[Outcome, str]:
     has_chains = connections.has_chains(service, key)
-    conflict = next(search.conflicts(service, key, with_closed=True), None)
+    conflicts = search.conflicts(service, key, with_closed=True)
+    conflict = next((each for each in conflicts if each.effect is not Effect.RESTRICTED), None)
     if conflict is not None:
         outcome = Outcome.UNKNOWN if conflict.effect is Effect.UNTRACKED else Outcome.DROPPED
         return outcome, f"{conflict.message}: {conflict.hint}"

@@ -10,7 +10,7 @@ import contextlib
 import errno
 import functools
 import socket
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Sequence, Set
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Final
@@ -19,7 +19,7 @@ from relevo.host.network.route_lookup import route_to
 from relevo.model import Configuration, Forwarding, ServiceKey, VirtualServer
 from relevo.model.path_check import forwarding_sysctl, is_active
 from relevo.model.readiness import HostReadiness
-from relevo.planes.firewall_conflicts import Conflict
+from relevo.planes.firewall_conflicts import Conflict, Effect
 from relevo.planes.service_connections import REMOTE_CLIENTS
 from relevo.wire.netlink.rtnetlink_routes import SelectedRoute
 
@@ -28,11 +28,12 @@ _NO_ROUTE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EINVAL, errno.E
 
 
 def evaluate_host(
-    configuration: Configuration, plane: str, conflicts: Iterable[Conflict], local: frozenset[str]
+    configuration: Configuration, plane: str, conflicts: Sequence[Conflict], local: frozenset[str]
 ) -> HostReadiness:
     """``local`` are the VIPs on this node. Raise ``OSError`` if the routes cannot be read."""
     awaits_script = scripted_takeovers(configuration, local)
     causes = {each.key: each.message for each in conflicts if each.stops_all_clients}
+    restricted = [each.key for each in conflicts if each.effect is Effect.RESTRICTED]
     routes = _Routes(configuration, plane)
     vips = configuration.virtual_addresses()
     routed: set[int] = set()
@@ -53,6 +54,7 @@ def evaluate_host(
         obstacles_before_script={str(key): cause for key, cause in causes.items() if awaits_script(key)},
         routed=tuple(sorted(routed)),
         unrouted=tuple(unrouted),
+        restricted=tuple(str(key) for key in restricted if not awaits_script(key)),
     )
 
 

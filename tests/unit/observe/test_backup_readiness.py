@@ -196,3 +196,13 @@ def test_only_a_healthy_master_with_other_settings_can_be_newer(master, is_equal
     snapshot = replace(cluster([UP], peer(UP, **{"masters": ("VI_1",)} | master)), reloaded_at=NOW - 9, taken_at=NOW)
     assert (equals_its_peers(snapshot), differs_from_healthy_master(snapshot)) == (is_equal, is_outdated)
     assert not equals_its_peers(replace(snapshot, reloaded_at=NOW - 1))
+
+
+def test_allow_list_is_an_obstacle_only_if_the_master_has_none():
+    host = HostReadiness(restricted=(NAME,))
+    restricted = peer(readiness=readiness_of(node(UP, host=host)))
+    expected = f"{NAME}, for which its firewall admits only some addresses"
+    assert objection(cluster([UP], restricted)) == f"peer lb2 could not serve {expected}"
+    assert problems(cluster([UP], restricted)) == [f"warning peer_cannot_serve: {expected}"]
+    assert objection(cluster([UP], restricted, host=host)) == ""
+    assert problems(cluster([UP], restricted, **router(state="BACKUP"))) == []

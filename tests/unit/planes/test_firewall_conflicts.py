@@ -34,6 +34,7 @@ from relevo.wire.firewall.evaluate import Outcome
 from tests.conftest import program, shell
 from tests.forked import in_child
 from tests.unit.daemon.config.check_command import HEAD, SERVICE
+from tests.unit.observe.snapshots import node, server, service
 
 SCRIPTED_INSTANCE = (
     "vrrp_instance A {\ninterface eth0\nvirtual_router_id 1\nnotify_master /bin/true\nvirtual_ipaddress {\n10.0.0.9\n}\n}"
@@ -491,6 +492,47 @@ def test_port_is_closed_only_if_no_client_is_admitted(iptables):
     for rule, is_closed in {"-p tcp --dport 22": True, "-p tcp --dport 80": False, "-s 10.5.0.0/16": False}.items():
         iptables("filter", f"-A INPUT -m state --state ESTABLISHED -j ACCEPT; -A INPUT {rule} -j ACCEPT; -A INPUT -j REJECT")
         assert ("rule 3 of chain INPUT" in readiness(kind="DR").obstacles.get("TCP 10.0.0.9:80", "")) is is_closed
+        assert bool(readiness(kind="DR").restricted) is rule.startswith("-s")
+
+
+def monitor_of_master(connections):
+    """Return a monitor, and the problems that it raises. The service has had ``connections.total`` connections."""
+
+    async def snapshot(age_s):
+        return node(service(server(1, connections=connections.total), address="10.0.0.9"))
+
+    reports = []
+    head = "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n10.0.0.9\n}\n}"
+    daemon = SimpleNamespace(configuration=configured(head=head), plane=SimpleNamespace(name="ipvs"), snapshot=snapshot)
+    vars(daemon).update(
+        report=lambda report, _: reports.append(report),
+        broadcast=lambda _: None,
+        find=lambda _: SimpleNamespace(runs_failover_scripts=False),
+    )
+    monitor = FirewallMonitor(daemon)
+    monitor.receive(LocalAddresses(frozenset(["10.0.0.9"]), frozenset()))
+    return monitor, reports
+
+
+@pytest.mark.parametrize(("new_connections", "levels"), [(0, ["warning"]), (1, [])])
+async def test_master_reports_a_closed_port_unless_a_client_has_come_through(monkeypatch, new_connections, levels):
+    monkeypatch.setattr(firewall_monitor, "INTERVAL_S", 0.0)
+    shell("nft table inet t { chain c { type filter hook input priority 0; policy drop; }; }")
+    connections = SimpleNamespace(total=7)
+    monitor, reports = monitor_of_master(connections)
+    await monitor.check()
+    connections.total += new_connections
+    await monitor.check()
+    assert [each.level for each in reports if "drops its clients: open the port" in each.reason] == levels
+
+
+async def test_redirect_to_a_local_port_is_critical_while_nothing_listens_there():
+    nft_dnat("tcp dport 80 redirect to 8080")
+    monitor, reports = monitor_of_master(SimpleNamespace(total=0))
+    await monitor.check()
+    with socket.create_server(("", 8080)):
+        await monitor.check()
+    assert [each.level for each in reports] == ["critical", "warning"]
 
 
 def test_input_chain_after_ipvs_or_after_dnat_closes_no_port():

@@ -44,9 +44,11 @@ def listening_endpoints(protocol: Protocol) -> set[Endpoint]:
 
 
 def has_listener(protocol: Protocol, endpoint: Endpoint) -> bool:
-    """Whether a socket may accept the clients of an address and port. This is assumed for SCTP."""
+    """Whether a socket may accept the clients of a port, at an address or, without one, at any. This is assumed for SCTP."""
     if protocol is Protocol.SCTP:
         return True
+    if not endpoint.address:
+        return any(own.port == endpoint.port for own in listening_endpoints(protocol))
     addresses = (endpoint.address, "::", "::" if ":" in endpoint.address else "0.0.0.0")  # noqa: S104 - nothing is bound
     return any(own.port == endpoint.port and own.address in addresses for own, _ in _listening_sockets(protocol))
 
