@@ -99,6 +99,18 @@ def test_rollback_of_all_nodes_survives_a_restart_and_the_repaired_file_follows(
     assert not any(Kind.VERIFICATION_FAILED in cluster.problems(node) for node in cluster.nodes)
 
 
+@pytest.mark.full
+def test_rollback_of_one_priority_does_not_undo_an_earlier_change_of_the_other_nodes(cluster: ChangeCluster) -> None:
+    set_weight(cluster, 2)
+    assert cluster.reload(*COPY)[0] == 0
+    file = cluster.file("lb1")
+    file.write_text(file.read_text().replace("#instance", "@lb3 priority 5"))
+    assert cluster.reload(*COPY)[0] == 0
+    for result in ("rolled back on lb3", "nothing to roll back on lb1, lb2, lb3"):
+        status, output = cluster.reload("--all-nodes", "--rollback")
+        assert (status, f"Applied: {result}" in output, cluster.weights()) == (0, True, [2, 2, 2]), output
+
+
 def test_outdated_node_does_not_preempt_until_the_command_has_updated_it(cluster: ChangeCluster) -> None:
     first, second = cluster.nodes["lb1"], cluster.nodes["lb2"]
     index = first.state_dir / "configurations/index.json"

@@ -141,7 +141,7 @@ class _Command:
         """Only the result goes to standard output."""
         if report.plan is not None and self._plan is None:
             self._plan = report.plan
-            for paragraph in filter(None, plan_paragraphs(report.plan)):
+            for paragraph in filter(None, (report.plan.findings, *plan_paragraphs(report.plan))):
                 echo("\n".join(paragraph), err=True)
         for line in report.progress[self._printed :]:
             echo(line, err=True)

@@ -155,6 +155,7 @@ class Daemon:
         self.rollback_store = RollbackStore(self.state)
         self.reload_lock = asyncio.Lock()
         self.plain_reloads = 0  # the reloads and rollbacks that were not part of a verified reload
+        self._is_file_rejected = False
         self.ignored_errors = options.ignored_errors  # those of the configuration in use
         self.restored_lists: Mapping[str, str] = {}  # after a rollback: the stored copy that replaces each prefix list
         self.problems = ProblemRegistry()
@@ -261,9 +262,16 @@ class Daemon:
         """Undo ``apply_unconfirmed``, or raise ``ControlError``. The caller holds ``reload_lock``."""
         raise NotImplementedError
 
+    def notice_restored_files(self) -> None:
+        """End the problem of a rejected file, because the files are again those of the running configuration."""
+        if self._is_file_rejected:  # each report causes a snapshot
+            self._is_file_rejected = False
+            self.report(ClearProblem(Kind.VERIFICATION_FAILED))
+
     def report_rejected_file(self) -> bool:
         """Raise or clear the problem that a restart would not load the file. Return whether it is raised."""
         reason = self.rollback_store.rejection()
+        self._is_file_rejected = bool(reason)
         self.report(raise_or_clear(Kind.VERIFICATION_FAILED, self.options.file, reason, suggested_command="relevo plan"))
         if reason:
             self.report(ClearProblem(Kind.ROLLED_BACK))

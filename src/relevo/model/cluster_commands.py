@@ -8,7 +8,7 @@ unable to supply one.
 from __future__ import annotations
 
 import enum
-from typing import ClassVar
+from typing import ClassVar, Final
 
 import msgspec
 
@@ -42,6 +42,10 @@ class ReloadAction(enum.StrEnum):
     ABORT = "abort"
 
 
+MAY_HAVE_ARRIVED: Final = "; it may have received the command"
+"""Ends the error of a command that was sent, but not answered."""
+
+
 class ReloadCommand(msgspec.Struct, frozen=True, array_like=True, tag="reload"):
     """Advance the reload of the receiver's own file. ``change`` is a random number; ``by`` names the user and the node."""
 
@@ -54,6 +58,8 @@ class ReloadCommand(msgspec.Struct, frozen=True, array_like=True, tag="reload"):
     """Selects the files that ``--copy`` has staged on the receiver. 0.3.0 ignores this field and the following ones."""
     force: bool = False
     rollback: bool = False
+    is_node_specific: bool = False
+    """Whether the change affects only settings in which nodes may differ. It is known when the change is confirmed."""
 
 
 class NodeProgress(msgspec.Struct, frozen=True, array_like=True):
@@ -75,6 +81,8 @@ class NodeProgress(msgspec.Struct, frozen=True, array_like=True):
     """The names of the changed blocks."""
     busy_removals: str = ""
     """The services with recent clients that the change removes."""
+    keys: tuple[int, ...] = ()
+    """The keyed digests of the running and of the planned keys. 0.3.0 omits them, also from the sections."""
 
 
 class SetOverride(msgspec.Struct, frozen=True, array_like=True, tag="override"):

@@ -25,7 +25,7 @@ from relevo.cli.output import echo
 from relevo.errors import ControlError
 from relevo.host.files.staged_files import Stage
 
-EDIT_HINT: Final = "nothing was changed; merge that edit into this node's file, or discard it with --force"
+EDIT_HINT: Final = "nothing was changed; make that change on this node too, or discard it with --force"
 MAIN_HINT: Final = "if each node has its own file, merge them into one with @ID lines, or omit --copy"
 
 
@@ -136,9 +136,10 @@ class Distribution(contextlib.ExitStack):
 
 def _describe(peer: _Peer) -> Iterator[str]:
     name = peer.node.name
-    for file, _, action, loses_edit in peer.selections:
+    for file, theirs, action, loses_edit in peer.selections:
         if action in (Action.WRITE, Action.DELETE):
-            yield f"{name}: {action.value} {file.path}{', which was edited there' if loses_edit else ''}"
+            edit = f", which was {'edited' if theirs.sha256 else 'deleted'} there" if loses_edit else ""
+            yield f"{name}: {action.value} {file.path}{edit}"
         elif action is Action.UNKNOWN:
             yield f"{name}: skip {file.path}, which may be specific to a node; --force copies it"
         elif action is Action.SPECIFIC and (file.new != file.running or file.path not in peer.record.specific):
@@ -146,9 +147,10 @@ def _describe(peer: _Peer) -> Iterator[str]:
 
 
 def _require_consent(peer: _Peer, confirm: Callable[[str], bool]) -> None:
-    for file, _, action, loses_edit in peer.changes:
+    for file, theirs, action, loses_edit in peer.changes:
         was_shared = file.path in peer.record.shared
-        cause = f"its {file.path} {'was edited there' if was_shared else 'is specific to that node, or was edited there'}"
+        edit = f"was {'edited' if theirs.sha256 else 'deleted'} there"
+        cause = f"its {file.path} {edit if was_shared else f'is specific to that node, or {edit}'}"
         verb = "Overwrite" if action is Action.WRITE else "Delete"
         if loses_edit and not confirm(f"{peer.node.name}: {cause}. {verb} it?"):
             hint = f"{EDIT_HINT}; {MAIN_HINT}" if file.is_main and not was_shared else EDIT_HINT

@@ -2,7 +2,8 @@
 
 Invariants:
 
-1. A text is replaced or deleted without the operator's consent only if it was distributed, or if this node has had it.
+1. A text is replaced or deleted without the operator's consent only if it was distributed, or if this node has had it since the
+   last distribution.
 2. A file that is recorded as specific to a node is never changed.
 """
 
@@ -58,6 +59,8 @@ def select(file: SharedFile, theirs: PeerFile, record: Record, *, runs_same_sett
         return Selection(file, theirs, Action.EQUAL)
     if file.path in record.specific:
         return Selection(file, theirs, Action.SPECIFIC if file.new else Action.IGNORE)
+    if _was_reverted(file, theirs, record):
+        return Selection(file, theirs, Action.WRITE if file.new else Action.DELETE, loses_edit=True)
     if not file.new:
         return _select_removed(file, theirs, record)
     if not theirs.sha256:
@@ -96,6 +99,14 @@ def _select_different(file: SharedFile, theirs: PeerFile, record: Record, *, run
     if may_be_specific:
         return Selection(file, theirs, Action.UNKNOWN)
     return Selection(file, theirs, Action.WRITE, loses_edit=True)
+
+
+def _was_reverted(file: SharedFile, theirs: PeerFile, record: Record) -> bool:
+    """Whether the peer has replaced the distributed text with an older one. That is an edit, although this node knows it."""
+    distributed = record.shared.get(file.path, "")
+    if theirs.was_copied or distributed not in file.history:
+        return False
+    return theirs.digest in file.history[: file.history.index(distributed)]
 
 
 def _is_recent(file: SharedFile, theirs: PeerFile, record: Record) -> bool:

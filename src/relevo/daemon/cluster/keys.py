@@ -47,6 +47,10 @@ class ClusterKeys(Component):
         _, error = self._read(configuration)
         return _failure(error)
 
+    def planned(self, configuration: Configuration) -> dict[str, Key]:
+        keys, _ = self._read(configuration)
+        return keys
+
     def _read(self, configuration: Configuration) -> tuple[dict[str, Key], str]:
         """Return the keys to use with a configuration, and the errors of its files unless nothing has changed."""
         paths = configuration.key_files()

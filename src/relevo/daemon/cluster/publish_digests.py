@@ -9,6 +9,7 @@ from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.cluster.keys import ClusterKeys
 from relevo.daemon.component import Component, Daemon
 from relevo.daemon.server_overrides import OverridesChanged
+from relevo.host.files.secret_files import Key
 from relevo.model import Configuration
 from relevo.model.compared_settings import Section
 from relevo.node.vrrp.section_digests import SectionDigests, configuration_digests, digest_of
@@ -19,6 +20,10 @@ def access_digest(configuration: Configuration, copies: Mapping[str, str] = Mapp
     settings = configuration.global_defs
     lists = {"deny_file": settings.deny_file, "allow_file": settings.allow_file}
     return digest_of((keyword, _checksum(copies.get(path, path))) for keyword, path in lists.items() if path)
+
+
+def keys_digest(keys: Mapping[str, Key]) -> bytes:
+    return digest_of((keyword, key.key) for keyword, key in keys.items())
 
 
 def _checksum(path: str) -> int | None:
@@ -47,8 +52,7 @@ class DigestPublisher(Component):
             self._has_secrets = bool(configuration.directors.key_file)
             self._digests = configuration_digests(configuration, with_secrets=self._has_secrets)
             # Even without ``directors_key``, this reveals no more about a key than a message that is signed with it.
-            keys = self.daemon.find(ClusterKeys).loaded
-            self._digests[Section.KEYS] = digest_of((keyword, key.key) for keyword, key in keys.items())
+            self._digests[Section.KEYS] = keys_digest(self.daemon.find(ClusterKeys).loaded)
             self._digests[Section.ACCESS] = access_digest(configuration, self.daemon.restored_lists)
             self._publish()
 

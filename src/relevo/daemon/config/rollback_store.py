@@ -81,6 +81,7 @@ class _Format(msgspec.Struct, frozen=True):
 class _Index(_Format, frozen=True):
     history: FileHistory = FileHistory()
     shared_meaning: str = ""  # the last ``Version.meaning`` with which this node was equal to its peers
+    unaffected: float = 0.0  # ``used_at`` of the version that the last change of all nodes has not affected
     unconfirmed: Unconfirmed | None = None
     present: Version | None = None
     former: Version | None = None
@@ -229,6 +230,16 @@ class RollbackStore:
     def mark_as_shared(self) -> None:
         if self._index.present is not None and not self.was_shared:
             self._write(replace(self._index, shared_meaning=self._index.present.meaning), invalidates=False)
+
+    @property
+    def was_unaffected(self) -> bool:
+        """Whether the last change of all nodes affected only others. The previous configuration is then older than that."""
+        present = self._index.present
+        return present is not None and present.used_at == self._index.unaffected
+
+    def mark_as_unaffected(self) -> None:
+        if self._index.present is not None:
+            self._write(replace(self._index, unaffected=self._index.present.used_at), invalidates=False)
 
     # -- the index and the copies ------------------------------------------------------------------------------
 

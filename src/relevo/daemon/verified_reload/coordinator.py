@@ -28,7 +28,7 @@ from relevo.daemon.verified_reload.participant import POLL_S, Participant, now
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError
 from relevo.fsm.reload_phases import FINAL
-from relevo.model.cluster_commands import NodeProgress, Phase, ReloadAction, ReloadCommand
+from relevo.model.cluster_commands import MAY_HAVE_ARRIVED, NodeProgress, Phase, ReloadAction, ReloadCommand
 from relevo.model.compared_settings import FROM_TEXT, Section
 from relevo.non_utf8 import escape_line
 from relevo.observe.event_history import EventKind, EventState
@@ -115,13 +115,20 @@ class Coordinator:
                 self._nodes.append(_Node(peer.name or peer.address, peer.address, now(), progress, peer.outcome.error))
         await self._send(self._nodes[0], ReloadAction.POLL)
         for node in self._nodes:
-            if reason := node.error or node.progress.reason:
-                raise ControlError(f"{node.name}: {reason}")
+            if node.error:
+                raise ControlError(f"{node.name}: {node.error.removesuffix(MAY_HAVE_ARRIVED)}; {self._without_peer()}")
+            if node.progress.reason:
+                raise ControlError(f"{node.name}: {node.progress.reason}")
             if self._is_rollback and not node.progress.supports_options:
                 raise ControlError(f"{node.name} runs an older release: run relevo reload --rollback on each node")
         equal = {peer.name for peer in snapshot.balancer.directors[1:] if FROM_TEXT.isdisjoint(peer.differs_in or ())}
         peers = self._nodes[1:]
         return [SharedPeer(node.address, node.name, node.progress.supports_options, node.name in equal) for node in peers]
+
+    def _without_peer(self) -> str:
+        if self._is_rollback:
+            return "nothing was changed; run relevo reload --rollback on each node that is up"
+        return "nothing was changed; if it cannot wait, run relevo reload --verify on the master, and this command there later"
 
     async def run(self) -> None:
         try:
@@ -164,6 +171,8 @@ class Coordinator:
         difference = f"{nodes} differ in {', '.join(sections)}"
         if self._is_rollback:
             return f"the previous configurations of {difference}: run relevo reload --rollback on the nodes that need it"
+        if sections == [Section.KEYS]:
+            return f"the files of {difference}: copy the key files to every node, which --copy does not do"
         if sections == [Section.ACCESS]:
             return f"the files of {difference}: copy deny_file and allow_file to every node, which --copy does not do"
         if self._request.stage:
@@ -203,7 +212,10 @@ class Coordinator:
             self._end(VerificationResult.INCOMPLETE, f"the change is not confirmed on {causes}")
             return
         names = ", ".join(node.name for node in self._nodes)
-        done = f"rolled back on {names}" if self._is_rollback else f"verified on {names}"
+        done = f"verified on {names}"
+        if self._is_rollback:
+            changed = ", ".join(node.name for node in self._nodes if node.progress.changes)
+            done = f"rolled back on {changed}" if changed else f"nothing to roll back on {names}"
         removals = (f"removed {each}, which had clients" for each in self.report.removals)
         caveats = (f"on {node.name}, {node.progress.reason}" for node in self._nodes if node.progress.reason)
         differences = list(self._remaining_differences())
@@ -215,8 +227,7 @@ class Coordinator:
         """Describe the differences that existed before. They do not prevent a change."""
         local, *peers = self._nodes
         for peer in peers:
-            tags = zip(Section, local.progress.sections_after, peer.progress.sections_after, strict=False)
-            if sections := [section for section, ours, theirs in tags if ours != theirs]:
+            if sections := [section for section, _, new in _compare(local.progress, peer.progress) if new[0] != new[1]]:
                 yield f"{local.name} and {peer.name} still differ in {', '.join(sections)}"
 
     async def _abort(self, cause: str) -> None:
@@ -267,7 +278,16 @@ class Coordinator:
         return peer.outcome.reload
 
     def _command(self, action: ReloadAction) -> ReloadCommand:
-        return ReloadCommand(self.report.change, action, self._by, self._request.stage, self._request.force, self._is_rollback)
+        is_node_specific = action is ReloadAction.CONFIRM and self._is_node_specific()
+        options = self._request.stage, self._request.force, self._is_rollback, is_node_specific
+        return ReloadCommand(self.report.change, action, self._by, *options)
+
+    def _is_node_specific(self) -> bool:
+        """A node without changes then has nothing to roll back. After any other change, it had only been ahead of its peers."""
+        plans = [node.progress for node in self._nodes]
+        if any(plan.sections_before != plan.sections_after or len(set(plan.keys)) > 1 for plan in plans):
+            return False
+        return any(plan.changes for plan in plans)
 
     def _require_no_failure(self) -> None:
         if self._daemon.stopping:
@@ -290,6 +310,15 @@ def _describe_plan(node: _Node, progress: NodeProgress) -> str:
 
 def _new_differences(ours: NodeProgress, theirs: NodeProgress) -> list[Section]:
     """Return the sections in which two nodes would differ, unless neither of them changes that section."""
+    return [section for section, old, new in _compare(ours, theirs) if new[0] != new[1] and new != old]
+
+
+def _compare(ours: NodeProgress, theirs: NodeProgress) -> Iterator[tuple[Section, tuple[int, int], tuple[int, int]]]:
+    """Yield each section with the digests of the two nodes before and after the change."""
     before = zip(ours.sections_before, theirs.sections_before, strict=False)  # another release may have more sections
     after = zip(ours.sections_after, theirs.sections_after, strict=False)
-    return [section for section, old, new in zip(Section, before, after, strict=False) if new[0] != new[1] and new != old]
+    for section, old, new in zip(Section, before, after, strict=False):
+        if section is Section.KEYS and len(ours.keys) == len(theirs.keys) == 2:
+            yield section, (ours.keys[0], theirs.keys[0]), (ours.keys[1], theirs.keys[1])
+        else:
+            yield section, old, new

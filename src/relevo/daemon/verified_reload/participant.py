@@ -19,7 +19,7 @@ from relevo.api.schema import ReloadPlan
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.cluster.keys import ClusterKeys
-from relevo.daemon.cluster.publish_digests import DigestPublisher, access_digest
+from relevo.daemon.cluster.publish_digests import DigestPublisher, access_digest, keys_digest
 from relevo.daemon.component import Daemon
 from relevo.daemon.config.file_changes import content_digests
 from relevo.daemon.config.load_protocol import LoadResult, StagedFiles
@@ -74,7 +74,7 @@ class Participant:
     def execute(self, command: ReloadCommand, *, all_nodes: bool = True) -> NodeProgress:
         change = self._change
         if change is not None and change.number == command.change:
-            return change.execute(command.action)
+            return change.execute(command)
         if change is not None and not change.is_finished:
             return NodeProgress(reason=f"a reload by {change.by} is in progress")
         if self._daemon.starting or self._daemon.stopping:
@@ -83,7 +83,7 @@ class Participant:
             return NodeProgress(supports_options=True)
         kind = _Rollback if command.rollback else _Change
         self._change = kind(self._daemon, command, all_nodes=all_nodes)
-        return self._change.execute(command.action)
+        return self._change.execute(command)
 
 
 class _Change:
@@ -100,7 +100,7 @@ class _Change:
         self._plain_reloads = daemon.plain_reloads
         self._candidate = LoadResult()
         self._referenced: dict[str, str] = {}
-        self._changes_access = False
+        self._changes_access = self._is_node_specific = False
         self._watch: ReloadWatch | None = None
         self._accepted_failures = ""
         self._caveat = ""
@@ -110,11 +110,12 @@ class _Change:
         self._has_command = asyncio.Event()
         daemon.start_task(self._run(), "verified reload")
 
-    def execute(self, action: ReloadAction) -> NodeProgress:
+    def execute(self, command: ReloadCommand) -> NodeProgress:
+        self._is_node_specific = command.is_node_specific
         machine, before = self._machine, self._machine.phase
         machine.renew_lease(now())
         self._detect_other_reload()
-        match action:
+        match command.action:
             case ReloadAction.APPLY:
                 machine.receive(Symbol.APPLY)
             case ReloadAction.CONFIRM:
@@ -195,12 +196,17 @@ class _Change:
         if self._all_nodes:
             before = self._section_tags(self._daemon.configuration, self._daemon.find(DigestPublisher).access_digest)
             after = self._section_tags(new, access_digest(new, lists))
-            self._progress = replace(self._progress, sections_before=before, sections_after=after)
+            keys = self._daemon.find(ClusterKeys)
+            key_tags = self._tags(keys_digest(keys.loaded), keys_digest(keys.planned(new)))
+            self._progress = replace(self._progress, sections_before=before, sections_after=after, keys=key_tags)
 
     def _section_tags(self, configuration: Configuration, access: bytes) -> tuple[int, ...]:
         digests = configuration_digests(configuration, with_secrets=True) | {Section.ACCESS: access}
+        return self._tags(*(digests[section] for section in Section))
+
+    def _tags(self, *digests: bytes) -> tuple[int, ...]:
         key = self._daemon.find(ClusterKeys).loaded["directors_key"].key
-        return SectionDigests(tuple(digests[section] for section in Section), has_secrets=True).tags(key)
+        return SectionDigests(digests, has_secrets=True).tags(key)
 
     async def _apply(self) -> None:
         daemon = self._daemon
@@ -256,6 +262,8 @@ class _Change:
         if phase is Phase.CONFIRMED:
             if self._is_recorded:
                 daemon.rollback_store.confirm()
+                if self._is_node_specific and not self._progress.changes:
+                    daemon.rollback_store.mark_as_unaffected()
             state, text = EventState.DONE, self.by
         else:
             reason = "; ".join(self._machine.reasons) or "the change did not succeed on all nodes"
@@ -295,6 +303,9 @@ class _Rollback(_Change):
         daemon = self._daemon
         async with daemon.reload_lock:
             self._plain_reloads = daemon.plain_reloads
+            if daemon.rollback_store.was_unaffected:
+                self._publish(ReloadPlan(), daemon.configuration, daemon.restored_lists, await daemon.snapshot(age_s=1.0))
+                return
             previous = daemon.rollback_store.previous()
             candidate = await read_usable(daemon, previous.texts)
         if procedure := await other_procedure(daemon, candidate.configuration, all_nodes=True):
@@ -304,6 +315,9 @@ class _Rollback(_Change):
 
     async def _apply(self) -> None:
         daemon = self._daemon
+        if daemon.rollback_store.was_unaffected:
+            self._is_applied = True
+            return
         async with daemon.reload_lock:
             live = await load_async(daemon.options.file, daemon.options, check_host=False)
             if self._detect_other_reload():

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from relevo.fsm.reporting import Incident
-from relevo.model.cluster_commands import CommandStamp, Outcome, PeerOperation, PeerOutcome, SetOverride
+from relevo.model.cluster_commands import MAY_HAVE_ARRIVED, CommandStamp, Outcome, PeerOperation, PeerOutcome, SetOverride
 from relevo.model.problem_kinds import IncidentKind
 from relevo.node.vrrp.peer_table import Peer, PeerTable
 from relevo.wire.cluster.cluster_command import Command, CommandId, CommandResponse, Rejection
@@ -144,7 +144,7 @@ class CommandExchange:
             reason = f"the node's hellos are rejected ({error}): it needs the same directors_key"
         else:
             reason = "the node does not respond" if peer.hello and not peer.down else "the node is down or unreachable"
-        return f"{reason}; it may have received the command" if was_sent else reason
+        return reason + MAY_HAVE_ARRIVED if was_sent else reason
 
     def _finish(self, pending: _Pending) -> list[CommandEffect]:
         outcomes = [(address, outcome) for address, outcome in pending.outcomes.items() if outcome is not None]

@@ -30,14 +30,16 @@ def nodes(tmp_path, monkeypatch):
     monkeypatch.delenv("SUDO_USER", raising=False)
 
 
-def distribution(new="new", running="old", *, name=NAME, peers=("peer",), is_equal=False, is_staged=True, **fields):
+def distribution(
+    new="new", running="old", *, name=NAME, peers=("peer",), is_equal=False, is_staged=True, history=("oldest",), **fields
+):
     """This node has had the texts "older" and, long ago, "oldest"."""
     if new:
         Path(name).write_text(new)
     else:
         Path(name).unlink(missing_ok=True)
     new, running, main = (text and text_digest(text) for text in (new, running, "main"))
-    file = SharedFile(name, new, running, [text_digest("older")], history=[text_digest("oldest")], **fields)
+    file = SharedFile(name, new, running, [text_digest("older")], history=list(map(text_digest, history)), **fields)
     shared_peers = [SharedPeer(peer, peer, is_staged, is_equal) for peer in peers]
     shared = SharedFiles(list(peers), [SharedFile(MAIN, main, main, is_main=True), file], shared_peers, ["etc"])
     return Distribution(shared, Operator(has_terminal=False))
@@ -100,9 +102,19 @@ def test_edit_on_one_peer_prevents_the_copy_to_all(edit, new):
         (PEER / NAME).unlink()
     else:
         (PEER / NAME).write_text(edit)
-    with pytest.raises(ControlError, match=r"peer: its .*inc was edited there") as refusal:
+    with pytest.raises(ControlError, match=rf"peer: its .*inc was {edit or 'deleted'} there") as refusal:
         copy(new, "first", peers=("other", "peer"))
     assert (text_on_peer(), Path("other", NAME).read_text(), "--force" in refusal.value.hint) == (edit, "first", True)
+
+
+@pytest.mark.parametrize("new", ["first", "second", ""])
+def test_return_of_the_peer_to_an_older_text_is_an_edit(new):
+    copy("first", "")
+    (PEER / NAME).write_text("older")
+    with pytest.raises(ControlError, match="was edited there"):
+        copy(new, "first", history=("older", "first"))
+    copy(new, "older", history=("first", "older"))  # this node has made the same edit
+    assert text_on_peer() == (new or None)
 
 
 def test_file_that_was_recorded_as_specific_is_protected_from_force(capsys):

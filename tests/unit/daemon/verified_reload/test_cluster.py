@@ -1,7 +1,7 @@
 """The coordinator and three participants on a virtual clock, with a fault at each command."""
 
 import asyncio
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -23,6 +23,7 @@ from relevo.model import Configuration, GlobalDefs
 from relevo.model.cluster_commands import NodeProgress, Outcome, PeerOutcome, Phase, ReloadAction, ReloadCommand
 from relevo.model.compared_settings import Section
 from relevo.model.configuration import Directors
+from relevo.observe.config_diff import Difference
 from relevo.wire.cluster import cluster_command, hello
 from tests.unit.observe.reloads import edited
 from tests.unit.observe.snapshots import DOWN, PEER, node, router, server, service
@@ -31,6 +32,8 @@ from tests.unit.virtual_time import elapsed_s, on_virtual_clock
 OLD = Configuration(virtual_servers=edited().virtual_servers)
 NEW = replace(OLD, global_defs=GlobalDefs(mh_table_size=251))
 EMPTY = Configuration()
+KEYS = {"directors_key": Key(b"k")}
+ONE_CHANGE = schema.ReloadPlan(changes=[Difference(("vrrp_instances", "V", "priority"), "1", "2")])
 OTHER_NODES = Configuration(global_defs=GlobalDefs(directors=Directors(("192.0.2.9",))))
 
 
@@ -46,7 +49,7 @@ class Node:
     starting = stopping = breaks = is_cut_off = False
     plain_reloads, ignored_errors, differs_in = 0, "", ()
     configuration, candidate, plan, reloaded = OLD, LoadResult(NEW), schema.ReloadPlan(), schema.Reloaded()
-    access_digest = access_digest(OLD)
+    access_digest, keys, restored_lists = access_digest(OLD), KEYS, MappingProxyType({})
     options = SimpleNamespace(file="file")
     log = report = report_rejected_file = on_command = staticmethod(lambda *_: None)
     history_store = SimpleNamespace(add=log)
@@ -55,12 +58,12 @@ class Node:
         self.name, self.nodes, self.applied, self.unrestorable = name, nodes, [], []
         self.balancer_messages = []
         self.reload_lock, self.participant = asyncio.Lock(), Participant(self)
-        self.rollback_store = Mock(changed_references=list, fallback=lambda: self)
+        self.rollback_store = Mock(changed_references=list, fallback=lambda: self, was_unaffected=False)
 
     def find(self, kind):
         components = {
             BalancerComponent: SimpleNamespace(send=self.balancer_messages.append),
-            ClusterKeys: SimpleNamespace(loaded={"directors_key": Key(b"k")}),
+            ClusterKeys: SimpleNamespace(loaded=KEYS, planned=lambda _: self.keys),
             DigestPublisher: SimpleNamespace(access_digest=self.access_digest),
             VrrpComponent: SimpleNamespace(send_to_peers=self._send_to_peers),
         }
@@ -358,7 +361,7 @@ async def test_killed_command_causes_a_rollback_and_only_an_installed_file_stays
 async def test_rollback_of_all_nodes_needs_equal_previous_configurations_and_has_no_trials():
     a, _, c = nodes = cluster()
     for each in nodes:
-        each.configuration, each.candidate = NEW, LoadResult(OLD)
+        each.configuration, each.candidate, each.plan = NEW, LoadResult(OLD), ONE_CHANGE
         each.rollback_store.previous.return_value.lists = {}
     c.candidate = LoadResult(NEW)
     assert (await a.reload(kind=schema.ClusterRollback)).startswith("Refused: the previous configurations of a and c differ")
@@ -372,3 +375,24 @@ async def test_rollback_is_not_sent_to_a_node_that_would_reload_its_file():
     a, _, c = cluster()
     c.participant.execute = lambda _: NodeProgress()
     assert (await a.reload(kind=schema.ClusterRollback)).startswith("Refused: c runs an older release")
+
+
+@on_virtual_clock
+async def test_new_key_that_differs_between_the_nodes_is_refused():
+    a, _, c = nodes = cluster()
+    for each in nodes:
+        each.keys = KEYS | {"secondary_key": Key(b"other" if each is c else b"new")}
+    assert (await a.reload()).startswith("Refused: the files of a and c differ in keys: copy the key files")
+    c.keys = a.keys
+    assert await a.reload() == "Applied: verified on a, b, c"
+
+
+@pytest.mark.parametrize(("candidate", "unaffected"), [(OLD, "ac"), (NEW, "")], ids=["node-specific", "catching up"])
+@on_virtual_clock
+async def test_only_a_node_specific_change_leaves_the_other_nodes_nothing_to_roll_back(candidate, unaffected):
+    a, b, _ = nodes = cluster()
+    for each in nodes:
+        each.configuration, each.candidate = candidate, LoadResult(candidate)
+    b.configuration, b.plan = OLD, ONE_CHANGE
+    assert (await a.reload()).startswith("Applied")
+    assert "".join(each.name for each in nodes if each.rollback_store.mark_as_unaffected.called) == unaffected

@@ -46,6 +46,9 @@ def test_failing_script_is_rolled_back_and_not_loaded_by_a_restart(tmp_path, ser
         assert "needs directors and directors_key" in daemon.request(schema.VerifiedReload(all_nodes=True, wait=True)).reason
         daemon.file.write_text(service(served_port, "127.0.0.99") + "misspelt\n")
         assert "unknown keyword 'misspelt'" in daemon.request(schema.VerifiedReload(wait=True)).reason
+        assert is_rejected(daemon)
+        daemon.file.write_text(good)
+        assert not is_rejected(daemon), "the file is that of the running configuration again"
         daemon.file.write_text(service(served_port, FIRST))
         status, out, _ = daemon.relevo("reload", "--verify", "--json")
         assert (status, json.loads(out)["result"], is_rejected(daemon)) == (0, "applied", False)
