@@ -113,7 +113,7 @@ def test_index_that_is_damaged_while_running_is_restored(node: Node) -> None:
 def test_rollback_target_is_unknown_if_the_index_lost_the_present_configuration(node: Node) -> None:
     node.use("one")
     node.use("two")
-    node.index.write_bytes(node.index.read_bytes().replace(b"meaning", b"\0" * 7, 1))
+    node.index.write_bytes(node.index.read_bytes().replace(b'"meaning', b'"' + b"\0" * 7, 1))
     node.store = open_store(node.directory)
     node.use("three")
     with pytest.raises(ControlError, match=r"index\.json was damaged"):

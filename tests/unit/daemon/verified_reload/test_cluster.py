@@ -271,7 +271,7 @@ async def test_repeated_commands_have_no_effect():
 
 def test_response_with_a_long_reason_fits_in_a_datagram():
     tags, text = (2**32 - 1,) * len(Section), "x" * 5000
-    progress = NodeProgress(Phase.ROLLING_BACK, text, 2**31, True, tags, tags, True, text, text)
+    progress = NodeProgress(Phase.ROLLING_BACK, text, 2**31, True, tags, tags, True, text, text, tags[:2])
     response = cluster_command.CommandResponse(1, 1, Outcome(reload=progress))
     assert len(cluster_command.encode(response, b"k", "192.0.2.1", "192.0.2.2")) < hello.MAX_HELLO
 
