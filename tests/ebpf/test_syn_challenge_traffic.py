@@ -47,13 +47,15 @@ def clear_verified_clients(plane: Plane) -> Iterator[None]:
         instance.maps["proofs"].delete(key)
 
 
-def serve(network: Network, plane: Plane, virtual: str, server: str, forwarding: Forwarding = Forwarding.NAT) -> Endpoint:
+def serve(
+    network: Network, plane: Plane, virtual: str, server: str, forwarding: Forwarding = Forwarding.NAT, client: str = "client"
+) -> Endpoint:
     """Add a service with the SYN challenge. Connect once before, as neighbour resolution in a new network takes 1 or 2 s."""
     key = ServiceKey(Protocol.TCP, Endpoint(virtual, 90))
     entry = ServiceEntry(key=key, scheduler="rr")
     real = ServerEntry(endpoint=Endpoint(server, PORT), forwarding=forwarding)
     assert plane.apply(AddService(entry), AddServer(key, real)) == []
-    retransmissions(network, "client", key.endpoint)
+    retransmissions(network, client, key.endpoint)
     assert plane.apply(EditService(replace(entry, flood_protection=FloodProtectionSettings(syn_proof=0)))) == []
     return key.endpoint
 
@@ -99,7 +101,7 @@ def home(network: Network) -> Iterator[str]:
 def test_a_client_behind_a_gateway_that_drops_invalid_segments_is_served(
     network: Network, plane: Plane, servers: Servers, home: str
 ) -> None:
-    to = serve(network, plane, VIRTUAL, "10.2.0.11")
+    to = serve(network, plane, VIRTUAL, "10.2.0.11", client=home)
     assert retransmissions(network, home, to) == 1
     (state,) = plane.observe()
     assert state.flood_protection is not None
