@@ -19,7 +19,7 @@ from typing import Final
 
 from relevo.api.schema import SharedFiles, SharedPeer
 from relevo.cli.distribution.node_files import NodeFiles, path_of
-from relevo.cli.distribution.select_files import Action, Record, Selection, record_after, select
+from relevo.cli.distribution.select_files import Action, Record, Selection, record_after, select_all
 from relevo.cli.distribution.shell import Operator, Shell, ShellError
 from relevo.cli.output import echo
 from relevo.errors import ControlError
@@ -119,11 +119,10 @@ class Distribution(contextlib.ExitStack):
         if not theirs[0].sha256:
             raise ShellError(f"it has no {main.path}", hint="use the same path on all nodes")
         selections = []
-        for file, peer_file in zip(self._files, theirs, strict=True):
-            selection = select(file, peer_file, record, runs_same_settings=node.is_equal)
-            if force and selection.action is Action.UNKNOWN:
-                selection = selection._replace(action=Action.WRITE, loses_edit=bool(peer_file.sha256))
-            selections.append(selection)
+        for selection in select_all(self._files, theirs, record, runs_same_settings=node.is_equal):
+            is_forced = force and selection.action is Action.UNKNOWN
+            forced = selection._replace(action=Action.WRITE, loses_edit=bool(selection.theirs.sha256))
+            selections.append(forced if is_forced else selection)
         return _Peer(node, files, record, selections)
 
     def _install(self, peers: list[_Peer]) -> None:
@@ -143,7 +142,7 @@ def _describe(peer: _Peer) -> Iterator[str]:
         elif action is Action.UNKNOWN:
             yield f"{name}: skip {file.path}, which may be specific to a node; --force copies it"
         elif action is Action.SPECIFIC and (file.new != file.running or file.path not in peer.record.specific):
-            yield f"{name}: skip {file.path}, which is specific to a node"
+            yield f"{name}: skip {file.path}, which is specific to a node; to share it, copy it yourself once"
 
 
 def _require_consent(peer: _Peer, confirm: Callable[[str], bool]) -> None:

@@ -10,6 +10,7 @@ Invariants:
 from __future__ import annotations
 
 import enum
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -53,8 +54,21 @@ class Selection(NamedTuple):
     loses_edit: bool = False
 
 
-def select(file: SharedFile, theirs: PeerFile, record: Record, *, runs_same_settings: bool) -> Selection:
-    """``runs_same_settings`` shows that whatever differs between the loaded files is specific to a node."""
+def select_all(
+    files: Sequence[SharedFile], theirs: Sequence[PeerFile], record: Record, *, runs_same_settings: bool
+) -> list[Selection]:
+    """``runs_same_settings`` shows that whatever differs between the loaded files is specific to a node.
+
+    That does not hold if the peer owes its settings to a file that this node no longer loads, as after a rename.
+    """
+    pairs = list(zip(files, theirs, strict=True))
+    selections = [_select(*pair, record, runs_same_settings=runs_same_settings) for pair in pairs]
+    if any(each.action is Action.DELETE and not each.file.running for each in selections):
+        return [_select(*pair, record, runs_same_settings=False) for pair in pairs]
+    return selections
+
+
+def _select(file: SharedFile, theirs: PeerFile, record: Record, *, runs_same_settings: bool) -> Selection:
     if file.new and theirs.digest == file.new:
         return Selection(file, theirs, Action.EQUAL)
     if file.path in record.specific:

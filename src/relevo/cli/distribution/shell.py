@@ -159,7 +159,8 @@ class Operator:
                 can_log_in = True
             else:
                 return shell
-        raise ShellError("; as root: ".join(name + failure for name, failure in failures.items()))
+        hint = f"make sure that 'ssh {address}' opens a shell for you, in which you may use sudo"
+        raise ShellError("; as root: ".join(name + failure for name, failure in failures.items()), hint=hint)
 
     def _logins(self) -> list[_Login]:
         """Root's own keys are tried before any prompt, so that a site with root logins is asked for no other password."""

@@ -30,6 +30,7 @@ from relevo.errors import ControlError
 from relevo.host.files.open_regular_file import open_regular
 from relevo.host.files.state_file import StateFile, StateName
 from relevo.model import Configuration
+from relevo.node.vrrp.section_digests import configuration_digests
 from relevo.non_utf8 import decode_lossless, encode_lossless
 from relevo.wire.damaged_json import intact_objects
 
@@ -47,6 +48,7 @@ class Version(msgspec.Struct, frozen=True):
     used_at: float  # when that model came into use
     referenced: dict[str, str] | None = None  # the digest of each referenced file; ``None`` from an earlier release
     lists: dict[str, str] = {}  # the file name of the copy of each prefix list
+    compared: str = ""  # with ``directors``, the digest of the settings that the nodes compare
 
 
 class Unconfirmed(msgspec.Struct, frozen=True):
@@ -118,12 +120,15 @@ class RollbackStore:
         copies = SourceFiles([replace(text, text=self._copy(text)) for text in texts.files])
         meaning = _digest(msgspec.msgpack.encode(configuration))
         new = Version(copies, meaning, time.time(), content_digests(configuration), self._copy_lists(configuration))
+        new = replace(new, compared=_compared_digest(configuration))
         present, previous = self._index.present, self._index.former
         if present is not None and _is_equivalent(present, new):
             new = replace(new, used_at=present.used_at)
         elif present is not None:
             previous = present
         index = replace(self._index, present=new, former=previous, history=self.history())
+        if self.was_shared and present is not None and new.compared and new.compared == present.compared:
+            index = replace(index, shared_meaning=new.meaning)  # the next comparison may not precede a crash
         if is_confirmed:
             index = replace(index, unconfirmed=None, history=index.history.including(source_digests(texts)))
         self._write(index)
@@ -417,3 +422,9 @@ def _path_of(copy: str) -> str:
 
 def _digest(content: bytes) -> str:
     return hashlib.blake2b(content, digest_size=8).hexdigest()
+
+
+def _compared_digest(configuration: Configuration) -> str:
+    if not configuration.directors.addresses:
+        return ""
+    return _digest(b"".join(configuration_digests(configuration, with_secrets=True).values()))

@@ -32,6 +32,7 @@ from relevo.daemon.verified_reload.planning import (
     read_usable,
     removed_busy_services,
     require_passed_trials,
+    require_possible_rollback,
     require_valid_file,
 )
 from relevo.daemon.verified_reload.verdict import PhaseResult, ReloadWatch, is_settling, receives_clients
@@ -312,6 +313,7 @@ class _Rollback(_Change):
             raise ControlError(procedure)
         plan = await daemon.plan_candidate(candidate, previous.lists, run_checks=False)
         self._publish(plan, candidate.configuration, previous.lists, await daemon.snapshot(age_s=1.0))
+        require_possible_rollback(plan)
 
     async def _apply(self) -> None:
         daemon = self._daemon

@@ -25,6 +25,7 @@ from relevo.wire.cluster.hello import truncate
 FORCE_HINT: Final = "fix that, or accept it with --force"
 OUTAGE_HINT: Final = "if that is intended, use a plain reload"
 FILE_HINT: Final = "fix the file with the help of relevo check"
+ROLLBACK_HINT: Final = "fix that, or run relevo reload --rollback on each node"
 RETRY_HINT: Final = "fix that, and repeat the command"
 
 
@@ -58,9 +59,8 @@ async def require_valid_file(daemon: Daemon, candidate: LoadResult) -> None:
 async def require_passed_trials(daemon: Daemon, new: Configuration, plan: ReloadPlan, before: Snapshot, *, force: bool) -> str:
     """Return the failed trials that ``force`` has accepted."""
     scripts = await try_scripts(daemon.configuration, new, before)
-    rejections = [line for line in plan.rejections if line not in plan.existing_problems]
     trials = (plan.failed_trials, scripts.failing)
-    if failures := list_failures(plan.problems, rejections, scripts.unusable):
+    if failures := list_failures(plan.problems, _new_rejections(plan), scripts.unusable):
         raise ControlError(_with_hint(failures, RETRY_HINT))
     if plan.outages:
         raise ControlError(_with_hint(list_failures(plan.outages, *trials), OUTAGE_HINT))
@@ -68,6 +68,16 @@ async def require_passed_trials(daemon: Daemon, new: Configuration, plan: Reload
     if failures and not force:
         raise ControlError(_with_hint(failures, FORCE_HINT))
     return failures
+
+
+def require_possible_rollback(plan: ReloadPlan) -> None:
+    """The first node would otherwise apply a part of it, and the others nothing."""
+    if failures := list_failures(_new_rejections(plan)):
+        raise ControlError(_with_hint(failures, ROLLBACK_HINT))
+
+
+def _new_rejections(plan: ReloadPlan) -> list[str]:
+    return [line for line in plan.rejections if line not in plan.existing_problems]
 
 
 def changed_blocks(plan: ReloadPlan) -> str:

@@ -117,6 +117,18 @@ def test_return_of_the_peer_to_an_older_text_is_an_edit(new):
     assert text_on_peer() == (new or None)
 
 
+def test_include_that_was_renamed_and_loaded_on_this_node_is_renamed_on_the_peer():
+    (PEER / "etc/old.inc").write_text("text")
+    Path(NAME).write_text("text")
+    main, text = text_digest("main"), text_digest("text")
+    files = [SharedFile(MAIN, main, main, is_main=True), SharedFile(NAME, text, text), SharedFile("etc/old.inc", "", "", [text])]
+    shared = SharedFiles(["peer"], files, [SharedPeer("peer", "peer", True, True)], ["etc"])
+    with Distribution(shared, Operator(has_terminal=False)) as copying:
+        copying.prepare(lambda _: False, force=False)
+        copying.install()
+    assert (text_on_peer(), (PEER / "etc/old.inc").exists()) == ("text", False)
+
+
 def test_file_that_was_recorded_as_specific_is_protected_from_force(capsys):
     (PEER / NAME).write_text("own")
     copy("old", "old", is_equal=True)

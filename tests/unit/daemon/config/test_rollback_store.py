@@ -10,6 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from relevo.config import compile_text
 from relevo.daemon.config.load_protocol import LoadResult, SourceFile, SourceFiles
 from relevo.daemon.config.reader_process import load_in_child
 from relevo.daemon.config.rollback_store import RollbackStore, source_digests, text_digest
@@ -182,4 +183,18 @@ def test_configuration_stays_shared_across_a_restart_until_its_settings_change(t
     node.use("a", "another comment")
     assert node.store.was_shared
     node.use("b")
+    assert not node.store.was_shared
+
+
+def test_configuration_stays_shared_after_a_change_that_the_nodes_do_not_compare(node: Node) -> None:
+    def use(name: str, router_id: int) -> None:
+        text = f"global_defs {{\nrouter_id {name}\ndirectors 192.0.2.1 192.0.2.2\n}}\n"
+        text += f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id {router_id}\nvirtual_ipaddress {{\n192.0.2.9\n}}\n}}\n"
+        node.store.store(SourceFiles([SourceFile("file", text)]), compile_text(text, "file").configuration)
+
+    use("first", 1)
+    node.store.mark_as_shared()
+    use("second", 1)
+    assert node.store.was_shared
+    use("second", 2)
     assert not node.store.was_shared

@@ -365,7 +365,9 @@ async def test_rollback_of_all_nodes_needs_equal_previous_configurations_and_has
         each.rollback_store.previous.return_value.lists = {}
     c.candidate = LoadResult(NEW)
     assert (await a.reload(kind=schema.ClusterRollback)).startswith("Refused: the previous configurations of a and c differ")
-    c.candidate = LoadResult(OLD)
+    c.candidate, c.plan = LoadResult(OLD), schema.ReloadPlan(rejections=["cannot read the key"])
+    assert (await a.reload(kind=schema.ClusterRollback)).startswith("Refused: c: cannot read the key; fix that, or run")
+    c.plan = ONE_CHANGE
     assert (await a.reload(kind=schema.ClusterRollback), changed(nodes)) == ("Applied: rolled back on a, b, c", "")
     assert [(each.has_run_checks, each.rollback_store.confirm.called) for each in nodes] == [(False, False)] * 3
 
