@@ -58,6 +58,7 @@ class FirewallMonitor(Component):
         self._conflicts: Sequence[Conflict] = ()
         self._found: set[tuple[ServiceKey, Effect]] | None = None  # by the last search
         self._connections_when_closed: dict[ServiceKey, int] = {}
+        self._always_closed: set[ServiceKey] | None = None  # in every search so far
         self._raised: frozenset[str] = frozenset()
         self._has_reported_gap = False
         self._readiness = HostReadiness()
@@ -133,6 +134,7 @@ class FirewallMonitor(Component):
         others = [each for each in self._conflicts if each.effect not in (Effect.CLOSED, Effect.RESTRICTED)]
         first = {each.key: each for each in reversed([*others, *await self._without_connections(closed)])}
         outages = await _outages([each for each in first.values() if is_active(each.key, self._local, floating)])
+        outages |= self._newly_closed(first)
         for key, conflict in first.items():
             subject = subject_of(key)
             level = Level.CRITICAL if key in outages else Level.WARNING
@@ -152,6 +154,15 @@ class FirewallMonitor(Component):
         counted = [each for each in closed if each.key in totals]
         self._connections_when_closed = {each.key: earlier.get(each.key, totals[each.key]) for each in counted}
         return [each for each in counted if earlier.get(each.key) == totals[each.key]]
+
+    def _newly_closed(self, reported: Mapping[ServiceKey, Conflict]) -> set[ServiceKey]:
+        """Return the services that had clients until a change of the rules closed their port. Those clients are now stopped."""
+        closed = {key for key, effect in self._found or () if effect is Effect.CLOSED}
+        self._always_closed = closed if self._always_closed is None else closed & self._always_closed
+        recent = (
+            key for key, conflict in reported.items() if conflict.effect is Effect.CLOSED and key not in self._always_closed
+        )
+        return {key for key in recent if self._connections_when_closed[key]}
 
     async def _confirmed_search(self, configuration: Configuration, local: frozenset[str]) -> tuple[Search, HostReadiness, float]:
         timed_search = partial(_timed_search, configuration, self.daemon.plane.name, local)

@@ -245,7 +245,7 @@ class ReasonKind(enum.StrEnum):
     SERVER_UNREACHABLE = "server_unreachable", "the server does not respond on the service's port, even to this node"
     NO_ROUTE_TO_SERVER = "no_route_to_server", "this node has no route to the server"
     NO_ROUTE_TO_CLIENTS = "no_route_to_clients", "this node has no route to the clients"
-    NEXT_HOP_SILENT = "next_hop_silent", "the next hop to the clients does not answer ARP or neighbour discovery"
+    NEXT_HOP_SILENT = "next_hop_silent", "no ARP or neighbour discovery reply is received from the next hop to the clients"
     NO_VIP_ON_NODE = "no_vip_on_node", "the VIP is not assigned to this node"
     REVERSE_PATH_FILTER = "reverse_path_filter", "rp_filter drops the clients, because the route to them uses another interface"
     REPLIES_DROPPED = "replies_dropped", "the firewall of this node drops the replies that it should forward"
@@ -282,7 +282,7 @@ class ReasonKind(enum.StrEnum):
         "show_return_route",
         "on the server, ip route get {} shows whether its return route or its firewall is the cause",
     )
-    SHOW_VIP = "show_vip", "on the server, ip address show to {} shows whether it has the VIP"
+    SHOW_VIP = "show_vip", "on the server, ip address show to {} shows whether a missing VIP or its firewall is the cause"
     SHOW_LISTENERS = "show_listeners", "on the server, ss -ltn shows where it listens"
     CAPTURE_ON_SERVER = "capture_on_server", "on the server, tcpdump -ni any shows whether the SYNs arrive and are answered"
     CAPTURE_UDP = "capture_udp", "tcpdump -ni any udp shows whether they are forwarded and answered"

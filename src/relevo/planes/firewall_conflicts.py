@@ -9,7 +9,7 @@
     UNREACHABLE  ipvs          a local server is a published port without docker-proxy, and IPVS delivers after DNAT
     IGNORED      ebpf          DNAT sends clients to a service, but the programs receive packets before it and send the replies
     UNMARKED     ipvs, ebpf    no rule sets the firewall mark of a service, because it was not saved or has another number
-    CLOSED       all           an input chain drops every client of a VIP; searched only on request
+    CLOSED       all           an input chain drops every client of a VIP, or its neighbour discovery; searched only on request
     RESTRICTED   all           likewise, except for some addresses; it matters only if a peer admits every client
 
 A rule that affects only some clients is assumed to be intended. The requests of a service with a firewall mark are unknown,
@@ -76,7 +76,7 @@ class Conflict(NamedTuple):
 
     @property
     def stops_all_clients(self) -> bool:
-        return self.affects_all_servers or self.effect in (Effect.CLOSED, Effect.UNMARKED)
+        return self.affects_all_servers or self.effect in (Effect.CLOSED, Effect.UNMARKED, Effect.REDIRECTED)
 
 
 class Search(NamedTuple):
@@ -242,6 +242,9 @@ class ConflictSearch:
     def _closed_port(self, service: VirtualServer, key: ServiceKey) -> Iterator[Conflict]:
         vip = key.endpoint.address
         if vip not in self._vips:
+            return
+        if key.is_ipv6 and (rule := self._connections.rule_against_icmpv6(vip)):
+            yield Conflict(service, key, Effect.CLOSED, (), f"{rule} drops IPv6 neighbour discovery", "accept ICMPv6")
             return
         rule = self._rule_against(key, Endpoint(REMOTE_CLIENTS[ip_address(vip).version]))
         if not rule or self._connections.bypass_firewall():

@@ -12,7 +12,15 @@ from pathlib import Path
 from typing import Final
 
 from relevo.host.network.firewall import Ruleset
-from relevo.host.network.firewall_path import Connection, Finding, Stage, first_step, follow_connection, later_steps
+from relevo.host.network.firewall_path import (
+    Connection,
+    Finding,
+    Stage,
+    first_step,
+    follow_connection,
+    later_steps,
+    neighbour_discovery,
+)
 from relevo.host.network.local_addresses import list_addresses
 from relevo.host.network.route_lookup import route_to
 from relevo.host.network.sysctl import Sysctl as SysctlFile
@@ -81,6 +89,12 @@ class ServiceConnections:
     def answer_to_request(self, connection: Connection) -> Answer:
         request = first_step(connection, self.plane)
         return self.ruleset.answer(request.packet, request.path)
+
+    def rule_against_icmpv6(self, vip: str) -> str:
+        """Return the rule that drops all of it at every interface of a VIP. Unlike ARP, neighbour discovery is filtered."""
+        steps = map(neighbour_discovery, (*self.client_interfaces(vip), *self.configured_interfaces(vip)))
+        answers = [self.ruleset.answer(step.packet, step.path) for step in steps]
+        return answers[0].rule if answers and all(each.outcome is Outcome.DROPPED for each in answers) else ""
 
     def follow(self, connection: Connection) -> Finding:
         """Follow all packets of a connection that has a server."""

@@ -526,6 +526,39 @@ async def test_master_reports_a_closed_port_unless_a_client_has_come_through(mon
     assert [each.level for each in reports if "drops its clients: open the port" in each.reason] == levels
 
 
+@pytest.mark.parametrize(("earlier_connections", "level"), [(0, "warning"), (7, "critical")])
+async def test_port_that_is_closed_after_it_has_had_clients_is_critical(monkeypatch, earlier_connections, level):
+    monkeypatch.setattr(firewall_monitor, "INTERVAL_S", 0.0)
+    monitor, reports = monitor_of_master(SimpleNamespace(total=earlier_connections))
+    await monitor.check()
+    shell("nft table inet t { chain c { type filter hook input priority 0; policy drop; }; }")
+    for _ in range(2):
+        await monitor.check()
+    assert [each.level for each in reports] == [level]
+
+
+def test_backup_that_redirects_all_clients_could_not_serve_them():
+    nft_dnat("tcp dport 80 redirect to 8080")
+    assert "redirects its clients to port 8080" in readiness().obstacles["TCP 10.0.0.9:80"]
+
+
+@pytest.mark.parametrize(
+    ("rule", "is_dropped"),
+    [
+        ("", True),
+        ("meta l4proto ipv6-icmp accept;", False),
+        ("icmpv6 type { 135, 136 } accept;", False),
+        ("iif eth0 accept;", False),
+    ],
+)
+def test_ipv6_service_needs_neighbour_discovery(rule, is_dropped):
+    rules = f"ct state established,related accept; tcp dport 80 accept; {rule}"
+    shell(f"nft table inet t {{ chain c {{ type filter hook input priority 0; policy drop; {rules} }}; }}")
+    head = "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\nfd00::9\n}\n}"
+    conflicts = find_conflicts(configured("DR", ["fd00::2"], "fd00::9", head=head), "ipvs", with_closed=True).conflicts
+    assert [each.message.endswith("drops IPv6 neighbour discovery") for each in conflicts] == [True] * is_dropped
+
+
 async def test_redirect_to_a_local_port_is_critical_while_nothing_listens_there():
     nft_dnat("tcp dport 80 redirect to 8080")
     monitor, reports = monitor_of_master(SimpleNamespace(total=0))

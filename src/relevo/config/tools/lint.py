@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from typing import Final
 
 from relevo.config.services.build_real_servers import KEEPS_PORT
@@ -22,7 +22,7 @@ from relevo.config.text.position import Position, PositionIndex
 from relevo.config.tools.lint_weights import weights_with_nopreempt
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.model import Configuration, Forwarding, GlobalDefs, Protocol, Sysctl, VirtualServer, VrrpInstance
-from relevo.model.checks import BANNING_PORTS
+from relevo.model.checks import BANNING_PORTS, NetworkCheck
 from relevo.model.endpoint import DNS_PORT
 from relevo.model.extensions import Extension
 from relevo.model.port_ranges import MAX_EXPANDED_PORTS
@@ -46,6 +46,7 @@ def likely_mistakes(configuration: Configuration, positions: PositionIndex, plan
         yield from weights_with_nopreempt(instance)
         if not instance.accept:
             yield from _dropped_by_strict_mode(instance, configuration, positions)
+            yield from _checks_from_dropped_vips(instance, configuration)
     yield from _unsupported_persistence_engines(configuration, plane)
     yield from _hidden_client_addresses(configuration, plane)
     yield from port_range_limits(configuration, plane, Severity.WARNING)
@@ -205,6 +206,22 @@ def _dropped_by_strict_mode(
     )
     hint = f"remove {keyword}, or add no_accept to the instance if the VIP is only a gateway address"
     yield ModelDiagnostic(Severity.WARNING, message, hint, path)
+
+
+def _checks_from_dropped_vips(instance: VrrpInstance, configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    """Linux prefers the newest IPv6 address of a subnet as the source. With IPv4, a VIP is only a secondary address."""
+    checks = (check for server in configuration.possible_servers() for check in server.checks if isinstance(check, NetworkCheck))
+    targets = {check.connect.address for check in checks if check.bind is None}
+    served = {key.endpoint.address for service in configuration.virtual_servers for key in service.keys}
+    for vip in instance.all_addresses:
+        if ":" not in vip.address or vip.deprecated or vip.address in served:
+            continue
+        if any(ip_address(target) in ip_network(str(vip), strict=False) for target in targets):
+            message = (
+                f"on the master, health checks fail: their source is the VIP {vip.address}, for which no_accept drops packets"
+            )
+            hint = "add preferred_lft 0 to that address"
+            yield ModelDiagnostic(Severity.WARNING, message, hint, ("vrrp_instance", instance.name), "vrrp_instance")
 
 
 def _unsupported_persistence_engines(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:

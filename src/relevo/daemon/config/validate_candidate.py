@@ -62,7 +62,7 @@ async def read_candidate(
             note = f"the daemon stays on data plane {plane}; with this file, its next start selects {chosen}"
             loaded = msgspec.structs.replace(loaded, diagnostics=(*loaded.diagnostics, note))
         else:
-            rejection = f"the data plane cannot change from {plane} to {chosen} while running; restart instead"
+            rejection = f"the data plane cannot change from {plane} to {chosen} while running; restart, or set data_plane {plane}"
     if check_host and not rejection and plane == "ipvs" and tracks_only_for_fullnat(configuration):
         rejection = await in_daemon_thread(partial(harm_of_adding_fullnat, current, configuration))
     return msgspec.structs.replace(loaded, configuration=configuration, error=rejection)

@@ -50,6 +50,7 @@ _IPVS_INPUT_PRIORITY, _IPVS_FORWARD_PRIORITY = 98, 100
 _ARRIVAL: Final = (Chains(Hook.INGRESS), Chains(Hook.PREROUTING))
 _DEPARTURE: Final = (Chains(Hook.POSTROUTING), Chains(Hook.EGRESS))
 TO_DATA_PLANE: Final = (*_ARRIVAL, Chains(Hook.INPUT, range(_LOWEST, _IPVS_INPUT_PRIORITY)))
+ICMPV6: Final = 58
 _TO_SOCKET: Final = (*_ARRIVAL, Chains(Hook.INPUT))
 _FROM_HOST: Final = (Chains(Hook.OUTPUT), *_DEPARTURE)
 _BEFORE_TRANSLATION: Final = (Chains(Hook.FORWARD, range(_LOWEST, _IPVS_FORWARD_PRIORITY)),)
@@ -130,6 +131,12 @@ class Finding(NamedTuple):
 
 def first_step(connection: Connection, plane: str) -> Step:
     return Step(Stage.REQUEST, connection.request(), _TO_SOCKET if plane == "proxy" else TO_DATA_PLANE)
+
+
+def neighbour_discovery(interface: Interface) -> Step:
+    """Return any such message from a neighbour. Connection tracking ignores them, so no rule for replies accepts them."""
+    packet = Packet(6, ICMPV6, None, None, None, None, state=UNTRACKED, input=interface, is_to_host=None)
+    return Step(Stage.REQUEST, packet, _TO_SOCKET)
 
 
 def later_steps(connection: Connection, plane: str) -> Iterator[Step]:

@@ -151,3 +151,21 @@ def test_slow_start_gets_a_note_if_the_scheduler_ignores_it(tmp_path: Path, sche
     server = "real_server 10.0.1.1 80 {\nweight 100\nslow_start 30\n}"
     notes = run_check(tmp_path, f"virtual_server 10.0.0.9 80 {{\nlb_algo {scheduler}\nprotocol TCP\n{server}\n}}\n", "--offline")
     assert [note["severity"] for note in notes if "slow_start" in note["message"]] == ["note"] * is_noted
+
+
+@pytest.mark.parametrize(
+    ("vip", "setting", "check", "is_reported"),
+    [
+        ("fd02::100/64", "no_accept", "", True),
+        ("fd02::100/64", "accept", "", False),
+        ("fd02::100/64 preferred_lft 0", "no_accept", "", False),
+        ("fd02::100/64", "no_accept", "bindto fd02::1", False),
+        ("fd03::100/64", "no_accept", "", False),
+    ],
+)
+def test_ipv6_gateway_vip_that_no_accept_blocks_is_the_source_of_the_checks(tmp_path, vip, setting, check, is_reported):
+    text = INSTANCE % ("A", "eth0", 1, vip, setting)
+    server = f"real_server fd02::11 80 {{\nTCP_CHECK {{\n{check}\n}}\n}}"
+    text += f"virtual_server fd01::80 80 {{\nprotocol TCP\nlb_kind NAT\n{server}\n}}\n"
+    hints = [each["hint"] for each in run_check(tmp_path, text, "--offline") if "health checks fail" in each["message"]]
+    assert hints == ["add preferred_lft 0 to that address"] * is_reported
