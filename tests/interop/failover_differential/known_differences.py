@@ -84,12 +84,12 @@ class ClusterWithDifferences(SimulatedCluster):
     def _announce_unless_answered(
         self, announce: Callable[[Host, str, str], None], host: Host, segment: str, address: str
     ) -> None:
-        """The kernel of a killed master answers gratuitous ARP from the virtual MAC address, with either program.
+        """The kernel of another master, even a killed one, answers gratuitous ARP from the virtual MAC, with either program.
 
         The next advert corrects the switch, unless the adverts are blocked. The simulator has no switch that could show this.
         """
         has_virtual_mac = ":" not in address and any(router.instance.virtual_links for router in _routers(host))
-        is_answered = any(each.engine is None and each.has(address) for each in self.hosts.values())
+        is_answered = any(each is not host and each.has(address) for each in self.hosts.values())
         is_blocked = any((event.node, event.fault) == (host.name, Fault.FILTER) for event in self.active_faults)
         if not (has_virtual_mac and is_answered and is_blocked):
             announce(host, segment, address)
