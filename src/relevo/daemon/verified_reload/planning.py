@@ -1,6 +1,6 @@
 """Decides whether this node accepts the configuration of a verified reload. Nothing is applied here.
 
-Each refusal is a ``ControlError`` whose text names the way forward, because a peer passes only that text to the command.
+Each refusal is a ``ControlError`` whose text ends with the way forward, because a peer passes only that text to the command.
 """
 
 from __future__ import annotations
@@ -19,8 +19,6 @@ from relevo.model.compared_settings import Section
 from relevo.observe.plan_text import MORE
 from relevo.observe.reload_impact.rolling import advert_obstacle, channel_obstacle
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
-from relevo.wire.cluster.cluster_command import MAX_TEXT
-from relevo.wire.cluster.hello import truncate
 
 FORCE_HINT: Final = "fix that, or accept it with --force"
 OUTAGE_HINT: Final = "if that is intended, use a plain reload"
@@ -51,7 +49,7 @@ async def other_procedure(daemon: Daemon, new: Configuration, *, all_nodes: bool
 
 async def require_valid_file(daemon: Daemon, candidate: LoadResult) -> None:
     if candidate.ignored_errors and not daemon.ignored_errors:
-        raise ControlError(_with_hint(candidate.ignored_errors, FILE_HINT))
+        raise ControlError(f"{candidate.ignored_errors}; {FILE_HINT}")
     if removal := await unintended_removal(candidate, daemon.rollback_store, daemon.options):
         raise ControlError(removal)
 
@@ -61,19 +59,19 @@ async def require_passed_trials(daemon: Daemon, new: Configuration, plan: Reload
     scripts = await try_scripts(daemon.configuration, new, before)
     trials = (plan.failed_trials, scripts.failing)
     if failures := list_failures(plan.problems, _new_rejections(plan), scripts.unusable):
-        raise ControlError(_with_hint(failures, RETRY_HINT))
+        raise ControlError(f"{failures}; {RETRY_HINT}")
     if plan.outages:
-        raise ControlError(_with_hint(list_failures(plan.outages, *trials), OUTAGE_HINT))
+        raise ControlError(f"{list_failures(plan.outages, *trials)}; {OUTAGE_HINT}")
     failures = list_failures(*trials)
     if failures and not force:
-        raise ControlError(_with_hint(failures, FORCE_HINT))
+        raise ControlError(f"{failures}; {FORCE_HINT}")
     return failures
 
 
 def require_possible_rollback(plan: ReloadPlan) -> None:
     """The first node would otherwise apply a part of it, and the others nothing."""
     if failures := list_failures(_new_rejections(plan)):
-        raise ControlError(_with_hint(failures, ROLLBACK_HINT))
+        raise ControlError(f"{failures}; {ROLLBACK_HINT}")
 
 
 def _new_rejections(plan: ReloadPlan) -> list[str]:
@@ -104,9 +102,3 @@ def list_failures(*groups: Sequence[str]) -> str:
     if omitted := sum(map(len, groups)) - len(listed):
         listed.append(MORE.format(omitted))
     return "; ".join(listed)
-
-
-def _with_hint(failures: str, hint: str) -> str:
-    """The response of a peer is truncated, and the hint must not be the part that is lost."""
-    suffix = f"; {hint}"
-    return truncate(failures, MAX_TEXT - len(suffix)) + suffix

@@ -119,4 +119,13 @@ def decode(
 
 def _truncated(value: S) -> S:
     texts = {name: text for name, text in msgspec.structs.asdict(value).items() if isinstance(text, str)}
-    return replace(value, **{name: truncate(text, MAX_TEXT) for name, text in texts.items()})
+    return replace(value, **{name: _shorten(text) for name, text in texts.items()})
+
+
+def _shorten(text: str) -> str:
+    """Keep a short last clause, which usually tells the operator what to do."""
+    cause, separator, advice = text.rpartition("; ")
+    suffix = separator + advice
+    if not cause or truncate(suffix, MAX_TEXT // 2) != suffix:
+        return truncate(text, MAX_TEXT)
+    return truncate(cause, MAX_TEXT - len(suffix.encode(errors="replace"))) + suffix

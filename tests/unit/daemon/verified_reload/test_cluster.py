@@ -276,6 +276,12 @@ def test_response_with_a_long_reason_fits_in_a_datagram():
     assert len(cluster_command.encode(response, b"k", "192.0.2.1", "192.0.2.2")) < hello.MAX_HELLO
 
 
+def test_long_refusal_of_a_peer_keeps_its_advice():
+    response = cluster_command.CommandResponse(1, 1, Outcome(reload=NodeProgress(reason=f"{'x' * 5000}; fix that")))
+    message = cluster_command.encode(response, b"k", "192.0.2.1", "192.0.2.2")
+    assert "x…; fix that".encode() in message
+
+
 def with_clients(target, attempts):
     """Give the service of a node the ``attempts`` of its current configuration."""
     plain = target.snapshot
