@@ -19,7 +19,13 @@ from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.config.tools.own_addresses import own_addresses
 from relevo.daemon.config import list_references
 from relevo.daemon.config.check_network import check_network
-from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_files, check_prefix_lists, permission_note
+from relevo.daemon.config.check_referenced_files import (
+    OFFLINE_HINT,
+    check_configuration_files,
+    check_files,
+    check_prefix_lists,
+    permission_note,
+)
 from relevo.daemon.config.check_startup import check_startup
 from relevo.errors import HostError, PlaneError
 from relevo.host.files.run_dir import SUDO_HINT
@@ -50,7 +56,8 @@ class Preflight:
         checks.run()
         self.plane = checks.plane
         self.notices = checks.notices
-        for diagnostic in *checks.diagnostics, *checks.mistakes:
+        unreadable = () if as_keepalived else check_configuration_files(self._compiled.sources)
+        for diagnostic in *checks.diagnostics, *checks.mistakes, *unreadable:
             diagnostic.add_to(self._compiled.diagnostics, self._positions, self._file)
 
 

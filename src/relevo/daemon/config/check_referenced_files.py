@@ -6,10 +6,12 @@ functions, so that checking a configuration without such files stays fast.
 
 from __future__ import annotations
 
+import contextlib
 import os
+import pwd
 import stat
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -18,8 +20,10 @@ from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.config.list_references import KeywordPath, checks
 from relevo.errors import HostError
 from relevo.host.files import run_dir
+from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.host.files.path_security import ForeignLink, guarded, open_file
 from relevo.host.files.secret_files import read_check_secret, read_key, read_password, read_token, stray_whitespace
+from relevo.host.files.systemd_unit import UNIT, UNIT_USER, uses_unprivileged_unit
 from relevo.host.sockets.unix_socket import MAX_PATH
 from relevo.model import Configuration, Endpoint
 from relevo.model.configuration import is_url
@@ -66,6 +70,19 @@ def check_server_lists(configuration: Configuration, max_servers: int | None) ->
                 f"{service.label} has {len(endpoints)} servers with those of its files, but the data plane uses {max_servers}"
             )
             yield ModelDiagnostic(Severity.WARNING, message, "use data_plane ipvs, or fewer servers", path)
+
+
+def check_configuration_files(files: Iterable[str]) -> Iterator[ModelDiagnostic]:
+    """Report the installed configuration files that root can read, but the service cannot. A draft may be anywhere."""
+    installed = [file for file in files if Path(os.path.abspath(file)).is_relative_to(Path(DEFAULT_CONFIGURATION).parent)]
+    if not installed or not uses_unprivileged_unit():
+        return
+    with contextlib.suppress(KeyError, OSError):  # the package has not created the user, or a file has just been removed
+        account = pwd.getpwnam(UNIT_USER)
+        for closed in dict.fromkeys(filter(None, (_closed_by_root(file, account.pw_uid, account.pw_gid) for file in installed))):
+            message = f"{UNIT} runs as the user {UNIT_USER}, who may not read {closed}"
+            hint = f"chgrp {UNIT_USER} {closed}; chmod g+rX {closed}"
+            yield ModelDiagnostic(Severity.WARNING, message, hint, ("global_defs",), public=True)
 
 
 def permission_note(file: str, path: KeywordPath) -> ModelDiagnostic | None:

@@ -34,6 +34,7 @@ from relevo.daemon.config.load_protocol import (
     next_frame,
 )
 from relevo.errors import ConfigurationError, RelevoError
+from relevo.host.files.read_includes import DENIED
 from relevo.non_utf8 import decode_lossless
 from relevo.wire.ipc_framing import Deframer, decoder, frame
 
@@ -93,6 +94,7 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
         if compiled.configuration.global_defs.reload.save_directory:
             loaded.texts.expanded.extend(compiled.expanded_text().split("\n"))
         loaded.texts.files.extend([SourceFile(decode_lossless(os.fsencode(job.file)), main.text), *reader.included_texts()])
+        loaded = replace(loaded, ignored_errors=loaded.ignored_errors or _denied_include(loaded.texts.files))
     except RelevoError as error:
         loaded = LoadResult(error=_encodable(str(error)), hint=_encodable(error.hint))
     try:
@@ -148,6 +150,12 @@ class _Reader:
             pattern, including = decode_lossless(include.pattern), decode_lossless(include.including)
             for file in files:
                 yield SourceFile(decode_lossless(file.path), file.text, file.error, file.missing, pattern, including)
+
+
+def _denied_include(files: list[SourceFile]) -> str:
+    """keepalived only warns of a failed include, but it runs as root. A file that the daemon's user cannot read is an error."""
+    denied = (file.path for file in files if file.error.endswith(DENIED))
+    return next((f"the daemon's user may not read {path}, which is included" for path in denied), "")
 
 
 def _as_load_result(compiled: Compiled, blocking: str, sandbox_errors: list[str]) -> LoadResult:

@@ -7,6 +7,7 @@ reads the same files as a shell would name, relative to the including file, and 
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import stat
@@ -22,6 +23,8 @@ MAX_ALTERNATIVES: Final = 10_000
 """Maximum number of files, or of brace alternatives, in one include."""
 MAX_SCANNED_ENTRIES: Final = 100_000
 """Maximum number of directory entries that one include may scan: a pattern can cover the whole disk."""
+DENIED: Final = os.strerror(errno.EACCES)
+"""Ends the error of a file or directory that this user may not read."""
 _BRACES: Final = r"\{([^{}]*)\}"
 """Matches innermost braces, which are expanded first."""
 _WILDCARDS: Final = frozenset("*?[")
@@ -45,7 +48,7 @@ def read_included(pattern: str, including: str, stage: Stage = LIVE_FILES) -> li
             if len(files) + len(matches) > MAX_ALTERNATIVES:
                 raise ConfigurationError(f"the pattern matches more than {MAX_ALTERNATIVES} files")
             if not matches:
-                files.append(Included(_missing_path(directory, path), error="no file matches", missing=True))
+                files.append(_without_match(directory, path))
             for match in sorted(matches):
                 files.append(_read_file(match, stage.source_of(match)))
                 size += len(files[-1].text)
@@ -56,11 +59,17 @@ def read_included(pattern: str, including: str, stage: Stage = LIVE_FILES) -> li
     return files
 
 
-def _missing_path(directory: str, pattern: str) -> str:
-    """Return what is missing for a pattern without a match: the directory before its first wildcard, or else the pattern."""
+def _without_match(directory: str, pattern: str) -> Included:
+    """Return why a pattern has no match: the directory before its first wildcard is closed or missing, or no file is there."""
     parent = os.path.join(directory, os.path.dirname(re.split(r"[*?[]", pattern)[0]))
+    try:
+        os.scandir(parent).close()
+    except PermissionError:
+        return Included(parent, error=DENIED)
+    except (OSError, ValueError):
+        pass  # a missing directory is named below
     is_parent_missing = not _WILDCARDS.isdisjoint(pattern) and not os.path.exists(parent)
-    return parent if is_parent_missing else os.path.join(directory, pattern)
+    return Included(parent if is_parent_missing else os.path.join(directory, pattern), error="no file matches", missing=True)
 
 
 def _read_file(path: str, source: str) -> Included:

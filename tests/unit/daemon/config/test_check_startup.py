@@ -1,5 +1,6 @@
 """``relevo check`` reports what the daemon would be unable to set up, or would reject after its start."""
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -10,12 +11,16 @@ from pathlib import Path
 
 import pytest
 
+from relevo.daemon.config.validate_candidate import load_async
+from relevo.daemon.options import Options
 from relevo.host.network import no_accept_rules
+from relevo.host.processes import privileges
 from relevo.node.discovery.validate_servers import MAX_DISCOVERED
 from relevo.planes import registry
 from relevo.planes.ebpf import layout
 from relevo.planes.ebpf.requirements import MAX_SERVERS
-from tests.processes import write_script
+from tests.forked import in_child
+from tests.processes import ROOT_ONLY, write_script
 from tests.unit.daemon.config.check_command import HEAD, INSTANCE, SERVICE, run_check
 
 WEB_SERVICE = SERVICE % (80, "NAT", 80, "")
@@ -218,3 +223,36 @@ def test_keyword_before_a_block_on_one_line_gets_the_advice_to_use_a_new_line(tm
     assert [each["hint"] for each in diagnostics if "takes no block" in each["message"]] == [
         "start the next keyword on a new line"
     ]
+
+
+@ROOT_ONLY
+@pytest.mark.usefixtures("units")
+@pytest.mark.parametrize(("mode", "is_reported"), [(0o600, True), (0o644, False)])
+def test_include_that_the_service_cannot_read_is_reported(public, monkeypatch, mode, is_reported):
+    monkeypatch.setattr("relevo.daemon.config.check_referenced_files.DEFAULT_CONFIGURATION", str(public / "test.conf"))
+    monkeypatch.setattr("relevo.daemon.config.check_referenced_files.UNIT_USER", "nobody")
+    for name, permissions in (("test.conf", 0o644), ("web.inc", mode)):
+        (public / name).write_text("# text\n")
+        (public / name).chmod(permissions)
+    expected = f"relevo.service runs as the user nobody, who may not read {public}/web.inc"
+    assert warnings(public, HEAD % "" + "include web.inc\n") == [expected] * is_reported
+
+
+@ROOT_ONLY
+@pytest.mark.parametrize("closed", ["conf.d", "conf.d/web.inc"])
+def test_include_that_the_daemon_cannot_read_is_an_error_of_the_file(public, closed):
+    (public / "conf.d").mkdir(0o755)
+    (public / "conf.d/web.inc").write_text("# text\n")
+    (public / "main.conf").write_text(HEAD % "" + "include conf.d/*.inc\n")
+    (public / "main.conf").chmod(0o644)
+
+    def error_without_capabilities():
+        privileges.change_user(0, 0, frozenset())
+        options = Options(file=str(public / "main.conf"), runtime=public, state=public)
+        loaded = asyncio.run(load_async(options.file, options, check_host=False))
+        return loaded.error or loaded.ignored_errors
+
+    assert in_child(error_without_capabilities) == ""
+    os.chown(public / closed, 65534, 65534)
+    (public / closed).chmod(0o600)
+    assert in_child(error_without_capabilities) == f"the daemon's user may not read {public / closed}, which is included"
