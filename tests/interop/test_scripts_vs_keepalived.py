@@ -139,8 +139,8 @@ DIFFERENCES = {
     ("$LC_CTYPE", None, "C.UTF-8"),  # Python sets it if the environment has no locale (PEP 538)
 }
 """Known differences as (label, keepalived's value, Relevo's value). docs/reference/keepalived-differences.md lists both."""
-MISC_CHECK_OUTPUT = ("output", "/dev/null", "pipe")
-"""Relevo also reads the standard output of a MISC_CHECK, where monitoring plugins print their result."""
+CHECK_OUTPUT = ("output", "/dev/null", "pipe")
+"""Relevo also reads the standard output of a MISC_CHECK and of a vrrp_script, where monitoring plugins print their result."""
 
 Records = dict[str, dict[str, str]]
 
@@ -209,11 +209,11 @@ def compare(text: str, at_start: str, at_stop: str, directory: Path, *further_di
 
 def test_vrrp_and_daemon_scripts_get_the_same_environment_as_in_keepalived(directory: Path) -> None:
     at_start = "fifo backup instance-BACKUP group-BACKUP master instance-MASTER group-MASTER group-master"
-    records = compare(VRRP, at_start, "stop instance-STOP group-STOP shutdown", directory)
+    records = compare(VRRP, at_start, "stop instance-STOP group-STOP shutdown", directory, CHECK_OUTPUT)
     assert records["instance-MASTER"]["arguments"] == "<instance><INSTANCE><A><MASTER><150>"
 
 
 def test_virtual_server_scripts_get_the_same_environment_as_in_keepalived(directory: Path) -> None:
     skip_without_ipvs()
-    records = compare(SERVICES, "up quorum-up down quorum-down", "", directory, MISC_CHECK_OUTPUT)
+    records = compare(SERVICES, "up quorum-up down quorum-down", "", directory, CHECK_OUTPUT)
     assert records["misc-default"]["arguments"] == "<misc-default><a b>"
