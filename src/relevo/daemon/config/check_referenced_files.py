@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import pwd
+import shlex
 import stat
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -79,9 +80,10 @@ def check_configuration_files(files: Iterable[str]) -> Iterator[ModelDiagnostic]
         return
     with contextlib.suppress(KeyError, OSError):  # the package has not created the user, or a file has just been removed
         account = pwd.getpwnam(UNIT_USER)
-        for closed in dict.fromkeys(filter(None, (_closed_by_root(file, account.pw_uid, account.pw_gid) for file in installed))):
+        closed_paths = {_closed_by_root(file, account.pw_uid, account.pw_gid) for file in installed} - {""}
+        for closed in sorted(closed_paths):
             message = f"{UNIT} runs as the user {UNIT_USER}, who may not read {closed}"
-            hint = f"chgrp {UNIT_USER} {closed}; chmod g+rX {closed}"
+            hint = f"chgrp {UNIT_USER} {shlex.quote(closed)}; chmod g+rX {shlex.quote(closed)}"
             yield ModelDiagnostic(Severity.WARNING, message, hint, ("global_defs",), public=True)
 
 
