@@ -180,7 +180,7 @@ def follow(chains: Iterable[BaseChain], packet: Packet) -> Answer:
     answer = PASSES
     for chain in chains:
         if may_exempt(chain, packet):
-            packet = packet._replace(state=None)
+            packet = packet._replace(state=UNTRACKED if _always_exempts(chain, packet) else None)
         seen = _as_seen_by(chain, packet)
         if seen is None:
             continue
@@ -202,6 +202,18 @@ def may_exempt(chain: BaseChain, packet: Packet) -> bool:
     if packet.state != INVALID and not _precedes_tracking(chain):
         return False
     return any(possible_rules(chain, packet, Action.NOTRACK))
+
+
+def _always_exempts(chain: BaseChain, packet: Packet) -> bool:
+    """Only a packet from another host cannot belong to a connection before the kernel looks it up."""
+    if chain.hook is not Hook.PREROUTING or chain.priority >= TRACKING_PRIORITY:
+        return False
+    if packet.input is None or packet.input.name == "lo":
+        return False
+    seen = _as_seen_by(chain, packet)
+    if seen is None:
+        return False
+    return _Walk(chain, seen, ends_at_exemption=True).decisions(chain.name, depth=0).keys() == {Action.NOTRACK}
 
 
 def deciding_rule(chain: BaseChain, packet: Packet, action: Action) -> Decision | None:
@@ -297,9 +309,10 @@ def _decisions(chain: BaseChain, packet: Packet) -> Decisions:
 
 
 class _Walk:
-    def __init__(self, base: BaseChain, packet: Packet) -> None:
+    def __init__(self, base: BaseChain, packet: Packet, *, ends_at_exemption: bool = False) -> None:
         self._base = base
         self._packet = packet
+        self._continuing = {Action.CONTINUE} if ends_at_exemption else {Action.CONTINUE, Action.NOTRACK}
         self._known: dict[str, Decisions] = {}
 
     def decisions(self, chain: str, depth: int) -> Decisions:
@@ -313,7 +326,7 @@ class _Walk:
         decisions: Decisions = {}
         for rule in self._base.rules_of(chain):
             verdict = rule.evaluate(self._packet)
-            if verdict.action in (Action.CONTINUE, Action.NOTRACK):
+            if verdict.action in self._continuing:
                 continue
             may_continue = not verdict.is_certain
             if verdict.action in (Action.JUMP, Action.GOTO):
