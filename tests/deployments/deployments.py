@@ -258,11 +258,14 @@ class Deployment:
     """The ports of the virtual servers, and of the real servers on the nodes."""
     nat_servers: str = ""
     """The subnet of the servers, if the site uses NAT on ``ipvs``."""
+    has_direct_routing: bool = False
 
 
 DEPLOYMENTS: Final = {
-    "web": Deployment(web_farm, "192.0.2.80", ("nginx",), POOL_EVENTS, ("ipvs", "ebpf")),
-    "fwmark": Deployment(web_farm_with_mark, "192.0.2.80", ("nginx",), POOL_EVENTS, ("ipvs", "ebpf"), options=("sync",)),
+    "web": Deployment(web_farm, "192.0.2.80", ("nginx",), POOL_EVENTS, ("ipvs", "ebpf"), has_direct_routing=True),
+    "fwmark": Deployment(
+        web_farm_with_mark, "192.0.2.80", ("nginx",), POOL_EVENTS, ("ipvs", "ebpf"), options=("sync",), has_direct_routing=True
+    ),
     "nat": Deployment(
         two_node_nat,
         "192.168.6.240",
@@ -314,6 +317,15 @@ DEPLOYMENTS: Final = {
         ports=("80/tcp", "25/tcp"),
         nat_servers="192.168.6.0/24",
     ),
-    "dr-nodes": Deployment(direct_routing_nodes, "192.0.2.80", ("nginx",), POOL_EVENTS, ("ipvs",), ("sync",), is_generated=False),
+    "dr-nodes": Deployment(
+        direct_routing_nodes,
+        "192.0.2.80",
+        ("nginx",),
+        POOL_EVENTS,
+        ("ipvs",),
+        ("sync",),
+        is_generated=False,
+        has_direct_routing=True,
+    ),
     "routers": Deployment(router_pair, "192.0.2.80", ("nginx",), NODE_EVENTS, ("none",), is_generated=False, linux="recent"),
 }

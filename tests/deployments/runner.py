@@ -70,8 +70,11 @@ def _firewall_rules(scenario: Scenario) -> dict[str, dict[str, str]]:
     if scenario.has("firewall"):
         deployment = DEPLOYMENTS[scenario.deployment]
         servers = deployment.nat_servers if scenario.plane == "ipvs" and scenario.has("sync") else ""
+        direct_vip = deployment.vip if scenario.plane == "ipvs" and deployment.has_direct_routing else ""
         has_nftables = not scenario.user_mode_kernel
-        rules = programs.as_in_guide(scenario.firewall, deployment.ports, has_nftables=has_nftables, synced_servers=servers)
+        rules = programs.as_in_guide(
+            scenario.firewall, deployment.ports, has_nftables=has_nftables, synced_servers=servers, direct_vip=direct_vip
+        )
         by_option["firewall"] = rules.by_loader
     if scenario.has("docker"):
         publish, _ = programs.docker_guide_commands()

@@ -90,7 +90,7 @@ class Site(Network):
         return listener
 
     def is_served(self, service: Service, limit_s: float) -> bool:
-        """Return whether a new client can send a request and receive the response."""
+        """Return whether a new client can send a request, receive the response, and close its connection."""
         listener = self._listeners[service]
         listener.settimeout(limit_s)
         with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
@@ -103,12 +103,14 @@ class Site(Network):
                 pass
             if service.protocol == "UDP":
                 listener.sendto(b"response", client.getsockname())
-            else:
-                server = stack.enter_context(_accept(listener, port))
-                server.settimeout(limit_s)
-                server.recv(99)
-                server.send(b"response")
-            return client.recv(99) == b"response"
+                return client.recv(99) == b"response"
+            server = stack.enter_context(_accept(listener, port))
+            server.settimeout(limit_s)
+            server.recv(99)
+            server.send(b"response")
+            response = client.recv(99)
+            client.shutdown(socket.SHUT_WR)
+            return response == b"response" and server.recv(99) == b""
         return False
 
     def compare(self) -> dict[str, str]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import functools
 import re
 import select
+import shlex
 import subprocess
 import sys
 import uuid
@@ -22,7 +23,7 @@ from tests.support.network import COMMAND_LIMIT_S, PATH, Host
 
 GUIDE = ROOT / "docs/guides/network-setup.md"
 DOCKER_GUIDE = ROOT / "docs/guides/nodes-as-servers.md"
-EXAMPLE_PORT, EXAMPLE_SUBNET = "80/tcp", "10.2.0.0/24"
+EXAMPLE_PORT, EXAMPLE_SUBNET, EXAMPLE_VIP = "80/tcp", "10.2.0.0/24", "192.0.2.80"
 KUBERNETES = "1.34"
 ISOLATED = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
 PRIVATE_FILES = """
@@ -71,9 +72,22 @@ class Rules(NamedTuple):
 
 
 def guide_commands(name: str, guide: Path = GUIDE) -> list[list[str]]:
-    """Return the blocks of the guide that call a program."""
+    """Return the blocks of the guide that begin with a word, such as the name of a program."""
     blocks = re.findall(r"^```\n(.*?)^```", guide.read_text(), re.DOTALL | re.MULTILINE)
-    return [block.splitlines() for block in blocks if block.startswith(f"{name} ")]
+    return [block.splitlines() for block in blocks if block.split()[0] == name]
+
+
+def exemption_commands(name: str, vip: str) -> list[str]:
+    """Return the commands that exempt a DR or TUN service from connection tracking, as the guide describes."""
+    if name == "firewalld":
+        _, commands, _ = guide_commands("firewall-cmd")
+    else:
+        (lines,) = guide_commands("*raw")
+        commands = [f"printf '%s\\n' {shlex.join(lines)} >>/etc/ufw/before.rules", "ufw reload"]
+    if ":" in vip:
+        for old, new in (("ipv4", "ipv6"), ("icmp", "icmpv6"), ("before.rules", "before6.rules")):
+            commands = [command.replace(old, new) for command in commands]
+    return [command.replace(EXAMPLE_VIP, vip) for command in commands]
 
 
 @functools.cache
@@ -107,17 +121,19 @@ def firewalld_for_iptables(*commands: str) -> Rules:
     return Rules({"iptables-legacy-restore --wait": _run(script)})
 
 
-def as_in_guide(name: str, ports: Sequence[str], *, has_nftables: bool, synced_servers: str = "") -> Rules:
+def as_in_guide(name: str, ports: Sequence[str], *, has_nftables: bool, synced_servers: str = "", direct_vip: str = "") -> Rules:
     """Return the rules of firewalld or ufw after the guide's commands for a node whose services have these ports.
 
-    ``synced_servers`` is the subnet of NAT servers whose connections must survive a failover.
+    ``synced_servers`` is the subnet of NAT servers whose connections must survive a failover. ``direct_vip`` has a DR service.
     """
-    for_node, for_replies = guide_commands("firewall-cmd" if name == "firewalld" else name)
+    for_node, *_, for_replies = guide_commands("firewall-cmd" if name == "firewalld" else name)
     commands = []
     for line in for_node:
         commands += [line.replace(EXAMPLE_PORT, port) for port in ports] if EXAMPLE_PORT in line else [line]
     if synced_servers:
         commands += [line.replace(EXAMPLE_SUBNET, synced_servers) for line in for_replies]
+    if direct_vip:
+        commands += exemption_commands(name, direct_vip)
     if name == "ufw":
         return ufw(*commands, variant="legacy")
     return firewalld(*commands) if has_nftables else firewalld_for_iptables(*commands)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
-from relevo.cli.setup.check_firewall import find_dropped
+from relevo.cli.setup import check_firewall
 from relevo.cli.setup.parameters import Parameters
 from relevo.config import compile_text
 from relevo.planes.firewall_conflicts import Effect, find_conflicts
@@ -30,10 +32,19 @@ def host():
 
 
 @pytest.fixture(params=["firewalld", "ufw"])
-def node(request, host):
+def firewall(request):
+    return request.param
+
+
+def load_rules(host, firewall, *more_commands):
+    commands = programs.guide_commands("ufw" if firewall == "ufw" else "firewall-cmd")[0]
+    getattr(programs, firewall)(*commands, *more_commands).load(host)
+
+
+@pytest.fixture
+def node(host, firewall):
     """Enter a host that has the guide's rules for all nodes."""
-    commands = programs.guide_commands("ufw" if request.param == "ufw" else "firewall-cmd")[0]
-    getattr(programs, request.param)(*commands).load(host)
+    load_rules(host, firewall)
     with host.inside():
         yield
 
@@ -60,14 +71,48 @@ def conflicts(host, method, port=80):
         return [f"{each.message}: {each.hint}" for each in find_conflicts(configured(method, port=port), "ipvs").conflicts]
 
 
-def test_services_that_are_set_up_as_in_the_guide_pass(node):
+def assert_passes(configuration, plane="ipvs"):
+    (review,) = review_services(configuration, plane)
+    assert review.outcome is Outcome.PASSES, (plane, configuration.virtual_servers[0].forwarding, review)
+
+
+def test_translating_services_that_are_set_up_as_in_the_guide_pass(node):
     for version in ADDRESSES:
-        sites = [("ipvs", configured(method, version)) for method in ("DR", "TUN", "FULLNAT")]
-        sites += [("ipvs", configured("NAT", version, head=TRACKING)), ("ipvs", configured("NAT", version, is_local=True))]
-        sites += [(plane, configured("NAT", version)) for plane in ("ebpf", "proxy")]
-        for plane, configuration in sites:
-            (review,) = review_services(configuration, plane)
-            assert review.outcome is Outcome.PASSES, (plane, configuration.virtual_servers[0].forwarding, review)
+        assert_passes(configured("FULLNAT", version))
+        assert_passes(configured("NAT", version, head=TRACKING))
+        assert_passes(configured("NAT", version, head=TRACKING, is_local=True))
+        assert_passes(configured("NAT", version), "ebpf")
+        assert_passes(configured("NAT", version), "proxy")
+
+
+def test_direct_routing_passes_with_the_exemption_that_init_and_the_guide_name(host, firewall, monkeypatch):
+    monkeypatch.setattr(check_firewall, "_is_firewalld_active", lambda: firewall == "firewalld")
+    monkeypatch.setattr(check_firewall, "_is_ufw_enabled", lambda: firewall == "ufw")
+    sites = [Parameters(f"{net}9", length, 9, (f"{net}1",), None, (f"{net}11",), 80) for net, _, length in ADDRESSES.values()]
+    advice = [line.replace("sudo ", "") for site in sites for line in check_firewall.commands_to_exempt(site)]
+    assert [line.replace("| tee -a ", ">>") for line in advice] == [
+        line for site in sites for line in programs.exemption_commands(firewall, site.vip)
+    ]
+    load_rules(host, firewall, *advice)
+    with host.inside():
+        assert not any(check_firewall.drops_fin(site, "eth0") for site in sites)
+        for version, method, head in itertools.product(ADDRESSES, ("DR", "TUN"), ("", TRACKING)):
+            assert_passes(configured(method, version, head=head))
+
+
+@pytest.mark.parametrize("version", ADDRESSES)
+def test_dropped_fin_is_named_only_on_request_and_its_hint_corrects_it(host, node, version):
+    """Such a service serves its clients, so the daemon must not raise a problem, or refuse a failover."""
+    net, _, length = ADDRESSES[version]
+    configuration = configured("DR", version)
+    assert check_firewall.drops_fin(Parameters(f"{net}9", length, 9, (f"{net}1",), None, (f"{net}11",), 80), "eth0")
+    assert not find_conflicts(configuration, "ipvs", with_closed=True).conflicts
+    assert not find_conflicts(configuration, "ebpf", with_fin=True).conflicts
+    (conflict,) = find_conflicts(configuration, "ipvs", with_fin=True).conflicts
+    assert "drops the FIN and RST segments" in conflict.message
+    assert review_services(configuration, "ipvs")[0].outcome is Outcome.DROPPED
+    host.shell(conflict.hint.partition("with the rule ")[2])
+    assert_passes(configuration)
 
 
 def test_init_finds_only_a_port_that_the_guide_has_not_opened(node):
@@ -75,7 +120,9 @@ def test_init_finds_only_a_port_that_the_guide_has_not_opened(node):
     for prefix, _, length in ADDRESSES.values():
         for port, expected in ((80, []), (81, ["clients (TCP port 81)"])):
             parameters = Parameters(f"{prefix}9", length, 9, (f"{prefix}1", f"{prefix}2"), None, (f"{prefix}11",), port)
-            assert [each.traffic.description for each in find_dropped(parameters, f"{prefix}1", "eth0")] == expected
+            assert [
+                each.traffic.description for each in check_firewall.find_dropped(parameters, f"{prefix}1", "eth0")
+            ] == expected
 
 
 @pytest.mark.parametrize("version", ADDRESSES)
@@ -88,8 +135,11 @@ def test_closed_port_is_found(node, version, protocol):
 
 @pytest.mark.parametrize("version", ADDRESSES)
 def test_sysctl_is_named_where_it_decides(node, version):
-    (conflict,) = find_conflicts(configured("NAT", version), "ipvs").conflicts
+    (conflict,) = find_conflicts(configured("NAT", version), "ipvs", with_fin=True).conflicts
     assert "drops the replies of" in conflict.message
+    assert "lvs_sysctls { conntrack 1 }" in conflict.hint
+    (conflict,) = find_conflicts(configured("NAT", version, is_local=True), "ipvs", with_fin=True).conflicts
+    assert conflict.effect is Effect.FIN_DROPPED
     assert "lvs_sysctls { conntrack 1 }" in conflict.hint
     (conflict,) = find_conflicts(configured("DR", version, head=TRACKING), "ipvs").conflicts
     assert "after their SYN" in conflict.message

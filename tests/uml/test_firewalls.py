@@ -18,10 +18,16 @@ from tests.support.kernel import emulated_kernel, installed_kernel, run_with_ipv
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.usefixtures("modprobe", "namespaces")]
 
 AS_IN_THE_GUIDE = {
-    "node, conntrack 0": {"NAT TCP": "DROPPED", "NAT UDP": "DROPPED"},
-    "node, conntrack 1": {"DR TCP": "DROPPED", "TUN TCP": "DROPPED"},
+    "node, conntrack 0": dict.fromkeys(("NAT TCP", "NAT UDP", "DR TCP", "TUN TCP", "local TCP"), "DROPPED"),
+    "node, conntrack 1": dict.fromkeys(("DR TCP", "TUN TCP"), "DROPPED"),
+    "exempt, conntrack 0": dict.fromkeys(("NAT TCP", "NAT UDP", "local TCP"), "DROPPED"),
+    "exempt, conntrack 1": {},
 }
-"""The services that a node with the guide's rules does not serve."""
+"""The services that lose packets on a node with open ports, without and with the guide's exemption for DR and TUN."""
+
+
+def exemptions(name: str) -> list[str]:
+    return [command for vip in VIPS[1:3] for command in programs.exemption_commands(name, vip)]
 
 
 def compare(rulesets, kernel, directory: Path) -> dict[str, dict[str, str]]:
@@ -53,19 +59,22 @@ def test_each_packet_has_the_expected_state_at_each_hook(tmp_path):
 
 def test_ufw_behaves_as_the_guide_says(tmp_path):
     program("linux.uml")
-    node, nat = programs.guide_commands("ufw")
+    node, _ = programs.guide_commands("ufw")
     node = [*node, "ufw allow 80/udp"]
-    rulesets = {"node": programs.ufw(*node, variant="legacy"), "mixed": programs.ufw(*node, *nat, variant="legacy")}
+    rulesets = {
+        "node": programs.ufw(*node, variant="legacy"),
+        "exempt": programs.ufw(*node, *exemptions("ufw"), variant="legacy"),
+    }
     failing = not_passing(compare({name: rules.by_loader for name, rules in rulesets.items()}, installed_kernel, tmp_path))
-    assert {name: failing[name] for name in AS_IN_THE_GUIDE} == AS_IN_THE_GUIDE
-    assert failing["mixed, conntrack 0"] == {}
+    assert failing == AS_IN_THE_GUIDE
 
 
 def test_firewalld_behaves_as_the_guide_says(tmp_path):
     program("qemu-system-x86_64")
-    node, _ = programs.guide_commands("firewall-cmd")
-    rules = programs.firewalld(*node, "firewall-cmd --add-port=80/udp")
-    assert not_passing(compare({"node": rules.by_loader}, emulated_kernel, tmp_path)) == AS_IN_THE_GUIDE
+    node = ["firewall-cmd --permanent --add-port=80/udp", *programs.guide_commands("firewall-cmd")[0]]
+    rulesets = {"node": programs.firewalld(*node), "exempt": programs.firewalld(*node, *exemptions("firewalld"))}
+    failing = not_passing(compare({name: rules.by_loader for name, rules in rulesets.items()}, emulated_kernel, tmp_path))
+    assert failing == AS_IN_THE_GUIDE
 
 
 def test_docker_drops_only_the_replies_of_nat_servers(tmp_path):

@@ -4,6 +4,7 @@
     REDIRECTED   all           a container is published on the service's port, so DNAT takes the clients first
     DROPPED      ipvs          Docker or firewalld drops the replies of NAT servers
     INTERRUPTED  ipvs          a rule drops a forwarded request, or the client's packets after the SYN
+    FIN_DROPPED  ipvs          clients are served, but a rule drops their FIN and RST as invalid; searched only on request
     TRACKED      ipvs          a rule drops or masquerades DR or TUN packets only because FULLNAT makes IPVS track them
     UNTRACKED    ipvs          a source NAT rule for the service has no effect, because IPVS does not track its connections
     UNREACHABLE  ipvs          a local server is a published port without docker-proxy, and IPVS delivers after DNAT
@@ -53,6 +54,7 @@ class Effect(enum.Enum):
     REDIRECTED = enum.auto()
     DROPPED = enum.auto()
     INTERRUPTED = enum.auto()
+    FIN_DROPPED = enum.auto()
     TRACKED = enum.auto()
     UNTRACKED = enum.auto()
     UNREACHABLE = enum.auto()
@@ -86,24 +88,24 @@ class Search(NamedTuple):
     """Describes the services for which no time was left."""
 
 
-def find_conflicts(configuration: Configuration, plane: str, *, with_closed: bool = False) -> Search:
+def find_conflicts(configuration: Configuration, plane: str, *, with_closed: bool = False, with_fin: bool = False) -> Search:
     """Raise ``OSError`` or ``HostError`` if the firewall or the addresses cannot be read.
 
     Changes are common: a ban is one, and so is each renewal of the ``no_accept`` rules. The search is then repeated.
     """
     for _ in range(MAX_REPETITIONS):
         with contextlib.suppress(ChangedError):
-            return _search(configuration, plane, with_closed=with_closed)
-    return _search(configuration, plane, with_closed=with_closed)
+            return _search(configuration, plane, with_closed=with_closed, with_fin=with_fin)
+    return _search(configuration, plane, with_closed=with_closed, with_fin=with_fin)
 
 
-def _search(configuration: Configuration, plane: str, *, with_closed: bool) -> Search:
+def _search(configuration: Configuration, plane: str, *, with_closed: bool, with_fin: bool) -> Search:
     search = ConflictSearch(ServiceConnections(configuration, plane))
     conflicts: list[Conflict] = []
     for service in configuration.virtual_servers:
         for key in service.keys:
             try:
-                conflicts += list(search.conflicts(service, key, with_closed=with_closed))
+                conflicts += list(search.conflicts(service, key, with_closed=with_closed, with_fin=with_fin))
             except TooLargeError:
                 return Search(conflicts, f"the host's firewall has too many rules to test them for {key} and later services")
     return Search(conflicts)
@@ -160,7 +162,7 @@ class ConflictSearch:
         self._tracks_only_for_fullnat = tracks_only_for_fullnat(self._configuration)
         self._dnat_rules = functools.cache(self._find_dnat_rules)
 
-    def conflicts(self, service: VirtualServer, key: ServiceKey, *, with_closed: bool) -> Iterator[Conflict]:
+    def conflicts(self, service: VirtualServer, key: ServiceKey, *, with_closed: bool, with_fin: bool) -> Iterator[Conflict]:
         self._firewall.check_time()
         if key.mark and self._plane != "proxy" and not self._may_be_marked(key):
             hint = "add it on every node, and save it for the next boot"
@@ -178,6 +180,8 @@ class ConflictSearch:
             yield from self._ineffective_source_nat(service, key)
         if self._plane == "ipvs" and not key.mark:
             yield from self._unreachable_containers(service, key)
+        if self._plane == "ipvs" and with_fin:
+            yield from self._dropped_fin(service, key)
 
     def _may_be_marked(self, key: ServiceKey) -> bool:
         if self._firewall.may_set_mark(6 if key.is_ipv6 else 4, key.mark):
@@ -233,6 +237,17 @@ class ConflictSearch:
         else:
             hint = "they are dropped only with net.ipv4.vs.conntrack: clear it, or accept them before that rule"
         yield Conflict(service, key, effect, endpoints, message, hint)
+
+    def _dropped_fin(self, service: VirtualServer, key: ServiceKey) -> Iterator[Conflict]:
+        """No server counts as affected, because the clients are served. A drop of earlier packets is reported instead."""
+        later_drops = functools.partial(self._connections.later_drops, key, is_tracked=self._connections.is_tracked)
+        found = next(later_drops(service.real_servers, stages=frozenset({Stage.CLOSE})), None)
+        if found is None or any(later_drops(service.real_servers)):
+            return
+        server, drop = found
+        message = f"{drop.answer.rule} drops the FIN and RST segments of its clients, so their connections stay open"
+        hint = _TRACKING_HINT if server.forwarding in _TRANSLATING else _how_to_exempt(key)
+        yield Conflict(service, key, Effect.FIN_DROPPED, (), message, hint)
 
     def _masqueraded_direct_routing(self, service: VirtualServer, key: ServiceKey) -> Iterator[Conflict]:
         """An operator who sets the sysctl may intend that, and route the replies through the node."""
@@ -369,6 +384,16 @@ def _how_to_accept(stage: Stage, server: RealServer) -> str:
     address = server.endpoint.address
     program = "ip6tables" if ":" in address else "iptables"
     return f"accept them in that chain or, with Docker, run {program} -I DOCKER-USER -s {address} -j ACCEPT"
+
+
+def _how_to_exempt(key: ServiceKey) -> str:
+    program = "ip6tables" if key.is_ipv6 else "iptables"
+    match = f"-d {key.endpoint.address} -p tcp"
+    if key.endpoint.port:
+        match += f" --dport {key.endpoint.port}"
+    if key.last_port:
+        match += f":{key.last_port}"
+    return f"exempt it from connection tracking with the rule {program} -t raw -A PREROUTING {match} -j CT --notrack"
 
 
 def _describe(target: Endpoint) -> str:

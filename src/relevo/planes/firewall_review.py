@@ -52,7 +52,7 @@ def _review(
     connections: ServiceConnections, search: ConflictSearch, service: VirtualServer, key: ServiceKey
 ) -> tuple[Outcome, str]:
     has_chains = connections.has_chains(service, key)
-    conflicts = search.conflicts(service, key, with_closed=True)
+    conflicts = search.conflicts(service, key, with_closed=True, with_fin=True)
     conflict = next((each for each in conflicts if each.effect is not Effect.RESTRICTED), None)
     if conflict is not None:
         outcome = Outcome.UNKNOWN if conflict.effect is Effect.UNTRACKED else Outcome.DROPPED

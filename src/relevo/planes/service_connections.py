@@ -32,6 +32,7 @@ REMOTE_CLIENTS: Final = {4: "198.19.255.254", 6: "2001:2::fffe"}
 """Stand for any remote client. No host has these addresses (RFC 2544, RFC 5180)."""
 ANY: Final = Endpoint("")
 _TRACKING: Final = Sysctl("conntrack", (1,))
+_BEFORE_CLOSE: Final = frozenset(Stage) - {Stage.CLOSE}
 
 
 def any_connection(key: ServiceKey, interface: Interface) -> Connection:
@@ -113,19 +114,20 @@ class ServiceConnections:
         return follow_connection(self.ruleset, (request, *later_steps(connection, self.plane)), request)
 
     def later_drops(
-        self, key: ServiceKey, servers: Iterable[RealServer], *, is_tracked: bool
+        self, key: ServiceKey, servers: Iterable[RealServer], *, is_tracked: bool, stages: frozenset[Stage] = _BEFORE_CLOSE
     ) -> Iterator[tuple[RealServer, Finding]]:
         """Yield the servers for which a packet after the first is dropped, whoever and wherever the client is."""
         possible = list(self._possible_connections(key))
         admitted = [each for each in possible if self.answer_to_request(each).outcome is not Outcome.DROPPED]
-        only_replies = bool(key.mark) or not admitted  # a closed port would otherwise be reported for a later packet
+        if key.mark or not admitted:  # a closed port would otherwise be reported for a later packet
+            stages &= {Stage.REPLY}
         for server in servers:
             self.ruleset.check_time()
             address = server.endpoint.address
             if address not in self.local_addresses and self._interface_to(address) is None:
                 continue
             connections = [self.with_server(each, server)._replace(is_tracked=is_tracked) for each in admitted or possible]
-            if drop := self._common_drop(connections, only_replies):
+            if drop := self._common_drop(connections, stages):
                 yield server, drop
 
     def source_nat(self, key: ServiceKey, server: RealServer) -> str:
@@ -159,20 +161,20 @@ class ServiceConnections:
         connection = self.with_server(any_connection(key, NO_INTERFACE), server)._replace(is_tracked=True)
         return connection.forwarded(connection.request())
 
-    def _common_drop(self, connections: Sequence[Connection], only_replies: bool) -> Finding | None:
+    def _common_drop(self, connections: Sequence[Connection], stages: frozenset[Stage]) -> Finding | None:
         """Few rules distinguish the servers, so one cached answer for all of them is tried first."""
         findings = []
         for connection in connections:
-            finding = self._later_findings(connection._replace(server=Endpoint("", connection.server.port)), only_replies)
+            finding = self._later_findings(connection._replace(server=Endpoint("", connection.server.port)), stages)
             if finding.answer.outcome is Outcome.UNKNOWN:
-                finding = self._follow_later_steps(connection, only_replies)
+                finding = self._follow_later_steps(connection, stages)
             if finding.answer.outcome is not Outcome.DROPPED:
                 return None
             findings.append(finding)
         return next(iter(findings), None)
 
-    def _follow_later_steps(self, connection: Connection, only_replies: bool) -> Finding:
-        steps = [step for step in later_steps(connection, self.plane) if step.stage is Stage.REPLY or not only_replies]
+    def _follow_later_steps(self, connection: Connection, stages: frozenset[Stage]) -> Finding:
+        steps = [step for step in later_steps(connection, self.plane) if step.stage in stages]
         return follow_connection(self.ruleset, steps, first_step(connection, self.plane))
 
     def _possible_connections(self, key: ServiceKey) -> Iterator[Connection]:

@@ -10,7 +10,7 @@ from relevo.model import Endpoint, TunnelKind
 from relevo.wire.ip import IPV4_CHECKSUM_AT, IPV4_HEADER, IPV4_VERSION_AND_LENGTH, IPV6_HEADER, internet_checksum, with_checksum
 
 PROTOCOL: Final = 6
-SYN, RST, ACK = 0x02, 0x04, 0x10
+FIN, SYN, RST, ACK = 0x01, 0x02, 0x04, 0x10
 ETHERTYPES: Final = {4: 0x0800, 6: 0x86DD}
 """By IP version."""
 

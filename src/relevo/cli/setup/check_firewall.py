@@ -14,7 +14,8 @@ from relevo.cli.setup.check_host import run_program, unit_property
 from relevo.cli.setup.parameters import Parameters
 from relevo.errors import HostError
 from relevo.host.network.firewall import Ruleset
-from relevo.host.network.firewall_path import TO_SOCKET
+from relevo.host.network.firewall_path import TO_SOCKET, Connection, untracked_fin
+from relevo.model import Endpoint, Protocol
 from relevo.planes.service_connections import REMOTE_CLIENTS
 from relevo.wire import vrrp
 from relevo.wire.cluster import heartbeat, hello
@@ -87,6 +88,18 @@ def find_dropped(parameters: Parameters, own: str, interface: str) -> list[Dropp
     return dropped
 
 
+def drops_fin(parameters: Parameters, interface: str) -> bool:
+    """Whether a rule certainly drops the FIN of a client that IPVS forwards with direct routing."""
+    version = ip_address(parameters.vip).version
+    client = Endpoint(REMOTE_CLIENTS[version])
+    arrival = Interface(socket.if_nametoindex(interface), interface)
+    fin = untracked_fin(Connection(Protocol.TCP, version, client, arrival, Endpoint(parameters.vip, parameters.service_port)))
+    try:
+        return Ruleset().answer(fin.packet, fin.path).outcome is Outcome.DROPPED
+    except OSError:  # the rules are too many, or have just changed
+        return False
+
+
 def _drops(ruleset: Ruleset, traffic: Traffic, packets: Sequence[Packet]) -> Iterator[Dropped]:
     answers = [(packet, ruleset.answer(packet, TO_SOCKET)) for packet in packets]
     drops = [(packet, answer.rule) for packet, answer in answers if answer.outcome is Outcome.DROPPED]
@@ -145,6 +158,21 @@ def commands_to_allow(dropped: Sequence[Dropped], interface: str) -> list[str]:
         else:
             lines += [*(_nft_command(chain, each) for each in traffic), "# Add these rules to /etc/nftables.conf too."]
     return lines
+
+
+def commands_to_exempt(parameters: Parameters) -> list[str]:
+    """Return shell lines that exempt the clients of the service, and the ICMP errors for the VIP, from connection tracking."""
+    family, program, icmp = ("ipv6", "ip6tables", "icmpv6") if parameters.is_ipv6 else ("ipv4", "iptables", "icmp")
+    protocols = (f"tcp --dport {parameters.service_port}", icmp)
+    rules = [f"-d {parameters.vip} -p {protocol} -j CT --notrack" for protocol in protocols]
+    if _is_firewalld_active():
+        additions = (f"sudo firewall-cmd --permanent --direct --add-rule {family} raw PREROUTING 0 {rule}" for rule in rules)
+        return [*additions, "sudo firewall-cmd --reload"]
+    if _is_ufw_enabled():
+        lines = shlex.join(("*raw", *(f"-A PREROUTING {rule}" for rule in rules), "COMMIT"))
+        file = "before6.rules" if parameters.is_ipv6 else "before.rules"
+        return [f"printf '%s\\n' {lines} | sudo tee -a /etc/ufw/{file}", "sudo ufw reload"]
+    return [*(f"sudo {program} -t raw -A PREROUTING {rule}" for rule in rules), "# Save these rules for the next boot."]
 
 
 def _is_firewalld_active() -> bool:

@@ -100,6 +100,7 @@ def init(vip: str, peers: tuple[str, ...], url: str | None, servers: tuple[str, 
         echo(f"{token.encode(token.Token(parameters, key))}\n")
         findings = _await_peers(lambda: verify.findings_of(_snapshot(), parameters, own.address))
         findings += _check_paths(parameters)
+        notes += _check_tracking(parameters, own)
     _finish([*findings, *notes])
 
 
@@ -136,6 +137,7 @@ def join(token_text: str | None) -> None:
             _print(findings)
             raise HostError("this node has become a second master, so it cannot join")
         findings += _check_paths(parameters)
+        notes += _check_tracking(parameters, own)
     _finish([*findings, *notes])
 
 
@@ -246,6 +248,16 @@ def _check_paths(parameters: Parameters) -> list[Finding]:
     if not parameters.servers:
         return []
     return list(verify.path_findings(request_daemon(RUN_DIRECTORY, schema.CheckPaths(())).results, parameters.vip))
+
+
+def _check_tracking(parameters: Parameters, own: HostAddress) -> list[Finding]:
+    """The other data planes do not pass a FIN to the firewall."""
+    if not parameters.servers or _snapshot().balancer.plane != "ipvs":
+        return []
+    if not check_firewall.drops_fin(parameters, own.interface):
+        return []
+    text = "The firewall of this node drops the FIN and RST segments of clients, so their connections stay open."
+    return [Finding(Result.DOUBTFUL, text, check_firewall.commands_to_exempt(parameters))]
 
 
 def _print(findings: Sequence[Finding]) -> None:

@@ -288,7 +288,7 @@ class HostChecks:
             self._check_announced_addresses(plane.name)
 
     def _check_firewall(self) -> None:
-        """Report the host's rules that take a service's packets away. The daemon raises them as problems instead."""
+        """Report the host's rules that take a service's packets away. The daemon raises those that stop clients."""
         if not self.model.virtual_servers or self.model.global_defs.processes.net_namespace:
             return
         from relevo.planes.firewall_conflicts import find_conflicts
@@ -296,7 +296,7 @@ class HostChecks:
 
         try:
             local = frozenset(local_addresses() & self.model.virtual_addresses())
-            conflicts, unchecked = find_conflicts(self.model, self.plane)
+            conflicts, unchecked = find_conflicts(self.model, self.plane, with_fin=True)
         except PermissionError:  # as for all other limitations of the host
             return
         except (OSError, HostError) as error:

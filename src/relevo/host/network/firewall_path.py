@@ -9,6 +9,10 @@ that sysctl, the opposite problem arises for DR and TUN: the firewall never sees
     the SYN-ACK arrives        prerouting, forward   invalid     established    -
     the client's ACK arrives   prerouting, input     new         established    invalid
     the server's data arrives  prerouting, forward   new         established    -
+    the client's FIN arrives   prerouting, input     invalid     established    invalid
+
+An ACK can begin a tracking entry, but a FIN or an RST cannot. DR and TUN therefore work fully behind a stateful firewall only
+if a rule exempts them from tracking.
 
 IPVS sends a request through output and postrouting, and a reply through postrouting.
 
@@ -39,7 +43,7 @@ from relevo.wire.firewall.evaluate import (
     Outcome,
     Packet,
 )
-from relevo.wire.tcp import ACK, SYN
+from relevo.wire.tcp import ACK, FIN, SYN
 
 PROTOCOLS: Final = {Protocol.TCP: socket.IPPROTO_TCP, Protocol.UDP: socket.IPPROTO_UDP, Protocol.SCTP: socket.IPPROTO_SCTP}
 TCP_LOOSE_SYSCTL: Final = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_loose")
@@ -64,6 +68,7 @@ class Stage(enum.Enum):
     FORWARDED = "the requests to {server}"
     REPLY = "the replies of {server}"
     CONTINUATION = "the packets that the clients of {server} send after their SYN"
+    CLOSE = "the FIN and RST segments of the clients of {server}"
 
 
 class Connection(NamedTuple):
@@ -139,6 +144,11 @@ def neighbour_discovery(interface: Interface) -> Step:
     return Step(Stage.REQUEST, packet, TO_SOCKET)
 
 
+def untracked_fin(connection: Connection) -> Step:
+    """Return the step in which a client closes a connection that has no tracking entry. Its RST would have the same state."""
+    return Step(Stage.CLOSE, connection.request()._replace(state=INVALID, tcp_flags=FIN | ACK), TO_DATA_PLANE)
+
+
 def later_steps(connection: Connection, plane: str) -> Iterator[Step]:
     if plane == "ipvs":
         yield from _ipvs_steps(connection)
@@ -180,6 +190,20 @@ def _ipvs_steps(connection: Connection) -> Iterator[Step]:
         yield Step(Stage.CONTINUATION, connection.forwarded(continuation), _FROM_HOST)
     if sees_replies:
         yield from _reply_steps(connection, state, ACK)
+    yield from _closing_steps(connection)
+
+
+def _closing_steps(connection: Connection) -> Iterator[Step]:
+    """The FIN of a connection that has a tracking entry has the same state as its ACKs."""
+    is_local = connection.server_interface is None
+    if connection.is_tracked:
+        return
+    if is_local and connection.forwarding is not Forwarding.NAT:  # IPVS ignores the replies, so they create an entry
+        return
+    fin = untracked_fin(connection)
+    yield fin
+    if not is_local:
+        yield Step(Stage.CLOSE, connection.forwarded(fin.packet), _FROM_HOST)
 
 
 def _reply_steps(connection: Connection, state: int, tcp_flags: int) -> Iterator[Step]:
