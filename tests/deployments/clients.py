@@ -18,6 +18,8 @@ from tests.deployments.protocols import TIMEOUT_S, Connection, RequestRejected
 
 NEW_PORTS: Final = itertools.cycle(range(10000, 30000))
 """The kernel would choose random source ports, and so reuse one now and then."""
+PORTS_ON_NODES: Final = itertools.cycle(range(61000, 65536))
+"""With connection sync, FULLNAT avoids these like the ephemeral ports. The health checks would compete for the latter."""
 REQUEST_INTERVAL_S: Final = 0.5
 RECEIVE_BUFFER: Final = 8192
 """A small window stops a download soon after its ACKs are lost. With DR, only the ACKs pass through the node."""

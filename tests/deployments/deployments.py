@@ -12,7 +12,7 @@ from typing import Final
 
 from relevo.config.tools.generate_peer_config import generate_peer
 from tests.databases.servers import PASSWORD, USER
-from tests.deployments.clients import Activity, Client, SessionKind
+from tests.deployments.clients import PORTS_ON_NODES, Activity, Client, SessionKind
 from tests.deployments.machine import Machine
 from tests.deployments.options import add_docker_bridge, authenticated_sync
 from tests.deployments.protocols import DnsOverTcp, DnsOverUdp, Http, Resp, Smtp, Sql
@@ -121,7 +121,7 @@ def add_serving_nodes(site: Site, check: str, port: int) -> list[Machine]:
     site.add_remote_clients("remote clients", Http, port)
     for index, address in enumerate(re.findall(r"real_server (\S+)", text)):
         node = site.add_node(text.replace("priority 150", f"priority {150 - 50 * index}"), front=address)
-        site.clients.append(Client(f"clients on {node.name}", node, Http, (site.vip, port)))
+        site.clients.append(Client(f"clients on {node.name}", node, Http, (site.vip, port), ports=PORTS_ON_NODES))
     return [node.machine for node in site.nodes]
 
 

@@ -11,7 +11,7 @@ from relevo.host import running_kernel
 from relevo.host.network import iptables
 from relevo.host.network.netlink import NETFILTER, commit_nftables, request_once
 from relevo.wire.firewall import nftables_snat, xtables_snat
-from relevo.wire.firewall.snat_rule import SnatRule
+from relevo.wire.firewall.snat_rule import SOURCE_PORTS, SnatRule
 
 _UNSUPPORTED: Final = frozenset((errno.EPROTONOSUPPORT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT, errno.ENOENT, errno.EINVAL))
 """The errors of a kernel without nfnetlink, without nftables, or without one of its families, chain types and expressions."""
@@ -47,22 +47,22 @@ class SnatRules:
                 raise
         return None
 
-    def replace(self, rules: Sequence[SnatRule] | None, udp_timeout_s: int = 0) -> None:
+    def replace(self, rules: Sequence[SnatRule] | None, udp_timeout_s: int = 0, source_ports: range = SOURCE_PORTS) -> None:
         """Replace the rules atomically. The timeout of their UDP flows needs nftables and CONFIG_NF_CONNTRACK_TIMEOUT."""
         if self._is_legacy:
-            self._replace_legacy(rules)
+            self._replace_legacy(rules, source_ports)
             return
         try:
-            commit_nftables(nftables_snat.replace(self._version, self._name, rules, udp_timeout_s))
+            commit_nftables(nftables_snat.replace(self._version, self._name, rules, udp_timeout_s, source_ports))
         except OSError as error:
             if error.errno not in _UNSUPPORTED:
                 raise
             if udp_timeout_s:
-                self.replace(rules)
+                self.replace(rules, source_ports=source_ports)
                 return
             if self.read() is not None:  # the rules are never in both firewalls
                 raise
-            self._fall_back(rules, error)
+            self._fall_back(rules, source_ports, error)
 
     def close(self) -> None:
         self._lock.close()
@@ -75,9 +75,9 @@ class SnatRules:
             return False
         return True
 
-    def _fall_back(self, rules: Sequence[SnatRule] | None, cause: OSError) -> None:
+    def _fall_back(self, rules: Sequence[SnatRule] | None, source_ports: range, cause: OSError) -> None:
         try:
-            self._replace_legacy(rules)
+            self._replace_legacy(rules, source_ports)
         except OSError as error:
             module = _LEGACY_MODULES[self._version]
             raise OSError(error.errno, f"nftables: {cause.strerror}; module {module}: {error.strerror}") from error
@@ -86,7 +86,7 @@ class SnatRules:
     def _read_legacy(self) -> list[SnatRule] | None:
         return xtables_snat.read_rules(iptables.read_table(self._version, "nat"), self._name)
 
-    def _replace_legacy(self, rules: Sequence[SnatRule] | None) -> None:
+    def _replace_legacy(self, rules: Sequence[SnatRule] | None, source_ports: range) -> None:
         with self._lock.held():
             table = iptables.read_table(self._version, "nat")
-            iptables.replace_table(table, xtables_snat.with_rules(table, self._name, rules))
+            iptables.replace_table(table, xtables_snat.with_rules(table, self._name, rules, source_ports))

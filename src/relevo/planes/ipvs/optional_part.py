@@ -35,6 +35,7 @@ class Context:
         """The addresses that VRRP moves."""
         self.elsewhere: frozenset[str] = frozenset()
         """Those of ``floating`` that this node does not have now."""
+        self.has_sync = False
 
     def own(self, table: Sequence[ServiceState]) -> list[ServiceState]:
         return [state for state in table if state.service.key in self.configured]

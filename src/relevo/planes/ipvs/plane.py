@@ -264,6 +264,7 @@ class IpvsPlane(NoAccessLists, FixedCapacity):
     # -- synchronisation ---------------------------------------------------------------------------------------
 
     async def synchronise(self, task: SyncTask | None, in_sync: Callable[[bool], None]) -> str:
+        self._context.has_sync = task is not None
         return await self._sync.configure(task)
 
     def expect_takeover(self, at: float | None) -> None:

@@ -72,7 +72,9 @@ _DESTINATION_OFFSET: Final = {4: 16, 6: 24}
 _REGISTER, _NETWORK_HEADER, _LOOPBACK_INDEX, _STATE_INVALID, _INCREMENTAL, _SNAT = 1, 1, 1, 1, 0, 0
 
 
-def replace(version: int, name: str, rules: Sequence[SnatRule] | None, udp_timeout_s: int = 0) -> list[Change]:
+def replace(
+    version: int, name: str, rules: Sequence[SnatRule] | None, udp_timeout_s: int = 0, source_ports: range = SOURCE_PORTS
+) -> list[Change]:
     """Return the changes that replace the table, or delete it if ``rules`` is ``None``. Timeout 0 is the firewall's own."""
     table = table_header(name, ipv6=version == 6)
     changes = [Change(_NEWTABLE, CREATE, table)]  # deleting a missing table would fail
@@ -89,7 +91,8 @@ def replace(version: int, name: str, rules: Sequence[SnatRule] | None, udp_timeo
             expressions = b"".join(_conditions(version, selector)) + _set_timeout(udp_timeout_s)
             changes.append(_append(chain, expressions, _TIMEOUT_COMMENT))
     for rule in rules:
-        changes.append(_append(chain, b"".join(_conditions(version, rule)) + _translation(version, rule.source), rule.comment))
+        expressions = b"".join(_conditions(version, rule)) + _translation(version, rule.source, source_ports)
+        changes.append(_append(chain, expressions, rule.comment))
     return changes
 
 
@@ -136,8 +139,8 @@ def _conditions(version: int, rule: SnatRule) -> Iterator[bytes]:
         yield _compare(_host_order(0))
 
 
-def _translation(version: int, source: str) -> bytes:
-    first, last = SOURCE_PORTS
+def _translation(version: int, source: str, source_ports: range) -> bytes:
+    first, last = source_ports[0], source_ports[-1]
     ports = _immediate(_FIRST_PORT_REGISTER, first.to_bytes(2)) + _immediate(_LAST_PORT_REGISTER, last.to_bytes(2))
     if not source:
         masq = number(_MASQ_REG_PROTO_MIN, _FIRST_PORT_REGISTER) + number(_MASQ_REG_PROTO_MAX, _LAST_PORT_REGISTER)

@@ -15,7 +15,7 @@ MAP_ADDRESSES, RANDOM_PORTS = 0x1, 0x10
 If the source port were preserved, a client on the master would keep its address and port. On a backup that is also its server,
 the synchronised IPVS entry would then match the replies, and translate them a second time.
 """
-SOURCE_PORTS: Final = (1024, 65535)
+SOURCE_PORTS: Final = range(1024, 65536)
 """Without a range, the kernel maps a privileged port only to a few hundred others, which limits syslog and NTP clients."""
 PORTS_SPECIFIED: Final = 0x2
 """NF_NAT_RANGE_PROTO_SPECIFIED."""

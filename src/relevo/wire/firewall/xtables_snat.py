@@ -49,14 +49,14 @@ def read_rules(table: Table, name: str) -> list[SnatRule] | None:
     return [parse_rule(entry.comment.removeprefix(f"{name}: "), _source_of(entry)) for entry in entries[1:]]
 
 
-def with_rules(table: Table, name: str, rules: Sequence[SnatRule] | None) -> Table:
+def with_rules(table: Table, name: str, rules: Sequence[SnatRule] | None, source_ports: range) -> Table:
     """Return the table with these rules instead of the previous ones of this name. ``None`` leaves no entry."""
     entries = []
     if rules is not None:
         never = Extension("conntrack", 3, bytes(ConntrackMatch(match_flags=_MATCH_STATE, state_mask=_STATE_INVALID)))
         matches = [never, _comment(name, TRACKING_COMMENT)]
         entries.append(Entry(xtables.HEADERS[table.version](), matches, xtables.standard_target(xtables.ACCEPT)))
-        entries += (entry for rule in rules for entry in _entries(table.version, name, rule))
+        entries += (entry for rule in rules for entry in _entries(table.version, name, rule, source_ports))
     return table.edited(POSTROUTING, entries, deleted={offset for offset, _ in _own_entries(table, name)})
 
 
@@ -66,7 +66,7 @@ def _own_entries(table: Table, name: str) -> Iterator[tuple[int, Entry]]:
             yield offset, entry
 
 
-def _entries(version: int, name: str, rule: SnatRule) -> Iterator[Entry]:
+def _entries(version: int, name: str, rule: SnatRule, source_ports: range) -> Iterator[Entry]:
     header = xtables.HEADERS[version]()
     header.proto = rule.protocol
     if version == 6:
@@ -82,9 +82,12 @@ def _entries(version: int, name: str, rule: SnatRule) -> Iterator[Entry]:
     if rule.every > 1:
         matches.append(Extension("statistic", 0, _STATISTIC.pack(_MODE_NTH, rule.every - 1)))
     matches.append(_comment(name, rule.comment))
+    with_random_port = _target(version, rule.source, source_ports, is_random=True)
     if rule.is_udp:
-        yield Entry(header, [_FROM_THIS_HOST, *matches], _target(version, rule.source, is_random=True))
-    yield Entry(header, matches, _target(version, rule.source, is_random=not rule.is_udp))
+        yield Entry(header, [_FROM_THIS_HOST, *matches], with_random_port)
+        yield Entry(header, matches, _target(version, rule.source, SOURCE_PORTS, is_random=False))
+    else:
+        yield Entry(header, matches, with_random_port)
 
 
 def _service_match(rule: SnatRule) -> Extension:
@@ -105,14 +108,14 @@ def _comment(name: str, text: str) -> Extension:
     return Extension("comment", 0, f"{name}: {text}".encode().ljust(_COMMENT_SIZE, b"\0"))
 
 
-def _target(version: int, source: str, *, is_random: bool) -> Extension:
+def _target(version: int, source: str, source_ports: range, *, is_random: bool) -> Extension:
     flags, address = PORTS_SPECIFIED, b""
     if is_random:
         flags |= RANDOM_PORTS
     if source:
         flags |= MAP_ADDRESSES
         address = ip_address(source).packed
-    name, ports = "SNAT" if source else "MASQUERADE", struct.pack("!HH", *SOURCE_PORTS)
+    name, ports = "SNAT" if source else "MASQUERADE", struct.pack("!HH", source_ports[0], source_ports[-1])
     if version == 4:  # older releases of iptables cannot print a later revision
         return Extension(name, 0, _IPV4_RANGES.pack(1, flags, address, address, ports))
     return Extension(name, 1 if source else 0, _RANGE.pack(flags, address, address, ports))

@@ -101,6 +101,14 @@ def test_legacy_rules_come_first_and_keep_the_other_rules_jumps_and_counters(ver
 
 
 @pytest.mark.usefixtures("without_nftables")
+def test_remote_udp_client_keeps_any_port_in_legacy_iptables_if_the_random_ports_are_limited():
+    with contextlib.closing(SnatRules("ours", 4)) as firewall:
+        firewall.replace(rules_of(4), source_ports=range(1024, 32768))
+    ports = re.findall(r"[ :](1024-\d+.*)", shell("iptables-legacy -w -t nat -S POSTROUTING"))
+    assert ports == ["1024-32767 --random-fully"] * 2 + ["1024-65535", "1024-32767 --random-fully"]
+
+
+@pytest.mark.usefixtures("without_nftables")
 def test_legacy_module_is_loaded_only_if_needed_and_the_lock_has_a_time_limit(monkeypatch):
     loaded = []
     monkeypatch.setattr(snat_rules.running_kernel, "load_module", loaded.append)

@@ -15,7 +15,17 @@ from relevo.host.network import conntrack, original_settings
 from relevo.host.network.snat_rules import SnatRules
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl
 from relevo.model.ended_connections import EndedConnection
-from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, ServerEntry, ServiceEntry
+from relevo.model.service_table import (
+    AddServer,
+    AddService,
+    DeleteServer,
+    DeleteService,
+    EditServer,
+    ServerEntry,
+    ServiceEntry,
+    SyncRole,
+    SyncTask,
+)
 from relevo.planes.ipvs.ending.end_connections import Target, TranslatedSources
 from relevo.planes.ipvs.nat import fullnat, local_clients
 from relevo.planes.ipvs.nat.fullnat import MAX_SOURCES, matching, rules_for
@@ -60,6 +70,10 @@ class Node(BlockingPlane):
 
     def set_master(self, is_master, vip=VIP):
         self._run(lambda: self.plane.set_local(frozenset([vip] * is_master), frozenset([vip])))
+        self.observe()
+
+    def set_sync(self, task):
+        assert self._run(lambda: self.plane.synchronise(task, print)) == ""
         self.observe()
 
     def stop(self):
@@ -353,3 +367,15 @@ def test_udp_flows_follow_the_timeout_of_ipvs(node):
         node._run(lambda seconds=seconds: node.plane.set_timeouts(PlaneTimeouts(udp_s=seconds)))
         assert node.events() == []
         assert re.findall(r'ct timeout set "(\w+)"', shell("nft list ruleset")) == [f"udp_{seconds}"]
+
+
+@pytest.mark.parametrize(
+    ("ephemeral", "expected"), [("32768 60999", "1024-32767"), ("1024 30000", "30001-65535"), ("10000 65000", "1024-65535")]
+)
+def test_source_ports_avoid_the_ephemeral_ones_only_with_connection_sync(node, ephemeral, expected):
+    Path("/proc/sys/net/ipv4/ip_local_port_range").write_text(ephemeral)
+    node.serve(FULLNAT)
+    node.set_sync(SyncTask(roles=frozenset({SyncRole.MASTER}), interface="lo", sync_id=51))
+    assert f"masquerade to :{expected} " in shell("nft list ruleset")
+    node.set_sync(None)
+    assert "masquerade to :1024-65535 " in shell("nft list ruleset")

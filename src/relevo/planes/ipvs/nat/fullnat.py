@@ -22,16 +22,19 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.service_table import ServerEntry
 from relevo.planes import port_set
+from relevo.planes.ephemeral_ports import ephemeral_range
 from relevo.planes.interface import PlaneEvent
 from relevo.planes.ipvs.convert import PROTOCOLS
 from relevo.planes.ipvs.kernel import read_sysctl
 from relevo.planes.ipvs.sysctls import IpvsSysctls, Purpose
-from relevo.wire.firewall.snat_rule import SnatRule
+from relevo.wire.firewall.snat_rule import SOURCE_PORTS, SnatRule
 
 RETRY_S: Final = 4.0
 """The pause after the kernel has rejected rules. Each attempt may run modprobe, and every snapshot would cause one."""
 KUBERNETES_INTERFACES: Final = frozenset(("kube-ipvs0", "kube-dummy-if"))
 """kube-proxy and kube-router need the sysctl too, and set it only at their start."""
+MIN_SOURCE_PORTS: Final = 16384
+"""With fewer source ports, their exhaustion would be a greater risk than a collision with an ephemeral port."""
 _RECORDED: Final = "FULLNAT rules"
 """This entry of the record exists while rules may exist. They can remain for a restart, but the sysctl does not."""
 
@@ -48,8 +51,9 @@ class SourceNat:
         self._record = OriginalSettings()
         self._report = report
         self._installed: dict[int, Sequence[SnatRule]] = {}
-        self._installed_timeouts: dict[int, int] = {}
+        self._installed_settings: dict[int, tuple[int, range]] = {}  # the UDP timeout and the source ports
         self.udp_timeout_s = int(KERNEL_TIMEOUTS.udp_s)
+        self.source_ports = SOURCE_PORTS
         self._uses_sysctl = False
         self._error = ""
         self._retry_at = -math.inf
@@ -119,12 +123,13 @@ class SourceNat:
                 del self._installed[version]
             return
         timeout_s = self.udp_timeout_s if any(rule.is_udp for rule in rules) else 0
-        if rules != self._installed.get(version) or timeout_s != self._installed_timeouts.get(version, 0):
-            firewall.replace(rules, timeout_s)
+        settings = timeout_s, self.source_ports
+        if rules != self._installed.get(version) or settings != self._installed_settings.get(version, (0, SOURCE_PORTS)):
+            firewall.replace(rules, *settings)
             self._installed[version] = rules
-            self._installed_timeouts[version] = timeout_s
+            self._installed_settings[version] = settings
         elif verify and firewall.read() != rules:
-            firewall.replace(rules, timeout_s)
+            firewall.replace(rules, *settings)
             self._had_gap = True
             self._report(PlaneEvent("ipvs: another program changed the firewall rules for FULLNAT: restored them", restored=True))
 
@@ -136,6 +141,20 @@ class SourceNat:
             self._sysctls.require(Purpose.SOURCE_NAT, is_required=False)
         else:
             self._sysctls.abandon(Purpose.SOURCE_NAT)
+
+
+def source_ports(*, has_sync: bool) -> range:
+    """With connection sync, avoid the ephemeral ports.
+
+    A peer receives the entries of this node's own clients, which have the same address as its source NAT. If that peer is also a
+    real server, IPVS there applies such an entry to the replies of any other connection from that port, and so breaks it.
+    """
+    if not has_sync:
+        return SOURCE_PORTS
+    ephemeral = ephemeral_range()
+    below, above = range(SOURCE_PORTS.start, ephemeral.start), range(ephemeral.stop, SOURCE_PORTS.stop)
+    others = max(below, above, key=len)
+    return others if len(others) >= MIN_SOURCE_PORTS else SOURCE_PORTS
 
 
 def _tracks_connections() -> bool:

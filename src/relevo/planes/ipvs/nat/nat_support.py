@@ -110,6 +110,8 @@ class NatSupport(OptionalPart):
         self._rules = self._wanted_rules()
         if any(rule.is_udp for rules in self._rules.values() for rule in rules):
             self._source_nat.udp_timeout_s = kernel.timeouts().udp_s
+        if self._rules:
+            self._source_nat.source_ports = fullnat.source_ports(has_sync=self._context.has_sync)
         has_routes = Extension.LOCAL_CLIENT_ROUTES in self._context.extensions
         self._routed = {
             key: dict(servers) for key, servers in self._table.items() if has_routes and key in self._context.configured
