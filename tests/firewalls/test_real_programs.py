@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import itertools
+from types import SimpleNamespace
 
 import pytest
 
-from relevo.cli.setup import check_firewall
+from relevo.cli.setup import check_firewall, command
 from relevo.cli.setup.parameters import Parameters
 from relevo.config import compile_text
+from relevo.daemon.config.check_host import HostChecks
+from relevo.model.subnet_interface import HostAddress
 from relevo.planes.firewall_conflicts import Effect, find_conflicts
 from relevo.planes.firewall_review import review_services
 from relevo.wire.firewall.evaluate import Outcome
@@ -113,6 +116,18 @@ def test_dropped_fin_is_named_only_on_request_and_its_hint_corrects_it(host, nod
     assert review_services(configuration, "ipvs")[0].outcome is Outcome.DROPPED
     host.shell(conflict.hint.partition("with the rule ")[2])
     assert_passes(configuration)
+
+
+@pytest.mark.parametrize(("plane", "count"), [("ipvs", 1), ("ebpf", 0)])
+def test_check_and_init_report_a_dropped_fin_only_on_ipvs(node, monkeypatch, plane, count):
+    checks = HostChecks(configured("DR"), ())
+    checks.plane = plane
+    checks._check_firewall()
+    monkeypatch.setattr(command, "_snapshot", lambda: SimpleNamespace(balancer=SimpleNamespace(plane=plane)))
+    parameters = Parameters("10.1.0.9", 24, 9, ("10.1.0.1",), None, ("10.1.0.11",), 80)
+    notes = command._check_tracking(parameters, HostAddress(interface="eth0", address="10.1.0.1", prefix_length=24))
+    assert ["FIN and RST" in each.message for each in checks.mistakes] == [True] * count
+    assert ["--notrack" in each.advice[0] for each in notes] == [True] * count
 
 
 def test_init_finds_only_a_port_that_the_guide_has_not_opened(node):
