@@ -76,6 +76,11 @@ def test_only_open_tcp_connections_of_the_server_are_returned(kernel, forwarding
     assert (ended.source, ended.destination, ended.server) == (CLIENT, destination, A.address)
 
 
+@pytest.mark.parametrize(("forwarding", "count"), [(Forwarding.NAT, 0), (Forwarding.DR, 1), (Forwarding.TUN, 1)])
+def test_entry_that_a_filtered_reset_may_have_closed_is_returned_too(kernel, forwarding, count):
+    assert len(kernel.end(connection(A, state="CLOSE"), connection(B, state="CLOSE"), forwarding=forwarding)) == count
+
+
 def test_entries_stay_while_another_removed_server_has_an_open_connection(kernel):
     assert not kernel.deletes(connection(B))
     assert kernel.deletes(connection(B, state="CLOSE"))

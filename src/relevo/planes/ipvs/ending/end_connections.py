@@ -46,12 +46,26 @@ class Target(NamedTuple):
     server: Endpoint
 
 
-def clients_by_target(connections: Iterable[Connection]) -> dict[Target, list[Endpoint]]:
-    """Return the clients of the open connections."""
-    clients: dict[Target, list[Endpoint]] = {}
+class Clients(NamedTuple):
+    open: dict[Target, list[Endpoint]]
+    after_reset: dict[Target, list[Endpoint]]
+    """Those of entries in the state CLOSE. With DR and TUN, such a connection may still be open.
+
+    With ``backup_only``, a new master ignores its entries until its backup daemon has stopped, so the host responds with resets.
+    The reset filter drops them, but IPVS may have seen them by then, and no later packet reopens the entry.
+    """
+
+
+def clients_by_target(connections: Iterable[Connection]) -> Clients:
+    clients = Clients({}, {})
     for each in connections:
-        if not each.template and each.state not in STATES_WITHOUT_CONNECTION:
-            clients.setdefault(Target(each.protocol, each.virtual, each.server), []).append(each.client)
+        if each.template:
+            continue
+        target = Target(each.protocol, each.virtual, each.server)
+        if each.state not in STATES_WITHOUT_CONNECTION:
+            clients.open.setdefault(target, []).append(each.client)
+        elif each.state == "CLOSE":
+            clients.after_reset.setdefault(target, []).append(each.client)
     return clients
 
 

@@ -35,7 +35,7 @@ from functools import partial
 from typing import Final
 
 from relevo.host.background_tasks import in_daemon_thread
-from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model import Forwarding, Protocol, ServiceKey
 from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.ended_connections import EndedConnection, EndedServers
 from relevo.model.extensions import Extension
@@ -52,7 +52,7 @@ from relevo.model.service_table import (
 from relevo.planes.interface import PlaneEvent
 from relevo.planes.ipvs import listing
 from relevo.planes.ipvs.ending import end_connections
-from relevo.planes.ipvs.ending.end_connections import Target, TranslatedSources
+from relevo.planes.ipvs.ending.end_connections import Clients, TranslatedSources
 from relevo.planes.ipvs.ending.expire_entries import ClosedEntries
 from relevo.planes.ipvs.kernel import KernelIpvs
 from relevo.planes.ipvs.optional_part import Change, Context, OptionalPart
@@ -287,7 +287,7 @@ class RemovedEntries(OptionalPart):
             self._is_reading_sources = False
             clients = await listing.read(lambda pages: end_connections.clients_by_target(listing.connections_of(pages)))
             connections = await self._table.with_kernel(partial(self._end, clients))
-            return await in_daemon_thread(lambda: sources.complete(connections, clients))
+            return await in_daemon_thread(lambda: sources.complete(connections, clients.open))
         finally:
             await self._table.with_kernel(self._leave_listing)
 
@@ -297,12 +297,15 @@ class RemovedEntries(OptionalPart):
         self._update_sysctl()
         return self._servers.entries(State.IN_LISTING)
 
-    def _end(self, clients: Mapping[Target, Sequence[Endpoint]], kernel: KernelIpvs) -> list[EndedConnection]:
+    def _end(self, clients: Clients, kernel: KernelIpvs) -> list[EndedConnection]:
         """Return the connections of the listed servers, and delete their entries if that ends no other connection."""
         servers = self._servers
-        selection = end_connections.select_targets(
-            clients, self._table.read(kernel), servers.entries(State.IN_LISTING), servers.servers(State.LISTED)
-        )
+        table, ended, ended_earlier = self._table.read(kernel), servers.entries(State.IN_LISTING), servers.servers(State.LISTED)
+        selection = end_connections.select_targets(clients.open, table, ended, ended_earlier)
+        selected = [(target, entry, clients.open[target]) for target, entry in selection.targets.items()]
+        for target, entry in end_connections.select_targets(clients.after_reset, table, ended, ended_earlier).targets.items():
+            if entry.forwarding in (Forwarding.DR, Forwarding.TUN):
+                selected.append((target, entry, clients.after_reset[target]))
         servers.listing(Symbol.LISTING_FINISHED)
         may_delete = self._sysctls.always_deletes_entries or not selection.affects_others
         is_deleted = False
@@ -310,8 +313,8 @@ class RemovedEntries(OptionalPart):
             is_deleted = end_connections.delete_entries(kernel, self._sysctls)
         return [
             end_connections.ended_connection(client, target, entry, is_deleted=is_deleted)
-            for target, entry in selection.targets.items()
-            for client in clients[target]
+            for target, entry, its_clients in selected
+            for client in its_clients
         ]
 
     def _leave_listing(self, _: KernelIpvs) -> None:

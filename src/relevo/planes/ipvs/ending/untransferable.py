@@ -31,7 +31,7 @@ async def untransferable_connections(
     marks = [key for key in services if key.mark]
     sources = await in_daemon_thread(lambda: TranslatedSources(servers))
     own_addresses = await in_daemon_thread(local_addresses)
-    listed = await listing.read(lambda pages: clients_by_target(listing.connections_of(pages)))
+    listed = await listing.read(lambda pages: clients_by_target(listing.connections_of(pages)).open)
     connections = []
     for target, clients in listed.items():
         owners = servers.keys() & set(possible_owners(target, services, marks))
