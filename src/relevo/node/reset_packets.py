@@ -20,12 +20,14 @@ Invariants:
 - A reset has the addresses and ports of an ended connection, and goes to its client or its former server. A forged segment can
   therefore affect no other connection.
 - A client may reuse its port for a connection to another server. It is reset from here only while the data plane drops its
-  segments or has no entry for it, and never after a SYN. A probe does not harm an established connection.
+  segments or has no entry for it, and never after a SYN. The capture may lose that SYN, so a missing entry applies only to
+  segments with the same acknowledgement number. A probe does not harm an established connection.
 - The work for a connection ends after ``ATTEMPTS`` probes, whether or not its ends respond.
 """
 
 from __future__ import annotations
 
+import enum
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
@@ -55,6 +57,15 @@ class Send(NamedTuple):
     to_server: bool
 
 
+class _Lookup(enum.Enum):
+    """The search for a client's entry in the data plane."""
+
+    NOT_NEEDED = enum.auto()
+    QUEUED = enum.auto()
+    BEGUN = enum.auto()
+    NO_ENTRY = enum.auto()
+
+
 class _Progress(msgspec.Struct):
     connection: EndedConnection
     is_server_open: bool
@@ -65,9 +76,9 @@ class _Progress(msgspec.Struct):
     """The sequence number with which a NAT or FULLNAT server was reset."""
     unanswered: Segment | None = None
     """The client's last segment, unless this node has responded with a reset."""
-    is_looked_up: bool = False
-    """Whether ``take_unanswered`` has returned the connection, or will return it."""
-    has_no_entry: bool = False
+    lookup: _Lookup = _Lookup.NOT_NEEDED
+    client_expects: int | None = None
+    """The acknowledgement number of the client's last segment."""
 
     @property
     def is_direct(self) -> bool:
@@ -89,7 +100,7 @@ class ConnectionResets:
         self._new: list[_Progress] = []  # the newest is taken first, so that a large backlog does not delay a later switchover
         self._probed: deque[_Progress] = deque()  # ordered by ``due``
         self._next_burst_at = 0.0
-        self._unanswered: list[EndedConnection] = []
+        self._unanswered: list[_Progress] = []
 
     def add(self, connection: EndedConnection, *, is_server_open: bool = True) -> Collection[Direction]:
         """Begin to reset a connection. Return the directions whose segments ``receive`` needs."""
@@ -127,9 +138,9 @@ class ConnectionResets:
     def _attempt(self, progress: _Progress, now: float) -> list[Send]:
         connection = progress.connection
         with_syn = progress.attempts % 2 == 0
-        if progress.is_client_open and progress.unanswered is not None and not progress.is_looked_up:
-            progress.is_looked_up = True
-            self._unanswered.append(connection)
+        if progress.is_client_open and progress.unanswered is not None and progress.lookup is _Lookup.NOT_NEEDED:
+            progress.lookup = _Lookup.QUEUED
+            self._unanswered.append(progress)
         sends = []
         if progress.is_client_open:
             sends.append(self._client_probe(connection, with_syn=with_syn))
@@ -163,13 +174,15 @@ class ConnectionResets:
             del self._by_server[connection.destination, connection.source]
 
     def take_unanswered(self) -> list[EndedConnection]:
-        """Return the connections whose clients have responded, and have got no reset from this node. Each is returned once.
+        """Return the connections whose clients have responded, and have got no reset from this node.
 
         Either the firewall blocks the host's reset, or the client's port has a new connection. Only the data plane's table shows
         which, so the caller must read it after this call, and pass it to ``apply_entries``.
         """
         unanswered, self._unanswered = self._unanswered, []
-        return unanswered
+        for progress in unanswered:
+            progress.lookup = _Lookup.BEGUN
+        return [progress.connection for progress in unanswered]
 
     def apply_entries(self, unanswered: Iterable[EndedConnection], servers: Mapping[Direction, str]) -> list[Send]:
         """Reset the clients that have no entry. ``servers`` has the server address of each entry, by the client's direction."""
@@ -179,8 +192,10 @@ class ConnectionResets:
             progress = self._by_client.get(direction)
             if progress is None or progress.connection is not connection or not progress.is_client_open:
                 continue
+            if progress.lookup is not _Lookup.BEGUN:  # the table may be older than the client's connection
+                continue
             if direction not in servers:
-                progress.has_no_entry = True
+                progress.lookup = _Lookup.NO_ENTRY
                 if progress.unanswered is not None:
                     sends.append(_reset_client(connection, progress.unanswered))
             elif servers[direction] != connection.server:
@@ -232,8 +247,11 @@ class ConnectionResets:
             return [_to_server(connection, RST, segment.sequence)]
         if not progress.is_client_open:
             return []
+        if segment.acknowledged != progress.client_expects and progress.lookup is not _Lookup.QUEUED:
+            progress.lookup = _Lookup.NOT_NEEDED  # this may be a new connection, which needs its own lookup
+        progress.client_expects = segment.acknowledged
         sends = []
-        if connection.drops_client or progress.has_no_entry:
+        if connection.drops_client or progress.lookup is _Lookup.NO_ENTRY:
             sends.append(_reset_client(connection, segment))
         else:
             progress.unanswered = segment

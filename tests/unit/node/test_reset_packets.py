@@ -113,6 +113,23 @@ def test_client_that_reuses_its_port_during_the_listing_is_not_reset():
     assert resets.apply_entries(unanswered, {}) == []
 
 
+@pytest.mark.parametrize("is_listed", [False, True], ids=["during the listing", "after it"])
+def test_new_connection_whose_syn_was_not_captured_gets_its_own_lookup(is_listed):
+    resets = probed(FULLNAT)
+    responses(resets, CLIENT, VIP, ACK, 1, 2)
+    resets.expire(ATTEMPT_S)
+    unanswered = resets.take_unanswered()
+    if is_listed:
+        assert resets.apply_entries(unanswered, {})
+    assert responses(resets, CLIENT, VIP, ACK, 101, 200) == []
+    resets.expire(2 * ATTEMPT_S)
+    if not is_listed:
+        assert resets.apply_entries(unanswered, {}) == []
+    assert [send.segment for send in resets.apply_entries(resets.take_unanswered(), {})] == [
+        Segment(VIP, CLIENT, RST | ACK, 200, 101)
+    ]
+
+
 def test_client_whose_segments_are_dropped_is_reset_until_it_reuses_its_port():
     resets = probed(replace(FULLNAT, drops_client=True))
     assert responses(resets, CLIENT, VIP, ACK, 1, 2) == [Segment(VIP, CLIENT, RST | ACK, 2, 1)]
