@@ -28,6 +28,7 @@ def start_nodes(site, command_of, environment):
     """Start the guide's instance. ``command_of`` returns a node's command, with ``{}`` in place of the action."""
     for node, peer in (site.nodes, reversed(site.nodes)):
         instance = documented("address_provider").replace("192.0.2.2", peer.address)
+        instance = instance.replace("unicast_src_ip 192.0.2.1", f"unicast_src_ip {node.address}")
         instance = re.sub(r'"\S+ (attach|check) .*"', lambda found, node=node: f'"{command_of(node).format(found[1])}"', instance)
         instance = instance.replace("nopreempt", f"nopreempt\npriority {100 + number_of(node)}")
         instance = instance.replace("address_provider {", "address_provider {\ninterval 2\ntimeout 10")
