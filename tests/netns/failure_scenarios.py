@@ -350,8 +350,7 @@ SCENARIOS: dict[str, Scenario] = {
         lambda testbed: testbed.with_config_lines(instance="virtual_routes {\n10.9.0.0/16 via 10.1.1.1 dev eth0 no_track\n}"),
         Kind.KERNEL_REJECTED,
     ),
-    # This Prometheus scrapes only the first director, so it sees no master.
-    "interface missing": Scenario(interface_missing, Kind.INSTANCE_FAULT, "RelevoNoMaster"),
+    "interface missing": Scenario(interface_missing, Kind.INSTANCE_FAULT, "RelevoInstanceFault"),
     "flapping": Scenario(flapping, Kind.FLAPPING),
     "source unusable": Scenario(
         lambda testbed: testbed.with_services(
