@@ -3,6 +3,7 @@
 import contextlib
 import os
 import signal
+import socket
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -78,6 +79,8 @@ def test_removed_pins_are_restored_and_the_peer_takes_over_only_if_that_fails(st
     (connection,) = client_of(cluster).open_connections(WEB, 1)
     with connection:
         for _ in range(ROUNDS):
+            # This sends a delayed ACK now. While the program is detached, the host would respond to it with a reset.
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
             remove_pins(pins)
             wait_until(lambda: set(pins.rglob("*")) == pinned and is_served(cluster), LIMIT_S, "clients are served again")
             assert still_alive(connection, WEB)
