@@ -21,7 +21,7 @@ VIP: Final = "192.0.2.80"
 LIMIT_S: Final = 60.0
 HAPROXY: Final = """
 global
-  maxconn 4000
+  maxconn 4500
   nbthread 1
   stats socket {directory}/haproxy.sock level admin expose-fd listeners
 defaults

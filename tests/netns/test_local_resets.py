@@ -9,6 +9,7 @@ import socket
 
 import pytest
 
+from relevo.node.local_connections.connection_table import MAX_MEASUREMENTS
 from tests.conftest import program
 from tests.netns.local_service_rig import LIMIT_S, STRICT_FIREWALL, VIP, Site, WaitingClients
 from tests.scale import sized
@@ -57,6 +58,14 @@ def await_shared(backup, count):
     wait_until(lambda: backup.snapshot().shared_connections.get(VIP, 0) >= count, LIMIT_S, backup.log)
 
 
+def await_sequence_numbers(site, backup, *, on_vip, total):
+    """Each listing measures a limited number of connections. A backup that has a further connection has had a further listing."""
+    for listing in range(total // MAX_MEASUREMENTS + 1):
+        site.enter_context(site.client.socket()).connect((VIP, 80))
+        expected = on_vip + listing + 1  # the count is higher while records are being replaced
+        wait_until(lambda expected=expected: backup.snapshot().shared_connections[VIP] == expected, LIMIT_S, backup.log)
+
+
 def await_log(node, text):
     wait_until(lambda: text in node.log(), LIMIT_S, node.log)
 
@@ -100,6 +109,7 @@ def test_ipv6_clients_and_those_on_the_new_master_reconnect_after_a_crash(site):
     wait_until(
         lambda: min(second.snapshot().shared_connections.get(vip, 0) for vip in (VIP, VIP6)) >= 2 * COUNT, LIMIT_S, second.log
     )
+    await_sequence_numbers(site, second, on_vip=2 * COUNT, total=4 * COUNT)
     site.crash(first)
     for clients in groups:
         clients.await_node(second)
