@@ -12,7 +12,7 @@ status() { "$RELEVO" status --run-dir "$D/A.run" "$@"; }
 removed() { grep -qF "Removing service [10.71.0.1$1]" "$D/A.log"; }
 logged() { grep -qF "$1" "$D/A.log"; }
 conf ""; start A; within 20 "the first checks pass" 'sleep 1; [ "$(status | grep -c "TCP_CHECK ok")" = 4 ]'
-ip netns exec "${P}C" "$PY" "$HERE/clients.py" & PIDS="$PIDS $!"; disown $!
+ip netns exec "${P}C" "$PY" "$HERE/clients.py" & clients=$!; PIDS="$PIDS $!"; disown $!
 
 if [ "$PLANE" != ipvs ]; then
   n sw ip link set "${P}Aeth0s" nomaster
@@ -28,7 +28,9 @@ n S2 ip addr flush dev eth0; within 20 "the silent server is removed" 'removed 2
 if [ "$PLANE" != proxy ]; then # the proxy's servers need no route to the clients
   n S3 ip route replace default via 10.71.0.99
   within 40 "a wrong return route is a problem" 'grep -q "10.71.0.13:80 passes its health checks.*return route" "$D/A.log"'
-  [ "$PLANE" = ipvs ] || ok "status shows its half-open connections apart" 'status | grep -E "10.71.0.13:80 +UP +1 +0 +[1-9]"'
+  kill -STOP $clients # the two counts are read one after the other, so a SYN in between would count as active
+  [ "$PLANE" = ipvs ] || within 5 "status shows its half-open connections apart" 'status | grep -E "10.71.0.13:80 +UP +1 +0 +[1-9]"'
+  kill -CONT $clients
   n S3 ip route replace default via 10.71.0.1
   within 20 "the problem is cleared" 'logged "Problem cleared: 10.71.0.13:80"'
 fi
