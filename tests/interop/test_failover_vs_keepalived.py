@@ -108,6 +108,24 @@ def test_takeover_that_is_300_ms_late_matches_no_simulation(crash_at, monkeypatc
     assert compare(3.87).differences
 
 
+@pytest.mark.parametrize(("delay_span", "gap_s"), [((3.1, 3.6), 0.35), ((2.7, 3.1), 0.25), ((2.7, 3.6), 0.3)])
+def test_predicted_gap_includes_the_delay_of_the_replies_before_and_after_it(delay_span, gap_s) -> None:
+    cluster = random_cluster(FAST_PAIR)
+    pause, delay = Event(0.0, Fault.PAUSE, "lb1"), Event(0.0, Fault.DELAY, "lb1", subject="eth0", amount=0.05)
+    edges = [Edge(Event(0.0, Fault.CRASH, node), False, at, at) for node, at in (("lb2", 0.0), ("lb1", 0.05))]
+    for event, (begins_at, ends_at) in ((pause, (3.0, 3.3)), (delay, delay_span)):
+        edges += [Edge(event, True, begins_at, begins_at), Edge(event, False, ends_at, ends_at)]
+    record = Record(sorted(edges, key=lambda edge: edge.earliest), ends_at=4.0)
+    for vip in (router.address for router in cluster.routers):
+        record.holds["lb1", vip] = [1.77]
+        record.replies[vip] = [at / 100 for at in range(177, 400) if not 300 < at < 330]
+    for name in ("G", "VI_1", "VI_2"):
+        record.scripts |= {("lb1", name): [(0, "BACKUP"), (0, "MASTER")], ("lb2", name): [(0, "BACKUP")]}
+    result = compare_run(cluster, record, is_keepalived=False)
+    assert result.differences == []
+    assert [simulated_s for simulated_s, _ in result.gaps] == pytest.approx([gap_s, 0.3])  # the second VIP is on eth1
+
+
 @pytest.mark.full
 def test_run_with_two_races_matches_a_simulation(record_property) -> None:
     """A run of keepalived with equal priorities: both nodes win the first election, and only lb2 wins the last one."""

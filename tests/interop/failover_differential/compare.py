@@ -73,6 +73,7 @@ class _Simulation:
         self._lines: list[tuple[float, str]] = []
         self._served: dict[str, list[float]] = {router.address: [] for router in cluster.routers}
         self._reached: dict[str, list[float]] = {router.address: [] for router in cluster.routers}
+        self._reply_delays_s: dict[tuple[str, float], float] = {}  # by VIP and time
         simulation, rng = self._scenario.simulation, Random(number)
         for name, host in self._scenario.hosts.items():
             host.listener = partial(self._record_effect, name)
@@ -119,7 +120,10 @@ class _Simulation:
         stage, address, now = self._scenario, router.address, self._scenario.simulation.now
         holders = [node for node, host in stage.hosts.items() if any(a.set.address == address for a in host.kernel.addresses)]
         reached = [node for node in holders if stage.hosts[node].has(address) and stage.reaches_clients(node, router)]
-        cache, before = stage.simulation.segment(router.segment).arp_cache, self._reached[address]
+        segment = stage.simulation.segment(router.segment)
+        cache, before = segment.arp_cache, self._reached[address]
+        replying_node = reached[0] if reached else cache.get(address, "")  # during a gap, the node that replied last
+        self._reply_delays_s[address, now] = segment.delays_s.get(replying_node, 0.0)
         if reached and address in cache and len(before) % 2 == 0 and before and now - before[-1] > RESOLUTION_S:
             # The client's entry may have failed meanwhile. Without an announcement, only its next request restores it.
             stage.simulation.at(now + RESOLUTION_RETRY_S, partial(cache.setdefault, address, cache.pop(address)))
@@ -168,7 +172,13 @@ class _Simulation:
             if (unserved_s := _overlap_s(silence, served, ends_at)) > TOLERANCE_S:
                 result.differences.append(Difference(begins, f"{address} does not reply for {unserved_s:.2f} s"))
             if self._predicts_gaps:
-                result.gaps += [(gap[1] - gap[0], ends - begins) for gap in gaps if abs(gap[0] - begins) < TOLERANCE_S]
+                matching = [gap for gap in gaps if abs(gap[0] - begins) < TOLERANCE_S]
+                result.gaps += [(self._duration_for_client_s(address, gap), ends - begins) for gap in matching]
+
+    def _duration_for_client_s(self, address: str, gap: Span) -> float:
+        """Return the time between the replies before and after a gap. An injected delay can apply to only one of them."""
+        last_reply_at, next_reply_at = (at + self._reply_delays_s.get((address, at), 0.0) for at in gap)
+        return next_reply_at - last_reply_at
 
 
 def _is_between(gap: Span, served: list[float]) -> bool:
