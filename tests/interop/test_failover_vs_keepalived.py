@@ -31,6 +31,8 @@ pytestmark = [
 PARTS = 3
 FAST_PAIR, VIP = 11, "2001:db8:1::100"
 """The seed of two nodes with a sync group and unicast adverts every 0.5 s, and its first VIP."""
+LOWEST_PRIORITY_PAIR = 922830613
+"""The seed of two nodes with a sync group and priority 1, whose skew time is almost one advert interval."""
 AFTER_ANNOUNCEMENTS = Event(-5.0, Fault.DUPLICATES, "lb1", subject="eth0")
 """A fault without effect, which delays the others until the first master has repeated its announcements."""
 EXAMPLES = {
@@ -124,6 +126,24 @@ def test_predicted_gap_includes_the_delay_of_the_replies_before_and_after_it(del
     result = compare_run(cluster, record, is_keepalived=False)
     assert result.differences == []
     assert [simulated_s for simulated_s, _ in result.gaps] == pytest.approx([gap_s, 0.3])  # the second VIP is on eth1
+
+
+@pytest.mark.parametrize("outage_s", [0.0, 2.83], ids=["new master last", "old master last"])
+def test_either_of_two_simultaneous_announcements_of_keepalived_may_be_the_last(outage_s, monkeypatch) -> None:
+    """lb1 takes over 4 ms before lb2 repeats its announcement. If the client follows lb2, it loses the VIP when lb2 stops."""
+    monkeypatch.setattr("tests.interop.failover_differential.compare.SIMULATIONS", 12)
+    cluster = random_cluster(LOWEST_PRIORITY_PAIR)
+    block, stop = Event(0.0, Fault.FILTER, "lb2", subject="eth0"), Event(0.0, Fault.STOP, "lb2")
+    edges = [Edge(Event(0.0, Fault.CRASH, node), False, at, at + 0.01) for node, at in (("lb2", 0.01), ("lb1", 0.023))]
+    edges += [Edge(block, True, 4.155, 4.16), Edge(block, False, 10.156, 10.16), Edge(stop, True, 10.192, 10.193)]
+    record = Record(edges, ends_at=14.0)
+    for vip in (router.address for router in cluster.routers):
+        record.holds |= {("lb1", vip): [8.03], ("lb2", vip): [3.033, 10.205]}
+        record.replies[vip] = [at / 100 for at in range(304, 1400) if not 10.2 < at / 100 < 10.2 + outage_s]
+    for name in ("G", "VI_1", "VI_2"):
+        record.scripts["lb1", name] = [(0, state) for state in ("BACKUP", "MASTER")]
+        record.scripts["lb2", name] = [(0, state) for state in ("BACKUP", "MASTER", "STOP")]
+    assert compare_run(cluster, record, is_keepalived=True).differences == []
 
 
 @pytest.mark.full

@@ -107,10 +107,15 @@ class ClusterWithDifferences(SimulatedCluster):
             announce(host, segment, address)
 
     def _announce(self, announce: Callable[[Host, str, str], None], host: Host, segment: str, address: str) -> None:
-        """A new master adds its VIPs between its advert and its announcement, which may thus follow the other master's reply."""
+        """A new master adds its VIPs between its advert and its announcement, which may thus follow the other master's reply.
+
+        The timer of the repeated announcement starts after that, so the repetition is equally late.
+        """
         now = self.simulation.now
         is_takeover = any(router.machine.since == now for router in _routers(host))
-        self.simulation.at(now + VIP_CHANGE_S * is_takeover, partial(announce, host, segment, address))
+        is_repetition = any(router.machine.since + router.instance.garp.delay_s == now for router in _routers(host))
+        delay_s = VIP_CHANGE_S if is_takeover or is_repetition else 0.0
+        self.simulation.at(now + delay_s, partial(announce, host, segment, address))
 
     def start(self, host: Host, *, booted: bool = True) -> None:
         instances = self.cluster.nodes[host.name].configuration.vrrp_instances
