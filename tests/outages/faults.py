@@ -42,6 +42,8 @@ FIREWALL, CLIENT_ROUTE, RETURN_ROUTE = "firewall", r"route (\w+ )*to (the |its )
 UNREACHABLE: Final = "timed out|timeout|unreachable|no route|ARP|neighbour|does not respond"
 RESTORE_ROUTE: Final = "ip route replace default via {gateway}"
 WRONG_MAC: Final = "lladdr 02:00:00:00:00:99 nud permanent"
+REMOVE_PINS: Final = "mv /sys/fs/bpf/relevo /sys/fs/bpf/removed; rm -r /sys/fs/bpf/removed"
+"""The directory is renamed first, because the daemon may restore pins while ``rm`` runs, which makes ``rm`` fail."""
 
 FAULTS: Final = (
     Fault("no route to the clients", "node", "ip route del default via {gateway}", RESTORE_ROUTE, CLIENT_ROUTE),
@@ -70,7 +72,7 @@ FAULTS: Final = (
     firewall("firewall bans some clients", "node", "input", "{ip} saddr {banned} drop"),
     on_daemon("VIP removed", "ip address del {vip}/{host_length} dev outside"),
     on_daemon("pinned links removed", "find /sys/fs/bpf -path '*/links/*' -delete", "data plane", "NAT DR"),
-    on_daemon("all pins removed", "rm -rf /sys/fs/bpf/relevo", "data plane", "NAT DR"),
+    on_daemon("all pins removed", REMOVE_PINS, "data plane", "NAT DR"),
     on_daemon("qdisc removed", "tc qdisc del dev outside clsact 2>/dev/null || true", "data plane", "NAT DR"),
     on_daemon("worker stopped", "kill -STOP {worker}", "not responding"),
     Fault("server without a default route", "server", "ip route del default via {gateway}", RESTORE_ROUTE, RETURN_ROUTE),
