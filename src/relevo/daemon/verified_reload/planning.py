@@ -93,7 +93,9 @@ def removed_busy_services(before: Snapshot, new: Configuration) -> list[str]:
 
 def _has_recent_clients(service: ServiceSnapshot) -> bool:
     has_traffic = service.rates is not None and (service.rates.connections > 0 or bool(service.rates.packets_in))
-    return has_traffic or bool(service.recent_attempts) or any(server.active for server in service.servers)
+    # The rates lag by several seconds. Until then, short connections and UDP flows are counted only as inactive ones.
+    has_connections = any(server.active or server.inactive for server in service.servers)
+    return has_traffic or bool(service.recent_attempts) or has_connections
 
 
 def list_failures(*groups: Sequence[str]) -> str:
