@@ -15,6 +15,8 @@ pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 PORT = 8848
 TIMEOUT_S = 8.0
+NO_SAMPLE = 1 << 33
+"""The filter draws a 32-bit random number, so with this rate it passes no packet of an unknown sender."""
 ADDRESSES = {"here": ("10.9.0.1", "fd09::1"), "there": ("10.9.0.2", "fd09::2")}
 
 
@@ -125,11 +127,11 @@ def test_filter_passes_known_peers_during_a_flood(spaces: NetworkNamespaces, gro
     try:
         sender.send(b"first")
         ((_, source),) = received(receiver, 1)
-        receiver.limit([other_sender], 1 << 20)
+        receiver.limit([other_sender], NO_SAMPLE)
         for _ in range(100):
             sender.send(b"forged")
         assert nothing_received(receiver)
-        receiver.limit([source], 1 << 20)
+        receiver.limit([source], NO_SAMPLE)
         sender.send(b"known")
         assert received(receiver, 1) == [(b"known", source)]
         receiver.limit(None, 1)
