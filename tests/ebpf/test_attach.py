@@ -26,6 +26,8 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.usefixtures("ebpf")
 
 BPF_LINK_DETACH = 34
+ETH_P_IP = 0x0800
+ARRIVAL_TIMEOUT_S = 10.0
 FRAMES = 200
 ADDRESS = "02:00:00:00:00:99"
 FRAME = bytes(Ether(dst=ADDRESS) / IP(dst="10.99.0.1") / UDP(dport=9))
@@ -53,12 +55,22 @@ def remove(network: Network, name: str) -> None:
 
 
 def is_attached(plane: Plane, name: str) -> bool:
-    """Whether the programs count the frames that arrive on an interface."""
+    """Whether the programs count the frames that arrive on an interface.
+
+    The kernel may process a frame after ``send`` has returned. A socket for one EtherType receives it after the programs.
+    """
     before = sum(plane.reasons().values())
-    with plane.network.inside("director"), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as far:
+    with (
+        plane.network.inside("director"),
+        socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as far,
+        socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as near,
+    ):
         far.bind((f"{name}-far", 0))
+        near.bind((name, ETH_P_IP))
+        near.settimeout(ARRIVAL_TIMEOUT_S)
         for _ in range(FRAMES):
             far.send(FRAME)
+            near.recv(len(FRAME))
     return sum(plane.reasons().values()) - before >= FRAMES
 
 
