@@ -7,8 +7,11 @@ import os
 from pathlib import Path
 
 import pytest
+from scapy.layers.inet import IP, TCP, UDP
+from scapy.packet import Raw
 
 from tests.conftest import program
+from tests.interop.packet_differential import offloads
 from tests.interop.packet_differential.compare import Ipvs, Report, compare, compare_batches, random_batches
 from tests.interop.packet_differential.examples import EXAMPLES, HOST
 from tests.interop.packet_differential.known_differences import Known
@@ -70,3 +73,13 @@ def test_every_known_difference_is_documented() -> None:
 )
 def test_comparison_replaces_only_whole_addresses_and_ports(text: str, expected: str) -> None:
     assert replace_addresses(text, {"[fd00::1]:2013": "10.7.0.2:7", "fd00::11": "10.2.0.11", "10.2.0.11": "fd00::11"}) == expected
+
+
+@pytest.mark.parametrize("transport", [TCP, UDP])
+def test_network_card_model_writes_a_zero_checksum_as_a_sender_does(transport) -> None:
+    headers = IP(src="10.2.0.1", dst="10.2.0.12") / transport(sport=40000, dport=8000)
+    checksum = IP(bytes(headers / Raw(bytes(2))))[transport].chksum
+    packet = headers / Raw(checksum.to_bytes(2))  # with this payload, the checksum is zero
+    ((header, merged),) = offloads.merge([packet])
+    ethernet = bytes(14)
+    assert offloads.on_the_wire(header + ethernet + merged) == [ethernet + bytes(packet)]

@@ -16,6 +16,7 @@ HEADER: Final = struct.Struct("<BBHHHH")
 """``struct virtio_net_hdr``: flags, GSO type, length of the headers, segment size, and start and offset of the checksum."""
 NO_OFFLOADS: Final = bytes(HEADER.size)
 _ETHERNET, _NEEDS_CHECKSUM = 14, 1
+_CHECKSUM_IN_UDP: Final = 6
 _GSO_TCP_V4, _GSO_TCP_V6, _GSO_UDP = 1, 4, 5
 _MERGES_UDP: Final = tuple(map(int, os.uname().release.split(".")[:2])) >= (6, 2)
 
@@ -41,7 +42,10 @@ def on_the_wire(received: bytes) -> list[bytes]:
     flags, kind, _, size, start, field = HEADER.unpack_from(received)
     frame = bytearray(received[HEADER.size :])
     if flags & _NEEDS_CHECKSUM:
-        struct.pack_into("!H", frame, start + field, internet_checksum(bytes(frame[start:])) or 0xFFFF)
+        checksum = internet_checksum(bytes(frame[start:]))
+        if checksum == 0 and field == _CHECKSUM_IN_UDP:  # in UDP, zero means that there is no checksum
+            checksum = 0xFFFF
+        struct.pack_into("!H", frame, start + field, checksum)
     if not kind:
         return [bytes(frame)]
     # A card adjusts the checksum for each segment, so a wrong checksum of the merged packet is wrong in all of them.
