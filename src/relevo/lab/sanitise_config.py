@@ -98,7 +98,7 @@ class _Sanitiser:
             self.removed.add(statement.keyword)
         elif block == "vrrp_script":  # ``adapt_config`` replaces its command or check
             return
-        elif (block, statement.keyword) == ("real_server", "MISC_CHECK"):
+        elif statement.keyword == "MISC_CHECK":
             self._replace_misc_check(statement, tcp=tcp)
         elif statement.keyword == "DNS_CHECK":
             self._replace_dns_check(statement, tcp=tcp)

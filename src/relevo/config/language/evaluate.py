@@ -45,9 +45,10 @@ def read(declared: Block, cursor: Cursor) -> Fields:
     if declared.header is not None:
         declared.header(cursor, fields)
     statements = cursor.statement.block
-    if statements is None:
+    if statements is not None:
+        evaluate(statements, fields)
+    elif not declared.may_omit_braces:
         raise cursor.reject(f"'{declared.name}' needs a block", "open it with '{' and close it with '}'", word=0)
-    evaluate(statements, fields)
     return fields
 
 

@@ -165,6 +165,8 @@ class Block(msgspec.Struct, frozen=True, eq=False):
     """The parser of the words between the keyword and the opening brace. Its second argument is the block's ``Fields``."""
     syntax: str = ""
     """These words as the reference page shows them."""
+    may_omit_braces: bool = False
+    """Whether the keyword is also valid without a block. The model builder decides whether that makes sense."""
 
     # A declaration does not give the remaining fields.
     table: dict[str, Keyword[Any]] = {}

@@ -22,6 +22,7 @@ from relevo.config.services.build_real_servers import (
     KEEPS_PORT,
     MIXED_VERSIONS_HINT,
     discovered,
+    distribute_checks,
     inherited_port,
     may_mix_ip_versions,
     real_servers,
@@ -237,6 +238,7 @@ def _service(
 ) -> VirtualServer | None:
     """Build a virtual server from its block. If it is unusable, report that and return ``None``."""
     apply_line_order(fields)
+    distribute_checks(fields)
     members = members_of(fields, groups)
     protocol = _protocol(fields)
     if not members:

@@ -54,6 +54,20 @@ _OWN_FIELDS: Final = frozenset(("weight", "checks", "backup", "backup_block"))
 """The fields in which the ``real_server`` and the ``backup_real_server`` of one server may differ."""
 
 
+def distribute_checks(service: Fields) -> None:
+    """Give the checks of a service to its servers that have none. Without such checks, a server needs its braces."""
+    servers: list[Fields] = service.given(REAL_SERVERS, [])
+    if CHECKS in service:
+        for server in servers:
+            server.setdefault(CHECKS, service[CHECKS])
+        return
+    for server in servers:
+        if server.cursor.statement.block is None:
+            hint = "open it with '{' and close it with '}', or put a health check in the virtual_server"
+            server.report(Severity.ERROR, "", f"'{server.cursor.statement.keyword}' needs a block", hint)
+    servers[:] = [server for server in servers if server.cursor.statement.block is not None]
+
+
 def real_servers(fields: Fields, enclosing: EnclosingBlocks, service: Endpoint, client_ports: Set[int]) -> tuple[RealServer, ...]:
     """Return the real servers of a service. Duplicates, and servers of an IP version that cannot be reached, are rejected.
 
@@ -132,6 +146,7 @@ def discovered(fields: Fields, service: Endpoint, client_ports: Set[int]) -> Rea
     """Return the template for discovered servers: the last ``real_server *``, or the defaults if there is none."""
     blocks: list[Fields] = [block for block in fields.given(REAL_SERVERS, []) if endpoint_of(block).address == ANY.address]
     template = blocks[-1] if blocks else Fields(fields.cursor, REAL_SERVER)
+    template.setdefault(CHECKS, fields.get(CHECKS, ()))
     declared: Endpoint = template.get("endpoint", ANY)
     template.enclosing = fields.enclosing.with_block(fields)
     # The template is built without its port, so that checks use the port that the source supplies for each server.

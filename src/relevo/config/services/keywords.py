@@ -4,11 +4,13 @@ Larger topics have their own modules: ``forwarding``, ``persistence``, ``flood_p
 ``checkers`` for the health check types. ``build_model`` and ``build_real_servers`` build the model from the values.
 
 A health check setting may appear in ``virtual_server``, ``real_server`` or the check itself. The innermost one applies.
+A whole check in ``virtual_server`` applies to the servers that have no check.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import Any, Final
 
 from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal
@@ -147,6 +149,15 @@ SLOW_START: Final = _inherited(
     since=RELEVO_ONLY,
 )
 
+
+def _check_keywords(help_text: str = "", since: str = "") -> Iterator[Keyword[Any]]:
+    """Declare a keyword for each check type. By default, it has the description and the origin of that type."""
+    for name, kind in sorted(CHECK_TYPES.items()):
+        yield Keyword(
+            name, in_braces(kind.block), help_text or kind.help, sets=CHECKS, repeat=Repeat.EACH, since=since or kind.since
+        )
+
+
 REAL_SERVER: Final = Block(
     "real_server",
     (
@@ -171,11 +182,12 @@ REAL_SERVER: Final = Block(
         Keyword("notify_up", script(), "script to run when the real server comes up", repeat=Repeat.FIRST),
         Keyword("notify_down", script(), "script to run when the real server goes down", repeat=Repeat.FIRST),
         SNMP_NAME,
-        *(Keyword(kind.name, in_braces(kind.block), kind.help, sets=CHECKS, repeat=Repeat.EACH, since=kind.since) for _, kind in sorted(CHECK_TYPES.items())),
+        *_check_keywords(),
     ),
     models=(RealServer,),
     header=_server_header,
     syntax="ADDRESS [PORT]",
+    may_omit_braces=True,
 )  # fmt: skip
 
 # -- virtual_server --------------------------------------------------------------------------------------------------
@@ -429,6 +441,7 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     SINGLE_WRITER,
     REAL_SERVERS,
     BACKUP_SERVERS,
+    *_check_keywords("health check of each server that has none of its own; such a server needs no braces", RELEVO_ONLY),
     *FAILOVER_KEYWORDS,
     *SERVICE_KEYWORDS,
 )  # fmt: skip

@@ -70,8 +70,8 @@ def _note_default_verification(root: Fields, *, has_ca: bool) -> None:
     checks = [
         check
         for service in root.given(SERVICES, ())
-        for server in service.given(REAL_SERVERS, ())
-        for check in server.get(CHECKS, ())
+        for owner in (service, *service.given(REAL_SERVERS, ()))
+        for check in owner.get(CHECKS, ())
         if check.block.name == "SSL_GET" and URLS.key in check and VERIFY.key not in check
     ]
     if not checks:

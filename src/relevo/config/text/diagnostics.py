@@ -87,6 +87,7 @@ class Diagnostics:
         self._strict_failure_index: int | None = None
         self._advisory = False
         self._likely_mistakes: dict[Diagnostic, None] = {}  # an ordered set
+        self._recorded: set[tuple[Position, str]] = set()
         self._counts: Counter[Severity] = Counter()
         self._first_omitted: dict[Severity, Position] = {}
 
@@ -119,12 +120,15 @@ class Diagnostics:
     ) -> None:
         """Record a diagnostic, masking its line's secrets unless it is ``public``; beyond ``MAX_DIAGNOSTICS`` only count it."""
         self.added += 1
+        if (position, message) in self._recorded:  # a check of a virtual server is built once for each real server
+            return
         self._counts[severity] += 1
         if self._strict_failure_index is None and severity is not Severity.NOTE and not self._advisory:
             self._strict_failure_index = len(self.items)  # kept even beyond the limit
         elif self._counts[severity] > MAX_DIAGNOSTICS:
             self._first_omitted.setdefault(severity, position)
             return
+        self._recorded.add((position, message))
         line = "" if public else line_of(self.sources, position)
         message, hint, keyword = (masked_message(str(text), line) for text in (message, hint, keyword))  # never ``Quoted``
         self.items.append(Diagnostic(severity, position, message, hint, keyword, self._advisory))
