@@ -6,8 +6,8 @@
                  state       UP   RETRYING   DOWN   DOWN   UP
                  then waits  ①    ②          ①      ①      ①        ① delay_loop   ② delay_before_retry
 
-A check starts as up, or as down with ``alpha``. As in keepalived, its first result applies immediately, without retries or
-``rise``, and a probe that this node could not send changes nothing. The probes themselves are in ``probes``.
+A check starts as up, unless its timing has ``starts_down``. As in keepalived, its first result applies immediately, without
+retries or ``rise``, and a probe that this node could not send changes nothing. The probes themselves are in ``probes``.
 """
 
 from __future__ import annotations
@@ -185,7 +185,7 @@ class CheckMachine:
 
     def __init__(self, timing: CheckTiming, first_at: float, *, up: bool | None = None) -> None:
         self.timing = timing
-        self.state = UNPROVEN_DOWN if timing.alpha else UNPROVEN_UP
+        self.state = UNPROVEN_DOWN if timing.starts_down else UNPROVEN_UP
         if up is not None:
             self.state = UP if up else DOWN
         self.failures = 0

@@ -649,6 +649,8 @@ class PoolMachine:
 
     def _update_quorum(self, now: float, *, log_sorry: bool = True) -> list[Effect]:
         effects = self._update_last_nodes(now)
+        if self.state is State.UP and self.awaits_servers:  # a lost quorum would cause alerts, and may move a VIP or a route
+            return effects
         before, self.blocks_up = self.blocks_up, block_quorums.with_quorum(self.service, self.servers, self.blocks_up)
         rule = find_rule(self.TRANSITIONS, self.state, self._symbol(), self.service.name)
         was_serving = self.is_serving
@@ -660,6 +662,14 @@ class PoolMachine:
         if self.is_serving is not was_serving and log_sorry and self.service.sorry_server is not None:
             effects.append(self._sorry_line(self.service.sorry_server, self.uses_sorry))
         return [*effects, *block_quorums.report(self.service, before ^ self.blocks_up, self.blocks_up)]
+
+    @property
+    def awaits_servers(self) -> bool:
+        """Whether the quorum is missing while a server waits for a first result that is about to arrive (``needs_result``)."""
+        if self.service.single_writer or self.live_weight() >= self.service.quorum:
+            return False
+        unchecked = (health.server for health in self.servers.values() if health.awaits_first_result)
+        return any(check.timing.needs_result for server in unchecked for check in server.checks)
 
     def _symbol(self) -> Symbol:
         if self.service.blocks:

@@ -57,6 +57,13 @@ class CheckTiming(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     alpha: bool
     log_all_failures: bool = False
     rise: int = 1
+    needs_result: bool = False
+    """Whether the server is not known to suit the service before the first result: it needs a ``role``, or was discovered.
+    The check then starts as down, as with ``alpha``, but runs without a delay."""
+
+    @property
+    def starts_down(self) -> bool:
+        return self.alpha or self.needs_result
 
     def detection_time_s(self, limit_s: float) -> float:
         """Return the maximum time in seconds to mark an unresponsive server down, given a timeout of ``limit_s``."""

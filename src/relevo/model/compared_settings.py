@@ -74,7 +74,7 @@ _OMITTED: Final[dict[type, str]] = {
     NetworkCheck: "bind device fwmark",
     SmtpCheck: "helo_name",
     BfdCheck: "session",
-    CheckTiming: "log_all_failures",
+    CheckTiming: "log_all_failures needs_result",
     Secret: "file",
 }
 """The fields that are specific to a node, or that are compared as part of another value. All other fields are compared."""

@@ -249,6 +249,8 @@ def _check(fields: Fields, declared: Endpoint, inherited_port: int) -> Check | l
         message = "Relevo honours log_all_failures off; keepalived still logs every failure if checker_log_all_failures is set"
         fields.report(Severity.NOTE, LOG_ALL.key, message)
     schedule = fields.shared(CheckTiming, _timing) if CheckTiming in fields.block.models else EVENT_DRIVEN
+    if schedule is not EVENT_DRIVEN and ("role" in fields or declared.address == ANY.address):
+        schedule = replace(schedule, needs_result=True)
     check = kind.build(fields, CommonSettings(schedule, connect, bind, declared, inherited_port))
     if settings is not None and _ENDPOINT_KEYS.isdisjoint(fields):
         cache[settings] = check

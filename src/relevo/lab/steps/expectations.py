@@ -257,7 +257,7 @@ class ExpectedMail:
 
 
 def _mails_at_start(service: VirtualServer) -> bool:
-    starts_down = any(check.timing.alpha for check in checks_of(service))
+    starts_down = any(check.timing.starts_down for check in checks_of(service))
     return service.smtp_alert and bool(service.real_servers) and not starts_down
 
 

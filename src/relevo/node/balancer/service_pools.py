@@ -12,9 +12,9 @@ This module does not touch the data plane. ``ReconcileTable`` only requests that
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from copy import copy
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 from relevo.fsm import check as checking
 from relevo.fsm.base import earliest
@@ -33,6 +33,7 @@ from relevo.model.reload import CheckName, changes, check_names
 from relevo.model.service_table import ServerKey
 from relevo.model.single_writer import MAX_CLAIMS, WriterChoice, WriterClaim, WriterMemory
 from relevo.node.balancer.checks.down_causes import restore_cause, update_cause
+from relevo.node.balancer.checks.initial_checks import InitialChecks
 from relevo.node.balancer.checks.schedule_checks import CheckKey, CheckRunner, Checks
 from relevo.node.balancer.connections.link_tests import LinkTests
 from relevo.node.balancer.connections.reset_policy import ConnectionRetention
@@ -59,6 +60,9 @@ from relevo.node.balancer.writer.select_writer import WriterProblems, WriterSele
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation
 from relevo.node.vrrp.tracker_values import tracked_services
+
+_WAITING_LINE: Final = "VS {} accepts no connections until each of its health checks has a result"
+_READY_LINE: Final = "VS {} now accepts connections: each of its health checks has a result"
 
 # By virtual server, real server and check:
 Failing = dict[str, dict[Endpoint, dict[CheckName, Reason]]]
@@ -155,7 +159,7 @@ class Services:
                 continue
             # A server that ``max_unavailable`` keeps in service is treated as up: it will fail again, and be kept again.
             if machine.up or self.pools[key.service].servers[key.server].fail_open_since is not None:
-                if machine.timing.alpha or runner.weight is not None:
+                if machine.timing.starts_down or runner.weight is not None:
                     results[key] = Result(weight=runner.weight)
             elif machine.last is not None:
                 results[key] = Result(checking.Failure.RECOVERING) if machine.passes else machine.last
@@ -193,8 +197,9 @@ class Services:
         effects: list[Effect] = []
         for runner, statuses in self.checks.finish(finished.key, finished.result, now):
             effects += self._apply_result(runner, statuses, now)
-            if self.initial_checks.pending and self.initial_checks.finish(runner.key):
-                effects += [_ready_line(self._label(runner.key.service)), ReconcileTable()]
+            pool = self.pools[runner.key.service]
+            if self.initial_checks.pending and self.initial_checks.finish(runner.key, pool):
+                effects += [*_waiting_lines(_READY_LINE, [pool.service]), ReconcileTable()]
         return effects
 
     def _apply_result(self, runner: CheckRunner, statuses: list[checking.Effect], now: float) -> list[Effect]:
@@ -424,12 +429,10 @@ class Services:
         self.retention.configure(self.pools)
         self._link_tests.configure(self.pools, self.checks)
 
-        waiting, ready = self.initial_checks.configure(services, self.checks.runners, old_pools)
-        effects += [
-            Log(f"VS {label} accepts no connections until each of its health checks has a result")
-            for label in map(self._label, waiting)
-        ]
-        effects += [_ready_line(self._label(name)) for name in ready if name in self.pools]
+        waiting, ready = self.initial_checks.configure(self.pools, self.checks.runners, old_pools)
+        effects += _waiting_lines(_WAITING_LINE, (self.pools[name].service for name in waiting))
+        remaining = self.pools.keys() & ready
+        effects += _waiting_lines(_READY_LINE, (each for each in previous.virtual_servers if each.name in remaining))
         effects += self._apply_overrides(now)
         effects += self._configure_writers(now)
         if starting and configuration.global_defs.rs_init_notifies and self._restored is None:
@@ -539,38 +542,5 @@ class Services:
         return [Log(f"{failed}, retrying.")] if runner.machine.up and number == 1 else []
 
 
-def _ready_line(service: str) -> Log:
-    return Log(f"VS {service} now accepts connections: each of its health checks has a result")
-
-
-# ``wait_for_checks``: such a service accepts no connections until each of its checks has a result, and this node takes over no
-# VIP until then. Suspended checks (``ha_suspend``) are not waited for, because they need the VIP.
-
-
-class InitialChecks:
-    """The checks whose first result is pending, by service. Its values are never mutated, so a shallow copy is safe."""
-
-    def __init__(self) -> None:
-        self.pending: Mapping[str, frozenset[CheckKey]] = {}
-
-    def configure(
-        self, services: Iterable[VirtualServer], runners: Mapping[CheckKey, CheckRunner], previous: Collection[str]
-    ) -> tuple[list[str], list[str]]:
-        """Wait for the checks of ``services`` that are not in ``previous``; return the services that start and stop waiting."""
-        names = {service.name for service in services if service.wait_for_checks}
-        pending: dict[str, set[CheckKey]] = {name: set() for name in names if name not in previous or name in self.pending}
-        for key, runner in runners.items() if pending else ():  # most reloads add no service, and there may be many checks
-            if key.service in pending and runner.is_pending:
-                pending[key.service].add(key)
-        before, self.pending = self.pending, {name: frozenset(keys) for name, keys in pending.items() if keys}
-        return sorted(self.pending.keys() - before), sorted(before.keys() - self.pending)
-
-    def finish(self, key: CheckKey) -> bool:
-        """Record the first result of a check; return whether it was the last one that its service was waiting for."""
-        name, waiting = key.service, self.pending.get(key.service, frozenset())
-        if key not in waiting:
-            return False
-        others = {service: keys for service, keys in self.pending.items() if service != name}
-        left = waiting - {key}
-        self.pending = {**others, name: left} if left else others
-        return not left
+def _waiting_lines(line: str, services: Iterable[VirtualServer]) -> list[Effect]:
+    return [Log(line.format(service.label)) for service in services if service.wait_for_checks]

@@ -35,11 +35,11 @@ from relevo.schedulers.remap_estimate import moved_share
 
 
 class BalancerBefore:
-    """A balancer's state before a reload: its checks, and the services that were waiting for their first results."""
+    """A balancer's state before a reload: its checks, and its services."""
 
     def __init__(self, services: Services) -> None:
         self.checks: Mapping[CheckKey, Check] = {key: runner.check for key, runner in services.checks.runners.items()}
-        self.pending = frozenset(services.initial_checks.pending)
+        self.services = frozenset(services.pools)
 
 
 def balancer_steps(
@@ -54,7 +54,7 @@ def balancer_steps(
     The result no longer depends on the balancer, so it may be consumed later.
     """
     steps: list[Step] = []
-    for name in sorted(services.initial_checks.pending.keys() - before.pending):
+    for name in sorted(services.initial_checks.pending.keys() - before.services):
         steps += [Step(StepAction.ADD_SERVICE, str(key), "after the first checks") for key in services.pools[name].service.keys]
     steps += _check_steps(before.checks, BalancerBefore(services).checks)
     for effect in effects:

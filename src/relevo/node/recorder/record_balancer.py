@@ -140,7 +140,7 @@ class BalancerStart(BalancerState, frozen=True, kw_only=True, tag="BalancerStart
                 snapshot = known.get(key) or CheckSnapshot(key, CheckState.UP)
                 if snapshot.state is CheckState.DOWN:
                     results.append((key, snapshot.restored_result))
-                    if service.max_unavailable and not check.timing.alpha:
+                    if service.max_unavailable and not check.timing.starts_down:
                         may_fail_open.append(key)
                 elif snapshot.state in (CheckState.UP, CheckState.RETRYING) and not isinstance(check, TrackerCheck):
                     results.append((key, snapshot.restored_result))

@@ -38,7 +38,7 @@ FIRST_CHECK_S: Final = 1.0
 """Delay of the first check after startup. A random part of the warm-up is added, as in keepalived."""
 
 EDITED_PER_S: Final = 1000
-"""Edited checks that are rerun early per second. The limit is needed because one line may change ten thousand checks."""
+"""Edited checks, and new ones with ``needs_result``, that start per second. One line may concern ten thousand checks."""
 
 SLOTS_PER_S: Final = 200
 """The resolution of the schedule. Without slots, each of ten thousand checks would wake the process."""
@@ -304,7 +304,10 @@ class Checks:
                     key = CheckKey(service.name, server.endpoint, name)
                     existing = previous.get(key)
                     if existing is None:
-                        self._add(key, server, check, backup_block_up if name.is_of_backup_block else initial_up, now)
+                        up = backup_block_up if name.is_of_backup_block else initial_up
+                        machine = CheckMachine(check.timing, self._first_at(check, now, start_times), up=up)
+                        self.runners[key] = CheckRunner(key, server, check, machine)
+                        self._start(self.runners[key], now)
                     elif self._keep(existing, server, check, now, start_times):
                         cancelled.append(key)
                     self.runners[key].machine.repeats_local_failures = repeats_early
@@ -312,11 +315,6 @@ class Checks:
         removed = [key for key, runner in previous.items() if key not in self.runners and runner.running]
         self._assign_leaders(now, added=self.runners.keys() - previous.keys())
         return [*removed, *cancelled]
-
-    def _add(self, key: CheckKey, server: RealServer, check: Check, initial_up: bool | None, now: float) -> None:
-        machine = CheckMachine(check.timing, self._first_at(check, now), up=initial_up)
-        runner = self.runners[key] = CheckRunner(key, server, check, machine)
-        self._start(runner, now)
 
     def _keep(self, runner: CheckRunner, server: RealServer, check: Check, now: float, start_times: Iterator[float]) -> bool:
         """Preserve a check across a reload; return whether a probe with its old settings is running and must be cancelled."""
@@ -353,7 +351,9 @@ class Checks:
             runner.weight, runner.has_result = result.weight, True
             runner.run_id = result.run_id
 
-    def _first_at(self, check: Check, now: float) -> float:
+    def _first_at(self, check: Check, now: float, start_times: Iterator[float]) -> float:
+        if check.timing.needs_result:  # clients wait for it
+            return next(start_times)
         return now + min(FIRST_CHECK_S, check.timing.delay_loop_s) + self._draw() * check.timing.warmup_s
 
     def suspend(self, services: Collection[str], now: float) -> tuple[list[str], list[str]]:
@@ -363,6 +363,7 @@ class Checks:
         """
         newly_suspended: dict[str, None] = {}
         resumed: dict[str, None] = {}
+        start_times = count(now, 1 / EDITED_PER_S)
         for (service, *_), runner in self.runners.items():
             suspended = service in services
             if suspended is runner.suspended or isinstance(runner.check, TrackerCheck):
@@ -371,7 +372,7 @@ class Checks:
             (newly_suspended if suspended else resumed)[service] = None
             if not suspended:
                 runner.machine.postpone_overdue(now)  # the time of the suspension is no lateness
-                self.probe_early(runner, self._first_at(runner.check, now))
+                self.probe_early(runner, self._first_at(runner.check, now, start_times))
         if newly_suspended or resumed:
             self._assign_leaders(now)
         return list(newly_suspended), list(resumed)
@@ -462,7 +463,8 @@ def _agent_result(machine: CheckMachine, result: Result) -> Result:
     The exception is a server that started as down (``alpha``): it stays down until its agent first responds.
     """
     last = machine.last
-    if result.failure in (None, Failure.AGENT) or not (last or machine.up):
+    needs_reply = machine.timing.alpha if machine.is_unproven else not (last or machine.up)
+    if result.failure in (None, Failure.AGENT) or needs_reply:
         return result
     before = "" if last is None else last.detail
     if isinstance(before, Reason) and before.kind == ReasonKind.AGENT_STALE:  # do not nest the reason deeper at every failure
