@@ -17,11 +17,16 @@ from tests.unit.probes.from_text import outcome, results
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 
 LOGIN = (f"user {USER}", f"password {PASSWORD}")
+NOT_REPLICATING = "unavailable: the replica does not replicate"
 
 
 def check(server: Server, *lines: str, ca: str = "") -> str:
     outside = ca and f"SSL {{\nca {ca}\n}}\n"
     return outcome(server.keyword, Endpoint(server.address, server.port), *LOGIN, *lines, outside=outside)
+
+
+def wait_for_result(replica: Server, expected: str) -> None:
+    wait_until(lambda: check(replica, "role replica") == expected, 30, f"the check reports '{expected}'")
 
 
 def assert_login_and_tls(server: Server, other_ca: str, *tls: str) -> None:
@@ -54,6 +59,14 @@ def test_postgresql_login_role_query_and_tls(tmp_path) -> None:
         assert_queries(primary)
         assert check(replica, "tls") == "tls: the server does not offer TLS"
         assert check(replica, "role primary") == "wrong role: replica, expected primary"
+        wait_for_result(replica, "replica")
+        replica.run("SELECT pg_wal_replay_pause()")
+        assert check(replica, "role replica") == NOT_REPLICATING
+        replica.run("SELECT pg_wal_replay_resume()")
+        assert check(replica, "role replica") == "replica"
+        primary.stop()
+        wait_for_result(replica, NOT_REPLICATING)
+        primary.start()
         replica.promote()
         assert check(replica, "role primary") == "primary"
         assert check(replica, 'query "SHOW transaction_read_only"').startswith(Failure.QUERY)
@@ -98,9 +111,29 @@ def test_mariadb_login_role_query_and_tls(tmp_path) -> None:
         assert check(server, "user edwards").startswith(Failure.LOGIN)
         server.run("SET GLOBAL read_only = ON")
         assert check(server, is_read_only) == "ok"
-        assert check(server, "role replica") == "replica"
+        assert check(server, "role replica") == NOT_REPLICATING
         assert check(server, "connect_timeout 0.5", 'query "SELECT NOT sleep(999)"') != "ok"
         wait_until(lambda: server.status("Threads_connected") == "1", 30, "the query ends")
+
+
+def test_mariadb_replica_needs_both_replication_threads() -> None:
+    with (
+        MariaDb(options=["--log-bin", "--server-id=2"]) as primary,
+        MariaDb(port=3307, options=["--read-only", "--server-id=3"]) as replica,
+    ):
+        primary.run(f"GRANT REPLICATION SLAVE ON *.* TO {USER}")
+        primary.run("RESET MASTER")
+        source = f"MASTER_HOST='127.0.0.1', MASTER_USER='{USER}', MASTER_PASSWORD='{PASSWORD}'"
+        for name in ("", "named"):  # only the default connection is visible without a privilege
+            replica.run(f"CHANGE MASTER '{name}' TO {source}")
+            for thread in ("IO_THREAD", "SQL_THREAD"):
+                replica.run(f"START SLAVE '{name}'")
+                wait_for_result(replica, "replica")
+                replica.run(f"STOP SLAVE '{name}' {thread}")
+                assert check(replica, "role replica") == NOT_REPLICATING
+            replica.run(f"STOP SLAVE '{name}'")
+            replica.run(f"RESET SLAVE '{name}' ALL")
+            replica.run(f"GRANT SLAVE MONITOR ON *.* TO {USER}")
 
 
 def test_redis_login_role_and_tls(tmp_path) -> None:
@@ -113,7 +146,7 @@ def test_redis_login_role_and_tls(tmp_path) -> None:
         assert outcome("TCP_CHECK", Endpoint(primary.address, 6380), "tls", *steps) == "ok"
         primary.kill()
         wait_until(lambda: "master_link_status:down" in replica.run("INFO"), 30, "the replica loses its primary")
-        assert check(replica, "role replica") == "replica"
+        assert check(replica, "role replica") == NOT_REPLICATING
         replica.run("CONFIG SET replica-serve-stale-data no")
         wait_until(
             lambda: check(replica).startswith(f"{Failure.UNAVAILABLE}: MASTERDOWN"), 30, "a replica that rejects reads fails"

@@ -87,7 +87,7 @@ class Cause(enum.Enum):
     OTHER_ROLE = enum.auto()
     """The server works, but has another role than the check requires."""
     DESYNCED = enum.auto()
-    """The server is a desynced Galera node. It can serve if no other does."""
+    """The server is a desynced Galera node, or a replica that does not replicate. It can serve if no other does."""
 
 
 class Weight(msgspec.Struct, frozen=True):
@@ -121,7 +121,7 @@ class Result(msgspec.Struct, frozen=True):
     lacks_role: bool = False
     """With ``Failure.ROLE``: whether the server has no role in a working cluster, as a Galera node without quorum."""
     is_desynced: bool = False
-    """With ``Failure.UNAVAILABLE``: whether the server is a desynced Galera node, such as a donor, that would pass otherwise."""
+    """With ``Failure.UNAVAILABLE``: whether the server would pass, but is behind its cluster (``Cause.DESYNCED``)."""
     may_be_last_node: bool = False
     """With ``is_desynced``: whether the node knows of no other that could serve. A pool has the results of the others instead."""
 

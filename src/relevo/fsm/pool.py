@@ -328,7 +328,7 @@ class PoolMachine:
             effects += self._report_change(health.server, False, check, reason)
         return effects
 
-    # -- desynced Galera nodes ---------------------------------------------------------------------------------
+    # -- desynced Galera nodes, and replicas that do not replicate ---------------------------------------------
 
     def _needs_desynced(self) -> bool:
         """Whether no server that passes its checks can receive clients.

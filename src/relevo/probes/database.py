@@ -32,6 +32,8 @@ _FALSE_TEXTS: Final = frozenset(("", "\0", "0", "f", "false", "n", "no", "off"))
 READ_ONLY_PRIMARY: Final = "read-only primary"
 READ_ONLY_GALERA_NODE: Final = "read-only Galera node"
 _WORKING_ROLES: Final = (PRIMARY, REPLICA, READ_ONLY_PRIMARY, READ_ONLY_GALERA_NODE)
+NOT_REPLICATING: Final = Result(Failure.UNAVAILABLE, "the replica does not replicate", is_desynced=True, may_be_last_node=True)
+"""The replica has old data. It cannot know whether another one is better: all lose their primary at the same time."""
 
 
 class PauseRequest(NamedTuple):
@@ -118,6 +120,10 @@ class SqlExchange(DatabaseExchange[SqlCheck], ABC):
     @abstractmethod
     def describe(self, error: BaseException) -> Result | None:
         """Return the result for an exception of the library, or ``None`` if it does not identify the cause."""
+
+    def replication_unknown(self, cause: str) -> Result:
+        """Return the result for a replica that does not reveal whether it replicates. Its role alone then decides."""
+        return Result(detail=f"{REPLICA}; the replication state is unknown: {self.quote(cause)}")
 
     def rejection(self, message: str, *, is_unavailable: bool = False) -> Result:
         """Return the result for an error message from the server."""

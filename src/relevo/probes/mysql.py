@@ -14,10 +14,11 @@ import cryptography.hazmat.backends.openssl
 import cryptography.hazmat.primitives.asymmetric.rsa  # noqa: F401
 from pymysql import Connection, MySQLError
 from pymysql.constants import CR, ER
+from pymysql.cursors import DictCursor
 
 from relevo.fsm.check import Failure, Result
 from relevo.model.checks import PRIMARY, REPLICA, SYNCED, MysqlCheck
-from relevo.probes.database import READ_ONLY_GALERA_NODE, Rows, SqlExchange
+from relevo.probes.database import NOT_REPLICATING, READ_ONLY_GALERA_NODE, Rows, SqlExchange
 from relevo.probes.probe_protocol import exchange_for
 
 with contextlib.suppress(ImportError):
@@ -36,11 +37,16 @@ _UNAVAILABLE: Final = (
 )
 _VARIABLES: Final = (
     "SHOW GLOBAL VARIABLES WHERE Variable_name IN "
-    "('read_only', 'offline_mode', 'pxc_maint_mode', 'wsrep_desync', 'wsrep_reject_queries')"
+    "('read_only', 'offline_mode', 'pxc_maint_mode', 'wsrep_desync', 'wsrep_reject_queries', 'innodb_read_only', "
+    "'group_replication_group_name')"
 )
-_GALERA_STATUS: Final = (
-    "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_cluster_status', 'wsrep_incoming_addresses', 'wsrep_local_state_comment')"
+_STATUS: Final = (
+    "SHOW GLOBAL STATUS WHERE Variable_name IN "
+    "('wsrep_cluster_status', 'wsrep_incoming_addresses', 'wsrep_local_state_comment', 'Slave_running')"
 )
+_REPLICATION_THREADS: Final = ("_IO_Running", "_SQL_Running")
+"""The ends of two column names in the status of a replica. They begin with Slave or with Replica."""
+_WITHOUT_QUORUM: Final = "Galera node without quorum"
 _DESYNCED: Final = ("donor/desynced", "joined")
 """The states of a Galera node during a backup lock or as a donor, and while it catches up afterwards."""
 
@@ -68,18 +74,48 @@ class MysqlExchange(SqlExchange):
 
     def check_state(self) -> Result:
         if not self.check.role:
-            return Result()
-        values = {row[0]: row[1].lower() for query in (_VARIABLES, _GALERA_STATUS) for row in self._rows(query)}
+            return self._check_quorum()
+        values = self._values(_VARIABLES) | self._values(_STATUS)
         result = self.compare_role(_role(values, self.check.role))
-        if result.passed and (unavailable := _availability(values)):
+        if not result.passed:
+            return result
+        if unavailable := _availability(values):
             return unavailable
-        return result
+        return self._check_replication(values) if self.check.role == REPLICA else result
+
+    def _check_quorum(self) -> Result:
+        """A Galera node without quorum accepts the login, but no client's query."""
+        with contextlib.suppress(MySQLError):  # a proxy may not implement the statement
+            if _lacks_quorum(self._values(_STATUS)):
+                return Result(Failure.ROLE, _WITHOUT_QUORUM, lacks_role=True)
+        return Result()
+
+    def _check_replication(self, values: Mapping[str, str]) -> Result:
+        """MariaDB shows the state of its default replication connection to every account. Any other needs a privilege."""
+        is_in_cluster = values.get("wsrep_local_state_comment") or values.get("group_replication_group_name")
+        has_shared_storage = values.get("innodb_read_only") == "on"
+        if is_in_cluster or has_shared_storage or values.get("Slave_running") == "on":
+            return Result(detail=REPLICA)
+        try:
+            with self.connection.cursor(DictCursor) as cursor:
+                cursor.execute("SHOW ALL SLAVES STATUS" if self._is_mariadb else "SHOW REPLICA STATUS")
+                sources = cursor.fetchall()
+        except MySQLError as error:
+            return NOT_REPLICATING if self._is_mariadb else self.replication_unknown(str(error.args[-1]))
+        threads = [state for source in sources for column, state in source.items() if column.endswith(_REPLICATION_THREADS)]
+        return Result(detail=REPLICA) if set(threads) == {"Yes"} else NOT_REPLICATING
+
+    @property
+    def _is_mariadb(self) -> bool:
+        return "MariaDB" in self.connection.get_server_info()
+
+    def _values(self, query: str) -> dict[str, str]:
+        return {name: value.lower() for name, value in self._rows(query)}
 
     def run_query(self, timeout_ms: int) -> Rows:
-        is_mariadb = "MariaDB" in self.connection.get_server_info()
         with contextlib.suppress(MySQLError):  # an old server or a proxy may have neither variable
             self._rows(
-                f"SET max_statement_time = {timeout_ms / 1000}" if is_mariadb else f"SET max_execution_time = {timeout_ms}"
+                f"SET max_statement_time = {timeout_ms / 1000}" if self._is_mariadb else f"SET max_execution_time = {timeout_ms}"
             )
         with self.connection.cursor() as cursor:
             cursor.execute(self.check.query)
@@ -105,14 +141,18 @@ class MysqlExchange(SqlExchange):
         return None
 
 
+def _lacks_quorum(values: Mapping[str, str]) -> bool:
+    return bool(values.get("wsrep_local_state_comment")) and values.get("wsrep_cluster_status") != "primary"
+
+
 def _role(values: Mapping[str, str], expected: str) -> str:
     """Return the role according to the server's variables. A writable Galera node is both synced and a primary."""
     role = PRIMARY if values["read_only"] == "off" else REPLICA
     state = values.get("wsrep_local_state_comment")
     if not state:
         return "not a Galera node" if expected == SYNCED else role
-    if values.get("wsrep_cluster_status") != "primary":
-        return "Galera node without quorum"
+    if _lacks_quorum(values):
+        return _WITHOUT_QUORUM
     if values.get("wsrep_reject_queries", "none") != "none":
         return "Galera node that rejects queries"
     if state not in (SYNCED, *_DESYNCED):

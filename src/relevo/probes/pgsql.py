@@ -15,7 +15,7 @@ from scramp import ScramException
 from relevo.fsm.check import Failure, Result
 from relevo.model.checks import PRIMARY, REPLICA, PgsqlCheck
 from relevo.non_utf8 import encode_lossless
-from relevo.probes.database import READ_ONLY_PRIMARY, ClosedByServer, PauseRequest, Rows, SqlExchange
+from relevo.probes.database import NOT_REPLICATING, READ_ONLY_PRIMARY, ClosedByServer, PauseRequest, Rows, SqlExchange
 from relevo.probes.probe_protocol import MAX_QUOTED, exchange_for
 
 time.strptime("", "")  # its first call, for a date in a result, imports a module, which the sandbox would forbid
@@ -42,6 +42,10 @@ _STATE: Final = (
     "AND source NOT IN ('user', 'database user', 'client', 'session'))"
 )
 """Whether the server is a replica, and whether it rejects writes. A setting of only the check's account does not count."""
+_IS_REPLICATING: Final = (
+    "SELECT EXISTS (SELECT 1 FROM pg_catalog.pg_stat_wal_receiver) AND NOT pg_catalog.pg_is_wal_replay_paused()"
+)
+"""The row exists while the replica is connected to its source. Only its columns need a privilege."""
 
 
 @exchange_for(PgsqlCheck)
@@ -84,9 +88,13 @@ class PgsqlExchange(SqlExchange):
             self.connection.run("SHOW VERSION" if self._is_admin_console else "SELECT true")
             return Result()
         is_replica, is_read_only = self.connection.run(_STATE)[0]
-        if is_replica:
-            return self.compare_role(REPLICA)
-        return self.compare_role(READ_ONLY_PRIMARY if is_read_only else PRIMARY)
+        if not is_replica:
+            return self.compare_role(READ_ONLY_PRIMARY if is_read_only else PRIMARY)
+        result = self.compare_role(REPLICA)
+        try:
+            return NOT_REPLICATING if result.passed and not self.connection.run(_IS_REPLICATING)[0][0] else result
+        except DatabaseError as error:  # a server with shared storage may lack these functions
+            return self.replication_unknown(error.args[0]["M"])
 
     def run_query(self, timeout_ms: int) -> Rows:
         if self._is_admin_console:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from relevo.fsm.check import Failure, Result
 from relevo.model.checks import PRIMARY, REPLICA, RedisCheck
 from relevo.non_utf8 import encode_lossless
-from relevo.probes.database import DatabaseExchange, PauseRequest
+from relevo.probes.database import NOT_REPLICATING, DatabaseExchange, PauseRequest
 from relevo.probes.probe_protocol import SocketOptions, Step, exchange_for
 
 MAX_REPLY: Final = 65_536
@@ -57,7 +57,8 @@ class RedisExchange(DatabaseExchange[RedisCheck]):
         if not end and line.startswith((b"+", b"-", b"$")):
             return b""
         if line.startswith(b"-") and self._command == b"CLUSTER":  # the permission for this command is optional
-            return replace(self._role_result, detail=f"{self.check.role}; the cluster state is unknown: {self.quote(line[1:])}")
+            detail = f"{self._role_result.detail}; the cluster state is unknown: {self.quote(line[1:])}"
+            return replace(self._role_result, detail=detail)
         if line.startswith(b"-"):
             is_login = line.startswith(_LOGIN_ERRORS) or (self._command == b"AUTH" and b"max number of clients" not in line)
             return Result(Failure.LOGIN if is_login else Failure.UNAVAILABLE, self.quote(line[1:]))
@@ -80,9 +81,10 @@ class RedisExchange(DatabaseExchange[RedisCheck]):
             result = replace(result, run_id=fields.get("run_id", "")[:RUN_ID_LENGTH])
         if not result.passed:
             return result
-        # A replica that has lost its primary still has the data. Its replica-serve-stale-data decides, in the reply to PING.
-        if fields.get("master_link_status") == "down" and fields.get("master_link_down_since_seconds", "-1") == "-1":
-            return Result(Failure.UNAVAILABLE, "the replica has not synchronised with its primary yet")
+        if fields.get("master_link_status") == "down":
+            if fields.get("master_link_down_since_seconds", "-1") == "-1":
+                return Result(Failure.UNAVAILABLE, "the replica has not synchronised with its primary yet")
+            result = NOT_REPLICATING
         if fields.get("cluster_enabled") == "1":
             self._role_result = result
             return self._request(b"CLUSTER", b"INFO")

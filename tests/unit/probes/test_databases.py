@@ -14,7 +14,7 @@ from relevo.model import Endpoint
 from relevo.model.checks import MysqlCheck, PgsqlCheck, RedisCheck
 from relevo.model.secret import Secret
 from relevo.probes import mysql, pgsql, redis
-from relevo.probes.database import ClosedByServer, LimitedSocket, LimitedTlsSocket, ReadLimitExceeded
+from relevo.probes.database import NOT_REPLICATING, ClosedByServer, LimitedSocket, LimitedTlsSocket, ReadLimitExceeded
 from relevo.probes.probe_protocol import SocketOptions, create_exchange
 from tests.unit.node.balancer.scenario import TIMING
 
@@ -59,7 +59,7 @@ class Database:
     def fetchall(self):
         return self._rows or ()
 
-    def cursor(self):
+    def cursor(self, kind=None):
         return nullcontext(self)
 
     def get_server_info(self):
@@ -86,8 +86,8 @@ def probe(kind, context=None, **settings):
 @pytest.mark.parametrize(
     ("kind", "version", "requests"),
     [
-        (MysqlCheck, "10.11.6-MariaDB", ["SET max_statement_time = 2.5", "SELECT 1"]),
-        (MysqlCheck, "8.0.36", ["SET max_execution_time = 2500", "SELECT 1"]),
+        (MysqlCheck, "10.11.6-MariaDB", [mysql._STATUS, "SET max_statement_time = 2.5", "SELECT 1"]),
+        (MysqlCheck, "8.0.36", [mysql._STATUS, "SET max_execution_time = 2500", "SELECT 1"]),
         (PgsqlCheck, "15", ["SELECT true", "SET LOCAL statement_timeout = 2500; SELECT 1"]),
     ],
 )
@@ -121,7 +121,7 @@ def test_login_uses_the_credentials_and_tls_only_if_configured(database):
         return [database.options[name] for name in ("user", "password", "database", "host", *names)]
 
     assert probe(MysqlCheck) == Result()
-    assert database.requests == ["login", "logout"]
+    assert database.requests == ["login", mysql._STATUS, "logout"]
     assert options("ssl", "ssl_disabled", "defer_connect") == [" ", b"", None, "10.0.0.1", None, True, True]
     probe(MysqlCheck, context, **login)
     assert options("ssl", "ssl_disabled") == ["monitor", b"secret", "shop", "db.example", context, False]
@@ -137,7 +137,7 @@ def test_login_uses_the_credentials_and_tls_only_if_configured(database):
     [
         ({}, {}, "primary", "primary"),
         ({"read_only": "ON"}, {}, "primary", "replica"),
-        ({"read_only": "NO_LOCK"}, {}, "replica", "replica"),
+        ({"read_only": "NO_LOCK"}, {"Slave_running": "ON"}, "replica", "replica"),
         ({"wsrep_reject_queries": "ALL"}, {"wsrep_cluster_status": "Disconnected"}, "primary", "primary"),
         ({}, {}, "synced", "not a Galera node"),
         ({"wsrep_reject_queries": "NONE"}, GALERA, "synced", "synced"),
@@ -161,8 +161,43 @@ def test_mysql_role_follows_read_only_and_the_galera_state(database, variables, 
     assert probe(MysqlCheck, role=required) == expected
 
 
+RUNNING = {"Replica_IO_Running": "Yes", "Replica_SQL_Running": "Yes", "Replica_SQL_Running_State": "idle"}
+UNKNOWN = Result(detail="replica; the replication state is unknown: denied")
+
+
+@pytest.mark.parametrize(
+    ("variables", "sources", "expected"),
+    [
+        ({}, [RUNNING], Result(detail="replica")),
+        ({}, [RUNNING, RUNNING | {"Replica_IO_Running": "Connecting"}], NOT_REPLICATING),
+        ({}, [RUNNING | {"Replica_SQL_Running": "No"}], NOT_REPLICATING),
+        ({}, [], NOT_REPLICATING),
+        ({}, MySQLError(1227, "denied"), UNKNOWN),
+        ({"group_replication_group_name": "a1"}, [], Result(detail="replica")),
+        ({"innodb_read_only": "ON"}, [], Result(detail="replica")),
+    ],
+)
+def test_mysql_replica_must_replicate_from_all_its_sources(database, variables, sources, expected):
+    database.replies = {"VARIABLES": ({"read_only": "ON"} | variables).items(), "REPLICA STATUS": sources}
+    assert probe(MysqlCheck, role="replica") == expected
+
+
+def test_postgresql_replica_without_the_replication_functions_passes(database):
+    database.replies = {"pg_is_in_recovery": [[True, True]], "wal_receiver": DatabaseError({"C": "0A000", "M": "denied"})}
+    assert probe(PgsqlCheck, role="replica") == UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("status", "passes"),
+    [(GALERA.items(), True), ((GALERA | {"wsrep_cluster_status": "non-Primary"}).items(), False), (MySQLError(1064, "x"), True)],
+)
+def test_galera_node_without_quorum_fails_a_check_without_role(database, status, passes):
+    database.replies = {"STATUS": status}
+    assert probe(MysqlCheck).passed is passes
+
+
 def test_postgresql_runs_the_query_only_with_the_required_role(database):
-    database.replies = {"pg_is_in_recovery": [[True, True]], "SELECT x": [[0]]}
+    database.replies = {"pg_is_in_recovery": [[True, True]], "wal_receiver": [[True]], "SELECT x": [[0]]}
     assert probe(PgsqlCheck, role="primary", query="SELECT x") == Result(Failure.ROLE, "replica, expected primary")
     assert probe(PgsqlCheck, role="replica", query="SELECT x") == IS_FALSE
     database.replies = {"pg_is_in_recovery": [[False, False]], "SELECT x": [[1]]}
@@ -360,7 +395,7 @@ def bulk(*lines):
     ("link", "failure"),
     [
         (["master_link_status:up"], None),
-        (["master_link_status:down", "master_link_down_since_seconds:1"], None),
+        (["master_link_status:down", "master_link_down_since_seconds:1"], Failure.UNAVAILABLE),
         (["master_link_status:down", "master_link_down_since_seconds:-1"], Failure.UNAVAILABLE),
     ],
 )
@@ -368,6 +403,7 @@ def test_redis_replica_is_unavailable_until_its_first_synchronisation(link, fail
     replies = (b"+PONG\r\n", bulk("run_id:a1", "role:slave", *link))
     as_replica, as_primary = (redis_steps(*replies, role=role)[-1] for role in ("replica", "primary"))
     assert (as_replica.failure, as_replica.run_id) == (failure, "")
+    assert as_replica.is_desynced is link[-1].endswith("seconds:1")  # only a replica with data may serve as the last one
     assert (as_primary.failure, as_primary.run_id) == (Failure.ROLE, "a1")
 
 
