@@ -20,6 +20,7 @@ from relevo.config.global_defs.keywords import (
     SCRIPT_USER,
     WITNESS,
 )
+from relevo.config.global_defs.mail import mail_settings
 from relevo.config.global_defs.process import fifos, processes
 from relevo.config.language.block_values import Fields
 from relevo.config.services.checkers.misc import MISC_CHECK
@@ -32,7 +33,7 @@ from relevo.config.trackers.scripts import SCRIPTS
 from relevo.config.vrrp.address_provider import ADDRESS_PROVIDER
 from relevo.config.vrrp.keywords import INSTANCES, PREEMPT_WHEN_SYNCED, RESET_CONNECTIONS
 from relevo.config.vrrp.sync_groups import SYNC_GROUPS
-from relevo.model import GlobalDefs, Mail, Script, SyncDaemon
+from relevo.model import GlobalDefs, Script, SyncDaemon
 from relevo.model.configuration import Directors, DumpFiles, Firewall, TimeoutAction
 from relevo.model.process import NotifyFifo, ReloadSettings
 
@@ -50,7 +51,7 @@ def global_defs(root: Fields, defaults: Fields, daemon: SyncDaemon | None, insta
         daemon = msgspec.structs.replace(daemon, key_file=key_file)
     return defaults.into(
         GlobalDefs,
-        mail=defaults.into(Mail),
+        mail=mail_settings(defaults),
         lvs_sync_daemon=daemon,
         processes=processes(root, defaults),
         fifos=fifos(defaults),

@@ -9,7 +9,6 @@
         }
         notification_email_from relevo@example.com
         smtp_server mail.example.com 587
-        smtp_security starttls
         smtp_user relevo
         smtp_password file:/etc/relevo/smtp.password
         webhook file:/etc/relevo/chat.url
@@ -34,12 +33,15 @@ from relevo.config.language.argument_types import (
     text,
     whole_seconds,
 )
+from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat, Role
 from relevo.config.text.diagnostics import Severity
-from relevo.model import Endpoint
+from relevo.model import Endpoint, Mail
 from relevo.model.configuration import is_url
 
 SMTP_PORT: Final = 25
+IMPLICIT_TLS_PORT: Final = 465
+"""A server on this port expects TLS from the start (RFC 8314 §3.3)."""
 _HOST: Final = r"\w[\w-]*(\.\w[\w-]*)*\.?"
 """A host name. Underscores and non-ASCII letters are allowed, because some name servers have such names."""
 
@@ -141,7 +143,7 @@ MAIL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("smtp_server", Argument(_server, "HOST [PORT]", "", "1..65535"), "SMTP server for email alerts", target="server", default_text=f"port {SMTP_PORT}", role=Role.ENDPOINT),
     Keyword("smtp_helo_name", text("a name"), "name sent to the mail server in HELO or EHLO", target="helo_name", default_text="the host's fully qualified name", role=Role.NODE_NAME),
     Keyword("smtp_connect_timeout", whole_seconds(0, 4294, "a timeout", clamp_min=1), "timeout of each step of the SMTP session", target="connect_timeout_s"),
-    Keyword("smtp_security", choice(("none", "starttls", "tls"), "an encryption mode", any_case=True), "encryption of the SMTP connection; `none`: plain text; `starttls`: upgrade with STARTTLS; `tls`: TLS from the start", target="security", since=RELEVO_ONLY),
+    Keyword("smtp_security", choice(("none", "starttls", "tls"), "an encryption mode", any_case=True), "encryption of the SMTP connection; `none`: plain text; `starttls`: upgrade with STARTTLS; `tls`: TLS from the start; TLS verifies the certificate", target="security", default_text=f"with `smtp_user`, starttls, or tls on port {IMPLICIT_TLS_PORT}; otherwise {{}}", since=RELEVO_ONLY),
     Keyword("smtp_user", text("a user"), "user name for SMTP authentication", target="user", since=RELEVO_ONLY),
     Keyword("webhook", Argument(_webhook, "URL | file:PATH"), "URL to which every alert is posted as JSON, or a file that contains the URL; only one webhook is supported", default_text="none", merge=_last_webhook, since=RELEVO_ONLY),
     Keyword("smtp_password", secret_file("password"), "file with the password for SMTP authentication", target="password_file", since=RELEVO_ONLY),
@@ -151,3 +153,12 @@ MAIL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("no_email_faults", flag(), "send no email when a VRRP instance enters FAULT"),
     Keyword("no_checker_emails", advisory(boolean()), "send email only when a real server enters or leaves service, not for individual health checks"),
 )  # fmt: skip
+
+
+def mail_settings(defaults: Fields) -> Mail:
+    """Build the settings. A password is sent without verified TLS only if the file says ``smtp_security none``."""
+    mail = defaults.into(Mail)
+    if not mail.user or "smtp_security" in defaults:
+        return mail
+    has_implicit_tls = mail.server is not None and mail.server.port == IMPLICIT_TLS_PORT
+    return defaults.into(Mail, security="tls" if has_implicit_tls else "starttls")
