@@ -68,8 +68,7 @@ def check(
     Print the errors, warnings and notes for FILE. Unless --offline is given, also check FILE against this host, its data plane,
     and the command line of any keepalived that is running with the same file.
 
-    Exit 0 if there are no warnings or errors, 5 if there are any, and 2, 4 or 6 on more severe errors. A missing
-    enable_script_security fails only with --strict if the only scripts are those of MISC_CHECK and global_defs.
+    Exit 0 if there are no warnings or errors, 5 if there are any, and 2, 4 or 6 on more severe errors.
     """
     positions = PositionIndex()  # source positions for diagnostics; the model itself stores none
     compiled = compile_or_exit(file, config_id, positions, offline=offline)
@@ -92,7 +91,7 @@ def check(
     compiled.diagnostics.release_likely_mistakes()
     warn_if_empty(file, compiled.diagnostics)
     diagnostics = compiled.diagnostics.in_order()
-    status = _exit_status(diagnostics, strict=strict)
+    status = exit_status(diagnostics) or (STATUS_DIAGNOSTICS if strict and diagnostics else 0)
     notices += keepalived_differences(compiled.configuration)
     notices += moved_udp_flows(compiled.configuration, plane)
     notices += ineffective_slow_starts(compiled.configuration)
@@ -142,13 +141,6 @@ def _sysctl_notes(configuration: Configuration, plane: str, *, offline: bool) ->
 
         ephemeral_ports = ephemeral_range()
     return list(shared_sysctls(configuration, plane, expected_extensions(configuration, plane, ephemeral_ports)))
-
-
-def _exit_status(diagnostics: list[Diagnostic], *, strict: bool) -> int:
-    if strict:
-        return exit_status(diagnostics) or (STATUS_DIAGNOSTICS if diagnostics else 0)
-    # The examples in the guides of release 0.1.0 have such scripts, and pipelines that validate them must keep passing.
-    return exit_status(each for each in diagnostics if not (each.severity is Severity.SECURITY and each.advisory))
 
 
 def _summary(compiled: Compiled, diagnostics: list[Diagnostic]) -> str:
