@@ -110,9 +110,10 @@ class Reloaded(msgspec.Struct, frozen=True):
 
 
 class Reload(_Request[Reloaded], frozen=True, tag="reload"):
-    """Reload the configuration file. A file with fatal errors is rejected, and nothing changes."""
+    """Reload the configuration file. One with a new error is rejected, unless ``force`` is set and the error is not fatal."""
 
     with_impact: bool = False
+    force: bool = False
 
 
 class ReloadPrevious(_Request[Reloaded], frozen=True, tag="reloadformer"):
@@ -166,7 +167,7 @@ class Awaited(enum.StrEnum):
     """What the command must do before a verified reload continues. It then sends ``ReloadDecision``."""
 
     ANSWER = "answer"
-    """Ask the operator whether to remove services that have clients."""
+    """Ask the operator whether to remove something that has clients."""
     INSTALLATION = "installation"
     """Install the staged files, which every node has verified."""
 
@@ -185,7 +186,7 @@ class Verification(msgspec.Struct):
     plan: ReloadPlan | None = None
     """The plan of the node that received the command, once it is known."""
     removals: list[str] = []
-    """The services with recent clients that the change removes, with their nodes."""
+    """The services, servers and VIPs with clients that the change removes, with their nodes."""
     awaits: Awaited | None = None
     """What the daemon is waiting for."""
     nodes_differ: bool = False
@@ -198,7 +199,8 @@ class Verification(msgspec.Struct):
 class VerifiedReload(_Request[Verification], frozen=True, tag="verifiedreload"):
     """Start a reload that is refused or rolled back if it fails. With ``wait``, respond only when it has ended.
 
-    ``force`` accepts failed trials, and ``asks`` permits ``Awaited.ANSWER``. The peers read the files of ``stage``.
+    ``force`` accepts new errors and failed trials, and ``asks`` permits ``Awaited.ANSWER``. The peers read the files of
+    ``stage``.
     """
 
     all_nodes: bool = False
@@ -262,6 +264,8 @@ class SharedFiles(msgspec.Struct, frozen=True):
 
 class PrepareCopy(_Request[SharedFiles], frozen=True, tag="preparecopy"):
     """List the files for ``relevo reload --copy``, unless a reload of all nodes would be refused before its trials."""
+
+    force: bool = False
 
 
 class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):

@@ -29,8 +29,8 @@ from relevo.observe.plan_text import pluralise
 @click.option("--verify", is_flag=True, help="Refuse a change whose trials fail, and roll back if a service stops working.")
 @click.option("--all-nodes", is_flag=True, help="Verify on every node, the backups first; roll back all if one fails.")
 @click.option("--copy", is_flag=True, help="With --all-nodes: copy the file and its includes to the peers with ssh.")
-@click.option("--yes", is_flag=True, help="Remove a service that has clients, or overwrite a peer's edit, without a question.")
-@click.option("--force", is_flag=True, help="Accept checks that fail during planning, and overwrite a file edited on a peer.")
+@click.option("--yes", is_flag=True, help="Remove a service, server or VIP that has clients, or overwrite a peer's edit.")
+@click.option("--force", is_flag=True, help="Accept new errors in the file and failed trials, and overwrite a peer's edit.")
 @click.option(
     "--rollback", cls=RenamedOption, deprecated_flag="--former", is_flag=True, help="Roll back to the previous configuration."
 )
@@ -41,17 +41,18 @@ def reload(
 ) -> None:
     """Reload the configuration file, or roll back the last reload.
 
-    Print a summary, the file's errors and warnings, the changed settings and the operations that were applied. If the file has a
-    fatal error, the daemon rejects it and changes nothing, and the command exits 1. It exits 7 if the reload took effect but
-    caused a failure, such as a new service that cannot listen, or if its result is not known yet. A failure that existed before
-    is printed, but does not change the exit status. Use relevo plan for a dry run.
+    Print a summary, the file's errors and warnings, the changed settings and the operations that were applied. If the file has an
+    error that the running file lacks, such as a misspelt keyword or a failed include, the daemon rejects it and changes nothing,
+    and the command exits 1. It exits 7 if the reload took effect but caused a failure, such as a new service that cannot listen,
+    or if its result is not known yet. A failure that existed before is printed, but does not change the exit status. A restart
+    does not load a rejected file until that file changes. Use relevo plan for a dry run.
 
     --rollback does not change the file. Fix the file before the next reload or restart, which reads it again. With
     --all-nodes, every node rolls back, and a restart does not load the file until it changes.
 
     --verify and --all-nodes print the plan. They exit 0 if the change is in effect, 1 if it was refused or rolled back, and 7 if
     the result on some node is unknown or different. If the command is interrupted, the daemon completes the verification or, with
-    --copy, rolls back. A restart does not load a rejected file until that file changes, but a plain reload does.
+    --copy, rolls back. Without a terminal, the removal of something that has clients requires --yes.
     """
     if copy and not all_nodes:
         raise click.UsageError("--copy requires --all-nodes")
@@ -61,9 +62,9 @@ def reload(
         from relevo.cli.reload_progress import Options, reload_verified  # imported lazily: a plain reload must start quickly
 
         sys.exit(reload_verified(run_dir, Options(all_nodes, copy, rollback, force, yes), as_json=as_json))
-    if yes or force:
-        raise click.UsageError("--yes and --force require --verify or --all-nodes")
-    request = schema.ReloadPrevious(with_impact=True) if rollback else schema.Reload(with_impact=True)
+    if yes:
+        raise click.UsageError("--yes requires --verify or --all-nodes")
+    request = schema.ReloadPrevious(with_impact=True) if rollback else schema.Reload(with_impact=True, force=force)
     try:
         reloaded = request_daemon(run_dir, request)
     except PartialReload as error:

@@ -24,7 +24,6 @@ from relevo.errors import ControlError, OutcomeUnknown
 from relevo.host.files.run_dir import directory_of_daemon
 
 POLL_S: Final = 0.2
-DECLINED: Final = "the removal of a service with clients was not confirmed"
 INTERRUPTED: Final = "the command was interrupted"
 _EXIT_STATUSES: Final = {
     VerificationResult.APPLIED: 0,
@@ -72,10 +71,11 @@ class _Command:
     def run(self) -> schema.Verification:
         options = self._options
         kind = schema.ClusterRollback if options.rollback else schema.VerifiedReload
-        request = kind(options.all_nodes, force=options.force, asks=self._has_terminal and not options.yes)
+        is_accepted = options.yes or (options.rollback and not self._has_terminal)  # a script's rollback must not be delayed
+        request = kind(options.all_nodes, force=options.force, asks=not is_accepted)
         if not options.copy:
             return self._follow(send_request(self._directory, request))
-        shared = send_request(self._directory, schema.PrepareCopy())
+        shared = send_request(self._directory, schema.PrepareCopy(force=options.force))
         with Distribution(shared, Operator(has_terminal=self._has_terminal)) as distribution:
             self._distribution = distribution
             try:
@@ -113,8 +113,9 @@ class _Command:
 
     def _next_request(self, report: schema.Verification) -> schema.ReloadProgress | schema.ReloadDecision:
         if report.awaits is Awaited.ANSWER:
-            question = f"This removes {'; '.join(report.removals)}, which has clients. Continue?"
-            return schema.ReloadDecision(report.change, "" if self._confirm(question) else DECLINED)
+            removal = f"removes {'; '.join(report.removals)}, which has clients"
+            is_confirmed = self._confirm(f"This {removal}. Continue?")
+            return schema.ReloadDecision(report.change, "" if is_confirmed else f"the change {removal}; confirm that with --yes")
         if report.awaits is Awaited.INSTALLATION:
             return schema.ReloadDecision(report.change, self._install())
         time.sleep(POLL_S)

@@ -14,6 +14,7 @@ import click
 from relevo.cli.options import PATH, config_id_option, run_dir_option
 from relevo.cli.output import echo
 from relevo.daemon.config.reader_process import load_in_child
+from relevo.daemon.config.rejected_file import was_rejected
 from relevo.daemon.launch import Start, send_to_daemon
 from relevo.daemon.options import Options
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
@@ -49,9 +50,6 @@ def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool
         sys.exit(EXIT_NO_CONFIGURATION)
     for diagnostic in loaded.rendered:
         echo(diagnostic, err=True)
-    if loaded.blocking:
-        echo(f"relevo: not started: {loaded.blocking}", err=True)
-        sys.exit(loaded.status)
     runtime = runtime_directory(run_dir)
     options = Options(
         file,
@@ -60,7 +58,11 @@ def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool
         console=log_console or sys.stderr.isatty(),  # started interactively
         strict=strict,
         ignored_errors=loaded.ignored_errors,
+        fatal_error=loaded.blocking,
         config_id=config_id,
         notes=fallback_warnings(state_dir),
     )
+    if loaded.blocking and not was_rejected(options, loaded):
+        echo(f"relevo: not started: {loaded.blocking}", err=True)
+        sys.exit(loaded.status)
     send_to_daemon(Start(options, loaded.configuration, texts=loaded.texts))

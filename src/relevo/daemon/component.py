@@ -165,7 +165,6 @@ class Daemon:
         self.reload_lock = asyncio.Lock()
         self.plain_reloads = 0  # the reloads and rollbacks that were not part of a verified reload
         self._is_file_rejected = False
-        self.ignored_errors = options.ignored_errors  # those of the configuration in use
         self.restored_lists: Mapping[str, str] = {}  # after a rollback: the stored copy that replaces each prefix list
         self.problems = ProblemRegistry()
         self._internal_errors = InternalErrors()
@@ -253,7 +252,7 @@ class Daemon:
         """Return the daemon's state, at most ``age_s`` old. Concurrent callers get the same snapshot."""
         raise NotImplementedError
 
-    async def reload(self, *, previous: bool = False, with_impact: bool = False) -> Reloaded | str:
+    async def reload(self, *, previous: bool = False, with_impact: bool = False, force: bool = False) -> Reloaded | str:
         """Reload the configuration file, or roll back if ``previous`` is set. Return the result, or why it was rejected."""
         raise NotImplementedError
 
@@ -264,8 +263,8 @@ class Daemon:
     async def plan(self, request: Plan) -> ReloadPlan:
         raise NotImplementedError
 
-    async def read_candidate(self, file: Source) -> LoadResult:
-        """Read a configuration for a reload. The result's ``error`` is set if this daemon cannot use it."""
+    async def read_candidate(self, file: Source, *, force: bool = False) -> LoadResult:
+        """Read a configuration for a reload. The result's ``error`` is set if it is rejected. A faulty file is recorded."""
         raise NotImplementedError
 
     async def plan_candidate(self, candidate: LoadResult, lists: Mapping[str, str], *, run_checks: bool) -> ReloadPlan:

@@ -45,6 +45,8 @@ class Options(msgspec.Struct, frozen=True):
     """Whether a file with any diagnostic is rejected."""
     ignored_errors: str = ""
     """The errors that caused parts of the file to be ignored at startup."""
+    fatal_error: str = ""
+    """Why the file must not be used at startup. The daemon then starts only with a stored configuration."""
     config_id: str | None = None
     """Selects the lines with ``@id``. ``None`` uses the host name."""
     scope: Scope = Scope.ALL

@@ -80,7 +80,7 @@ class NodeProgress(msgspec.Struct, frozen=True, array_like=True):
     summary: str = ""
     """The names of the changed blocks."""
     busy_removals: str = ""
-    """The services with recent clients that the change removes."""
+    """The services, servers and VIPs with clients that the change removes."""
     keys: tuple[int, ...] = ()
     """The keyed digests of the running and of the planned keys. 0.3.0 omits them, also from the sections."""
 

@@ -61,7 +61,7 @@ def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: Runnin
 
     assert "no previous configuration" in running.relevo("reload", "--rollback").err
     running.file.write_text(bad := service(served_port, FIRST, check="") + "virtual_servr {\n}\n")
-    assert "virtual_servr" in running.relevo("reload").err
+    assert "virtual_servr" in running.relevo("reload", "--force").err
     planned, back = running.relevo("plan", "--rollback"), running.relevo("reload", "--rollback")
     assert (back.status, f"add server {SECOND}" in back.out, planned.out.startswith(back.out)) == (0, True, True)
     assert (running.file.read_text(), Kind.ROLLED_BACK in kinds()) == (bad, True)
@@ -70,7 +70,7 @@ def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: Runnin
     assert translate_message(done.structured_reason or done.reason, "es").startswith("cambios: ")
     assert f"real_servers {SECOND}:{served_port}" in done.reason
     assert running.relevo("reload", "--rollback").out == ""
-    assert f"delete server {SECOND}" in running.relevo("reload").out
+    assert f"delete server {SECOND}" in running.relevo("reload", "--force").out
     assert Kind.ROLLED_BACK not in kinds()
 
 

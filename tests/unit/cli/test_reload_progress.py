@@ -14,7 +14,8 @@ from relevo.observe.config_diff import Difference
 
 
 @pytest.mark.parametrize(
-    "options", [["--copy"], ["--verify", "--rollback"], ["--all-nodes", "--rollback", "--copy"], ["--force"], ["--yes"]]
+    "options",
+    [["--copy"], ["--verify", "--rollback"], ["--all-nodes", "--rollback", "--copy"], ["--force", "--rollback"], ["--yes"]],
 )
 def test_invalid_combination_is_a_usage_error(options):
     assert CliRunner().invoke(reload, options).exit_code == 2
@@ -63,17 +64,20 @@ def test_plan_is_printed_once_and_only_the_result_goes_to_standard_output(run):
     assert requests[1:] == [schema.ReloadProgress(1, omits_plan=True)] * 2
 
 
-@pytest.mark.parametrize(("answer", "refusal"), [("y\n", ""), ("\n", reload_progress.DECLINED), ("", reload_progress.DECLINED)])
+DECLINED = "the change removes shop on lb1, which has clients; confirm that with --yes"
+
+
+@pytest.mark.parametrize(("answer", "refusal"), [("y\n", ""), ("\n", DECLINED), ("", DECLINED), (None, DECLINED)])
 def test_removal_of_a_busy_service_needs_a_yes(run, answer, refusal):
     question = Verification(1, removals=["shop on lb1"], awaits=Awaited.ANSWER)
     done, requests = run(["--verify"], question, APPLIED, answer=answer)
     assert requests == [schema.VerifiedReload(asks=True), schema.ReloadDecision(1, refusal)]
-    assert "This removes shop on lb1" in done.stderr
+    assert ("This removes shop on lb1" in done.stderr) == (answer is not None)
 
 
-@pytest.mark.parametrize(("options", "answer"), [(["--yes"], ""), ([], None)], ids=["--yes", "no terminal"])
-def test_daemon_may_not_ask(run, options, answer):
-    assert run(["--verify", *options], APPLIED, answer=answer)[1] == [schema.VerifiedReload()]
+def test_daemon_may_not_ask_with_yes_or_in_the_rollback_of_a_script(run):
+    assert run(["--verify", "--yes"], APPLIED, answer="")[1] == [schema.VerifiedReload()]
+    assert run(["--all-nodes", "--rollback"], APPLIED)[1] == [schema.ClusterRollback(all_nodes=True)]
 
 
 @pytest.mark.parametrize(
@@ -89,5 +93,8 @@ def test_files_of_the_peers_follow_the_result(run, monkeypatch, install, last, c
     distribution = Mock(install=Mock(side_effect=install), restore=Mock(return_value=True), stage=Mock(number=5))
     monkeypatch.setattr(reload_progress, "Distribution", lambda *_: MagicMock(__enter__=lambda _: distribution))
     done, requests = run(["--all-nodes", "--copy"], None, Verification(1, awaits=Awaited.INSTALLATION), last)
-    assert requests[1:] == [schema.VerifiedReload(all_nodes=True, stage=5), schema.ReloadDecision(1, str(install or ""))]
+    assert requests[1:] == [
+        schema.VerifiedReload(all_nodes=True, asks=True, stage=5),
+        schema.ReloadDecision(1, str(install or "")),
+    ]
     assert ([name for name, *_ in distribution.method_calls], done.exit_code) == (calls, status)

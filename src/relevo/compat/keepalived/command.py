@@ -25,6 +25,7 @@ from relevo.alerts.log_output import FACILITIES
 from relevo.compat.keepalived.options import HELP, SIGNALS, Arguments, BadOption, parse_arguments
 from relevo.daemon.config.load_protocol import LoadResult
 from relevo.daemon.config.reader_process import load_in_child
+from relevo.daemon.config.rejected_file import was_rejected
 from relevo.daemon.launch import Start, fork_parser, send_to_daemon
 from relevo.daemon.options import Options, Scope
 from relevo.errors import ConfigurationError, RelevoError
@@ -137,11 +138,14 @@ def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> St
     other_pid = running_daemon(pid_files["main"])
     if other_pid is not None:
         _fail(f"daemon is already running with PID {other_pid}")
+    options = _options(arguments, file, config_id, loaded, pid_files)
+    if loaded.blocking and not was_rejected(options, loaded):
+        _fail(f"keepalived: {loaded.blocking}", EXIT_NO_CONFIG if loaded.include_failed else EXIT_CONFIG)
     if arguments.has("dump-conf"):
         dump = msgspec.json.encode(without_secrets(loaded.configuration))
         sys.stderr.write(msgspec.json.format(dump).decode() + "\n")
     return Start(
-        _options(arguments, file, config_id, loaded, pid_files),
+        options,
         loaded.configuration,
         background=not arguments.has("dont-fork"),
         core_dumps=arguments.has("core-dump") or arguments.has("core-dump-pattern"),
@@ -150,7 +154,7 @@ def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> St
 
 
 def _read_or_exit(arguments: Arguments, file: str, config_id: str | None) -> LoadResult:
-    """Load the configuration and print its diagnostics; exit if the daemon cannot start with it."""
+    """Load the configuration and print its diagnostics; exit if it cannot be read."""
     loaded = load_in_child(
         file, config_id, strict=False, snmp=arguments.has("snmp"), includes_required=arguments.has("all-config")
     )
@@ -158,8 +162,6 @@ def _read_or_exit(arguments: Arguments, file: str, config_id: str | None) -> Loa
         _fail(f"keepalived: {loaded.error}", EXIT_NO_CONFIG)
     for diagnostic in loaded.rendered:
         sys.stderr.write(diagnostic + "\n")
-    if loaded.blocking:
-        _fail(f"keepalived: {loaded.blocking}", EXIT_NO_CONFIG if loaded.include_failed else EXIT_CONFIG)
     return loaded
 
 
@@ -178,6 +180,7 @@ def _options(arguments: Arguments, file: str, config_id: str | None, loaded: Loa
         console=arguments.has("no-syslog"),
         echo=arguments.has("log-console"),
         ignored_errors=loaded.ignored_errors,
+        fatal_error=loaded.blocking,
         config_id=config_id,
         scope=_scope(arguments),
         pid_files=pid_files,

@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.diagnostics import Diagnostics, Severity
+from relevo.config.text.diagnostics import Diagnostics, Loss, Severity
 from relevo.config.text.parse_tree import Statement
 from relevo.config.text.script_command import command_words, keepalived_difference, script_words, shell_operator
 from relevo.config.text.tokenizer import Quoted, columns
@@ -55,10 +55,12 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
 
     # -- diagnostics -------------------------------------------------------------------------------------------
 
-    def report(self, severity: Severity, message: str, hint: str = "", *, word: int | None = None) -> None:
+    def report(
+        self, severity: Severity, message: str, hint: str = "", *, word: int | None = None, loss: Loss | None = None
+    ) -> None:
         """Record a diagnostic at argument ``word`` (0 is the keyword; by default the argument read last)."""
         at = self.position if word is None else word
-        self.diagnostics.add(severity, self.statement.position(at), message, hint, self.statement.keyword)
+        self.diagnostics.add(severity, self.statement.position(at), message, hint, self.statement.keyword, loss=loss)
 
     def reject(self, message: str, hint: str = "", *, word: int | None = None) -> Rejected:
         """Record an error and return the exception to raise."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from relevo.config.language.keepalived_keywords import REMOVED
 from relevo.config.language.registry import BLOCKS, Block, Keyword, SupportLevel
-from relevo.config.text.diagnostics import Diagnostics, Severity
+from relevo.config.text.diagnostics import Diagnostics, Loss, Severity
 from relevo.config.text.parse_tree import Statement
 
 MAX_GUESSES: Final = 500
@@ -33,8 +33,10 @@ def report_unknown(block: Block, statement: Statement, diagnostics: Diagnostics)
     valid_blocks = _blocks_with(word)
     alias = next((keyword_def.alias_of for keyword_def in valid_blocks.values() if keyword_def.alias_of in block.table), "")
     message = f"unknown keyword '{word}' {where}: ignored{block_suffix}"
+    loss = Loss.CERTAIN
     if word in REMOVED:
         message, hint = f"keyword '{word}' is ignored: {REMOVED[word]}", "remove the line"
+        loss = Loss.POSSIBLE
     elif not block.name and word in _OTHER_FILES:
         hint = _OTHER_FILES[word]
     elif alias:
@@ -45,7 +47,9 @@ def report_unknown(block: Block, statement: Statement, diagnostics: Diagnostics)
     else:
         near = _nearest(block, word) if len(diagnostics) < MAX_GUESSES else []
         hint = f"did you mean '{near[0]}'?" if near else "see relevo.conf(5)"
-    diagnostics.add(Severity.WARNING, statement.position(), message, hint, word)
+        if not near and statement.block is None:  # it may be a keyword of a later keepalived
+            loss = Loss.POSSIBLE
+    diagnostics.add(Severity.WARNING, statement.position(), message, hint, word, loss=loss)
 
 
 def _blocks_with(word: str) -> dict[str, Keyword[Any]]:

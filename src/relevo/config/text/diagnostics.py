@@ -50,6 +50,13 @@ _STATUS = {
 _RANK: Final = list(Severity)
 
 
+class Loss(enum.StrEnum):
+    """Marks a warning about text that was not understood. A start accepts it, as keepalived does, but a reload may not."""
+
+    POSSIBLE = "possible"
+    CERTAIN = "certain"
+
+
 class Diagnostic(msgspec.Struct, frozen=True):
     severity: Severity
     position: Position
@@ -58,6 +65,7 @@ class Diagnostic(msgspec.Struct, frozen=True):
     keyword: str = ""
     advisory: bool = False
     """Whether an earlier release accepted the file without this diagnostic; see ``Diagnostics.advisory``."""
+    loss: Loss | None = None
 
 
 MAX_DIAGNOSTICS: Final = 1000
@@ -88,6 +96,7 @@ class Diagnostics:
         self._advisory = False
         self._likely_mistakes: dict[Diagnostic, None] = {}  # an ordered set
         self._recorded: set[tuple[Position, str]] = set()
+        self._losses: set[str] = set()
         self._counts: Counter[Severity] = Counter()
         self._first_omitted: dict[Severity, Position] = {}
 
@@ -116,22 +125,34 @@ class Diagnostics:
             self._advisory = outer
 
     def add(
-        self, severity: Severity, position: Position, message: str, hint: str = "", keyword: str = "", *, public: bool = False
+        self,
+        severity: Severity,
+        position: Position,
+        message: str,
+        hint: str = "",
+        keyword: str = "",
+        *,
+        public: bool = False,
+        loss: Loss | None = None,
     ) -> None:
         """Record a diagnostic, masking its line's secrets unless it is ``public``; beyond ``MAX_DIAGNOSTICS`` only count it."""
         self.added += 1
         if (position, message) in self._recorded:  # a check of a virtual server is built once for each real server
             return
         self._counts[severity] += 1
+        # A reload must find a new mistake behind a thousand instances of a known one.
+        is_new_loss = loss is not None and message not in self._losses and len(self._losses) < MAX_DIAGNOSTICS
+        if is_new_loss:
+            self._losses.add(message)
         if self._strict_failure_index is None and severity is not Severity.NOTE and not self._advisory:
             self._strict_failure_index = len(self.items)  # kept even beyond the limit
-        elif self._counts[severity] > MAX_DIAGNOSTICS:
+        elif self._counts[severity] > MAX_DIAGNOSTICS and not is_new_loss:
             self._first_omitted.setdefault(severity, position)
             return
         self._recorded.add((position, message))
         line = "" if public else line_of(self.sources, position)
         message, hint, keyword = (masked_message(str(text), line) for text in (message, hint, keyword))  # never ``Quoted``
-        self.items.append(Diagnostic(severity, position, message, hint, keyword, self._advisory))
+        self.items.append(Diagnostic(severity, position, message, hint, keyword, self._advisory, loss))
 
     def add_likely_mistake(self, position: Position, message: str, hint: str, keyword: str) -> None:
         """Record a lint warning that needs the text, not only the model. It is withheld, because ``keepalived -t`` has none."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from relevo.config.text.diagnostics import Diagnostics, Severity
+from relevo.config.text.diagnostics import Diagnostics, Loss, Severity
 from relevo.config.text.tokenizer import Brace, Line, Quoted, without_comment
 from relevo.model.included_file import Included
 
@@ -85,8 +85,10 @@ class IncludeResolver:
             elif file.error:
                 is_fatal = _failure(pattern, file) in self._fatal.union(INCLUDES[keyword])
                 severity = Severity.FATAL if is_fatal else Severity.WARNING
+                is_optional = file.missing and any(wildcard in pattern for wildcard in "*?[{")
+                loss = Loss.POSSIBLE if is_optional else Loss.CERTAIN
                 message = f"no file matches '{file.path}'" if file.missing else f"cannot include '{file.path}': {file.error}"
-                self._diagnostics.add(severity, position, message, "check the path" if file.missing else "", keyword)
+                self._diagnostics.add(severity, position, message, "check the path" if file.missing else "", keyword, loss=loss)
             else:
                 self._count += 1
                 fatal = self._fatal

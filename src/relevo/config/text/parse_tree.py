@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from relevo.config.text.diagnostics import Diagnostics, Severity
+from relevo.config.text.diagnostics import Diagnostics, Loss, Severity
 from relevo.config.text.includes import Reader
 from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
 from relevo.config.text.position import Position
@@ -220,7 +220,7 @@ class _RepairingParser(_Parser):
     def _add_repaired(self, piece: Statement, planned: list[Repair]) -> None:
         if Repair.IGNORE in planned:
             message = "'{' opens no block: ignored, as in keepalived"
-            self.diagnostics.add(Severity.WARNING, piece.position(), message, "remove the brace")
+            self.diagnostics.add(Severity.WARNING, piece.position(), message, "remove the brace", loss=Loss.CERTAIN)
             return
         for _ in range(planned.count(Repair.CLOSE_BEFORE)):
             self.current, opener = self.open_blocks.pop()
@@ -229,7 +229,9 @@ class _RepairingParser(_Parser):
         if Repair.OPEN_AFTER in planned:
             end = len(piece.args) + 1
             message = f"missing '{{' after '{piece.keyword}': the block is opened anyway, as in keepalived"
-            self.diagnostics.add(Severity.WARNING, piece.position(end), message, "add the brace", piece.keyword)
+            self.diagnostics.add(
+                Severity.WARNING, piece.position(end), message, "add the brace", piece.keyword, loss=Loss.CERTAIN
+            )
             self._open_block(piece.source, piece.first + end)
 
     def _close_block(self, line: Line, index: int) -> None:

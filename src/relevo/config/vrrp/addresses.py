@@ -24,7 +24,7 @@ from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal
 from relevo.config.language.argument_types import MAX_INTERFACE_NAME, MAX_UINT, Located, listing, valid_entries
 from relevo.config.language.registry import Keyword, Repeat, Role
 from relevo.config.routes.common_options import skip_track_group
-from relevo.config.text.diagnostics import Severity
+from relevo.config.text.diagnostics import Loss, Severity
 from relevo.model import VirtualAddress
 
 SCOPES: Final = {"global": 0, "site": 200, "link": 253, "host": 254, "nowhere": 255}
@@ -195,7 +195,8 @@ def _read_options(cursor: Cursor) -> _Options:
             cursor.report(Severity.NOTE, message)
         else:
             message = f"unknown address option '{word}': ignored"
-            cursor.warn(message, "valid options include dev IF, label NAME, scope S and brd A")
+            hint = "valid options include dev IF, label NAME, scope S and brd A"
+            cursor.report(Severity.WARNING, message, hint, loss=Loss.CERTAIN)
     return _Options(**values, flags=tuple(dict.fromkeys(flags)))
 
 

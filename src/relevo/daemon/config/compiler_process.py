@@ -19,17 +19,19 @@ from msgspec.structs import replace
 from relevo.daemon import sandbox
 from relevo.daemon.config.load_protocol import (
     INCLUDE,
+    INCLUDED,
     INSPECT,
     LOAD_TIMEOUT_S,
     RESULT,
-    CompilerIssue,
     Include,
     IncludedFile,
     LoadRequest,
     LoadResult,
     MainFile,
+    Mistake,
     SourceFile,
     ValidationFailure,
+    encodable,
     encode,
     next_frame,
 )
@@ -73,6 +75,7 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
     from relevo.config import PositionIndex, compile_text
     from relevo.daemon.config.compile_file import blocking_error
     from relevo.daemon.config.host_check_process import add_diagnostics, add_likely_mistakes
+    from relevo.daemon.config.list_mistakes import mistakes_of, outline_of
     from relevo.host.files.host_facts import collect_host_facts
 
     environment = collect_host_facts(job.file, job.config_id)  # before the sandbox: routing table names are read from files
@@ -90,17 +93,24 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
             first_mistake = add_diagnostics(compiled, positions, job.file, reader.inspect)
             failures = _validation_failures(compiled.diagnostics.items[:first_mistake])
             loaded = replace(loaded, diagnostics=(*sandbox_errors, *_log_lines(compiled)), failures=failures)
+            empty_files = map(encodable, reader.empty_files())
+            mistakes = (
+                *mistakes_of(compiled),
+                *(Mistake(path, "the included file is empty", INCLUDED, path) for path in empty_files),
+            )
+            if mistakes or job.with_outline:
+                loaded = replace(loaded, mistakes=mistakes, outline=outline_of(compiled, list(reader.included_texts())))
         elif not loaded.blocking:  # a start does not wait for the host checks
             add_likely_mistakes(compiled, positions, job.file, compiled.configuration.global_defs.plane)
             loaded = replace(loaded, diagnostics=(*sandbox_errors, *_log_lines(compiled)))
-        empty = [_encodable(f"{path}: note: the included file is empty") for path in reader.empty_files()]
+        empty = [encodable(f"{path}: note: the included file is empty") for path in reader.empty_files()]
         loaded = replace(loaded, diagnostics=(*loaded.diagnostics, *empty), rendered=(*loaded.rendered, *empty))
         if compiled.configuration.global_defs.reload.save_directory:
             loaded.texts.expanded.extend(compiled.expanded_text().split("\n"))
         loaded.texts.files.extend([SourceFile(decode_lossless(os.fsencode(job.file)), main.text), *reader.included_texts()])
         loaded = replace(loaded, ignored_errors=loaded.ignored_errors or _denied_include(loaded.texts.files))
     except RelevoError as error:
-        loaded = LoadResult(error=_encodable(str(error)), hint=_encodable(error.hint))
+        loaded = LoadResult(error=encodable(str(error)), hint=encodable(error.hint))
     try:
         result = encode(loaded)
     except UnicodeEncodeError:
@@ -174,17 +184,12 @@ def _as_load_result(compiled: Compiled, blocking: str, sandbox_errors: list[str]
     return LoadResult(
         configuration=compiled.configuration,
         diagnostics=(*sandbox_errors, *_log_lines(compiled)),
-        rendered=(*sandbox_errors, *(_encodable(render(diagnostic, compiled.sources)) for diagnostic in diagnostics)),
-        blocking=_encodable(blocking),
+        rendered=(*sandbox_errors, *(encodable(render(diagnostic, compiled.sources)) for diagnostic in diagnostics)),
+        blocking=encodable(blocking),
         include_failed=include_failed(compiled),
         status=exit_status(compiled.diagnostics),
-        truncated=_encodable(compiled.diagnostics.truncation_reason),
-        ignored_errors=_encodable(f"{errors[0]}{more}" if errors else ""),
-        issues=tuple(
-            CompilerIssue(_encodable(diagnostic.keyword), _encodable(str(diagnostic.position)), _encodable(diagnostic.message))
-            for diagnostic in diagnostics
-            if diagnostic.severity in (Severity.WARNING, Severity.ERROR)
-        ),
+        truncated=encodable(compiled.diagnostics.truncation_reason),
+        ignored_errors=encodable(f"{errors[0]}{more}" if errors else ""),
     )
 
 
@@ -193,16 +198,11 @@ def _validation_failures(diagnostics: list[Diagnostic]) -> tuple[ValidationFailu
     from relevo.daemon.config.compile_file import validation_failures
 
     return tuple(
-        ValidationFailure(_encodable(str(failure.position)), _encodable(failure.message), failure.severity is Severity.WARNING)
+        ValidationFailure(encodable(str(failure.position)), encodable(failure.message), failure.severity is Severity.WARNING)
         for failure in validation_failures(diagnostics)
     )
 
 
 def _log_lines(compiled: Compiled) -> list[str]:
     diagnostics = compiled.diagnostics.in_order()
-    return [_encodable(f"{diagnostic.position}: {diagnostic.severity.value}: {diagnostic.message}") for diagnostic in diagnostics]
-
-
-def _encodable(text: str) -> str:
-    """Escape bytes that are not valid UTF-8, which file names may contain and MessagePack would reject."""
-    return text.encode("utf-8", "backslashreplace").decode()
+    return [encodable(f"{diagnostic.position}: {diagnostic.severity.value}: {diagnostic.message}") for diagnostic in diagnostics]

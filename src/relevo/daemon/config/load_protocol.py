@@ -75,12 +75,21 @@ class ValidationFailure(msgspec.Struct, frozen=True):
     is_warning: bool
 
 
-class CompilerIssue(msgspec.Struct, frozen=True):
-    """A warning or an error of the compiler."""
+class Mistake(msgspec.Struct, frozen=True):
+    """An error, or a warning about text that the compiler has not understood. ``block`` and ``label`` are as in ``Outline``."""
 
-    keyword: str
     position: str
     message: str
+    block: str = ""
+    label: str = ""
+    is_certain: bool = False
+    """Whether a setting is certainly ignored. A wildcard without a match, for example, may be harmless."""
+
+
+Outline = dict[str, list[str]]
+"""The labels of the statements in each block, by the path of that block."""
+INCLUDED: Final = "include"
+"""The path of an imaginary block, whose statements are the included files that have contents."""
 
 
 class LoadResult(msgspec.Struct, frozen=True):
@@ -93,8 +102,10 @@ class LoadResult(msgspec.Struct, frozen=True):
     status: int = 0  # keepalived's exit status for these diagnostics
     truncated: str = ""  # why the file appears to be partially written
     ignored_errors: str = ""  # the errors that caused parts of the file to be ignored
-    issues: tuple[CompilerIssue, ...] = ()  # for a verified reload
+    mistakes: tuple[Mistake, ...] = ()  # only with the host checks
+    outline: Outline = {}  # only with mistakes, or on request
     error: str = ""  # why there is no configuration at all
+    is_faulty: bool = False  # whether the cause of ``error`` is in ``texts``, so that a restart must not load them either
     hint: str = ""
     texts: SourceFiles = msgspec.field(default_factory=SourceFiles)
 
@@ -109,6 +120,7 @@ class LoadRequest(msgspec.Struct, frozen=True):
     snmp: bool = False  # whether the command line enables SNMP
     includes_required: bool = False  # whether the command line makes every failed include fatal
     stage: int = 0  # the staged files that replace those on disk
+    with_outline: bool = False
 
     @property
     def file(self) -> str:
@@ -141,6 +153,11 @@ class IncludedFile(msgspec.Struct, frozen=True, array_like=True):
 
 
 encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def encodable(text: str) -> str:
+    """Escape bytes that are not valid UTF-8, which file names may contain and MessagePack would reject."""
+    return text.encode("utf-8", "backslashreplace").decode()
 
 
 def next_frame(sock: socket.socket, frames: Deframer) -> bytes | None:

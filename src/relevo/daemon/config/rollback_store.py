@@ -54,7 +54,7 @@ class Version(msgspec.Struct, frozen=True):
 
 
 class Unconfirmed(msgspec.Struct, frozen=True):
-    """A file that a verified reload has read but not confirmed. While it is unchanged, a daemon starts with ``fallback``."""
+    """A file that a reload has rejected, or has not confirmed yet. While it is unchanged, a daemon starts with ``fallback``."""
 
     texts: dict[str, str]  # digests by path
     lists: dict[str, str]
@@ -182,6 +182,11 @@ class RollbackStore:
         history = self.history() if is_staged else self.history().including(unconfirmed.texts)
         self._write(replace(self._index, unconfirmed=unconfirmed, history=history))
 
+    def record_rejected(self, texts: SourceFiles, reason: str) -> None:
+        """Record a faulty file. During a verification, the present configuration is not confirmed, and is no fallback."""
+        if fallback := _fallback_of(self._index) or self._index.present:
+            self._write(replace(self._index, unconfirmed=Unconfirmed(source_digests(texts), {}, fallback, reason)))
+
     async def require_saved(self) -> None:
         """Wait for the disk. Raise ``ControlError`` unless the current configuration survives a crash."""
         await self._state.wait()
@@ -191,7 +196,10 @@ class RollbackStore:
             raise ControlError(f"cannot prepare the rollback: a copy of the running configuration is missing in {self.directory}")
 
     def confirm(self) -> None:
-        if unconfirmed := self._index.unconfirmed:
+        unconfirmed, present = self._index.unconfirmed, self._index.present
+        if unconfirmed and present and unconfirmed.reason != _NO_RESULT:  # a later edit was rejected during the verification
+            self._write(replace(self._index, unconfirmed=replace(unconfirmed, fallback=present)))
+        elif unconfirmed:
             self._write(replace(self._index, unconfirmed=None, history=self.history().including(unconfirmed.texts)))
 
     def withdraw(self, earlier: Unconfirmed | None) -> None:

@@ -5,14 +5,23 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
 import msgspec
 
-from relevo.daemon.config.load_protocol import CHUNK, LOAD_TIMEOUT_S, LoadRequest, LoadResult, Source, StagedFiles
+from relevo.daemon.config.load_protocol import (
+    CHUNK,
+    LOAD_TIMEOUT_S,
+    LoadRequest,
+    LoadResult,
+    Mistake,
+    Source,
+    StagedFiles,
+    ValidationFailure,
+)
 from relevo.daemon.config.reader_process import TIMED_OUT, decode_result, fork_failure, fork_reader
 from relevo.daemon.config.rollback_store import RollbackStore
 from relevo.daemon.options import Options, apply_options
@@ -26,6 +35,7 @@ from relevo.model import Configuration
 from relevo.model.problem_kinds import IncidentKind
 from relevo.wire.ipc_framing import MAX_BODY
 
+FORCE_HINT: Final = "fix the file, or apply it with relevo reload --force"
 _CREATE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 """For a file that root creates in a possibly world-writable directory: follow no symlink, and never block on a FIFO."""
 
@@ -44,10 +54,10 @@ async def read_candidate(
     ``current`` and ``plane`` are in use and limit what can change. ``refused`` holds the data planes that the system rejected.
     """
     loaded = await load_async(file, options, check_host=check_host)
-    if loaded.error or loaded.blocking:
-        return LoadResult(diagnostics=loaded.diagnostics, error=loaded.error or loaded.blocking)
-    if loaded.truncated:
-        return LoadResult(diagnostics=loaded.diagnostics, error=f"{loaded.truncated}: the file may still be being written")
+    if loaded.error:
+        return loaded
+    if loaded.blocking:
+        return _faulty(loaded, loaded.blocking)
     configuration = apply_options(loaded.configuration, options)
     candidate = msgspec.structs.replace(loaded, configuration=configuration, error=_restart_required(current, configuration))
     try:
@@ -55,7 +65,7 @@ async def read_candidate(
             return await _check_plane(candidate, current, plane, refused, check_host=check_host)
         await choose_without_loading(configuration, refused)  # a start rejects an unavailable data plane too
     except PlaneError as error:
-        return LoadResult(diagnostics=loaded.diagnostics, error=str(error))
+        return msgspec.structs.replace(loaded, error=str(error))
     return candidate
 
 
@@ -88,52 +98,75 @@ def _restart_required(previous: Configuration, new: Configuration) -> str:
     return ""
 
 
-async def check_reload(candidate: LoadResult, current: Configuration, store: RollbackStore, options: Options) -> LoadResult:
-    """Apply ``reload_check_config`` of the running or the new configuration: set the ``error`` if the candidate fails ``-t``.
+async def check_reload(
+    candidate: LoadResult, current: Configuration, store: RollbackStore, options: Options, *, force: bool = False
+) -> LoadResult:
+    """Set the ``error`` if the file has a fault that the running file lacks. Every kind of reload, and a plan, decides here.
+
+    ``force`` accepts mistakes, but neither an incomplete file nor one that ``reload_check_config`` rejects. A fault replaces
+    an error that recommends a restart, because a misspelt ``data_plane`` also causes such an error.
+    """
+    if candidate.is_faulty or not candidate.texts.files:
+        return candidate
+    must_pass_test = any(each.global_defs.reload.check_log for each in (current, candidate.configuration))
+    running = LoadResult()  # if it is not stored, every fault is new
+    has_faults = candidate.mistakes or candidate.truncated or (must_pass_test and candidate.failures)
+    if has_faults and (texts := store.current()) is not None:
+        running = await load_async(texts, options, with_outline=True)
+    if candidate.truncated and (not running.truncated or _reduced_blocks(running, candidate)):
+        return _faulty(candidate, f"{candidate.truncated}: the file may still be being written")
+    if must_pass_test and (failures := _new_failures(running, candidate)):
+        return _faulty(candidate, f"{_describe_first(failures)} (reload_check_config)")
+    if candidate.mistakes and not force and (mistakes := new_mistakes(running, candidate)):
+        return _faulty(candidate, f"{_describe_first(mistakes)}; {FORCE_HINT}")
+    return candidate
+
+
+def new_mistakes(running: LoadResult, candidate: LoadResult) -> list[Mistake]:
+    """Return the mistakes that prevent a reload.
+
+    1. A mistake that the running file has in the same block never does, whatever its line number.
+    2. Any other mistake does if its block has lost a statement.
+    3. A certain mistake also does if the running file has none of its kind. A template may repeat one for each new server.
+    """
+    if not running.texts.files:
+        return list(candidate.mistakes)
+    remaining = Counter((each.block, each.label, each.message) for each in running.mistakes)
+    known_messages = {each.message for each in running.mistakes}
+    reduced = _reduced_blocks(running, candidate)
+    mistakes = []
+    for mistake in candidate.mistakes:
+        identity = mistake.block, mistake.label, mistake.message
+        if remaining[identity]:
+            remaining[identity] -= 1
+        elif mistake.block in reduced or (mistake.is_certain and mistake.message not in known_messages):
+            mistakes.append(mistake)
+    return mistakes
+
+
+def _reduced_blocks(running: LoadResult, candidate: LoadResult) -> set[str]:
+    """Return the blocks that have lost a statement."""
+    pairs = ((block, labels, candidate.outline.get(block, [])) for block, labels in running.outline.items())
+    return {block for block, before, after in pairs if before != after and Counter(before) - Counter(after)}
+
+
+def _new_failures(running: LoadResult, candidate: LoadResult) -> list[ValidationFailure]:
+    """Return why the candidate fails ``-t``, the errors first.
 
     A warning that the running configuration also has is accepted. Relevo warns about more than keepalived does, so a file that
     keepalived could reload might otherwise never be reloaded.
     """
-    if candidate.error or not any(each.global_defs.reload.check_log for each in (current, candidate.configuration)):
-        return candidate
-    failures = list(candidate.failures)
-    if any(failure.is_warning for failure in failures) and (texts := store.current()) is not None:
-        known = {failure.message for failure in (await load_async(texts, options)).failures if failure.is_warning}
-        failures = [failure for failure in failures if failure.message not in known]
-    if not failures:
-        return candidate
-    first = min(failures, key=lambda failure: failure.is_warning)
-    more = f", and {len(failures) - 1} more" if len(failures) > 1 else ""
-    return msgspec.structs.replace(candidate, error=f"{first.position}: {first.message}{more} (reload_check_config)")
+    known = {failure.message for failure in running.failures if failure.is_warning}
+    return sorted((each for each in candidate.failures if each.message not in known), key=lambda each: each.is_warning)
 
 
-async def unintended_removal(candidate: LoadResult, store: RollbackStore, options: Options) -> str:
-    """Return a new warning or error of a file that removes a VIP, a service, a server or a check; otherwise an empty string.
-
-    The compiler skips a misspelt block and an include without a match, which would look like a removal on purpose.
-    """
-    if not candidate.issues or (texts := store.current()) is None:
-        return ""
-    running = await load_async(texts, options, check_host=False)
-    if not _parts(apply_options(running.configuration, options)) - _parts(candidate.configuration):
-        return ""
-    # A known issue has another message if it names a replaced server, so the keywords are counted.
-    added = Counter(issue.keyword for issue in candidate.issues) - Counter(issue.keyword for issue in running.issues)
-    known = {issue.message for issue in running.issues}
-    issues = [issue for issue in candidate.issues if issue.keyword in added]
-    if not issues:
-        return ""
-    first = min(issues, key=lambda issue: issue.message in known)
-    return f"{first.position}: {first.message}; if the removal is intended, fix this or use a plain reload"
+def _describe_first(faults: Sequence[Mistake | ValidationFailure]) -> str:
+    more = f", and {len(faults) - 1} more" if len(faults) > 1 else ""
+    return f"{faults[0].position}: {faults[0].message}{more}"
 
 
-def _parts(configuration: Configuration) -> set[object]:
-    parts: set[object] = set(configuration.virtual_addresses())
-    for service in configuration.virtual_servers:
-        parts.add(service.name)
-        for server in service.real_servers:  # 0 stands for the server, and the other numbers for its checks
-            parts.update((service.name, server.endpoint, number) for number in range(len(server.checks) + 1))
-    return parts
+def _faulty(loaded: LoadResult, error: str) -> LoadResult:
+    return msgspec.structs.replace(loaded, error=error, is_faulty=True)
 
 
 def write_check_log(path: str, candidate: LoadResult) -> str:
@@ -147,7 +180,7 @@ def write_check_log(path: str, candidate: LoadResult) -> str:
     return ""
 
 
-async def load_async(file: Source, options: Options, *, check_host: bool = True) -> LoadResult:
+async def load_async(file: Source, options: Options, *, check_host: bool = True, with_outline: bool = False) -> LoadResult:
     """Read and compile ``file`` in child processes, without blocking the event loop."""
     request = LoadRequest(
         file.path if isinstance(file, StagedFiles) else file,
@@ -157,6 +190,7 @@ async def load_async(file: Source, options: Options, *, check_host: bool = True)
         snmp=options.snmp,
         includes_required=options.includes_required,
         stage=file.stage if isinstance(file, StagedFiles) else 0,
+        with_outline=with_outline,
     )
     try:
         pid, sock = fork_reader(request)

@@ -158,7 +158,10 @@ async def _settings(request: schema.Settings, daemon: Daemon) -> schema.Settings
 
 @dispatch.register
 async def _reload(request: schema.Reload | schema.ReloadPrevious, daemon: Daemon) -> schema.Reloaded:
-    outcome = await daemon.reload(previous=isinstance(request, schema.ReloadPrevious), with_impact=request.with_impact)
+    if isinstance(request, schema.ReloadPrevious):
+        outcome = await daemon.reload(previous=True, with_impact=request.with_impact)
+    else:
+        outcome = await daemon.reload(with_impact=request.with_impact, force=request.force)
     if isinstance(outcome, str):  # why the file was rejected
         raise ControlError(outcome)
     return outcome
@@ -180,8 +183,8 @@ async def _reload_decision(request: schema.ReloadDecision, daemon: Daemon) -> sc
 
 
 @dispatch.register
-async def _prepare_copy(_: schema.PrepareCopy, daemon: Daemon) -> schema.SharedFiles:
-    return await daemon.find(VerifiedReloads).prepare_copy()
+async def _prepare_copy(request: schema.PrepareCopy, daemon: Daemon) -> schema.SharedFiles:
+    return await daemon.find(VerifiedReloads).prepare_copy(force=request.force)
 
 
 @dispatch.register
@@ -382,6 +385,8 @@ def _describe(request: Request) -> str:
         case schema.Failover(instance=instance):
             flags = (flag for flag in ("back", "keep", "force") if getattr(request, flag))
             return " ".join(("failover", instance or "of all instances", *flags))
+        case schema.Reload(force=True):
+            return "reload --force"
         case schema.ReloadPrevious():
             return "reload --rollback"
         case schema.Connections():

@@ -61,14 +61,14 @@ class VerifiedReloads(Component):
                 return coordinator
         raise OutcomeUnknown("the daemon no longer coordinates this reload")
 
-    async def prepare_copy(self) -> schema.SharedFiles:
+    async def prepare_copy(self, *, force: bool = False) -> schema.SharedFiles:
         """List the files for ``--copy``. Raise ``ControlError`` if the reload could not begin."""
         from relevo.daemon.verified_reload.coordinator import Coordinator
         from relevo.daemon.verified_reload.planning import other_procedure, read_usable
 
         daemon = self.daemon
         peers = await Coordinator(daemon, self.participant, "", schema.VerifiedReload(all_nodes=True)).find_nodes()
-        candidate = await read_usable(daemon, daemon.options.file)
+        candidate = await read_usable(daemon, daemon.options.file, force=force)
         if await other_procedure(daemon, candidate.configuration, all_nodes=True):
             return schema.SharedFiles([], [])  # the reload then refuses the file, and records it as rejected
         files = _shared_files(source_digests(candidate.texts), daemon.rollback_store)

@@ -2,7 +2,7 @@
 
     1. poll all nodes                      an absent, older or busy node ends the command before any change
     2. plan on all nodes                   the planned configurations must agree
-    3. await the operator's answer         only on a terminal, if the change removes a service that has clients
+    3. await the operator's answer         only without ``--yes``, if the change removes something that has clients
     4. apply and verify, node by node      the backups first; a verified node continues to watch
     5. await the installation              only with ``--copy``, whose files have only been staged so far
     6. confirm on all nodes                or abort on all nodes, after any failure in steps 2 to 5

@@ -26,14 +26,13 @@ from relevo.daemon.config.load_protocol import LoadResult, StagedFiles
 from relevo.daemon.config.rollback_store import Unconfirmed, source_digests
 from relevo.daemon.config.validate_candidate import load_async
 from relevo.daemon.verified_reload.planning import (
+    busy_removals,
     changed_blocks,
     list_failures,
     other_procedure,
     read_usable,
-    removed_busy_services,
     require_passed_trials,
     require_possible_rollback,
-    require_valid_file,
 )
 from relevo.daemon.verified_reload.verdict import PhaseResult, ReloadWatch, is_settling, receives_clients
 from relevo.errors import ControlError, RelevoError
@@ -168,7 +167,8 @@ class _Change:
             await asyncio.sleep(POLL_S)
         async with daemon.reload_lock:
             self._plain_reloads = daemon.plain_reloads
-            candidate = self._candidate = await read_usable(daemon, StagedFiles(daemon.options.file, stage))
+            files = StagedFiles(daemon.options.file, stage)
+            candidate = self._candidate = await read_usable(daemon, files, force=self._command.force)
             if self.is_finished:
                 return
             self._referenced = content_digests(candidate.configuration)
@@ -180,7 +180,6 @@ class _Change:
         new = candidate.configuration
         if procedure := await other_procedure(daemon, new, all_nodes=self._all_nodes):
             raise ControlError(procedure)
-        await require_valid_file(daemon, candidate)
         plan = await daemon.plan_candidate(candidate, {}, run_checks=True)
         snapshot = await daemon.snapshot(age_s=1.0)
         self._publish(plan, new, {}, snapshot)
@@ -192,7 +191,7 @@ class _Change:
         """Put the plan into the responses to the coordinator. ``lists`` are the copies that would replace the prefix lists."""
         self.plan = plan
         is_active = receives_clients(snapshot)
-        removals = ", ".join(removed_busy_services(snapshot, new)) if is_active else ""
+        removals = ", ".join(busy_removals(snapshot, self._daemon.configuration, new)) if is_active else ""
         summary = changed_blocks(plan)
         self._progress = NodeProgress(changes=len(plan.changes), is_active=is_active, summary=summary, busy_removals=removals)
         if self._all_nodes:

@@ -5,16 +5,16 @@ Each refusal is a ``ControlError`` whose text ends with the way forward, because
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from relevo.api.schema import ReloadPlan
 from relevo.daemon.component import Daemon
 from relevo.daemon.config.load_protocol import LoadResult, Source
-from relevo.daemon.config.validate_candidate import unintended_removal
 from relevo.daemon.verified_reload.script_trials import try_scripts
 from relevo.errors import ControlError
-from relevo.model import Configuration
+from relevo.host.sockets.abort_socket import list_activity
+from relevo.model import Configuration, Endpoint, VirtualServer
 from relevo.model.compared_settings import Section
 from relevo.observe.plan_text import MORE
 from relevo.observe.reload_impact.rolling import advert_obstacle, channel_obstacle
@@ -22,14 +22,15 @@ from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 FORCE_HINT: Final = "fix that, or accept it with --force"
 OUTAGE_HINT: Final = "if that is intended, use a plain reload"
-FILE_HINT: Final = "fix the file with the help of relevo check"
 ROLLBACK_HINT: Final = "fix that, or run relevo reload --rollback on each node"
 RETRY_HINT: Final = "fix that, and repeat the command"
 
 
-async def read_usable(daemon: Daemon, source: Source) -> LoadResult:
+async def read_usable(daemon: Daemon, source: Source, *, force: bool = False) -> LoadResult:
     """Raise ``ControlError`` if no reload could apply the configuration."""
-    candidate = await daemon.read_candidate(source)
+    candidate = await daemon.read_candidate(source, force=force)
+    if candidate.is_faulty:
+        daemon.report_rejected_file()
     if candidate.error:
         raise ControlError(candidate.error)
     return candidate
@@ -45,13 +46,6 @@ async def other_procedure(daemon: Daemon, new: Configuration, *, all_nodes: bool
     peers = (await daemon.snapshot(age_s=1.0)).balancer.directors[1:]
     share_keys = not any(Section.KEYS in (peer.differs_in or ()) for peer in peers)
     return channel_obstacle(previous, new, daemon.rollback_store.changed_references(), nodes_share_keys=share_keys)
-
-
-async def require_valid_file(daemon: Daemon, candidate: LoadResult) -> None:
-    if candidate.ignored_errors and not daemon.ignored_errors:
-        raise ControlError(f"{candidate.ignored_errors}; {FILE_HINT}")
-    if removal := await unintended_removal(candidate, daemon.rollback_store, daemon.options):
-        raise ControlError(removal)
 
 
 async def require_passed_trials(daemon: Daemon, new: Configuration, plan: ReloadPlan, before: Snapshot, *, force: bool) -> str:
@@ -83,12 +77,38 @@ def changed_blocks(plan: ReloadPlan) -> str:
     return ", ".join(dict.fromkeys(" ".join(change.path[:2]) for change in plan.changes))
 
 
-def removed_busy_services(before: Snapshot, new: Configuration) -> list[str]:
-    """Return the services with recent clients that a change removes. One that moves into a group is not removed."""
-    names = {service.name for service in new.virtual_servers}
-    keys = {key for service in new.virtual_servers for key in service.keys}
-    removed = (service for service in before.balancer.services if service.name not in names and service.key not in keys)
-    return [service.name for service in removed if _has_recent_clients(service)]
+def busy_removals(before: Snapshot, previous: Configuration, new: Configuration) -> Iterator[str]:
+    """Yield the services, servers and VIPs with clients that a change removes. A service that moves into a group stays."""
+    by_name = {service.name: service for service in new.virtual_servers}
+    by_key = {key: service for service in new.virtual_servers for key in service.keys}
+    for service in before.balancer.services:
+        successor = by_name.get(service.name) or by_key.get(service.key)
+        if successor is not None:
+            yield from _removed_busy_servers(service, successor)
+        elif _has_recent_clients(service):
+            yield service.name
+    for address in sorted(previous.virtual_addresses() - new.virtual_addresses()):
+        if _has_local_clients(address):
+            yield f"the VIP {address}"
+
+
+def _removed_busy_servers(service: ServiceSnapshot, successor: VirtualServer) -> Iterator[str]:
+    remaining = {server.endpoint for server in successor.real_servers}
+    for server in service.servers:
+        endpoint = Endpoint(server.address, server.port)
+        is_discovered = server.source and successor.discovery is not None
+        if endpoint in remaining or is_discovered or server.sorry:
+            continue
+        if server.active or (server.inactive and server.weight):  # the closed connections of a drained server do not count
+            yield f"{endpoint} of {service.name}"
+
+
+def _has_local_clients(address: str) -> bool:
+    """Whether a program of this host has a TCP connection on the address. This is assumed if the kernel cannot list them."""
+    try:
+        return any(list_activity([address]))
+    except OSError:
+        return True
 
 
 def _has_recent_clients(service: ServiceSnapshot) -> bool:

@@ -9,6 +9,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from relevo.config import compile_text
 from relevo.daemon.config.load_protocol import LoadResult, SourceFile, SourceFiles
@@ -59,7 +60,7 @@ def test_previous_configuration_is_complete_after_its_files_change(node: Node) -
     node.use("bad")
     (node.directory / "main.conf").unlink()
     previous = open_store(node.directory).previous()  # as after a restart
-    assert node.compiled(previous.texts) == good
+    assert replace(node.compiled(previous.texts), mistakes=(), outline={}) == good  # only a reload lists them
     assert Path(previous.copy).read_bytes() == written
 
 
@@ -198,3 +199,17 @@ def test_configuration_stays_shared_after_a_change_that_the_nodes_do_not_compare
     assert node.store.was_shared
     use("second", 2)
     assert not node.store.was_shared
+
+
+def test_file_that_is_rejected_during_a_verification_stays_rejected_and_keeps_the_right_fallback(tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    node.use("confirmed")
+    (tmp_path / "d" / "a.conf").write_text("global_defs {\n router_id verified\n}\n")
+    new = load_in_child(str(tmp_path / "main.conf"), None, strict=False)
+    node.store.record_unconfirmed(new.texts, new.configuration)
+    node.store.store(new.texts, new.configuration, is_confirmed=False)
+    node.store.record_rejected(SourceFiles([SourceFile("main.conf", "misspelt")]), "unknown keyword")
+    assert node.compiled(node.store.fallback().texts).configuration.global_defs.router_id == "confirmed"
+    node.store.confirm()
+    assert node.compiled(node.store.fallback().texts).configuration.global_defs.router_id == "verified"
+    assert node.store.rejection() == "unknown keyword"

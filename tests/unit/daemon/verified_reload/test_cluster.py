@@ -46,7 +46,7 @@ class Node:
     """Replaces a daemon, with a separate object for each component. ``on_command`` runs before each command of a peer."""
 
     starting = stopping = breaks = is_cut_off = False
-    plain_reloads, ignored_errors, differs_in = 0, "", ()
+    plain_reloads, differs_in = 0, ()
     configuration, candidate, plan, reloaded = OLD, LoadResult(NEW), schema.ReloadPlan(), schema.Reloaded()
     access_digest, keys, restored_lists = access_digest(OLD), KEYS, MappingProxyType({})
     options = SimpleNamespace(file="file")
@@ -82,8 +82,8 @@ class Node:
             service(server(1, **health)), balancer={"directors": peers}, router_id=self.name, cluster_commands=True, **role
         )
 
-    async def read_candidate(self, source):
-        self.source = source
+    async def read_candidate(self, source, *, force):
+        self.source, self.is_forced = source, force
         return self.candidate
 
     async def plan_candidate(self, *_, run_checks):
@@ -154,7 +154,6 @@ async def test_backups_are_verified_before_the_master_and_a_second_change_follow
         ("differs_in", None, "Refused: c runs an older release", False),
         ("starting", True, "Refused: c: the daemon is starting", False),
         ("candidate", LoadResult(error="fatal"), "Refused: c: fatal", False),
-        ("candidate", LoadResult(NEW, ignored_errors="typo"), "Refused: c: typo", True),
         ("candidate", LoadResult(OTHER_NODES), "Refused: c: directors cannot change with --all-nodes", True),
         ("candidate", LoadResult(OLD), "Refused: the files of a and c differ in global_defs:", True),
         ("plan", schema.ReloadPlan(outages=["x"], failed_trials=["y", "z"]), "Refused: c: x; y; and 1 more", True),
@@ -240,7 +239,7 @@ async def test_two_operators_at_once_do_not_mix_their_changes():
 @on_virtual_clock
 async def test_existing_difference_and_existing_errors_prevent_no_change_but_the_result_is_incomplete():
     a, b, _ = cluster()
-    b.configuration, b.ignored_errors = OLD, "typo"
+    b.configuration = OLD
     b.candidate = LoadResult(OLD, ignored_errors="typo")
     a.configuration = NEW
     assert await a.reload() == "Incomplete: verified on a, b, c; a and b still differ in global_defs"
@@ -320,6 +319,7 @@ async def test_force_accepts_a_failed_trial_but_no_outage():
     c.plan = schema.ReloadPlan(failed_trials=["x fails"])
     assert await a.reload() == "Refused: c: x fails; fix that, or accept it with --force"
     assert await a.reload(force=True) == "Applied: verified on a, b, c; on c, --force has accepted that x fails"
+    assert c.is_forced
     c.plan = schema.ReloadPlan(outages=["y stops"])
     assert await a.reload(force=True) == "Refused: c: y stops; if that is intended, use a plain reload"
 

@@ -2,15 +2,12 @@
 
 import json
 import os
-from unittest.mock import Mock
 
 import pytest
 
 from relevo.api import schema
 from relevo.cli import reload_progress
 from relevo.daemon.config.check_host import HostChecks
-from relevo.daemon.config.validate_candidate import load_async, unintended_removal
-from relevo.daemon.options import Options
 from relevo.daemon.verified_reload import coordinator, participant, verdict
 from relevo.model.problem_kinds import Kind
 from tests.unit.in_process_daemon import FIRST, RunningDaemon, servers, serves, service
@@ -52,25 +49,3 @@ def test_failing_script_is_rolled_back_and_not_loaded_by_a_restart(tmp_path, ser
         daemon.file.write_text(service(served_port, FIRST))
         status, out, _ = daemon.relevo("reload", "--verify", "--json")
         assert (status, json.loads(out)["result"], is_rejected(daemon)) == (0, "applied", False)
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "cause"),
-    [
-        ("real_server 192.0.2.12", "real_srver 192.0.2.12", "unknown keyword 'real_srver'"),
-        ("TCP_CHECK", "TCP_CHEK", "unknown keyword 'TCP_CHEK'"),
-        ("*.part", "*.prat", "no file matches"),
-        ("real_server 192.0.2.12 80 {\n}", "", ""),
-        ("lb_algo rr", "lb_algo rr\nanother_unknown", ""),
-    ],
-)
-async def test_removal_is_unintended_only_with_a_new_diagnostic(tmp_path, old, new, cause):
-    file, options = tmp_path / "file", Options(str(tmp_path / "file"), tmp_path, tmp_path)
-    (tmp_path / "a.part").write_text("virtual_server 192.0.2.1 81 {\nreal_server 192.0.2.11 81 {\n}\n}\n")
-    servers = "real_server 192.0.2.11 80 {\nTCP_CHECK {\n}\n}\nreal_server 192.0.2.12 80 {\n}"
-    text = f"unknown\ninclude *.part\nvirtual_server 192.0.2.1 80 {{\nlb_algo rr\n{servers}\n}}\n"
-    file.write_text(text)
-    running = await load_async(options.file, options)
-    file.write_text(text.replace(old, new))
-    refusal = await unintended_removal(await load_async(options.file, options), Mock(current=lambda: running.texts), options)
-    assert (bool(refusal), cause in refusal) == (bool(cause), True), refusal
