@@ -40,7 +40,7 @@ from relevo.config.services.keywords import (
 )
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, Forwarding, RealServer
-from relevo.model.checks import AgentCheck, NetworkCheck
+from relevo.model.checks import PRIMARY, REPLICA, AgentCheck, DatabaseCheck, NetworkCheck
 from relevo.model.discovery import ANY
 from relevo.model.reload import changed_fields
 from relevo.model.services import BackupBlock
@@ -104,6 +104,8 @@ def _listed_again(first: RealServer, second: RealServer, block: Fields, service:
     if first.backup is second.backup or first.backup_block or service.given(SINGLE_WRITER):
         block.report(Severity.ERROR, "", f"duplicate real server {second.endpoint}: ignored", "remove one of the two")
         return first
+    if first.checks == second.checks and block.get(CHECKS) is service.get(CHECKS):
+        first, second = _with_other_role(first), _with_other_role(second)
     server = with_both_blocks(first, second)
     if server is None:
         hint = "give its real_server and its backup_real_server different health checks, such as role replica and role primary"
@@ -117,6 +119,17 @@ def _listed_again(first: RealServer, second: RealServer, block: Fields, service:
         message = f"the two blocks of server {server.endpoint} differ in more than weight and checks: real_server applies"
         block.report(Severity.WARNING, "", message, "give both blocks the same other settings")
     return server
+
+
+def _with_other_role(server: RealServer) -> RealServer:
+    """A host that is listed again as a backup of the replicas can only be meant to serve while it is the primary."""
+    if not server.backup:
+        return server
+    checks = (
+        replace(check, role=PRIMARY) if isinstance(check, DatabaseCheck) and check.role == REPLICA else check
+        for check in server.checks
+    )
+    return replace(server, checks=tuple(checks))
 
 
 def with_both_blocks(one: RealServer, other: RealServer) -> RealServer | None:

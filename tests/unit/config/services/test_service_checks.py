@@ -42,6 +42,13 @@ def test_check_of_service_equals_a_copy_in_each_server(kind: str, is_first: bool
     assert not [message for message in messages(short) if not message.startswith("note")]
 
 
+def test_server_that_is_repeated_as_a_backup_needs_the_other_role() -> None:
+    servers = "real_server 10.0.0.1 80\nbackup_real_server 10.0.0.1 80\nbackup_real_server 10.0.0.2 80"
+    (service,) = with_body(f"REDIS_CHECK {{\nrole replica\n}}\n{servers}").configuration.virtual_servers
+    assert [[check.role for check in server.checks] for server in service.real_servers] == [["replica", "primary"], ["replica"]]
+    assert messages(with_body(f"TCP_CHECK {{\n}}\n{servers}")) == ["error: duplicate real server 10.0.0.1:80: ignored"]
+
+
 def test_mistake_in_check_of_service_is_reported_once() -> None:
     result = with_body("PGSQL_CHECK {\n}\nreal_server 10.0.0.1 80\nreal_server 10.0.0.2 80")
     assert messages(result) == ["error: PGSQL_CHECK has no user"]
