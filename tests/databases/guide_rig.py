@@ -16,21 +16,19 @@ from tests.databases.servers import LIMIT_S, PASSWORD, USER, Server
 from tests.netns.maintenance_rig import VIP, DirectRoutingPair
 from tests.support.clients import repeating
 from tests.support.waiting import wait_until
-from tests.unit.docs.code_blocks import ROOT, blocks
+from tests.unit.docs.code_blocks import database_services
 
 WRITE_INTERVAL_S, CLIENT_TIMEOUT_S = 0.05, 2.0
 
 
 def start_example(rig: DirectRoutingPair, node: str, plane: str, marker: str) -> None:
-    """Start a node with the first example that has this text. Only the addresses and the credentials differ from the guide."""
-    example = next(block for block in blocks(ROOT / "docs/guides/databases.md") if marker in block)
+    """Start a node with the first example that has this text. The rig has its own instance, addresses and credentials."""
+    example = database_services(marker)
     (password := rig.directory / "password").touch(0o600)
     password.write_text(PASSWORD)
     changes = {"192.0.2.80": VIP, "10.0.0.": "10.73.0.1", "user relevo": f"user {USER}", "/etc/relevo/check.password": password}
     for old, new in changes.items():
         example = example.replace(old, str(new))
-    for server in rig.servers:  # the rig prepares them for DR, but the VIP is the source address here
-        rig.network.hosts[server.address].ip(f"address flush dev lo to {VIP}/32")
     rig.start(node, plane, edit=lambda text: text.partition("virtual_server")[0] + example)
 
 

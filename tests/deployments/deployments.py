@@ -20,6 +20,7 @@ from tests.deployments.routers import add_router_pair
 from tests.deployments.servers import Container, Database, Haproxy, Knot, MailServer, Nginx, Postgres, Redis
 from tests.deployments.site import Site
 from tests.processes import write_script
+from tests.unit.docs.code_blocks import database_services
 
 ROOT: Final = Path(__file__).parents[2]
 NODES_AS_SERVERS: Final = "docs/guides/nodes-as-servers.md"
@@ -182,10 +183,12 @@ def database_pair(site: Site, kind: type[Database]) -> None:
     """The servers have their own LAN, whose gateway is a second VIP."""
     instance = documented("docs/guides/forwarding-methods.md", "dev eth1").replace("10.0.0.1/24", "10.0.0.254/24")
     instance = instance.replace("interface eth0", "interface eth0\n    priority 150")
-    text = instance + documented("docs/guides/databases.md", kind.kind.keyword)
+    source_group = documented("docs/guides/connection-sync.md", "laddr_group_name").partition("local_address_group")[2]
+    text = f"{instance}local_address_group{source_group.partition('virtual_server')[0]}{database_services(kind.kind.keyword)}"
     site.add_node(text, front="192.0.2.1", back="10.0.0.251")
     site.add_node(generate_peer(text, "databases.md").text, front="192.0.2.2", back="10.0.0.252")
     site.replace("/etc/relevo/check.password", str(site.write_secret("password", PASSWORD)))
+    site.set("virtual_server", "laddr_group_name", "vip")
     if site.plane == "ipvs":
         site.replace("lb_kind FULLNAT", "lb_kind NAT")
     elif site.plane == "ebpf":

@@ -13,11 +13,12 @@ from relevo.model.problem_kinds import Level
 from relevo.observe.health import health_of
 from tests.databases.servers import PASSWORD, PgBouncer, patroni_settings
 from tests.deployments import events
-from tests.deployments.deployments import BUSY, IDLE, documented
+from tests.deployments.deployments import BUSY, IDLE
 from tests.deployments.observer import Observer
 from tests.deployments.site import Site
 from tests.support.daemon import LIMIT_S
 from tests.support.waiting import wait_until
+from tests.unit.docs.code_blocks import database_services
 
 POOL_SIZE: Final = 20
 
@@ -80,8 +81,8 @@ def patroni_restart(site: Site, observer: Observer) -> None:
         return process
 
     patroni = start()
-    servers = documented("docs/guides/databases.md", "HTTP_GET").partition("real_server")[2]
-    site.replace(site.nodes[0].text.partition("real_server")[2], servers)
+    text, example = site.nodes[0].text, database_services("HTTP_GET")
+    site.replace(text[text.index("PGSQL_CHECK") :], example[example.index("HTTP_GET") :])
     _reconfigure(site, observer, "the nodes check Patroni")
     observer.open_sessions()
     with observer.step("Patroni restarts", detection_s=site.rise_s):
