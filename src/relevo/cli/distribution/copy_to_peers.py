@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from relevo.api.schema import SharedFiles, SharedPeer
-from relevo.cli.distribution.node_files import NodeFiles, path_of
+from relevo.cli.distribution.node_files import NodeFiles, is_more_readable, path_of
 from relevo.cli.distribution.select_files import Action, Record, Selection, record_after, select_all
 from relevo.cli.distribution.shell import Operator, Shell, ShellError
 from relevo.cli.output import echo
@@ -93,6 +93,7 @@ class Distribution(contextlib.ExitStack):
         """A failure is only reported. Without the record, a later command may ask for consent that it would not need."""
         for peer in self._peers:
             with _warning_for(peer.node.name):
+                peer.files.protect_backups(peer.changes)
                 peer.files.write_record(record_after(peer.selections, peer.record))
         if not self._peers:
             return
@@ -118,12 +119,8 @@ class Distribution(contextlib.ExitStack):
         record, theirs = files.read_record(), files.read(self._files)
         if not theirs[0].sha256:
             raise ShellError(f"it has no {main.path}", hint="use the same path on all nodes")
-        selections = []
-        for selection in select_all(self._files, theirs, record, runs_same_settings=node.is_equal):
-            is_forced = force and selection.action is Action.UNKNOWN
-            forced = selection._replace(action=Action.WRITE, loses_edit=bool(selection.theirs.sha256))
-            selections.append(forced if is_forced else selection)
-        return _Peer(node, files, record, selections)
+        selections = select_all(self._files, theirs, record, runs_same_settings=node.is_equal)
+        return _Peer(node, files, record, [_with_extra_write(each, force=force) for each in selections])
 
     def _install(self, peers: list[_Peer]) -> None:
         for peer in (each for each in peers if each.changes):
@@ -131,6 +128,16 @@ class Distribution(contextlib.ExitStack):
             with _failure_of(peer.node):
                 peer.files.install(peer.changes, self.stage)
             echo(f"{peer.node.name}: installed its files", err=True)
+
+
+def _with_extra_write(selection: Selection, *, force: bool) -> Selection:
+    """Also write a file of unknown origin with ``force``, and an equal one that is more readable than the original."""
+    file, theirs, action, _ = selection
+    if action is Action.UNKNOWN and force:
+        return selection._replace(action=Action.WRITE, loses_edit=bool(theirs.sha256))
+    if action is Action.EQUAL and is_more_readable(theirs, file):
+        return selection._replace(action=Action.WRITE)
+    return selection
 
 
 def _describe(peer: _Peer) -> Iterator[str]:
@@ -173,5 +180,5 @@ def _failure_of(node: SharedPeer) -> Iterator[None]:
 def _warning_for(node: str) -> Iterator[None]:
     try:
         yield
-    except ShellError as error:
+    except (ShellError, OSError) as error:
         echo(f"relevo: cannot record the distributed files on {node}: {error}", err=True)

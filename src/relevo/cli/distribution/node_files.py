@@ -12,6 +12,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import os
+import stat
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -21,7 +22,7 @@ from typing import Final
 import msgspec
 
 from relevo.api.schema import SharedFile
-from relevo.cli.distribution.permissions import Permissions, permissions_of
+from relevo.cli.distribution.permissions import Permissions, is_in_private_directory, permissions_of
 from relevo.cli.distribution.select_files import Action, PeerFile, Record, Selection
 from relevo.cli.distribution.shell import Shell, ShellError
 from relevo.daemon.config.rollback_store import text_digest
@@ -39,9 +40,9 @@ locate() { file=$(readlink -m -- "$1"); hidden="${file%/*}/.${file##*/}"; }
 digest() { if [ -e "$1" ]; then sha256sum <"$1" | cut -d' ' -f1; fi; }
 show() {
     locate "$1"
-    content=-
-    if [ -e "$file" ]; then content=$(base64 -w0 <"$file"); fi
-    printf '\nrelevo-file:%s:%s\n' "$(cat "$hidden.copied" 2>/dev/null || :)" "$content"
+    content=- access=::0
+    if [ -e "$file" ]; then content=$(base64 -w0 <"$file"); access=$(stat -c %U:%G:%a -- "$file"); fi
+    printf '\nrelevo-file:%s:%s:%s\n' "$(cat "$hidden.copied" 2>/dev/null || :)" "$access" "$content"
 }
 show_name() { printf '\nrelevo-file:%s\n' "$(printf %s "$1" | base64 -w0)"; }
 show_missing() { for name; do if [ ! -e "$name" ]; then show_name "$name"; fi; done; }
@@ -53,6 +54,14 @@ extract() {
 }
 write() { printf %s "$2" | base64 -d >"$1"; sync "$1"; }
 require_unchanged() { if [ "$(digest "$1")" != "$2" ]; then echo "$1 has changed during the command"; exit 1; fi; }
+require_private_directory() {
+    locate "$1"
+    while file=${file%/*}; [ -n "$file" ]; do
+        if [ -z "$(find "$file" -maxdepth 0 -perm -o=x)" ]; then return; fi
+    done
+    echo "every user could read $1 there, unlike the original: run chmod o= on its directory"; exit 1
+}
+protect_backup() { locate "$1"; cp --attributes-only --preserve=mode,ownership -- "$file" "$hidden.$2"; }
 back_up() { locate "$1"; if [ -e "$file" ]; then ln -f "$file" "$hidden.$2"; fi; }
 replace() { locate "$1"; mv -f "$2" "$file"; rm -f "$hidden.copied"; }
 restore() { locate "$1"; mv -f "$hidden.$2" "$file"; }
@@ -71,11 +80,7 @@ class NodeFiles:
     # -- reading -----------------------------------------------------------------------------------------------
 
     def read(self, files: Sequence[SharedFile]) -> list[PeerFile]:
-        peer_files = []
-        for copied, content in self._contents([path_of(file) for file in files]):
-            sha256 = "" if content is None else hashlib.sha256(content).hexdigest()
-            peer_files.append(PeerFile() if content is None else PeerFile(sha256, _digest(content), sha256 == copied))
-        return peer_files
+        return [peer_file for peer_file, _ in self._contents([path_of(file) for file in files])]
 
     def read_record(self) -> Record:
         ((_, content),) = self._contents([self._record_path])
@@ -87,12 +92,18 @@ class NodeFiles:
     def list_files(self, directories: Iterable[str]) -> list[str]:
         return self._names(*(join(("show_files", directory)) for directory in directories))
 
-    def _contents(self, paths: Sequence[str]) -> Iterator[tuple[str, bytes | None]]:
+    def _contents(self, paths: Sequence[str]) -> Iterator[tuple[PeerFile, bytes | None]]:
         rows = self._rows(*(join(("show", path)) for path in paths))
         if len(rows) != len(paths):
             raise ShellError("the output of the shell is incomplete")
-        for copied, _, content in (row.rpartition(b":") for row in rows):
-            yield copied.decode(errors="replace"), None if content == b"-" else base64.b64decode(content)
+        for row in rows:
+            copied, user, group, mode, encoded = os.fsdecode(row).rsplit(":", 4)
+            if encoded == "-":
+                yield PeerFile(), None
+                continue
+            content = base64.b64decode(encoded)
+            sha256 = hashlib.sha256(content).hexdigest()
+            yield PeerFile(sha256, _digest(content), sha256 == copied, f"{user}:{group}", int(mode, 8)), content
 
     def _names(self, *commands: str) -> list[str]:
         return [os.fsdecode(base64.b64decode(row)) for row in self._rows(*commands)]
@@ -141,6 +152,12 @@ class NodeFiles:
                 commands.append(f"if {is_installed}; then rm -f -- {quote(path)}; fi")
         self._shell.run(*commands)
 
+    def protect_backups(self, changes: Sequence[Selection]) -> None:
+        """An old text may have the same secrets as the new one. This must wait until ``restore`` is no longer needed."""
+        for file, theirs, action, _ in changes:
+            if action is Action.WRITE and theirs.sha256 and is_more_readable(theirs, file):
+                self._shell.run(join(("protect_backup", path_of(file), self._stamp)))
+
     def write_record(self, record: Record) -> None:
         temporary = f"{self._record_path}.new"
         content = base64.b64encode(msgspec.json.encode(record)).decode()
@@ -148,16 +165,19 @@ class NodeFiles:
 
 
 def _stage_commands(change: Selection, stage: Stage) -> list[str]:
-    """A replaced file keeps the permissions that it has on that node, and a new one gets those of the original."""
+    """A copy gets the permissions of its original. If every user may read that, a replaced file keeps its own instead."""
     path = path_of(change.file)
     if change.action is Action.DELETE:
         return [f": >{quote(stage.deletion_of(path))}"]
     staged = stage.new_text_of(path)
     write = join(("write", staged, base64.b64encode(_read_original(change.file)).decode()))
-    if change.theirs.sha256:
-        return [write, join(("cp", "--attributes-only", "--preserve=mode,ownership", "--", path, staged))]
-    create, *set_permissions = _create(staged, permissions_of(path))
-    return [create, write, *set_permissions]
+    original = permissions_of(path)
+    is_protected_by_directory = original.is_public and is_in_private_directory(path)
+    checks = [join(("require_private_directory", path))] if is_protected_by_directory else []
+    if change.theirs.sha256 and original.is_public:
+        return [*checks, write, join(("cp", "--attributes-only", "--preserve=mode,ownership", "--", path, staged))]
+    create, *set_permissions = _create(staged, original)
+    return [*checks, create, write, *set_permissions]
 
 
 def _create(path: str, permissions: Permissions) -> list[str]:
@@ -176,6 +196,13 @@ def _read_original(file: SharedFile) -> bytes:
     if _digest(content) != file.new:
         raise ShellError(f"{file.path} has changed during the command")
     return content
+
+
+def is_more_readable(theirs: PeerFile, file: SharedFile) -> bool:
+    """Whether the file of a peer may have readers that the original lacks."""
+    original = permissions_of(path_of(file))
+    has_more_bits = bool(theirs.mode & ~original.mode & (stat.S_IRGRP | stat.S_IROTH))
+    return not original.is_public and (has_more_bits or theirs.owner != original.owner)
 
 
 def path_of(file: SharedFile) -> str:

@@ -10,6 +10,7 @@ import pwd
 import stat
 import struct
 import tarfile
+from pathlib import Path
 from typing import Final, NamedTuple
 
 _ACL_ATTRIBUTE: Final = "system.posix_acl_access"
@@ -26,6 +27,10 @@ class Permissions(NamedTuple):
     acl: str
     """In the text form of acl(5); empty if the mode says everything."""
     is_directory: bool
+
+    @property
+    def is_public(self) -> bool:
+        return bool(self.mode & stat.S_IROTH) and not self.acl
 
     def as_archive(self, name: str) -> bytes:
         """Return a tar archive with an empty file or directory. GNU tar sets an ACL, and setfacl is often not installed."""
@@ -45,6 +50,10 @@ def permissions_of(path: str) -> Permissions:
     status = os.stat(path)
     owner = f"{_user_name(status.st_uid)}:{_group_name(status.st_gid)}"
     return Permissions(owner, stat.S_IMODE(status.st_mode), _read_acl(path), stat.S_ISDIR(status.st_mode))
+
+
+def is_in_private_directory(path: str) -> bool:
+    return any(not parent.stat().st_mode & stat.S_IXOTH for parent in Path(path).resolve().parents)
 
 
 def _read_acl(path: str) -> str:

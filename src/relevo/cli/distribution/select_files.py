@@ -34,6 +34,8 @@ class PeerFile(NamedTuple):
     """The digest of its text, as in ``SharedFile``."""
     was_copied: bool = False
     """Whether 0.3.0 has written this content."""
+    owner: str = ""
+    mode: int = 0
 
 
 class Action(enum.Enum):

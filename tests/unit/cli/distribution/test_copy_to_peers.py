@@ -1,7 +1,9 @@
 """``--copy`` with real shells. Each peer is a directory, in which a substitute for ``ssh`` starts the shell."""
 
 import os
+import shutil
 import struct
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -12,6 +14,7 @@ from relevo.cli.distribution.shell import Operator
 from relevo.daemon.config.rollback_store import text_digest
 from relevo.errors import ControlError
 from relevo.host.files.read_includes import read_included
+from tests.processes import ROOT_ONLY
 
 MAIN, NAME = "etc/main.conf", "etc/it's $(touch x) `y`; z.inc"
 PEER = Path("peer")
@@ -21,6 +24,7 @@ ACL = "system.posix_acl_access"
 @pytest.fixture(autouse=True)
 def nodes(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    umask = os.umask(0o022)
     for node in ("", "peer", "other"):
         Path(node, "etc").mkdir(parents=True)
         Path(node, MAIN).write_text("main")
@@ -28,6 +32,8 @@ def nodes(tmp_path, monkeypatch):
     Path("ssh").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.delenv("SUDO_USER", raising=False)
+    yield
+    os.umask(umask)
 
 
 def distribution(
@@ -226,9 +232,39 @@ def test_new_file_and_its_directories_get_the_permissions_of_the_originals(has_a
         assert permissions(PEER / path) == permissions(path)
 
 
-def test_replaced_file_keeps_its_permissions():
+def test_replaced_file_keeps_its_permissions_if_the_original_is_public():
     (PEER / NAME).write_text("old")
     permit_nobody(PEER / NAME, 6)
     before = permissions(PEER / NAME)
     copy()
     assert (text_on_peer(), permissions(PEER / NAME)) == ("new", before)
+
+
+@pytest.mark.parametrize("theirs", ["old", "new"])
+@pytest.mark.parametrize("protection", ["mode", "acl", pytest.param("group", marks=ROOT_ONLY)])
+def test_copy_and_its_backup_are_not_more_readable_than_the_original(theirs, protection):
+    original = Path(NAME)
+    original.touch(0o640)
+    (PEER / NAME).write_text(theirs)
+    if protection == "acl":
+        permit_nobody(original, 6)
+    elif protection == "group":
+        (PEER / NAME).chmod(0o640)
+        os.chown(original, 0, 65534)
+    copy()
+    (backup,) = PEER.glob("etc/.*T*")
+    for path in PEER / NAME, backup:
+        assert (permissions(path), path.stat().st_gid) == (permissions(original), original.stat().st_gid)
+
+
+def test_file_that_only_its_directory_protects_is_not_copied_to_an_open_directory(monkeypatch):
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        shutil.copytree(".", directory, dirs_exist_ok=True)
+        os.chmod(directory, 0o755)
+        monkeypatch.chdir(directory)
+        Path("etc").chmod(0o750)
+        with pytest.raises(ControlError, match="every user could read"):
+            copy("new", "")
+        (PEER / "etc").chmod(0o750)
+        copy("new", "")
+        assert text_on_peer() == "new"
