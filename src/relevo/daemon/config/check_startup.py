@@ -15,6 +15,7 @@ from relevo.config import Severity
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_programs_of_unit, check_server_lists
 from relevo.daemon.config.equivalent_checks import text_of
+from relevo.daemon.config.script_users import check_script_users
 from relevo.errors import HostError
 from relevo.host.files.systemd_unit import UNIT, UNIT_USER, uses_unprivileged_unit
 from relevo.host.processes.script_security import missing_identity
@@ -37,6 +38,8 @@ def check_startup(configuration: Configuration, plane: str) -> Iterator[ModelDia
     yield from _check_fifos(configuration)
     yield from _check_track_files(configuration)
     yield from _check_script_privileges(configuration)
+    if uses_unprivileged_unit():
+        yield from check_script_users(configuration, UNIT_USER)
     yield from check_programs_of_unit(configuration)
     if (log := configuration.global_defs.connection_log) and (directory := _missing_directory(configuration, log.file)):
         message = f"cannot write the connection log: the directory {directory} does not exist"

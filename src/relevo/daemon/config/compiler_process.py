@@ -37,6 +37,7 @@ from relevo.daemon.config.load_protocol import (
 )
 from relevo.errors import ConfigurationError, RelevoError
 from relevo.host.files.read_includes import DENIED
+from relevo.host.files.run_dir import user_name
 from relevo.non_utf8 import decode_lossless
 from relevo.wire.ipc_framing import Deframer, decoder, frame
 
@@ -76,11 +77,13 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
     from relevo.daemon.config.compile_file import blocking_error
     from relevo.daemon.config.host_check_process import add_diagnostics, add_likely_mistakes
     from relevo.daemon.config.list_mistakes import mistakes_of, outline_of
+    from relevo.daemon.config.script_users import check_script_users
     from relevo.host.files.host_facts import collect_host_facts
 
     environment = collect_host_facts(job.file, job.config_id)  # before the sandbox: routing table names are read from files
     environment = replace(environment, snmp=job.snmp, includes_required=job.includes_required)
     environment.addresses()  # caches them, because the sandbox forbids netlink
+    unprivileged_user = user_name(os.geteuid()) if os.geteuid() else ""
     sandbox_errors = _confine()
     reader, positions = _Reader(sock), PositionIndex()
     main = decoder(MainFile)(reader.receive())
@@ -88,7 +91,10 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
         if main.error:
             raise ConfigurationError(main.error, hint=main.hint)
         compiled = compile_text(main.text, job.file, reader.include, positions=positions, environment=environment)
-        loaded = _as_load_result(compiled, blocking_error(compiled, strict=job.strict), sandbox_errors)
+        blocking = blocking_error(compiled, strict=job.strict)
+        for diagnostic in check_script_users(compiled.configuration, unprivileged_user) if unprivileged_user else ():
+            diagnostic.add_to(compiled.diagnostics, positions, job.file)
+        loaded = _as_load_result(compiled, blocking, sandbox_errors)
         if job.check_host and not loaded.blocking:
             first_mistake = add_diagnostics(compiled, positions, job.file, reader.inspect)
             failures = _validation_failures(compiled.diagnostics.items[:first_mistake])

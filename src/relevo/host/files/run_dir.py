@@ -157,7 +157,7 @@ def directory_of_daemon(run_dir: str | None) -> Path:
             f"{path} is not a directory that only its owner can write to", hint="choose another directory with --run-dir"
         )
     if os.geteuid() not in (0, status.st_uid):
-        raise HostError(f"{path} belongs to {_user_name(status.st_uid)}: no permission to connect to that daemon", hint=SUDO_HINT)
+        raise HostError(f"{path} belongs to {user_name(status.st_uid)}: no permission to connect to that daemon", hint=SUDO_HINT)
     return path
 
 
@@ -189,7 +189,7 @@ def _has_socket(directory: Path) -> bool:
     return os.path.exists(directory / SOCKET_NAME)
 
 
-def _user_name(uid: int) -> str:
+def user_name(uid: int) -> str:
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

@@ -265,3 +265,36 @@ def test_include_that_the_daemon_cannot_read_is_an_error_of_the_file(public, clo
     os.chown(public / closed, 65534, 65534)
     (public / closed).chmod(0o600)
     assert in_child(error_without_capabilities) == f"the daemon's user may not read {public / closed}, which is included"
+
+
+SCRIPT_USERS = [
+    ("script_user root\nstartup_script /bin/true", True),
+    ("startup_script /bin/true root", True),
+    ("script_user root\nstartup_script /bin/true nobody", False),
+    ("script_user root", False),
+]
+"""Lines of global_defs, and whether a daemon of the user nobody cannot honour them."""
+
+
+@pytest.mark.usefixtures("units")
+@pytest.mark.parametrize(("settings", "is_error"), SCRIPT_USERS)
+def test_script_user_that_the_service_cannot_become_is_an_error(public, monkeypatch, settings, is_error):
+    monkeypatch.setattr("relevo.daemon.config.check_startup.UNIT_USER", "nobody")
+    errors = [each["message"] for each in run_check(public, HEAD % settings) if each["severity"] == "error"]
+    assert ["as root with relevo-keepalived.service" in error for error in errors] == [True] * is_error
+
+
+@ROOT_ONLY
+def test_unprivileged_daemon_starts_with_another_script_user_but_lists_it_as_a_mistake(public):
+    (public / "main.conf").write_text(HEAD % SCRIPT_USERS[0][0])
+    (public / "main.conf").chmod(0o644)
+    options = Options(file=str(public / "main.conf"), runtime=public, state=public, strict=True)
+
+    def load_as_nobody():
+        privileges.change_user(65534, 65534, frozenset({privileges.CAP_DAC_READ_SEARCH}))  # for the installed modules
+        loaded = asyncio.run(load_async(options.file, options))
+        return loaded.blocking, loaded.ignored_errors, [each.message for each in loaded.mistakes]
+
+    blocking, errors, (mistake,) = in_child(load_as_nobody)
+    assert (blocking, mistake in errors) == ("", True)
+    assert mistake.startswith("cannot run scripts as root, because the daemon runs as nobody")

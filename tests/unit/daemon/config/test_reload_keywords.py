@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 from pathlib import Path
 
 import pytest
@@ -11,12 +12,13 @@ from relevo.daemon.config.reader_process import load_in_child
 from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, relevo, service
 
 PORT = 8041
+USER = pwd.getpwuid(os.geteuid()).pw_name
 DEPRECATED = "lvs_id old"
 """A line with a warning."""
 
 
 def text(keywords: str, body: str = service(PORT, FIRST, check="")) -> str:
-    return f"global_defs {{\ndata_plane memory\nenable_script_security\nscript_user root\n{keywords}\n}}\n{body}"
+    return f"global_defs {{\ndata_plane memory\nenable_script_security\nscript_user {USER}\n{keywords}\n}}\n{body}"
 
 
 def reload(daemon: RunningDaemon, new_text: str | None = None) -> str:
