@@ -32,6 +32,7 @@ global_defs {{
 bgp {{
     drain_time 5
     directors {directors}
+    key file:/etc/relevo/bgp.key
     announce 192.0.2.80
 }}
 virtual_server 192.0.2.80 80 {{

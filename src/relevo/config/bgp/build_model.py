@@ -38,7 +38,7 @@ def bgp(root: Fields, services: Sequence[VirtualServer], plane: str, *, synced: 
             fields.report(Severity.WARNING, "", "the bgp block announces no prefix", "add 'announce PREFIX'")
         return None
     if DIRECTORS.key in fields and KEY.key not in fields:
-        message = "'directors' has no key: an attacker who spoofs a majority of the nodes can make this node withdraw its routes"
+        message = "'directors' has no key: a node keeps its routes even if its configuration differs from that of its peers"
         fields.report(Severity.WARNING, DIRECTORS.key, message, "add 'key file:PATH', with the same key on all nodes")
     daemon = RoutingDaemon(fields.effective(DAEMON))
     return fields.into(
