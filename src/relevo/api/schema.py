@@ -534,7 +534,14 @@ class PeerActivity(_Request[PeerActivities], frozen=True, tag="peeractivity"):
     peers: tuple[str, ...]
 
 
-class TestAlert(_Request[Done], frozen=True, tag="testalert"):
+class AlertQueued(Done, frozen=True):
+    """Response to a test alert."""
+
+    silent_instances: tuple[str, ...] = ()
+    """The VRRP instances whose failover causes no alert, because there is no webhook and they lack ``smtp_alert``."""
+
+
+class TestAlert(_Request[AlertQueued], frozen=True, tag="testalert"):
     """Send a test alert to verify delivery."""
 
     __test__ = False  # prevents collection by pytest

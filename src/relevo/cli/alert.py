@@ -42,7 +42,8 @@ def alert() -> None:
 def test(timeout: float, run_dir: str | None) -> None:
     """Send a test alert to every email recipient and to the webhook, and print the delivery results."""
     before = request_daemon(run_dir, schema.Status())
-    request_daemon(run_dir, schema.TestAlert())
+    if silent := request_daemon(run_dir, schema.TestAlert()).silent_instances:
+        echo(f"relevo: warning: a failover of {', '.join(silent)} would send no alert; add smtp_alert to global_defs", err=True)
     queues = _wait_for_delivery(run_dir, before, timeout)
     if not queues:
         echo("relevo: the test alert was not queued for email or the webhook; check the daemon's log for the cause", err=True)

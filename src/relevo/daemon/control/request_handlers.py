@@ -203,13 +203,17 @@ async def _stop(request: schema.Stop, daemon: Daemon) -> schema.Stopping:
 
 
 @dispatch.register
-async def _test_alert(_: schema.TestAlert, daemon: Daemon) -> schema.Done:
+async def _test_alert(_: schema.TestAlert, daemon: Daemon) -> schema.AlertQueued:
     mail = daemon.configuration.global_defs.mail
     if not mail.webhook and (not mail.recipients or mail.server is None):
         raise ControlError("cannot send a test alert: global_defs needs notification_email and smtp_server, or a webhook")
     alert = Alert("Test", "=> relevo alert test: alerts from this node are being delivered <=")
     daemon.find(AlertsComponent).pending_alerts.send(alert)
-    return schema.Done()
+    if mail.webhook:  # it receives every alert
+        return schema.AlertQueued()
+    mailed = {name for group in daemon.configuration.sync_groups if group.smtp_alert for name in group.members}
+    silent = (each.name for each in daemon.configuration.vrrp_instances if not each.smtp_alert and each.name not in mailed)
+    return schema.AlertQueued(silent_instances=tuple(silent))
 
 
 # -- services and the data plane ----------------------------------------------------------------------------------------

@@ -15,6 +15,7 @@ from relevo.daemon.server_overrides import ServerOverrides
 from relevo.daemon.state_store import StateStore
 from relevo.errors import ControlError, UnknownName
 from relevo.model import PlaneTimeouts, ServerMode
+from tests.unit.config.compile_shortcuts import with_instance
 from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.daemon.overrides_harness import configuration
 
@@ -81,3 +82,19 @@ def test_status_request_passes_its_maximum_age(tmp_path: Path) -> None:
 )
 def test_table_change_is_described_exactly(request_: schema.Table, line: str) -> None:
     assert _describe(request_) == line
+
+
+@pytest.mark.parametrize(
+    ("settings", "outside", "silent"),
+    [
+        ("", "", ("VI",)),
+        ("smtp_alert", "", ()),
+        ("webhook https://chat.example.com/a", "", ()),
+        ("", "vrrp_sync_group G {\ngroup {\nVI\n}\nsmtp_alert\n}", ()),
+    ],
+)
+def test_test_alert_names_the_instances_without_alerts(tmp_path: Path, settings: str, outside: str, silent: tuple) -> None:
+    daemon = FakeDaemon(tmp_path, SimpleNamespace(pending_alerts=SimpleNamespace(send=lambda alert: None)))
+    mail = f"global_defs {{\nnotification_email {{ a@example.com }}\nsmtp_server 192.0.2.25\n{settings}\n}}\n"
+    daemon.configuration = with_instance("", outside, above=mail).configuration
+    assert asyncio.run(dispatch(schema.TestAlert(), daemon)).silent_instances == silent
