@@ -26,8 +26,8 @@ n A sysctl -qw net.ipv4.conf.all.rp_filter=0
 
 drops() { n A nft list ruleset | grep -q drop; }
 within 5 "no_accept installs its rules" drops; n A nft flush ruleset
-within 10 "a flush of the rules is reported" '"$RELEVO" status --run-dir "$D/A.run" | grep -q "removed the nftables rules"'; ok "the flush is not undone" '! drops'
-hup A; within 10 "a reload installs the rules again" drops
+within 10 "the rules return after a flush" drops
+within 10 "the repair is logged" 'grep -q "nftables rules: restored them" "$D/A.log"'
 
 n A ip addr add 10.71.0.33/24 dev eth0; n A ip addr del 10.71.0.1/24 dev eth0
 ok "the host keeps its new address when the primary address is removed" 'has A 10.71.0.33'

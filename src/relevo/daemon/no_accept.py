@@ -1,4 +1,4 @@
-"""The supervisor's part of ``no_accept``: keeps its rules (``host.network.no_accept_rules``) installed, and reports a removal."""
+"""The supervisor's part of ``no_accept``: keeps its rules (``host.network.no_accept_rules``) installed."""
 
 from __future__ import annotations
 
@@ -18,12 +18,9 @@ from relevo.node.vrrp.effects import LocalAddresses
 from relevo.planes import registry
 from relevo.wire.firewall import nftables
 
-VERIFY_DELAY_S: Final = 0.5
-"""Delay between an nftables change and the check of Relevo's rules. A reload of the host's firewall may take several steps."""
-_FLUSHED: Final = (
-    "another program has removed the nftables rules, so the VIPs accept packets; "
-    "a reload or the next change of master installs the rules again"
-)
+VERIFY_DELAY_S: Final = 0.2
+"""Delay between an nftables change and the check of Relevo's rules. It limits the rate of repairs."""
+_RESTORED: Final = "no_accept: another program removed or replaced the nftables rules: restored them"
 
 
 class Firewall(Component):
@@ -37,11 +34,11 @@ class Firewall(Component):
         self._stopped = False
         self._proxied: frozenset[ServiceKey] = frozenset()
         self._settings = FirewallSettings()  # the settings of the installed rules
-        self._failed = False
+        self._failed = False  # the rules may be missing
         self._changing = asyncio.Lock()
         self._changes = NetlinkMonitor(NETFILTER, nftables.CHANGES, self._verify_soon)
         self._verify_pending = False
-        self._is_flushed = False  # another program has removed the rules
+        self._handles: list[int] = []  # of the installed rules; empty until their first check
         self._nftables: NetlinkSocket | None = None  # stays open, because closing it waits for the kernel
 
     async def open(self) -> None:
@@ -67,21 +64,26 @@ class Firewall(Component):
             self.daemon.start_task(self._verify(), "firewall")
 
     async def _verify(self) -> None:
-        """Report rules that another program has removed. As with keepalived, the packets are then delivered."""
+        """Restore rules that another program has removed, such as a reload of the host's firewall."""
         await asyncio.sleep(VERIFY_DELAY_S)
         async with self._changing:
             self._verify_pending = False
-            if not self._dropped or self._failed:
+            if not self._dropped:
                 return
             try:
                 self._nftables = self._nftables or NetlinkSocket(NETFILTER)
-                self._is_flushed = not no_accept_rules.is_installed(self._nftables, self._settings)
+                handles = no_accept_rules.installed_handles(self._nftables, self._settings)
             except OSError as error:
-                problem = f"cannot read the nftables rules: {error}"
-            else:
-                problem = _FLUSHED if self._is_flushed else ""
-            vips = owners(SubjectKind.ADDRESS, *sorted(self._dropped))
-            self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "no_accept", problem, owners=vips))
+                self._failed = True
+                self._report_problem(f"cannot read the nftables rules: {error}")
+                return
+            self._handles = self._handles or handles
+            if handles and handles == self._handles and not self._failed:
+                return
+            was_in_effect, self._failed = not self._failed, True
+        await self._update_rules()
+        if was_in_effect and not self._failed:
+            self.report(Incident(_RESTORED, kind=IncidentKind.RESTORED))
 
     async def _update_rules(self) -> None:
         """Update the rules to match the VIPs that are currently on this node."""
@@ -91,23 +93,26 @@ class Firewall(Component):
             proxied = self._proxied_services(addresses)
             settings, previous = self.daemon.configuration.global_defs.firewall, self._settings
             is_unchanged = (addresses, proxied) == (self._dropped, self._proxied) and (settings == previous or not addresses)
-            if is_unchanged and absent == self._absent and not self._failed and not self._is_flushed:
+            if is_unchanged and absent == self._absent and not self._failed:
                 return
             problems = [await no_accept_rules.apply(settings, addresses, proxied, absent)]
             if self._dropped and settings.table != previous.table:  # remove the old table last, so that no packet slips through
                 problems.append(await no_accept_rules.apply(previous, frozenset()))
             problem = "; ".join(filter(None, problems))
             self._dropped, self._proxied, self._settings, self._absent = addresses, proxied, settings, absent
-            self._failed = bool(problem and addresses)  # retried at the next reload
-            self._is_flushed = False
+            self._failed = bool(problem and addresses)  # retried at the next reload or change of the firewall
+            self._handles = []
             if addresses:
                 self._changes.subscribe()
             else:
                 self._changes.close()
-            vips = owners(SubjectKind.ADDRESS, *sorted(addresses))
-            self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "no_accept", problem if self._failed else "", owners=vips))
+            self._report_problem(problem if self._failed else "")
             if problem and not addresses:
                 self.report(Incident(f"no_accept: {problem}", kind=IncidentKind.CONTINUED))
+
+    def _report_problem(self, problem: str) -> None:
+        vips = owners(SubjectKind.ADDRESS, *sorted(self._dropped))
+        self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "no_accept", problem, owners=vips))
 
     def _proxied_services(self, addresses: frozenset[str]) -> frozenset[ServiceKey]:
         """Return the services at ``addresses`` that need an exception: a data plane in the kernel runs before the rules."""

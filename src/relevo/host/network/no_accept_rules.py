@@ -96,9 +96,18 @@ def ruleset(
     return "\n".join([*lines, "}", ""])
 
 
-def is_installed(sock: NetlinkSocket, firewall: Firewall) -> bool:
-    """Return whether the table still has its rules: ``flush ruleset`` and ``flush table`` remove them. May raise ``OSError``."""
-    return bool(sock.request(nftables_marks.list_inet_rules, firewall.table, "input"))
+def installed_handles(sock: NetlinkSocket, firewall: Firewall) -> list[int]:
+    """Return the handles of the table and its rules; none if a chain is empty or missing. May raise ``OSError``.
+
+    They also change if a firewall reload replaces the table with a saved copy, which may lack the current VIPs.
+    """
+    replies = sock.request(nftables_marks.list_inet_tables)
+    for chain in ("input", "output"):
+        rules = sock.request(nftables_marks.list_inet_rules, firewall.table, chain)
+        if not rules:
+            return []
+        replies += rules
+    return list(nftables_marks.read_handles(replies, firewall.table))
 
 
 async def apply(

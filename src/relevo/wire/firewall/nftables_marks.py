@@ -43,7 +43,7 @@ NAME: Final = "relevo_groups"
 MAPS: Final = {6: f"{NAME}_tcp", 17: f"{NAME}_udp", 132: f"{NAME}_sctp"}
 """The names of the maps, by IP protocol number."""
 
-_NEWTABLE, _DELTABLE, _NEWCHAIN, _DELCHAIN, _NEWRULE, _GETRULE, _DELRULE = 0, 2, 3, 5, 6, 7, 8
+_NEWTABLE, _GETTABLE, _DELTABLE, _NEWCHAIN, _DELCHAIN, _NEWRULE, _GETRULE, _DELRULE = 0, 1, 2, 3, 5, 6, 7, 8
 _NEWSET, _DELSET, _NEWSETELEM, _GETSETELEM, _DELSETELEM = 9, 11, 12, 13, 14
 _NLM_F_NONREC: Final = 0x100
 _NFGENMSG: Final = struct.Struct("!BxH")  # the family and the resource id
@@ -52,7 +52,7 @@ _NFPROTO_INET, _NFPROTO_IPV4, _NFPROTO_IPV6, _NF_INET_LOCAL_IN = 1, 2, 10, 1
 # Attribute types. The table is attribute 1 of every object.
 _TABLE, _LIST_ELEM, _DATA_VALUE = 1, 1, 1
 _CHAIN_NAME, _CHAIN_HOOK, _CHAIN_TYPE, _HOOK_HOOKNUM, _HOOK_PRIORITY = 3, 4, 7, 1, 2
-_RULE_CHAIN, _RULE_EXPRESSIONS = 2, 4
+_RULE_CHAIN, _RULE_HANDLE, _RULE_EXPRESSIONS, _TABLE_HANDLE = 2, 3, 4, 4
 _SET_NAME, _SET_FLAGS, _SET_KEY_TYPE, _SET_KEY_LEN, _SET_DATA_TYPE, _SET_DATA_LEN, _SET_DESC, _SET_ID = 2, 3, 4, 5, 6, 7, 9, 10
 _SET_USERDATA, _SET_DESC_CONCAT, _SET_FIELD_LEN = 13, 2, 1
 _ELEMENTS, _ELEM_KEY, _ELEM_DATA, _ELEM_USERDATA, _ELEM_KEY_END = 3, 1, 2, 6, 10
@@ -144,6 +144,19 @@ def list_inet_rules(sequence: int, table: str, chain: str) -> bytes:
     """Return the request for the rules of a chain in an ``inet`` table. The dump is empty if either is missing."""
     body = _NFGENMSG.pack(_NFPROTO_INET, 0) + text(_TABLE, table) + text(_RULE_CHAIN, chain)
     return message(SUBSYSTEM << 8 | _GETRULE, LIST, sequence, body)
+
+
+def list_inet_tables(sequence: int) -> bytes:
+    return message(SUBSYSTEM << 8 | _GETTABLE, LIST, sequence, _NFGENMSG.pack(_NFPROTO_INET, 0))
+
+
+def read_handles(replies: Iterable[Message], table: str) -> Iterator[int]:
+    """Yield the handles of a table and of its rules, from the replies to ``list_inet_tables`` and ``list_inet_rules``."""
+    for reply in replies:
+        fields = attributes(reply.payload[_NFGENMSG.size :])
+        handle = _TABLE_HANDLE if reply.type == SUBSYSTEM << 8 | _NEWTABLE else _RULE_HANDLE
+        if read_text(fields.get(_TABLE)) == table:
+            yield int.from_bytes(fields.get(handle, b""), "big")
 
 
 def list_rules(sequence: int, chain: Chain) -> bytes:

@@ -67,10 +67,12 @@ def test_elements_expire_unless_they_are_renewed_and_a_flush_is_detected() -> No
     with closing(NetlinkSocket(NETFILTER)) as sock:
         no_accept_rules.keep_dropping(sock, Firewall(), addresses)
         assert shell("nft list table inet relevo").count("expires") == len(addresses)
-        assert no_accept_rules.is_installed(sock, Firewall())
+        handles = no_accept_rules.installed_handles(sock, Firewall())
+        no_accept_rules.keep_dropping(sock, Firewall(), addresses)
+        assert no_accept_rules.installed_handles(sock, Firewall()) == handles != []
         shell("nft flush ruleset")
         with pytest.raises(OSError, match="No such file"):
             no_accept_rules.keep_dropping(sock, Firewall(), addresses)
-        assert not no_accept_rules.is_installed(sock, Firewall())
+        assert not no_accept_rules.installed_handles(sock, Firewall())
         assert not asyncio.run(no_accept_rules.apply(Firewall(), addresses))
         no_accept_rules.keep_dropping(sock, Firewall(), addresses)
