@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from relevo.daemon.config.compile_file import compile_file
+from relevo.lab.backends import plane_in_lab
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host
-from relevo.planes import selection
 from tests.netns.shared_clusters import FILES, SharedCluster, build
 from tests.support.waiting import wait_until
 
@@ -119,7 +119,7 @@ def release_loopback_addresses(shared_clusters: Clusters) -> Iterator[None]:
 @contextlib.contextmanager
 def use_shared_cluster(shared_clusters: Clusters, stage: str, files: tuple[str, ...], speed_up: float) -> Iterator[Cluster]:
     """Provide a shared cluster to a test. The cluster is discarded if it cannot be reset afterwards."""
-    key = stage, selection.choose(compile_file(files[0]).configuration).name
+    key = stage, plane_in_lab(compile_file(files[0]).configuration)
     if key not in shared_clusters:
         shared_clusters[key] = SharedCluster(stage)
     try:

@@ -1,10 +1,11 @@
-"""The reader's answers about whole connections agree with real IPVS, for each forwarding method and tracking state."""
+"""The reader's answers about whole connections agree with real IPVS, and the selected data plane applies the firewall."""
 
 from __future__ import annotations
 
 import itertools
 import json
 import re
+import shlex
 import sys
 from pathlib import Path
 
@@ -13,9 +14,9 @@ import pytest
 from tests.conftest import program
 from tests.firewalls import programs
 from tests.firewalls.ipvs_site import VIPS
-from tests.support.kernel import emulated_kernel, installed_kernel, run_with_ipvs
+from tests.support.kernel import PYTEST, SOURCE_NAT_MODULES, debian_13_kernel, emulated_kernel, installed_kernel, run_with_ipvs
 
-pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.usefixtures("modprobe", "namespaces")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe", "namespaces")]
 
 AS_IN_THE_GUIDE = {
     "node, conntrack 0": dict.fromkeys(("NAT TCP", "NAT UDP", "DR TCP", "TUN TCP", "local TCP"), "DROPPED"),
@@ -45,6 +46,7 @@ def not_passing(results: dict[str, dict[str, str]]) -> dict[str, dict[str, str]]
     return {name: {service: text for service, text in results[name].items() if text != "PASSES"} for name in results}
 
 
+@pytest.mark.full
 def test_each_packet_has_the_expected_state_at_each_hook(tmp_path):
     program("linux.uml")
     hooks, states = ("PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"), ("NEW", "ESTABLISHED", "INVALID", "UNTRACKED")
@@ -57,6 +59,7 @@ def test_each_packet_has_the_expected_state_at_each_hook(tmp_path):
     assert set(remote) == {"PASSES", "DROPPED"}
 
 
+@pytest.mark.full
 def test_ufw_behaves_as_the_guide_says(tmp_path):
     program("linux.uml")
     node, _ = programs.guide_commands("ufw")
@@ -69,6 +72,7 @@ def test_ufw_behaves_as_the_guide_says(tmp_path):
     assert failing == AS_IN_THE_GUIDE
 
 
+@pytest.mark.full
 def test_firewalld_behaves_as_the_guide_says(tmp_path):
     program("qemu-system-x86_64")
     node = ["firewall-cmd --permanent --add-port=80/udp", *programs.guide_commands("firewall-cmd")[0]]
@@ -77,6 +81,7 @@ def test_firewalld_behaves_as_the_guide_says(tmp_path):
     assert failing == AS_IN_THE_GUIDE
 
 
+@pytest.mark.full
 def test_docker_drops_only_the_replies_of_nat_servers(tmp_path):
     program("linux.uml")
     rules = programs.docker(programs.docker_guide_commands()[0], variant="legacy")
@@ -85,12 +90,14 @@ def test_docker_drops_only_the_replies_of_nat_servers(tmp_path):
 
 
 @pytest.mark.parametrize(("mode", "untracked"), [("iptables", {"NAT TCP": "DROPPED"}), ("nftables", {})])
+@pytest.mark.full
 def test_kube_proxy_drops_at_most_the_untracked_replies_of_nat_servers(mode, untracked, tmp_path):
     program("qemu-system-x86_64")
     failing = not_passing(compare({"node": programs.kube_proxy(mode).by_loader}, emulated_kernel, tmp_path))
     assert failing == {"node, conntrack 0": untracked, "node, conntrack 1": {}}
 
 
+@pytest.mark.full
 def test_source_nat_with_the_match_ipvs_is_reported_for_its_service_until_it_applies(tmp_path):
     """The reader cannot know whether the server needs the rule, so the outcome is unknown."""
     program("linux.uml")
@@ -106,3 +113,21 @@ def test_source_nat_with_the_match_ipvs_is_reported_for_its_service_until_it_app
     }
     failing = not_passing(compare(rulesets, installed_kernel, tmp_path))
     assert {name: services for name, services in failing.items() if services} == {"own, conntrack 0": {"NAT TCP": "UNKNOWN"}}
+
+
+def blocked_clients(kernel):
+    modules = " ".join(("ipv6", "ip_vs", "ipip", "iptable_filter", *SOURCE_NAT_MODULES))
+    command = shlex.join([*PYTEST, "tests/netns/test_blocked_clients.py"])
+    return pytest.mark.uml("sh", "-c", f"modprobe -qa {modules}; {command}", kernel=kernel)
+
+
+@pytest.mark.parametrize(
+    "version",
+    [
+        pytest.param("6.1", marks=blocked_clients(installed_kernel)),
+        pytest.param("6.12", marks=[blocked_clients(debian_13_kernel), pytest.mark.full]),  # later ones have no firewall
+    ],
+)
+def test_blocked_client_is_never_served_without_data_plane(version, ran):
+    assert ran.status == 0, ran.output[-6000:]
+    assert "skipped" not in ran.output, ran.output[-6000:]

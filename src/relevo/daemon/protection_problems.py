@@ -46,5 +46,7 @@ class ProtectionProblems(Component):
 
 def _firewall_problem(plane: str, configuration: Configuration) -> dict[str, str]:
     if configuration.virtual_servers and (cause := firewall_bypass_reason(plane, configuration)):
-        return {FIREWALL: f"data plane '{plane}' bypasses its rules: {cause}; set data_plane ipvs and restart"}
+        is_auto = configuration.global_defs.plane == "auto"
+        remedy = "run relevo check, and restart to select another" if is_auto else "set data_plane ipvs and restart"
+        return {FIREWALL: f"data plane '{plane}' bypasses its rules: {cause}; {remedy}"}
     return {}

@@ -56,7 +56,7 @@ class PlaneSelector:
         if registry.needs_loading(choice.name):
             plane = registry.make(choice.name, self._runtime, configuration)
             owner = sandbox.identity(ROLES[choice.name])
-            if reason := await _firewall_loss(choice, configuration) or await try_load(plane, owner):
+            if reason := await firewall_loss(configuration) or await try_load(plane, owner):
                 refused = {choice.name: reason}
                 choice = selection.choose(configuration, refused)
         self.refused = refused
@@ -89,11 +89,12 @@ async def choose_without_loading(configuration: Configuration, refused: Mapping[
     return selected.choice
 
 
-async def _firewall_loss(choice: registry.Choice, configuration: Configuration) -> str:
-    """Return why the eBPF programs must not replace the default. The kernel's version does not show that it accepts them all."""
+async def firewall_loss(configuration: Configuration) -> str:
+    """Return why ``auto`` must not select the eBPF programs. The kernel's version does not show that it accepts them all."""
     from relevo.host.network.firewall import Ruleset
 
-    if not choice.instead_of or not Ruleset().has_input_rules(own_table=configuration.global_defs.firewall.table):
+    settings = configuration.global_defs
+    if settings.plane != "auto" or not Ruleset().has_input_rules(own_table=settings.firewall.table):
         return ""
     error = await load_in_child(_load_netfilter_program)
     return f"it would bypass the host's firewall: {error}" if error else ""

@@ -28,7 +28,6 @@ DEFAULT_DELAY_LOOP_S = 60.0
 SHORTEST_DELAY_S = 0.01
 """Lower limit for an interval that is shortened."""
 _PROXY_PLANE = "\nglobal_defs {\n    data_plane proxy\n}\n"
-"""``data_plane auto`` selects the proxy if every service has a loopback address, but a firewall mark has no address."""
 
 
 class Changes(msgspec.Struct, frozen=True):
@@ -45,7 +44,9 @@ class Changes(msgspec.Struct, frozen=True):
     routing: Mapping[str, str] = {}  # keywords of ``bgp`` for the lab's routing daemon
     key_files: Mapping[str, str] = {}  # replaces the paths of key files
     proxied: bool = False
-    """Use the proxy data plane, which has no connection sync: DR and TUN become NAT, and ``preempt_when_synced`` is removed."""
+    """Adapt to the proxy, which has no connection sync: DR and TUN become NAT, and ``preempt_when_synced`` is removed."""
+    names_proxy: bool = False
+    """Set ``data_plane proxy``. ``auto`` refuses to hide the addresses of clients, which is harmless in a lab."""
 
 
 def adapt_config(text: str, changes: Changes) -> str:
@@ -54,8 +55,7 @@ def adapt_config(text: str, changes: Changes) -> str:
     edits = Edits(tree.sources[""])
     for statement in tree.statements:
         _visit(statement, changes, edits)
-    needs_proxy_named = changes.proxied and any(map(_declares_mark, tree.statements))
-    return edits.apply() + (_PROXY_PLANE if needs_proxy_named else "")
+    return edits.apply() + (_PROXY_PLANE if changes.names_proxy else "")
 
 
 def shortened_timeout(timeout_s: float, speed_up: float) -> int:
@@ -71,6 +71,8 @@ def script_flag_name(script: str) -> str:
 def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
     _move_addresses(statement, changes, edits)
     _move_key_files(statement, changes.key_files, edits)
+    if changes.names_proxy and statement.keyword == "data_plane":
+        _replace_from(statement, 0, "", edits)
     if changes.proxied:
         _adapt_to_proxy(statement, edits)
     if changes.speed_up != 1.0:
@@ -109,17 +111,13 @@ def _move_key_files(statement: Statement, key_files: Mapping[str, str], edits: E
 
 
 def _adapt_to_proxy(statement: Statement, edits: Edits) -> None:
-    if statement.keyword == "data_plane" and statement.args:
-        edits.replace_word(statement, 1, "proxy")
-    elif roles().get(statement.keyword) is Role.FORWARDING and statement.args[:1] in (["DR"], ["TUN"]):
+    if roles().get(statement.keyword) is Role.FORWARDING and statement.args[:1] in (["DR"], ["TUN"]):
         _replace_from(statement, 1, "NAT", edits)  # TUN may be followed by tunnel options
     elif statement.keyword == "preempt_when_synced":
         _replace_from(statement, 0, "", edits)
 
 
 def _declares_mark(statement: Statement) -> bool:
-    if statement.keyword == "virtual_server_group":
-        return any(member.keyword == "fwmark" for member in statement.block or ())
     return statement.keyword == "virtual_server" and statement.args[:1] == ["fwmark"]
 
 

@@ -15,7 +15,8 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from relevo.errors import LabError
+from relevo.errors import LabError, PlaneError
+from relevo.host.running_kernel import kernel_version
 from relevo.lab.adapt_config import Changes
 from relevo.lab.namespaces import (
     NetworkNamespaces,
@@ -28,9 +29,9 @@ from relevo.lab.namespaces import (
     unavailable_reason,
 )
 from relevo.lab.topology import CLIENTS, PORT_SHIFT, Host, Link, Topology, prepare_packet_forwarding
-from relevo.model import Endpoint
+from relevo.model import Configuration, Endpoint
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
-from relevo.planes import registry, selection
+from relevo.planes import selection
 
 VRRP_PORT = 3112
 """UDP port for adverts on the loopback backend."""
@@ -131,6 +132,7 @@ class LoopbackBackend(Backend):
             mail_server=mail_server,
             interface=LOOPBACK,
             proxied=True,
+            names_proxy=True,
         )
 
     def _address_in_file(self, address: str) -> str:
@@ -168,6 +170,7 @@ class NamespaceBackend(Backend):
         mount_private_bpffs()
         self._namespaces = NetworkNamespaces()
         self._topology: Topology | None = None
+        self._names_proxy = False
 
     def build(self, topology: Topology) -> Topology:
         """Create a namespace for each host, with a veth pair to the bridge of each of its segments."""
@@ -212,7 +215,10 @@ class NamespaceBackend(Backend):
         clients is therefore a VIP, as in LVS-NAT.
         """
         configurations = [director.configuration for director in topology.directors if director.configuration is not None]
-        if not all(registry.needs_process(selection.choose(configuration).name) for configuration in configurations):
+        with self._namespaces.inside(topology.client.name):  # like a director, it has none of this host's firewall rules
+            planes = set(map(plane_in_lab, configurations))
+        self._names_proxy = planes == {"proxy"} and any(map(selection.depends_on_host, configurations))
+        if planes - {"proxy"}:
             prepare_packet_forwarding(topology)  # a proxy opens its own connections, so the servers need no setup
         for host in topology.hosts():
             with self._namespaces.inside(host.name), netlink() as ip:
@@ -253,9 +259,10 @@ class NamespaceBackend(Backend):
 
     def changes(self, topology: Topology, director: Host) -> Changes:
         """Redirect emails to the director's inbox. A file that already sends them there is not changed."""
+        changes = Changes(names_proxy=self._names_proxy)
         if director.inbox is None or director.model.global_defs.mail.server == Endpoint(LOCALHOST, director.inbox.port):
-            return Changes()
-        return Changes(mail_server=f"{LOCALHOST} {director.inbox.port}")
+            return changes
+        return replace(changes, mail_server=f"{LOCALHOST} {director.inbox.port}")
 
     def inside(self, host: Host) -> contextlib.AbstractContextManager[None]:
         return self._namespaces.inside(host.name)
@@ -289,6 +296,16 @@ class NamespaceBackend(Backend):
 
     def close(self) -> None:
         self._namespaces.close()
+
+
+def plane_in_lab(configuration: Configuration) -> str:
+    """Return the data plane for a file. Where ``auto`` finds none in the kernel, the lab uses the proxy."""
+    if not selection.depends_on_host(configuration):
+        return selection.choose(configuration).name
+    try:
+        return selection.choose(configuration, {"ebpf": "it needs Linux 6.1"} if kernel_version() < (6, 1) else {}).name
+    except PlaneError:
+        return "proxy"
 
 
 def _bridge(topology: Topology, network: IPv4Network) -> str:

@@ -26,7 +26,7 @@ class Choice(msgspec.Struct, frozen=True):
     name: str
     reason: str
     instead_of: str = ""
-    """The default that ``auto`` has replaced, because it does not support the whole configuration."""
+    """The data plane that ``auto`` has replaced, because it lacks a configured feature or has a side effect."""
 
 
 def unavailable_reason(name: str) -> str:

@@ -1,4 +1,4 @@
-"""Selects the data plane for a configuration. ``data_plane auto`` decides in two steps.
+"""Selects the data plane for a configuration. ``data_plane auto`` decides in three steps.
 
 1. The default is the first of these that applies. This order never changes, so that an upgrade moves no file that works:
 
@@ -9,6 +9,11 @@
 
 2. If the capabilities of the default lack a configured feature, a kernel data plane that supports all features replaces it,
    unless it would lose something on this host, such as the firewall. The proxy replaces none: it hides the client's address.
+
+3. If the result has a side effect (``planes.side_effects``), the first of ``ipvs``, ``ebpf`` and ``proxy`` that has none,
+   supports all features and loses nothing on this host replaces it. Without one, the configuration is refused.
+
+Invariant: for ``auto`` with virtual servers, ``choose`` never returns a data plane that has a side effect at that moment.
 
 With ``extensions off``, only a keyword of Relevo selects another data plane than ``ipvs``.
 """
@@ -31,6 +36,7 @@ from relevo.planes import registry
 from relevo.planes.firewall_conflicts import Effect, find_conflicts
 from relevo.planes.host_compatibility import host_limitations
 from relevo.planes.registry import Choice
+from relevo.planes.side_effects import side_effect_of
 from relevo.planes.unenforced_protection import firewall_bypass_reason
 from relevo.planes.unsupported_features import unsupported_features
 
@@ -42,9 +48,34 @@ LoadErrors = Mapping[str, str]
 
 
 def choose(configuration: Configuration, load_errors: LoadErrors = MappingProxyType({})) -> Choice:
-    """Select the data plane for a configuration. Raises ``PlaneError`` if the configured one is unavailable."""
+    """Select the data plane for a configuration. Raises ``PlaneError`` if the configured one is unavailable, or none fits."""
+    preferred = _preferred(configuration, load_errors)
+    if configuration.global_defs.plane != "auto" or not configuration.virtual_servers:
+        return preferred
+    side_effect = side_effect_of(preferred.name, configuration)
+    if side_effect is None:
+        return preferred
+    reasons = [f"not {preferred.name}, because {side_effect.text}"]
+    for name in (*registry.KERNEL_PLANES, "proxy"):
+        if name == preferred.name:
+            continue
+        obstacle = _missing_feature(name, configuration) or _obstacle(preferred.name, name, configuration, load_errors)
+        if not obstacle:
+            return Choice(name, f"auto: {'; '.join(reasons)}", instead_of=preferred.name)
+        reasons.append(f"not {name}, because {obstacle}")
+    remedy = f"to accept {preferred.name} with that difference, set {side_effect.accepted_by}"
+    raise PlaneError(f"data_plane auto: no data plane fits: {'; '.join(reasons)}; {remedy}")
+
+
+def depends_on_host(configuration: Configuration) -> bool:
+    """Whether the selection can differ with the kernel, the firewall and the privileges."""
+    return configuration.global_defs.plane == "auto" and not _proxy_required_reason(configuration)
+
+
+def _preferred(configuration: Configuration, load_errors: LoadErrors) -> Choice:
+    """Return the result of the first two steps."""
     default = _default(configuration, load_errors)
-    if configuration.global_defs.plane != "auto" or _proxy_required_reason(configuration):
+    if not depends_on_host(configuration):
         return default
     missing = unsupported_features(configuration, registry.capabilities(default.name))
     needed = next((feature for feature in missing if not feature.as_in_keepalived), None)
@@ -56,7 +87,7 @@ def choose(configuration: Configuration, load_errors: LoadErrors = MappingProxyT
             continue
         if not set(missing).issuperset(unsupported_features(configuration, registry.capabilities(name))):
             continue  # a limitation of all data planes has the same message for each
-        loss = load_errors.get(name) or registry.unavailable_reason(name) or _loss_on_this_host(default.name, name, configuration)
+        loss = _obstacle(default.name, name, configuration, load_errors)
         if not loss:
             return Choice(name, f"auto: {default.name} does not support the configured {needed.name}", instead_of=default.name)
         if loss not in default.reason:
@@ -67,9 +98,12 @@ def choose(configuration: Configuration, load_errors: LoadErrors = MappingProxyT
 def can_reload(running: str, current: Configuration, new: Configuration, load_errors: LoadErrors) -> bool:
     """Whether a daemon can stay on its data plane although a start with ``new`` would select another.
 
-    That is so if only the second step makes the difference, as when ``deny_file`` is added or removed.
+    That is so if the default is the same, as when ``deny_file`` is added or the firewall has changed, and ``new`` has no side
+    effect. A firewall that is already bypassed is the exception: it stays a problem in the status until the restart.
     """
     if new.global_defs.plane != "auto":
+        return False
+    if side_effect_of(running, new) and not firewall_bypass_reason(running, current):
         return False
     return _default(new, load_errors).name in (running, _default(current, load_errors).name)
 
@@ -130,10 +164,22 @@ def _ipvs_unsuitable_reason(configuration: Configuration) -> str:
     return ""
 
 
+def _missing_feature(name: str, configuration: Configuration) -> str:
+    missing = unsupported_features(configuration, registry.capabilities(name))
+    return next((f"it does not support the configured {each.name}" for each in missing if not each.as_in_keepalived), "")
+
+
+def _obstacle(default: str, other: str, configuration: Configuration, load_errors: LoadErrors) -> str:
+    """Return why the data plane ``other`` cannot replace ``default`` on this host; empty if it can."""
+    if reason := load_errors.get(other) or registry.unavailable_reason(other):
+        return reason
+    if side_effect := side_effect_of(other, configuration):
+        return side_effect.text
+    return _loss_on_this_host(default, other, configuration)
+
+
 def _loss_on_this_host(default: str, other: str, configuration: Configuration) -> str:
     """Return something that works with the data plane ``default`` but not with ``other``; empty if there is nothing."""
-    if reason := firewall_bypass_reason(other, configuration):
-        return f"it would bypass the host's firewall: {reason}"
     if registry.is_kernel_table(other) and (conflict := _conflict_with_ipvs(configuration)):
         return conflict
     if other == "ebpf" and (rule := _ignored_dnat(configuration)):

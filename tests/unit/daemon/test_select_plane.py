@@ -62,9 +62,9 @@ def test_proxy_is_selected_and_logged_if_the_kernel_rejects_ebpf(tmp_path, lines
 
 @pytest.mark.parametrize(
     ("has_ipvs", "has_rules", "is_rejected", "name"),
-    [(True, True, True, "ipvs"), (True, False, True, "ebpf"), (True, True, False, "ebpf"), (False, True, True, "ebpf")],
+    [(True, True, True, "ipvs"), (True, False, True, "ebpf"), (True, True, False, "ebpf"), (False, True, True, "proxy")],
 )
-async def test_ipvs_is_not_replaced_if_the_firewall_needs_a_rejected_program(
+async def test_ebpf_is_not_selected_if_the_firewall_needs_a_rejected_program(
     tmp_path, monkeypatch, has_ipvs, has_rules, is_rejected, name
 ):
     monkeypatch.setattr(registry, "unavailable_reason", lambda name: "no ipvs" if name == "ipvs" and not has_ipvs else "")
@@ -75,7 +75,7 @@ async def test_ipvs_is_not_replaced_if_the_firewall_needs_a_rejected_program(
     denying = replace(SERVED, global_defs=GlobalDefs(deny_file="/dev/null"))
     selector = PlaneSelector(tmp_path, FakeReporter())
     choice = await selector.choose(denying)
-    assert (choice.name, "it would bypass the host's firewall: tc.bpf.o" in choice.reason) == (name, name == "ipvs")
+    assert (choice.name, "it would bypass the host's firewall: tc.bpf.o" in choice.reason) == (name, name != "ebpf")
     assert selection.choose(denying, selector.refused).name == name
 
 

@@ -114,7 +114,7 @@ def test_namespace_hosts_share_lan_until_link_is_disconnected(monkeypatch: pytes
                 assert (director.address in shown, "10.6.0.100" in shown, "LOWER_UP" in shown) == (True, False, False)
                 assert shell("sysctl -n net.ipv4.ip_forward") == "1\n"
 
-    monkeypatch.setattr("relevo.planes.selection.choose", lambda _: registry.Choice("ebpf", "one that forwards packets"))
+    monkeypatch.setattr("relevo.planes.selection.choose", lambda *_: registry.Choice("ebpf", "one that forwards packets"))
     in_child(look)  # the backend permanently unshares the mount namespace
 
 

@@ -6,11 +6,13 @@ from types import SimpleNamespace
 import pytest
 
 from relevo.config import compile_text
+from relevo.daemon.config.validate_candidate import read_candidate
+from relevo.daemon.options import Options
 from relevo.daemon.protection_problems import ProtectionProblems
 from relevo.errors import PlaneError
 from relevo.host.network.firewall import Ruleset
 from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey, survey_host_network
-from relevo.planes import registry, selection, unenforced_protection
+from relevo.planes import registry, selection, side_effects, unenforced_protection
 from relevo.planes.ebpf import requirements
 from relevo.planes.firewall_conflicts import Effect, Search
 from tests.conftest import program
@@ -33,11 +35,19 @@ def file(*parts):
 def host(monkeypatch):
     """A host with a recent kernel, all data planes and no rules."""
     host = SimpleNamespace(unavailable={}, no_netfilter="", has_rules=False, conflicts=[], survey=HostNetworkSurvey())
+    host.source_nat = ""
+
+    def source_nat(*_):
+        return host.source_nat
+
     monkeypatch.setattr(registry, "unavailable_reason", lambda name: host.unavailable.get(name, ""))
     monkeypatch.setattr(requirements, "netfilter_unavailable_reason", lambda: host.no_netfilter)
     monkeypatch.setattr(unenforced_protection, "Ruleset", lambda: SimpleNamespace(has_input_rules=lambda **_: host.has_rules))
     monkeypatch.setattr(selection, "survey_host_network", lambda: host.survey)
     monkeypatch.setattr(selection, "find_conflicts", lambda _, plane: Search(host.conflicts if plane == "ipvs" else []))
+    monkeypatch.setattr(
+        side_effects, "ServiceConnections", lambda *_: SimpleNamespace(source_nat=source_nat, source_nat_for_ipvs=source_nat)
+    )
     return host
 
 
@@ -85,6 +95,74 @@ def test_default_stays_if_the_host_would_lose_a_feature(host, facts, service, lo
     choice = selection.choose(file(DENY, service))
     assert choice.name == ("ipvs" if loss else "ebpf")
     assert loss in choice.reason
+
+
+FULLNAT, PROXIED = "lb_kind FULLNAT", "proxy_protocol v2"
+FIREWALL = {"no_netfilter": "old", "has_rules": True}
+NO_IPVS = {"unavailable": {"ipvs": "no IPVS"}}
+NO_EBPF = {"unavailable": {"ebpf": "no libbpf"}}
+UNPRIVILEGED = {"unavailable": {"ipvs": "no IPVS", "ebpf": "no libbpf"}}
+NO_FORWARDING = {"survey": HostNetworkSurvey(forwards=False)}
+ACCEPT_PROXY = "set lb_kind FULLNAT in that service, or data_plane proxy"
+
+
+def with_services(services, settings=""):
+    texts = (text_of("", service, port) for port, service in enumerate(services, 80))
+    group = "local_address_group own {\n10.0.0.9\n}\n"
+    return compile_text(f"{group}{''.join(texts)}global_defs {{\n{settings}\n}}\n", "file").configuration
+
+
+@pytest.mark.parametrize(
+    ("facts", "settings", "services", "outcome"),
+    [
+        ({"no_netfilter": "old"}, "", [FULLNAT], "ebpf"),
+        ({"has_rules": True}, "", [FULLNAT], "ebpf"),
+        (FIREWALL, "", [FULLNAT, "", "lb_kind DR"], "ipvs"),
+        (FIREWALL, "data_plane ebpf", [FULLNAT], "ebpf"),
+        (FIREWALL | NO_IPVS, "", [FULLNAT], "proxy"),
+        (FIREWALL | NO_FORWARDING, "", [FULLNAT], "proxy"),
+        (FIREWALL | NO_FORWARDING, "", [FULLNAT, ""], "set data_plane ebpf"),
+        (FIREWALL | NO_IPVS, "", [""], "set data_plane ebpf"),
+        (FIREWALL | NO_IPVS, "", [f"{FULLNAT}\nladdr_group_name own"], "set data_plane ebpf"),
+        (FIREWALL, DENY, [FULLNAT], "set data_plane ebpf"),
+        (FIREWALL | {"source_nat": "a rule"}, "", [FULLNAT, ""], "set data_plane ebpf"),
+        (FIREWALL | {"source_nat": "a rule"}, "", [FULLNAT], "ipvs"),
+        (NO_IPVS | {"source_nat": "a rule"}, "lvs_sysctls {\nconntrack 1\n}", [""], "set data_plane ebpf"),
+        ({"source_nat": "a rule"}, "", [f"{FULLNAT}\nlb_algo lblc", ""], "ebpf"),
+        (NO_EBPF, "", [FULLNAT, ""], "ipvs"),
+        (UNPRIVILEGED, "", [FULLNAT], "proxy"),
+        (UNPRIVILEGED, "data_plane proxy", [""], "proxy"),
+        *((UNPRIVILEGED, "", [f"lb_kind {method}"], ACCEPT_PROXY) for method in ("NAT", "DR", "TUN")),
+        ({}, "", [PROXIED, FULLNAT], "proxy"),
+        ({}, "", [PROXIED, ""], ACCEPT_PROXY),
+        ({}, "", [f"{PROXIED}\nsorry_server 10.0.0.2 80"], ACCEPT_PROXY),
+        ({}, "", [f"{PROXIED}\nreal_server 10.0.0.2 80 {{\nproxy_protocol off\n}}"], ACCEPT_PROXY),
+    ],
+)
+def test_auto_neither_bypasses_the_firewall_nor_changes_a_source_address(host, facts, settings, services, outcome):
+    vars(host).update(facts)
+    try:
+        result = selection.choose(with_services(services, settings)).name
+    except PlaneError as error:
+        result = str(error).rpartition("with that difference, ")[2]
+    assert result == outcome
+
+
+def test_reload_stays_on_a_bypassed_firewall_but_adds_no_service_that_the_proxy_would_change(host):
+    vars(host).update(FIREWALL)
+    current, new = with_services([FULLNAT]), with_services([FULLNAT, ""])
+    assert selection.can_reload("ebpf", current, new, {})
+    assert selection.can_reload("proxy", current, current, {})
+    assert not selection.can_reload("proxy", current, new, {})
+
+
+async def test_reload_refuses_what_a_start_would_refuse_except_for_a_rollback(host, tmp_path):
+    vars(host).update(FIREWALL | NO_IPVS)
+    (path := tmp_path / "file").write_text(text_of())
+    running = Options(str(path), tmp_path, tmp_path), file("data_plane ebpf"), "ebpf", {}
+    candidate = await read_candidate(str(path), *running, check_host=False)
+    assert "set data_plane ebpf" in candidate.error
+    assert not (await read_candidate(candidate.texts, *running, check_host=False)).error
 
 
 @pytest.mark.parametrize(("effect", "name"), [(Effect.DROPPED, "ebpf"), (Effect.REDIRECTED, "ipvs")])
@@ -142,13 +220,14 @@ def test_unenforced_keywords_are_problems_until_they_are_removed(tmp_path):
     assert problems_of(daemon) == {}
 
 
-async def test_bypassed_firewall_is_a_problem_while_it_has_rules(tmp_path, host):
+@pytest.mark.parametrize(("settings", "remedy"), [("", "restart to select another"), ("data_plane ebpf", "set data_plane ipvs")])
+async def test_bypassed_firewall_is_a_problem_while_it_has_rules(tmp_path, host, settings, remedy):
     daemon = FakeDaemon(tmp_path)
-    daemon.plane, daemon.configuration, host.no_netfilter = registry.Choice("ebpf", ""), file(), "old"
+    daemon.plane, daemon.configuration, host.no_netfilter = registry.Choice("ebpf", ""), file(settings), "old"
     component = ProtectionProblems(daemon)
     for host.has_rules in (False, True, False):
         await component.snapshot()
-        assert ("set data_plane ipvs" in problems_of(daemon).get("host firewall", "")) == host.has_rules
+        assert (remedy in problems_of(daemon).get("host firewall", "")) == host.has_rules
 
 
 @pytest.mark.usefixtures("lone_host")
@@ -166,6 +245,17 @@ def test_only_filter_rules_of_other_programs_are_a_firewall():
         subprocess.run([program("nft"), rules], check=True)
         assert Ruleset().has_input_rules("own") == counts, rules
     assert not survey_host_network().translates_sources
+
+
+@pytest.mark.usefixtures("lone_host")
+@pytest.mark.parametrize("command", ["-P INPUT DROP", "-t raw -A PREROUTING -s 192.0.2.66 -j DROP"])
+def test_rule_or_drop_policy_of_legacy_iptables_is_a_firewall(command):
+    iptables = program("iptables-legacy")
+    if subprocess.run([iptables, "-A", "FORWARD", "-j", "DROP"], check=False).returncode:
+        pytest.skip("legacy iptables is unavailable")
+    assert not Ruleset().has_input_rules("own")
+    subprocess.run([iptables, *command.split()], check=True)
+    assert Ruleset().has_input_rules("own")
 
 
 def test_extensions_off_does_not_replace_a_missing_ipvs(host):

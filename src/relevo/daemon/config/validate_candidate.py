@@ -19,6 +19,7 @@ from relevo.daemon.config.load_protocol import (
     LoadResult,
     Mistake,
     Source,
+    SourceFiles,
     StagedFiles,
     ValidationFailure,
 )
@@ -62,7 +63,9 @@ async def read_candidate(
     candidate = msgspec.structs.replace(loaded, configuration=configuration, error=_restart_required(current, configuration))
     try:
         if configuration.virtual_servers:
-            return await _check_plane(candidate, current, plane, refused, check_host=check_host)
+            return await _check_plane(
+                candidate, current, plane, refused, check_host=check_host, is_stored=isinstance(file, SourceFiles)
+            )
         await choose_without_loading(configuration, refused)  # a start rejects an unavailable data plane too
     except PlaneError as error:
         return msgspec.structs.replace(loaded, error=str(error))
@@ -70,7 +73,7 @@ async def read_candidate(
 
 
 async def _check_plane(
-    loaded: LoadResult, current: Configuration, plane: str, refused: Mapping[str, str], *, check_host: bool
+    loaded: LoadResult, current: Configuration, plane: str, refused: Mapping[str, str], *, check_host: bool, is_stored: bool
 ) -> LoadResult:
     """Reject a candidate with virtual servers that the running data plane cannot serve. Raises ``PlaneError``."""
     from relevo.planes import selection  # imported lazily: a node without virtual servers needs none of these
@@ -78,7 +81,13 @@ async def _check_plane(
     from relevo.planes.service_connections import tracks_only_for_fullnat
 
     configuration, rejection = loaded.configuration, loaded.error
-    chosen = selection.choose(configuration, refused).name
+    try:
+        chosen = selection.choose(configuration, refused).name
+    except PlaneError as error:
+        # A rollback must work although the firewall has changed since that configuration was in use.
+        if not (is_stored and current.virtual_servers and selection.can_reload(plane, current, configuration, refused)):
+            raise
+        return msgspec.structs.replace(loaded, diagnostics=(*loaded.diagnostics, f"a start would refuse this file: {error}"))
     if chosen != plane and current.virtual_servers:  # connections live in the current data plane
         if selection.can_reload(plane, current, configuration, refused):
             note = f"the daemon stays on data plane {plane}; with this file, its next start selects {chosen}"

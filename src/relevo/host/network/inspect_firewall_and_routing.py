@@ -62,7 +62,9 @@ def survey_host_network() -> HostNetworkSurvey:
     links = rtnetlink.decode_links(dump_or_empty(ROUTE, rtnetlink.list_links))
     ipsec_policies = dump_or_empty(XFRM, xfrm.list_policies)
     ruleset = Ruleset()
-    hooks = ruleset.nftables_hooks() | legacy_hooks("filter", "mangle")
+    hooks = ruleset.nftables_hooks()
+    with contextlib.suppress(OSError):
+        hooks |= legacy_hooks("filter", "mangle")
     may_mark = bool(hooks & {nftables.PREROUTING, nftables.FORWARD})
     routing_rules = _routing_rules(ipv6=False) + _routing_rules(ipv6=True)
     return HostNetworkSurvey(

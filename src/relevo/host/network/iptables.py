@@ -20,7 +20,7 @@ from ctypes import CDLL, addressof, byref, c_uint32, create_string_buffer, get_e
 from pathlib import Path
 from typing import Final
 
-from relevo.wire.firewall.xtables import Info, Table
+from relevo.wire.firewall.xtables import DROP, Info, Table
 
 LOCK_FILE: Final = "/run/xtables.lock"
 LOCK_TIMEOUT_S: Final = 1.0
@@ -29,7 +29,7 @@ _LOCK_POLL_S: Final = 0.01
 
 _PREFIXES: Final = {4: "ip", 6: "ip6"}
 _FAMILIES: Final = {4: (socket.AF_INET, socket.IPPROTO_IP), 6: (socket.AF_INET6, socket.IPPROTO_IPV6)}
-_TABLES: Final = ("filter", "mangle", "nat", "raw")
+_TABLES: Final = ("filter", "mangle", "nat", "raw", "security")
 _GET_INFO, _GET_ENTRIES = 64, 65
 _SET_REPLACE, _SET_ADD_COUNTERS = 64, 65
 _NAME_AND_COUNT: Final = struct.Struct("32sI0Q")  # struct ipt_get_entries and struct xt_counters_info
@@ -53,15 +53,18 @@ class LegacyIptables:
     def _has_tables(self, version: int) -> bool:
         if version in self._lists:
             return bool(self._names(version))
+        prefix = _PREFIXES[version]
+        if not Path(f"/sys/module/{prefix}_tables").exists():  # a kernel with built-in tables gives no indication of their use
+            return Path(f"/proc/thread-self/net/{prefix}_tables_names").exists()
         # Without the list, a loaded module is the best indication, although another namespace may be using it.
-        return any(Path(f"/sys/module/{_PREFIXES[version]}table_{table}").exists() for table in _TABLES)
+        return any(Path(f"/sys/module/{prefix}table_{table}").exists() for table in _TABLES)
 
     def hooks_in_use(self, table: str) -> set[int]:
+        """Return the hooks that have rules or a drop policy. Raise ``OSError`` if the table cannot be read."""
         hooks: set[int] = set()
         for version in self.versions_with(table):
-            with contextlib.suppress(OSError):  # no permission
-                info = _info(version, table)
-                hooks.update(hook for hook in info.hooks() if info.rules_at(hook))
+            info = _info(version, table)
+            hooks.update(hook for hook in info.hooks() if info.rules_at(hook) or _has_drop_policy(version, table, hook))
         return hooks
 
     def versions_with(self, table: str) -> list[int]:
@@ -117,6 +120,13 @@ def read_table(version: int, name: str) -> Table:
     info = _info(version, name)
     reply = _getsockopt(version, _GET_ENTRIES, _NAME_AND_COUNT.pack(info.name, info.size), extra_bytes=info.size)
     return Table(version, info, reply[_NAME_AND_COUNT.size :])
+
+
+def _has_drop_policy(version: int, name: str, hook: int) -> bool:
+    table = read_table(version, name)
+    offset = table.info.underflow[hook]
+    _, policy = next(table.entries(range(offset, offset + 1)))
+    return policy.verdict == DROP
 
 
 def replace_table(old: Table, new: Table) -> None:
