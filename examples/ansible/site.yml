@@ -84,7 +84,8 @@
       # A rejected file stays in edited_files, so it stops every run. Releases without that field cannot verify.
       vars:
         status: "{{ versions.stdout_lines[1:] | join | from_json }}"
-      ansible.builtin.command: relevo reload {{ '--verify' if 'edited_files' in status else '' }}
+        options: "--verify {{ '--yes' if relevo_remove_busy | default(false) | bool else '' }}"
+      ansible.builtin.command: relevo reload {{ options if 'edited_files' in status else '' }}
       when: (status.edited_files | length > 0 if 'edited_files' in status else configuration is changed)
 
   post_tasks:

@@ -50,7 +50,7 @@ class ScenarioRig(NamedTuple):
         files = {file: file.read_text() for file in (Path(director.file), self.cluster.directory / f"{director.name}.conf")}
         for file, text in files.items():
             file.write_text(change(text))
-        self.relevo("reload", on=on)
+        self.relevo("reload", "--force", on=on)
         yield
         for file, text in files.items():
             file.write_text(text)

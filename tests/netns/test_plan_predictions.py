@@ -105,7 +105,7 @@ CHANGES = (
         "a page that fails", "path /", "path /\n status_code 204", DISRUPTIVE, "all of its real servers fail", disruptive=True
     ),
     Change("all weights 1 → 0", "weight 1", "weight 0", DISRUPTIVE, "lost with weight 0", disruptive=True),
-    Change("real_servr", "real_server 192.168.6.5", "real_servr 192.168.6.5", DISRUPTIVE, "real_servr", disruptive=True),
+    Change("a server is removed", SECOND, "", DISRUPTIVE, "192.168.6.5", disruptive=True),
     Change("port 80 → 81", f"{VIP} 80", f"{VIP} 81", DISRUPTIVE, "this node stops serving the virtual server", disruptive=True),
 )
 

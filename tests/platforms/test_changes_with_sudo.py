@@ -181,7 +181,7 @@ def test_removal_of_a_busy_service_can_be_declined(pair: Pair) -> None:
     with counting_results(pair.request) as results:
         status, output = pair.type(COPY, LOCAL_PASSWORD, PEER_PASSWORD, ("Continue? [y/N]", "n"))
     assert status == 1
-    assert "was not confirmed" in output
+    assert "confirm that with --yes" in output
     assert results.keys() == {"ok"}, results
     assert pair.files_of_peer() == before
 

@@ -26,6 +26,8 @@ CORRECTIONS = (
     r"^relevo check --offline --json examples/(tracked|track-script)/(master|backup)\.conf: lacks \[\]\.",
     r"^relevo check --offline --json migrating-from-keepalived-9\.conf: lacks \[\]\.",
     r'^relevo check --offline --json alerts-[89]\.conf: lacks \[\]\.severity = "note"',
+    # A script without enable_script_security fails keepalived -t too.
+    r"^relevo check --offline --json (alerts-6|health-checks-7)\.conf: status 6 instead of 0$",
 )
 """Patterns of the differences that correct a wrong result. The upgrading guide describes each."""
 

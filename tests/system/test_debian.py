@@ -69,7 +69,12 @@ def test_service_starts_under_the_name_keepalived(booted: BootedSystem) -> None:
     booted.run("systemctl stop relevo; systemctl enable relevo-keepalived; systemctl start keepalived")
     wait_until(lambda: "VI_1: MASTER" in status(booted), 30, "the service is up")
     assert "relevo-keepalived" in booted.run("systemctl status keepalived --no-pager")
-    booted.run("systemctl reload keepalived; systemctl stop keepalived; systemctl disable relevo-keepalived")
+    booted.run("systemctl reload keepalived")
+    booted.run("sed -i 's/real_server/real_sever/' /etc/keepalived/keepalived.conf")
+    assert "real_sever" in booted.run("! systemctl reload keepalived && journalctl -u relevo-keepalived -n 20")
+    booted.run("systemctl restart keepalived")
+    wait_until(lambda: " UP " in status(booted), 30, "the restart keeps the servers of the rejected file")
+    booted.run("cp /root/conf /etc/keepalived/keepalived.conf; systemctl stop keepalived; systemctl disable relevo-keepalived")
 
 
 @pytest.mark.parametrize(("unit", "user"), [("relevo", "relevo"), ("relevo-keepalived", "relevo-dbus")])

@@ -26,7 +26,7 @@ EXTERNAL_KEYWORDS: Final = {
     "": "web net_namespace",
     "global_defs": (
         "webhook smtp_security smtp_user smtp_password fence_timeout witness no_quorum_policy without_proof connection_log "
-        "notify_fifo vrrp_notify_fifo lvs_notify_fifo "
+        "notify_fifo vrrp_notify_fifo lvs_notify_fifo script_user "
         "reload_time_file reload_file reload_check_config config_save_dir state_dump_file stats_dump_file json_dump_file"
     ),
     "vrrp_instance": "address_provider",
@@ -36,7 +36,7 @@ EXTERNAL_KEYWORDS: Final = {
     "url": "header_file",
     "TCP_CHECK": "send_file",
 }
-"""Keywords, by block, that contact other systems, or write files that a real daemon on this host may use."""
+"""Keywords, by block, that depend on other systems or users, or write files that a real daemon on this host may use."""
 SCRIPT_KEYWORDS: Final = {
     block.name: " ".join(keyword.name for keyword in block.keywords if keyword.argument.is_script)
     for block in blocks()

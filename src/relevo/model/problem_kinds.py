@@ -43,7 +43,7 @@ class Kind(enum.StrEnum):
     """The configuration file is empty, or all of its blocks were ignored. Run ``relevo check``, and verify the path of the file
     and its includes."""
     RELOAD_REJECTED = "reload_refused", "was rejected at the last reload; the previous configuration is still active"
-    """The configuration file could not be read or has a fatal error. Run ``relevo check``, fix the file and reload."""
+    """The configuration file could not be read or has a new error. Run ``relevo check``, fix the file and reload."""
     ROLLED_BACK = (
         "former_in_use",
         "is not the active configuration, but the next reload or restart will load it",
@@ -55,10 +55,10 @@ class Kind(enum.StrEnum):
         "did not pass verification; the previous configuration stays active, also after a restart",
         "fix the file and reload",
     )
-    """``relevo reload --verify`` or ``--all-nodes`` refused the file, rolled it back or was interrupted. A restart loads the file
-    again once it has changed. A plain ``relevo reload`` applies it without verification."""
+    """A reload rejected the file, or a verified reload rolled it back or was interrupted. A restart loads the file again once it
+    has changed. ``relevo reload --force`` applies it without verification."""
     CONFIG_ERRORS = "file_faulty", "was loaded with errors; the invalid parts are ignored", "fix the file and reload"
-    """The configuration file has a non-fatal error, such as an unknown keyword or a value that is out of range."""
+    """The configuration file has a non-fatal error, such as a value that is out of range."""
     NOT_IN_EFFECT = "not_in_force", "is not in effect", "fix the cause and reload"
     """A configured setting could not be applied, usually because of a missing file, privilege or kernel feature."""
     PROCESS_UNRESPONSIVE = (

@@ -37,6 +37,7 @@ def test_example_has_no_warning_and_no_advice(example, tmp_path, monkeypatch):
     key.write_text(64 * "a")
     text = re.sub(r"file:\S+", f"file:{key}", example.read_text())
     text = re.sub(r"/usr/local/bin/move-address|/usr/bin/curl", program("true"), text)
+    text = text.replace("script_user relevo", "script_user nobody")  # only the packages create that user
     (file := tmp_path / "example.conf").write_text(text)
     lay_out(text)
     result = CliRunner().invoke(check, ["--strict", str(file)])
