@@ -166,6 +166,8 @@ def _replace_script(statement: Statement, file: str, edits: Edits) -> None:
     for inner in statement.block or ():
         if inner.keyword == "script" and inner.args:
             _replace_from(inner, 1, f'"/usr/bin/test -e {file}"', edits)  # an unquoted command has several words
+        elif inner.keyword == "user":  # the lab may be unable to change its user
+            edits.remove(inner)
         elif inner.keyword in CHECK_TYPES:
             edits.remove(inner)
             edits.replace_word(inner, 0, f'script "/usr/bin/test -e {file}"')
