@@ -46,7 +46,7 @@ class FakeDaemon(Daemon):
     def require(self, entry: ComponentSpec) -> Any:
         return self.other
 
-    def reload(self, *, previous: bool = False, with_impact: bool = False) -> Any:
+    def reload(self, *, previous: bool = False, with_impact: bool = False, force: bool = False) -> Any:
         self.reloads += 1
         self.reloaded.set()
         return asyncio.sleep(0, "")
