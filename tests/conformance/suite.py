@@ -14,8 +14,10 @@ from typing import Protocol
 import pytest
 from msgspec.structs import replace
 
-from relevo.model import Endpoint, ServiceKey, Sysctl
+from relevo.fsm.pool import PoolMachine
+from relevo.model import Endpoint, RealServer, ServerMode, ServerOverride, ServiceKey, Sysctl, VirtualServer
 from relevo.model import Protocol as Transport
+from relevo.model.scheduling import ALGORITHMS
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -652,6 +654,60 @@ class PlaneSuite:
         assert self.names(self.open(plane, key, 4)) == "CBAC"
         self.edit(plane, key, "B", weight=2)
         assert self.names(self.open(plane, key, 2)) == "CC"
+
+    # -- relevo server -----------------------------------------------------------------------------------------
+
+    def add_pool(self, plane: Adapter, scheduler: str, weights: tuple[int, ...], *, inhibit: bool = False) -> PoolMachine:
+        key = plane.key()
+        servers = tuple(
+            RealServer(endpoint=plane.endpoint(name), weight=weight, inhibit_on_failure=inhibit)
+            for name, weight in zip("ABC", weights, strict=False)
+        )
+        pool = PoolMachine(VirtualServer(endpoint=key.endpoint, protocol=TCP, scheduler=scheduler, real_servers=servers), 0.0)
+        assert plane.apply(*reconcile(pool.desired(), [])) == []
+        return pool
+
+    def override(self, plane: Adapter, pool: PoolMachine, name: str, mode: ServerMode | None) -> None:
+        endpoint, (key,) = plane.endpoint(name), pool.service.keys
+        pool.set_override(endpoint, mode and ServerOverride(pool.service.name, str(endpoint), mode), 0.0)
+        assert plane.apply(*reconcile(pool.desired(), [self.service(plane, key)])) == []
+        assert reconcile(pool.desired(), [self.service(plane, key)]) == []
+
+    @pytest.mark.parametrize("scheduler", ALGORITHMS)
+    def test_clients_of_a_drained_server_go_to_the_other_servers(self, plane: Adapter, scheduler: str) -> None:
+        pool = self.add_pool(plane, scheduler, (40, 40, 40) if scheduler == "ovf" else (1, 1, 1), inhibit=True)
+        (key,) = pool.service.keys
+        (first,) = self.open(plane, key, 1)
+        for mode in (ServerMode.DRAIN, ServerMode.MAINT, ServerMode.WEIGHT):
+            self.override(plane, pool, first.server, mode)
+            assert {link.server for link in self.open(plane, key, 4)} <= set("ABC") - {first.server}
+            self.override(plane, pool, first.server, None)
+        assert first.alive()
+
+    @pytest.mark.parametrize("scheduler", ["sh", "mh"])
+    def test_drain_moves_no_client_of_another_server(self, plane: Adapter, scheduler: str) -> None:
+        pool = self.add_pool(plane, scheduler, (1, 1, 1))
+        (key,) = pool.service.keys
+        before = self.names(self.open(plane, key, 16))
+        assert set(before) == set("ABC")
+        for drained in ("A", "AB"):
+            self.override(plane, pool, drained[-1], ServerMode.DRAIN)
+            for old, link in zip(before, self.open(plane, key, 16), strict=True):
+                assert link.server in (set("ABC") - set(drained) if old in drained else {old})
+        for name in "AB":
+            self.override(plane, pool, name, None)
+        assert self.names(self.open(plane, key, 16)) == before
+
+    def test_mh_serves_every_client_while_a_server_with_nearly_all_slots_is_drained(self, plane: Adapter) -> None:
+        pool = self.add_pool(plane, "mh", (63, 1))
+        self.override(plane, pool, "A", ServerMode.DRAIN)
+        assert self.names(self.open(plane, pool.service.keys[0], 16)) == "B" * 16
+
+    def test_sh_refuses_the_clients_of_a_configured_weight_0_again_after_a_drain(self, plane: Adapter) -> None:
+        pool = self.add_pool(plane, "sh", (0, 1, 1))
+        for mode in (ServerMode.DRAIN, None):
+            self.override(plane, pool, "B", mode)
+        assert {link.server for link in self.open(plane, pool.service.keys[0], 16)} == {"B", "C", plane.no_server_result}
 
     # -- reconciling -------------------------------------------------------------------------------------------
 

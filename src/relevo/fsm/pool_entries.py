@@ -23,6 +23,7 @@ import msgspec
 from relevo.fsm.server_health import ServerHealth
 from relevo.model import Endpoint, Forwarding, RealServer, ServiceKey, VirtualServer
 from relevo.model.checks import SYNCED, MysqlCheck
+from relevo.model.scheduling import ANY_HASH, DH_FALLBACK, has_trait
 from relevo.model.service_table import Desired, ServerEntry, ServiceEntry, flag_names
 from relevo.model.services import QuorumBlock
 from relevo.model.single_writer import WriterChoice
@@ -39,7 +40,8 @@ def desired(service: VirtualServer, servers: Collection[ServerHealth], *, uses_s
             entries.append(_entry(service, health.server, weight))
     if service.sorry_server is not None and (uses_sorry or service.sorry_server_inhibit):
         entries = _with_sorry(service, service, service.sorry_server, entries, uses_sorry)
-    return [_desired_for_key(service, key, entries) for key in service.keys]
+    flags = _flags(service, servers)
+    return [_desired_for_key(service, key, flags, entries) for key in service.keys]
 
 
 def sole_backup(service: VirtualServer, servers: Iterable[ServerHealth]) -> ServerHealth | None:
@@ -67,7 +69,8 @@ def desired_for_blocks(service: VirtualServer, servers: Mapping[Endpoint, Server
         if block.sorry_server is not None and (uses_sorry or block.sorry_server_inhibit):
             entries = _with_sorry(service, block, block.sorry_server, entries, uses_sorry)
         merged |= {entry.endpoint: entry for entry in entries if entry.weight >= merged.get(entry.endpoint, entry).weight}
-    return [_desired_for_key(service, key, list(merged.values())) for key in service.keys]
+    flags = _flags(service, servers.values())
+    return [_desired_for_key(service, key, flags, list(merged.values())) for key in service.keys]
 
 
 def desired_for_writer(service: VirtualServer, servers: Iterable[ServerHealth], choice: WriterChoice) -> list[Desired]:
@@ -77,7 +80,8 @@ def desired_for_writer(service: VirtualServer, servers: Iterable[ServerHealth], 
         for health in servers
         if health.server.endpoint == choice.writer or health.server.endpoint in choice.suspended
     ]
-    return [_desired_for_key(service, key, entries) for key in service.keys]
+    flags = _flags(service, ())
+    return [_desired_for_key(service, key, flags, entries) for key in service.keys]
 
 
 def _weight(health: ServerHealth, *, is_replaced: bool) -> int | None:
@@ -133,12 +137,12 @@ def _local_addresses(service: VirtualServer, server: Endpoint, forwarding: Forwa
     return tuple(address for address in service.local_addresses if (":" in address) == (":" in server.address))
 
 
-def _desired_for_key(service: VirtualServer, key: ServiceKey, servers: Sequence[ServerEntry]) -> Desired:
+def _desired_for_key(service: VirtualServer, key: ServiceKey, flags: tuple[str, ...], servers: Sequence[ServerEntry]) -> Desired:
     group = service.persistence_group
     entry = ServiceEntry(
         key=key,
         scheduler=service.scheduler,
-        scheduler_flags=_flags(service) if service.scheduler_flags else (),
+        scheduler_flags=flags,
         one_packet=service.one_packet,
         refuses_by_reset=service.refuses_by_reset,
         flood_protection=service.flood_protection,
@@ -151,10 +155,21 @@ def _desired_for_key(service: VirtualServer, key: ServiceKey, servers: Sequence[
     return Desired(entry, tuple(_at_port(server, key) for server in servers))
 
 
-def _flags(service: VirtualServer) -> tuple[str, ...]:
-    """Return the flags as a data plane reads them back, so that a restarted daemon finds no difference to correct."""
+def _flags(service: VirtualServer, servers: Iterable[ServerHealth]) -> tuple[str, ...]:
+    """Return the flags as a data plane reads them back, so that a restarted daemon finds no difference to correct.
+
+    A hash scheduler refuses the clients of a server with weight 0, so it has its fallback flag while a server is drained. The
+    other causes of that weight exist in keepalived too, and keep its behaviour.
+    """
+    flags = set(service.scheduler_flags)
+    if has_trait(service.scheduler, ANY_HASH) and any(each.is_draining or each.is_drained_by_command for each in servers):
+        if service.scheduler == "dh":
+            return (DH_FALLBACK,)
+        flags.add("flag-1")
+    if not flags:
+        return ()
     synonyms = zip(flag_names(service.scheduler), flag_names(""), flag_names("sh"), flag_names("mh"), strict=True)
-    return tuple(names[0] for names in synonyms if not set(names).isdisjoint(service.scheduler_flags))
+    return tuple(names[0] for names in synonyms if not flags.isdisjoint(names))
 
 
 def _granularity(service: VirtualServer, key: ServiceKey) -> int:

@@ -173,6 +173,13 @@ class ServerHealth(msgspec.Struct):
         return any(weight.percent and weight.value == 0 for weight in self._reported_weights())
 
     @property
+    def is_drained_by_command(self) -> bool:
+        """A server in maintenance leaves the table, unless ``inhibit_on_failure`` keeps it there with weight 0."""
+        if self.in_maintenance:
+            return self.server.inhibit_on_failure
+        return self.override is not None and not self.weight
+
+    @property
     def live_weight(self) -> int:
         """The server's contribution to the quorum."""
         return self.weight if self.up else 0

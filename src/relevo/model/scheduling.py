@@ -47,6 +47,8 @@ ALGORITHMS: Final = {
 }
 """The schedulers by the names of their kernel modules, which are the values of ``lb_algo``."""
 ANY_HASH: Final = Trait.SOURCE_HASH | Trait.DESTINATION_HASH
+DH_FALLBACK: Final = "dh-fallback"
+"""The flag of a ``dh`` service during a drain. It is no keyword, and IPVS does not have it."""
 
 
 def has_trait(scheduler: str, traits: Trait) -> bool:

@@ -169,9 +169,10 @@ class ServiceTable:
             return Refusal(Kind.NO_SERVICE)
         previous, service.entry = service.entry, entry
         # A new scheduler restarts its round, so keep the scheduler if only other settings have changed.
-        if (entry.scheduler, entry.scheduler_flags) != (previous.scheduler, previous.scheduler_flags):
+        if entry.scheduler != previous.scheduler:
             service.scheduler = _scheduler(entry)
             service.scheduler.changed(service.servers)
+        service.scheduler.flags = frozenset(entry.scheduler_flags)
         # Networks of different sizes can have the same key, so an old template would match unrelated clients.
         if entry.client_mask != previous.client_mask or not entry.persistence_timeout_s:
             service.templates.clear()

@@ -178,7 +178,7 @@ def is_ipv6(value: ServiceValue) -> bool:
 def service_entry(value: ServiceValue, hz: int, flood_protection: FloodProtectionSettings, last_port: int) -> ServiceEntry:
     address = address_text(bytes(value.address.bytes))
     mask = int.from_bytes(bytes(value.mask.bytes))
-    scheduler = {SchedulerNumber.SH: "sh", SchedulerNumber.MH: "mh"}.get(value.scheduler, "")
+    scheduler = SCHEDULER_NAMES[value.scheduler]
     flags = []
     if value.flags & ServiceFlag.FALLBACK:
         flags.append(f"{scheduler}-fallback")
@@ -191,7 +191,7 @@ def service_entry(value: ServiceValue, hz: int, flood_protection: FloodProtectio
     length, netmask = (mask.bit_count(), "") if key.is_ipv6 else split_netmask(mask & 0xFFFFFFFF)
     return ServiceEntry(
         key=key,
-        scheduler=SCHEDULER_NAMES[value.scheduler],
+        scheduler=scheduler,
         scheduler_flags=tuple(flags),
         one_packet=bool(value.flags & ServiceFlag.ONE_PACKET),
         refuses_by_reset=bool(value.flags & ServiceFlag.RESET),

@@ -236,7 +236,7 @@ class Table:
             return Refusal(Kind.NO_SERVICE)
         previous, service.entry = service.entry, entry
         self._write_service(service)
-        if (previous.scheduler, previous.scheduler_flags) != (entry.scheduler, entry.scheduler_flags):
+        if previous.scheduler != entry.scheduler:
             service.value.cursor = service.value.threshold = 0
             self._mark_changed(service)
         granularity_changed = previous.client_mask != entry.client_mask
@@ -328,7 +328,7 @@ class Table:
         entry, value = service.entry, service.value
         key = entry.key
         flags = ServiceFlag.USED
-        if {"sh-fallback", "mh-fallback"} & set(entry.scheduler_flags):
+        if {"sh-fallback", "mh-fallback", "dh-fallback"} & set(entry.scheduler_flags):
             flags |= ServiceFlag.FALLBACK
         if {"sh-port", "mh-port"} & set(entry.scheduler_flags):
             flags |= ServiceFlag.HASH_PORT

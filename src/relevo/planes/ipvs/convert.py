@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Tunnel, TunnelChecksum, TunnelKind
+from relevo.model.scheduling import DH_FALLBACK
 from relevo.model.service_table import (
     Connection,
     ServerEntry,
@@ -77,7 +78,8 @@ def service_of(entry: ServiceEntry) -> Service:
     flags |= wire.ONE_PACKET if entry.one_packet else 0
     return Service(
         identity=identity_of(entry.key),
-        scheduler=entry.scheduler,
+        # Like dh, lblc keeps a destination on one server, but it skips those with weight 0.
+        scheduler="lblc" if DH_FALLBACK in entry.scheduler_flags else entry.scheduler,
         flags=flags,
         timeout_s=entry.persistence_timeout_s,
         # IPv6 has a prefix length. 0 causes EINVAL, even for a non-persistent service (ip_vs_add_service).

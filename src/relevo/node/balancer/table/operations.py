@@ -52,12 +52,14 @@ def reconcile(desired: Iterable[Desired], observed: Iterable[ServiceState]) -> l
     operations: list[Operation] = [removal for removal in removals if not removal.successors]
     for key, item in wanted.items():
         state = present.get(key)
+        changes = _servers(key, item.servers, [server.server for server in state.servers] if state else [])
         if state is None:
-            operations.append(AddService(item.service))
+            changes.insert(0, AddService(item.service))
+        elif set(item.service.scheduler_flags) < set(state.service.scheduler_flags):
+            changes.append(EditService(item.service))  # a drained server needs the fallback flag until it has its weight again
         elif state.service != item.service:
-            operations.append(EditService(item.service))
-        present_servers = [server.server for server in state.servers] if state else []
-        operations += _servers(key, item.servers, present_servers)
+            changes.insert(0, EditService(item.service))
+        operations += changes
     return operations + [removal for removal in removals if removal.successors]
 
 

@@ -7,7 +7,6 @@ from typing import ClassVar, Final
 
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ProblemLog, raise_or_clear
-from relevo.fsm.server_health import ServerHealth
 from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl, VrrpInstance
 from relevo.model.extensions import Extension, allowed_extensions
 from relevo.model.problem_kinds import Kind
@@ -121,7 +120,7 @@ class PlaneTable(Component[Effect]):
             self._allowed = configuration, frozenset(allowed_extensions(configuration, "ipvs"))
         _, allowed = self._allowed
         persistent = (pool for pool in self._services.pools.values() if pool.service.persistence_timeout_s)
-        if any(_is_drained_by_command(health) for pool in persistent for health in pool.servers.values()):
+        if any(health.is_drained_by_command for pool in persistent for health in pool.servers.values()):
             return allowed | {Extension.PERSISTENT_DRAIN}
         return allowed
 

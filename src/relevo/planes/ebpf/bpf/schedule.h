@@ -268,7 +268,7 @@ GLOBAL __u32 hash_chunk(__u32 first, __u32 bucket)
 	return 0;
 }
 
-/* dh and sh: 256 buckets by a multiplicative hash; sh-fallback tries further buckets. */
+/* dh and sh: 256 buckets by a multiplicative hash; the fallback tries further buckets. */
 GLOBAL __u32 pick_hash(__u32 service_number, __u32 value)
 {
 	struct service *service = service_at(service_number);
@@ -331,7 +331,7 @@ GLOBAL __u32 pick_maglev(__u32 service_number, __u32 value)
 /* The index of the server for a new connection, 0 when no server is eligible. */
 INLINE __u32 pick(const struct service *service, __u32 number, const struct packet *p)
 {
-	__u32 port = service->flags & SERVICE_HASH_PORT ? be16(p->source_port) : 0;
+	__u32 port = service->flags & SERVICE_HASH_PORT ? be16(p->source_port) : 0, server;
 
 	switch (service->scheduler) {
 	case SCHEDULER_RR:
@@ -343,7 +343,10 @@ INLINE __u32 pick(const struct service *service, __u32 number, const struct pack
 	case SCHEDULER_DH:
 		return pick_hash(number, fold_address(&p->destination));
 	case SCHEDULER_MH:
-		return pick_maglev(number, fold_address(&p->source) + port);
+		server = pick_maglev(number, fold_address(&p->source) + port);
+		if (server || !(service->flags & SERVICE_FALLBACK))
+			return server;
+		break; /* every try can fail if the eligible servers have few slots */
 	case SCHEDULER_NONE:
 		return 0;
 	}

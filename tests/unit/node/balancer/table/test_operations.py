@@ -46,6 +46,13 @@ def test_new_service_is_added_before_its_servers_in_declared_order():
     ]
 
 
+def test_fallback_flag_is_set_for_as_long_as_a_drained_server_has_weight_0():
+    flags = {"scheduler_flags": ("sh-fallback",)}
+    drain = reconcile([Desired(entry(**flags), (server("A", 0),))], [observed(server("A"))])
+    ready = reconcile([Desired(entry(), (server("A"),))], [observed(server("A", 0), **flags)])
+    assert list(map(type, drain + ready)) == [EditService, EditServer, EditServer, EditService]
+
+
 def test_undesired_service_is_deleted_with_its_servers():
     assert reconcile([], [observed(server("A"), server("B"))]) == [DeleteService(KEY)]
 
