@@ -125,6 +125,19 @@ def test_icmp_errors_of_a_udp_server_are_counted_once_the_service_has_outgoing_p
     assert errors_after(53, TCP) == [1, 0]
 
 
+@families
+def test_closed_udp_port_is_reported_only_by_its_server_and_for_an_address_of_this_node(node, family):
+    def reported(source, sender=SERVER[family], is_closed=True):
+        error = ICMP(type=3, code=3 if is_closed else 1) if family == 4 else ICMPv6DestUnreach(code=4 if is_closed else 3)
+        node.send(ip(sender, source) / error / ip(source, SERVER[family]) / UDP(sport=1, dport=53), "relevo_in")
+        return node.notified()
+
+    run("ip", f"address add {LOCAL[6]}/64 dev eth0 nodad")
+    node.use(replace(service(server(SERVER[family], 53), family=family, protocol=Protocol.UDP), traffic=Traffic(packets_out=1)))
+    assert reported(CLIENT[family]) == reported(LOCAL[family], SECOND[family]) == reported(LOCAL[family], is_closed=False) == []
+    assert reported(LOCAL[family]) == [SERVER[family]]
+
+
 def test_unrelated_segments_end_no_handshake(node):
     node.arrive().translate().reply("RA", 0).reply("SA", 65537).reply("A", is_local=True).receive("R", 0)
     node.receive(frag=1)

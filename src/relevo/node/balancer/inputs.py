@@ -113,7 +113,7 @@ class TakeoverScriptsRun(msgspec.Struct, frozen=True, tag="TakeoverScriptsRun"):
 
 
 class HandshakesFailing(msgspec.Struct, frozen=True, tag="HandshakesFailing"):
-    """These servers refuse the TCP handshakes of clients, or do not respond to them."""
+    """These servers refuse the TCP handshakes of clients, do not respond to them, or have a closed UDP port."""
 
     servers: tuple[ServerKey, ...]
 

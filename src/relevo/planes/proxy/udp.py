@@ -25,6 +25,7 @@ from relevo.model.connection_log import EndReason
 from relevo.model.service_table import Connection
 from relevo.planes.interface import RejectReason
 from relevo.planes.proxy.event_loop import Loop
+from relevo.planes.proxy.failure_reports import FailureReports
 from relevo.planes.proxy.listener import bound_socket
 from relevo.planes.proxy.relay_interface import MAX_TRIES
 from relevo.planes.proxy.resource_exhaustion import ExhaustionLog, reason_for_errno
@@ -52,6 +53,7 @@ class SessionOwner(Protocol):
     table: ServiceTable
     sessions: Sessions
     exhaustion: ExhaustionLog
+    failures: FailureReports
     on_unserved: Callable[[Address, Endpoint], None]
 
     def session_capacity(self) -> int:
@@ -219,6 +221,7 @@ class UdpListener:
     def _refused(self, session: Session) -> None:
         """End a session whose server's port is closed."""
         if not session.has_ended:  # ``evict`` may have ended it meanwhile
+            self.owner.failures.add(session.assignment)
             self._sessions.close(session, EndReason.CONNECT_FAILED)
             self.loop.defer(lambda: self._redispatch(session))
 

@@ -20,6 +20,7 @@ import math
 from typing import ClassVar, Final
 
 from relevo.fsm import check as checking
+from relevo.model import Protocol
 from relevo.model.checks import TrackerCheck
 from relevo.node.balancer.checks.schedule_checks import CheckRunner, Trigger
 from relevo.node.balancer.connections.reset_policy import LINK_FAILURES
@@ -61,7 +62,8 @@ class PassiveChecks(Component[Effect]):
             if self._tokens < 1:
                 break
             pool = self._services.pool_of(key)
-            if pool is not None and pool.service.passive_check:
+            is_udp = key.protocol is Protocol.UDP and not key.mark  # ``closed_ports`` handles those reports
+            if pool is not None and pool.service.passive_check and not is_udp:
                 for runner in self._services.checks_of((key, endpoint)):
                     self._trigger(runner.leader or runner, now)
         return []

@@ -392,6 +392,21 @@ INLINE enum reason error_to_server(frame_t *frame, struct job *job)
 	return reason == CONTINUE && s->forwarding == FORWARDING_TUN ? encapsulate(frame, p, s) : reason;
 }
 
+/* Notifies the daemon if the ICMP error in `frame` is the server's own "port unreachable" (checks/closed_ports.py). */
+INLINE void report_closed_port(frame_t *frame, struct job *job, struct connection *e, struct icmp_rewrite *r)
+{
+	struct handshakes *h = bpf_map_lookup_elem(&handshakes, &e->server);
+	struct packet *p = job->packet;
+	__u8 message[2]; /* type and code */
+
+	if (!h || bpf_skb_load_bytes(frame, p->quoted - ICMP_ERROR_HEADER, message, sizeof(message)))
+		return;
+	if (!is_port_unreachable(p->family == 6, message[0], message[1]))
+		return;
+	if (outer_addresses(frame, p, &r->outer) && same_address(&r->outer.source, &p->source))
+		notify_failure(job->settings, h, &e->server, p->now);
+}
+
 /* Forwards a server-side ICMP error to the client whose packet it quotes. `p` is oriented like a server's packet. */
 INLINE enum reason error_to_client(frame_t *frame, struct job *job)
 {
@@ -403,6 +418,8 @@ INLINE enum reason error_to_client(frame_t *frame, struct job *job)
 	if (!e || !r)
 		return PASS_NO_CONNECTION;
 	end_handshake(job->slot_id, HANDSHAKE_REFUSED, p->now);
+	if (p->protocol == IPPROTO_UDP && e->flags & (CONNECTION_FULLNAT | CONNECTION_FROM_HERE))
+		report_closed_port(frame, job, e, r);
 	r->inner.source = e->client;
 	r->inner.source_port = e->client_port;
 	r->inner.destination = e->virtual;

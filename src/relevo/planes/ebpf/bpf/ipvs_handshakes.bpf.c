@@ -39,7 +39,7 @@ enum { ICMP_UNREACHABLE = 3, ICMP_FRAGMENTATION_NEEDED = 4, ICMPV6_UNREACHABLE =
 enum { VLAN_TAG_LENGTH = 4 };
 enum { FRAGMENT_OFFSET = 0x1fff, GRE_HAS_CHECKSUM = 0x80, GUE_MAX_WORDS = 0x1f };
 /* The last part of a key that has no port. */
-enum { KEY_MARK_IPV4 = 0x10000, KEY_MARK_IPV6, KEY_MAC, KEY_TUNNEL, KEY_LOCAL };
+enum { KEY_MARK_IPV4 = 0x10000, KEY_MARK_IPV6, KEY_MAC, KEY_TUNNEL, KEY_LOCAL, KEY_OWN_ADDRESS };
 #define KEY_UDP 0x20000 /* added to the port */
 #define KEY_UDP_SERVER 0x40000 /* likewise; an ICMP error does not identify the service */
 
@@ -672,14 +672,23 @@ INLINE void on_outgoing_segment(struct __sk_buff *skb, enum hook hook, const str
 		on_forwarded_syn(sequence, mark_key, address, port, *start & MAC_BITS);
 }
 
-/* Handles an ICMP error that quotes `d`. */
-INLINE void on_udp_error(const struct datagram *d)
+/* Counts an "unreachable" error of a UDP server, and reports its own "port unreachable" for this node (checks/closed_ports.py). */
+INLINE void on_error(struct __sk_buff *skb, enum hook hook, struct datagram *d, void *buffer)
 {
-	__u32 port = be16(d->payload->tcp.destination_port);
-	struct record *server = record_at(find_record(key_of(0, d->destination, KEY_UDP_SERVER + port)));
+	bool is_closed = is_port_unreachable(d->is_ipv6, d->payload->icmp.type, d->payload->icmp.code);
+	__u64 sender = d->source;
+	struct record *server;
+	__u32 number;
 
-	if (server)
-		COUNT(server->refused);
+	if (!parse(skb, hook, d->payload_offset + ICMP_LENGTH, skb->protocol, d, buffer) || d->protocol != IPPROTO_UDP)
+		return;
+	number = find_record(key_of(0, d->destination, KEY_UDP_SERVER + be16(d->payload->tcp.destination_port)));
+	server = record_at(number);
+	if (!server)
+		return;
+	COUNT(server->refused);
+	if (is_closed && sender == d->destination && find_record(key_of(0, d->source, KEY_OWN_ADDRESS)))
+		notify(server, number);
 }
 
 INLINE void observe_ingress(struct __sk_buff *skb, enum hook hook, __u32 offset)
@@ -693,9 +702,8 @@ INLINE void observe_ingress(struct __sk_buff *skb, enum hook hook, __u32 offset)
 		on_client_segment(ends_of_request(&d), d.payload->tcp.flags & (FIN | SYN | RST | ACK), be32(d.payload->tcp.sequence));
 	else if (d.protocol == IPPROTO_UDP && has_udp_services())
 		on_udp_request(flow_of(ends_of_request(&d)), d.destination, be16(d.payload->tcp.destination_port));
-	else if (is_unreachable_error(&d) && parse(skb, hook, d.payload_offset + ICMP_LENGTH, skb->protocol, &d, buffer) &&
-		 d.protocol == IPPROTO_UDP)
-		on_udp_error(&d);
+	else if (is_unreachable_error(&d))
+		on_error(skb, hook, &d, buffer);
 }
 
 INLINE __u32 ethertype_of_ip_version(struct __sk_buff *skb, __u32 offset)

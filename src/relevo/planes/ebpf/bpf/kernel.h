@@ -89,3 +89,8 @@ static __u64 (*bpf_ktime_get_ns)(void) = (void *)BPF_FUNC_ktime_get_ns;
 #define be16(x) __builtin_bswap16(x)
 #define be32(x) __builtin_bswap32(x)
 #define be64(x) __builtin_bswap64(x)
+
+INLINE bool is_port_unreachable(bool is_ipv6, __u8 type, __u8 code)
+{
+	return is_ipv6 ? type == 1 && code == 4 : type == 3 && code == 3; /* RFC 4443 §3.1, RFC 792 */
+}

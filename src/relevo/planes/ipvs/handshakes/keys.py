@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from relevo.model import Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import ServerEntry, ServerKey, ServiceEntry
 
-_MARK_IPV4, _MARK_IPV6, _MAC, _TUNNEL, _LOCAL = range(0x10000, 0x10005)
+_MARK_IPV4, _MARK_IPV6, _MAC, _TUNNEL, _LOCAL, _OWN_ADDRESS = range(0x10000, 0x10006)
 _UDP, _UDP_SERVER = 0x20000, 0x40000
 _GOLDEN_RATIO: Final = 0x9E3779B97F4A7C15
 _MASK: Final = 2**64 - 1
@@ -44,6 +44,8 @@ class Keys:
         self._uncounted: set[int] = set()
         for service, servers in table:
             self._add_service(service, servers)
+        for address in addresses.local | addresses.floating if self.udp else ():  # the sources of datagrams after source NAT
+            self.all[_key(0, _number(address), _OWN_ADDRESS)] = []
         self.servers = {names[0]: key for key, names in self.all.items() if len(names) == 1 and key not in self._uncounted}
         """The servers that have their own counters."""
 
@@ -55,7 +57,7 @@ class Keys:
             for server in servers:
                 key = _key(0, _number(server.endpoint.address), _UDP_SERVER + server.endpoint.port)
                 self.udp_servers[service.key, server.endpoint] = key
-                self.all[key] = []
+                self.all.setdefault(key, []).append((service.key, server.endpoint))
             return
         for server in servers:
             name = (service.key, server.endpoint)
