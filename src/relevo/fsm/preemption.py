@@ -6,8 +6,8 @@ has stopped sending adverts.
 
 The first reason that applies wins: ``nopreempt``, a planned failover, a data plane that is not ready or is failing, a failing
 local service, incomplete connection sync (``preempt_when_synced``), a ``preempt_delay`` that has not elapsed, an outdated
-configuration, a provider that does not answer, the first health checks after a start, and a tracker that has no result yet. An
-instance in maintenance has the lowest priority, so it never preempts.
+configuration, a provider that does not answer, a host that cannot forward, the first health checks after a start, and a tracker
+that has no result yet. An instance in maintenance has the lowest priority, so it never preempts.
 
 A script that Relevo refuses to run never has a result. This node may be failing, so it preempts only a master that shows a
 failure of its own by lowering its priority.
@@ -40,6 +40,7 @@ class PreemptionWait(enum.StrEnum):
     CHECKS = "checks"
     PROVIDER = "address_provider"
     OUTDATED = "outdated_configuration"
+    OBSTACLE = "cannot_forward"
 
 
 class PreemptionDecision(msgspec.Struct, frozen=True):
@@ -59,6 +60,7 @@ class Preemption:
         self.awaits_checks = False
         self.is_outdated = False
         self.lacks_provider = False
+        self.has_obstacle = False
         self.may_be_outdated = False  # it has a role, but was not seen as a replica before
         self.synced = False
         self.plane_ready = True
@@ -115,15 +117,20 @@ class Preemption:
         if now < self.lower_since + self.instance.preempt_delay_s:
             return PreemptionWait.DELAY
         master_fails = priority < self._highest_priority or priority == PRIORITY_LAST_RESORT
-        if self.is_outdated and not master_fails:
-            return PreemptionWait.OUTDATED
-        if self.lacks_provider and not master_fails:
-            return PreemptionWait.PROVIDER
-        if self.awaits_checks and not master_fails:
-            return PreemptionWait.CHECKS
-        if (self.refused_tracker or self.may_be_outdated) and not master_fails:
-            return PreemptionWait.TRACKER
+        if not master_fails and (reason := self._reason_to_keep_working_master()):
+            return reason
         return PreemptionWait.TRACKER if self.pending_tracker else None
+
+    def _reason_to_keep_working_master(self) -> PreemptionWait | None:
+        if self.is_outdated:
+            return PreemptionWait.OUTDATED
+        if self.lacks_provider:
+            return PreemptionWait.PROVIDER
+        if self.has_obstacle:
+            return PreemptionWait.OBSTACLE
+        if self.awaits_checks:
+            return PreemptionWait.CHECKS
+        return PreemptionWait.TRACKER if self.refused_tracker or self.may_be_outdated else None
 
     def _waits_for_sync(self, now: float) -> bool:
         limit_s = self.instance.preempt_when_synced_s
@@ -149,6 +156,8 @@ class Preemption:
                 return f"({name}) Not preempting {master}, because its configuration is newer than that of this node"
             case PreemptionWait.PROVIDER:
                 return f"({name}) Waiting for an answer of the provider before preempting {master}"
+            case PreemptionWait.OBSTACLE:
+                return f"({name}) Not preempting {master}, because this node cannot forward the clients of a virtual server"
             case PreemptionWait.DELAY:
                 return f"({name}) start preempt delay ({instance.preempt_delay_s:g} secs)"
             case PreemptionWait.TRACKER if self.refused_tracker:

@@ -20,7 +20,7 @@ class HostReadiness(msgspec.Struct, frozen=True, kw_only=True):
     """The result of evaluating this host's firewall and routes for each virtual server, without any traffic."""
 
     obstacles: dict[str, str] = {}
-    """Why the host would serve no remote client, by virtual server."""
+    """Why the host would serve no remote client, or none through another host, by virtual server."""
     routed: tuple[int, ...] = ()
     """The IP versions for which the host has a default route."""
     unrouted: tuple[str, ...] = ()

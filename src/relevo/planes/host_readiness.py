@@ -16,9 +16,10 @@ from pathlib import Path
 from typing import Final
 
 from relevo.host.network.route_lookup import route_to
-from relevo.model import Configuration, Forwarding, ServiceKey, VirtualServer
+from relevo.model import Configuration, ServiceKey, VirtualServer
 from relevo.model.path_check import forwarding_sysctl, is_active
 from relevo.model.readiness import HostReadiness
+from relevo.model.service_table import TRANSLATING
 from relevo.planes.firewall_conflicts import Conflict, Effect
 from relevo.planes.service_connections import REMOTE_CLIENTS
 from relevo.wire.netlink.rtnetlink_routes import SelectedRoute
@@ -39,10 +40,10 @@ def evaluate_host(
     routed: set[int] = set()
     unrouted: list[str] = []
     for service in configuration.virtual_servers:
-        for key in (key for key in service.keys if key.endpoint.address in vips):
+        for key in (key for key in service.keys if key.endpoint.address in vips or (key.mark and vips)):
             if cause := routes.obstacle(service, key):
                 causes.setdefault(key, cause)
-            if plane != "proxy" and not _translates(service):
+            if key.mark or (plane != "proxy" and not _translates(service)):
                 continue
             version = 6 if key.is_ipv6 else 4
             if routes.lookup(REMOTE_CLIENTS[version]) is not None:
@@ -97,9 +98,8 @@ class _Routes:
             return ""
         if all(self._is_unreachable(server.endpoint.address) for server in service.real_servers):
             return "this node has no route to any of its servers"
-        if self._plane != "ipvs" or not _translates(service):
-            return ""
-        if not all(self._needs_forwarding(server.endpoint.address) for server in service.real_servers):
+        translated = (server.endpoint.address for server in service.real_servers if server.forwarding in TRANSLATING)
+        if self._plane != "ipvs" or not any(map(self._needs_forwarding, translated)):
             return ""
         return f"IP forwarding is off ({forwarding_sysctl(ipv6=key.is_ipv6)}), so the replies of its servers are dropped"
 
@@ -111,7 +111,7 @@ class _Routes:
 
 
 def _translates(service: VirtualServer) -> bool:
-    return all(server.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) for server in service.real_servers)
+    return all(server.forwarding in TRANSLATING for server in service.real_servers)
 
 
 def _lookup(address: str) -> SelectedRoute | None:

@@ -620,7 +620,11 @@ def test_routes_are_missing_only_if_a_takeover_would_not_add_them():
 def test_ipvs_needs_forwarding_for_the_replies_of_remote_servers():
     Path("/proc/sys/net/ipv4/conf/eth1/forwarding").write_text("0")
     assert "net.ipv4.ip_forward" in str(readiness().obstacles)
-    assert readiness("proxy").obstacles == readiness(servers=["10.1.0.2", "10.1.0.1"]).obstacles == {}
+    assert readiness(servers=["10.1.0.2", "10.1.0.1"]).obstacles == readiness().obstacles
+    assert readiness("proxy").obstacles == readiness(servers=["10.1.0.1"]).obstacles == readiness(kind="DR").obstacles == {}
+    marked = "virtual_server fwmark 6 {\nlb_kind NAT\nreal_server 10.1.0.2 0 {\n}\n}"
+    configuration = compile_text(f"{SCRIPTED_INSTANCE.replace('notify_master', '#')}\n{marked}", "a").configuration
+    assert "net.ipv4.ip_forward" in str(evaluate_host(configuration, "ipvs", [], frozenset()).obstacles)
     Path("/proc/sys/net/ipv4/conf/eth1/forwarding").write_text("1")
     assert not readiness().obstacles
     nft_forward("drop")

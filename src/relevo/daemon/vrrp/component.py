@@ -43,10 +43,11 @@ from relevo.host.processes.script_security import prepare
 from relevo.host.sockets.peer_sockets import PortKeeper
 from relevo.model import Configuration, TrackerKind
 from relevo.model.cluster_commands import PeerOperation, PeerOutcome
+from relevo.model.extensions import Extension
 from relevo.model.local_connections import ClientsConnected
 from relevo.model.problem_kinds import Kind
 from relevo.model.process import PlaneAtStop
-from relevo.model.readiness import AttachmentChanged
+from relevo.model.readiness import AttachmentChanged, HostReadiness
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.recorder.ring_buffer import SIZE
@@ -102,7 +103,8 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         self._standby = Standby()
         self._providers = AttachmentChanged()
         self._clients = ClientsConnected()
-        self._awaits_checks = bool(_waiting_instances(daemon.configuration))
+        self._host = HostReadiness()
+        self._awaits_checks = bool(_checking_instances(daemon.configuration))
         self._first_checks: asyncio.Task[None] | None = None
         self._renewal: asyncio.TimerHandle | None = None
         self._is_outdated = False
@@ -189,7 +191,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
     def current_events(self) -> Iterable[object]:
         return (self._standby,) if self._local is None else (self._standby, self._local)
 
-    def receive(self, event: object) -> None:
+    def receive(self, event: object) -> None:  # noqa: C901 - one case for each event
         match event:
             case Observation():
                 if event.kind is TrackerKind.SCRIPT:
@@ -213,6 +215,9 @@ class VrrpComponent(WorkerComponent[ToWorker]):
                 self.send(event)
             case AttachmentChanged():
                 self._providers = event
+                self.update_standby(self.daemon.configuration)
+            case HostReadiness():
+                self._host = event
                 self.update_standby(self.daemon.configuration)
             case ClientsConnected():
                 self._clients = event
@@ -332,14 +337,16 @@ class VrrpComponent(WorkerComponent[ToWorker]):
     # -- standby -----------------------------------------------------------------------------------------------
 
     def update_standby(self, configuration: Configuration) -> None:
-        waiting = _waiting_instances(configuration) if self._awaits_checks else frozenset()
+        waiting = _checking_instances(configuration) if self._awaits_checks else frozenset()
         outdated = frozenset(instance.name for instance in configuration.vrrp_instances if self._is_outdated)
         held, providers = self.maintenance.names(configuration), self._providers
+        is_obstructed = bool(self._host.obstacles) and Extension.PLANE_FAILOVER.is_allowed(configuration)
         standby = Standby(
             in_maintenance=held,
             awaiting_checks=waiting,
             outdated=outdated,
             without_provider=providers.unanswered,
+            obstructed=_waiting_instances(configuration) if is_obstructed else frozenset(),
             routed_here=providers.routed_here,
             requested_here=providers.requested_here,
             with_sessions=self._clients.instances,
@@ -405,9 +412,14 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         self.send(FailoverRequested(instance, back=True, takes_back=takes_back, accepts_outdated=accepts_outdated))
 
 
+def _checking_instances(configuration: Configuration) -> frozenset[str]:
+    """Return the instances that wait for the first health checks."""
+    return _waiting_instances(configuration) if configuration.directors.addresses else frozenset()
+
+
 def _waiting_instances(configuration: Configuration) -> frozenset[str]:
-    """Return the instances that wait for the first health checks. An address owner has its address in any state."""
-    instances = configuration.instances_that_forward() if configuration.directors.addresses else ()
+    """Return the instances that wait together until this node can serve. An address owner has its address in any state."""
+    instances = configuration.instances_that_forward()
     if any(instance.priority == PRIORITY_OWNER for instance in instances):
         return frozenset()
     return frozenset(instance.name for instance in instances)

@@ -190,6 +190,8 @@ class Standby(msgspec.Struct, frozen=True, tag="Standby"):
     """The node has started with a configuration that the master has since changed."""
     without_provider: frozenset[str] = frozenset()
     """The ``address_provider`` does not answer this node, which could then probably not attach the VIPs."""
+    obstructed: frozenset[str] = frozenset()
+    """The sysctls, routes or firewall of this host would stop the clients of a virtual server (``HostReadiness``)."""
     routed_here: frozenset[str] = frozenset()
     """The provider routes the VIPs to this node. A backup keeps them on its interface until the master has attached them."""
     requested_here: frozenset[str] = frozenset()

@@ -71,6 +71,7 @@ class InstanceEvaluator:
             router.machine.preemption.awaits_checks = name in self._routers.standby.awaiting_checks
             router.machine.preemption.is_outdated = name in self._routers.standby.outdated
             router.machine.preemption.lacks_provider = name in self._routers.standby.without_provider
+            router.machine.preemption.has_obstacle = name in self._routers.standby.obstructed
             effects += self._update_machine(router, faults, self._priority(router.instance, states), now)
         # Last: a state machine must have its faults before it starts, or it would be BACKUP for a moment.
         effects += self._stop_groups(now) if context.stopping else self._start(now)

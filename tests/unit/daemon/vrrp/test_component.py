@@ -8,9 +8,11 @@ from typing import Any, cast
 
 import pytest
 
+from relevo.config import compile_text
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.host.files.secret_files import Key
 from relevo.model import AuthHmac, Configuration, HmacKey, VrrpInstance
+from relevo.model.readiness import HostReadiness
 from relevo.model.reason import text_reason
 from relevo.node.vrrp.effects import InstanceChanged
 from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
@@ -58,3 +60,22 @@ async def test_planned_failover_persists_until_undone_or_master_again(how: str, 
     else:
         component.handle_message(InstanceChanged("V", "MASTER", 150, text_reason("")))
     assert start_of(component).handed_over == set()
+
+
+@pytest.mark.parametrize(
+    ("extensions", "priority", "waiting"), [("on", 100, {"service", "gateway"}), ("off", 100, set()), ("on", 255, set())]
+)
+def test_obstacle_of_the_host_holds_the_instances_that_forward(extensions: str, priority: int, waiting, tmp_path: Path) -> None:
+    vips = {"service": "192.0.2.1/24", "gateway": "10.0.0.1/24", "other": "198.51.100.1/24"}
+    text = f"global_defs {{\nextensions {extensions}\n}}\n"
+    for number, (name, vip) in enumerate(vips.items(), 1):
+        settings = f"interface lo\nvirtual_router_id {number}\npriority {priority}"
+        text += f"vrrp_instance {name} {{\n{settings}\nvirtual_ipaddress {{\n{vip}\n}}\n}}\n"
+    text += "virtual_server 192.0.2.1 80 {\nlb_kind NAT\nreal_server 10.0.0.11 80 {\n}\n}\n"
+    daemon = FakeDaemon(tmp_path, FakeTrackers())
+    daemon.configuration = compile_text(text, "f").configuration
+    component = VrrpComponent(daemon)
+    component.receive(HostReadiness(obstacles={"TCP 192.0.2.1:80": "IP forwarding is off"}))
+    assert start_of(component).standby.obstructed == waiting
+    component.receive(HostReadiness())
+    assert not start_of(component).standby.obstructed

@@ -10,6 +10,7 @@ HELD = [
     (Standby(in_maintenance=NAMES), "handed_over"),
     (Standby(awaiting_checks=NAMES), "checks"),
     (Standby(outdated=NAMES), "outdated_configuration"),
+    (Standby(obstructed=NAMES), "cannot_forward"),
 ]
 
 
@@ -31,8 +32,9 @@ def test_node_takes_over_only_when_the_master_is_gone(standby, waiting):
 
 
 @pytest.mark.parametrize(("host", "change"), [(0, Standby()), (1, Standby(in_maintenance=NAMES))])
-def test_wait_for_checks_ends_with_the_next_advert_if_they_pass_or_the_master_lowers_its_priority(host, change):
-    cluster, machine = restarted(Standby(awaiting_checks=NAMES))
+@pytest.mark.parametrize("standby", [Standby(awaiting_checks=NAMES), Standby(obstructed=NAMES)])
+def test_wait_ends_with_its_cause_or_when_the_master_lowers_its_priority(standby, host, change):
+    cluster, machine = restarted(standby)
     cluster.hosts[host].observe_source(change)
-    cluster.run(26.1)
+    cluster.run(26.1 if standby.awaiting_checks else 30.0)
     assert machine.has_addresses
