@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.scale import sized
-from tests.support.kernel import PYTEST, CommandResult
+from tests.support.kernel import PYTEST, CommandResult, recent_kernel
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 
@@ -53,6 +53,20 @@ def test_drain_waits_until_a_server_is_idle_and_rolling_maintenance_fails_no_req
 def test_change_of_the_master_loses_no_connection(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert "4 passed" in ran.output, ran.output[-6000:]
+
+
+@pytest.mark.full
+@pytest.mark.uml(*PYTEST, "tests/netns/test_ipvs_pair.py")
+def test_preemption_needs_forwarding_and_a_master_ignores_sync_messages(ran: CommandResult) -> None:
+    assert ran.status == 0, ran.output[-6000:]
+    assert "1 passed" in ran.output, ran.output[-6000:]
+
+
+@pytest.mark.full
+@pytest.mark.uml(*PYTEST, "tests/netns/test_closed_udp_port.py", "-k", "ipvs", kernel=recent_kernel)
+def test_udp_server_with_a_closed_port_leaves_service_despite_a_stream(ran: CommandResult) -> None:
+    assert ran.status == 0, ran.output[-6000:]
+    assert "2 passed" in ran.output, ran.output[-6000:]
 
 
 @pytest.mark.full

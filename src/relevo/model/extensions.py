@@ -410,9 +410,9 @@ class Extension(enum.Enum):
     HANDOVER = Declaration(
         title="handover of connections",
         effect=(
-            "runs the backup sync daemon on a master too, sends the connection table and notices to the sync group, and sets "
-            "`sync_threshold` to `2 50` (`0 1` and `sync_refresh_period 5` during a slow transfer), unless the host or "
-            "`lvs_sysctls` sets them"
+            "runs the backup sync daemon around a takeover and while the node is backup of another instance, sends the "
+            "connection table and notices to the sync group, and sets `sync_threshold` to `2 50` (`0 1` and "
+            "`sync_refresh_period 5` during a slow transfer), unless the host or `lvs_sysctls` sets them"
         ),
         trigger="The file has `lvs_sync_daemon`. The table is sent when the master changes or a peer starts.",
         purpose="New and idle connections survive a change of master.",

@@ -503,6 +503,8 @@ class SyncTask(msgspec.Struct, frozen=True, kw_only=True):
     secondary_key_file: str = ""
     masters: frozenset[str] = frozenset()
     """The VRRP instances of which this node is master. Connections move to a peer with each of them."""
+    is_backup: bool = False
+    """Whether this node is not master of some instance with virtual servers, whose master may hand connections over."""
     vrrp_interfaces: frozenset[str] = frozenset()
     """The interfaces of all instances and of their VIPs."""
     fullnat_sources: frozenset[str] = frozenset()

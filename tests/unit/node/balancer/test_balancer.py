@@ -468,6 +468,19 @@ def test_fullnat_is_synchronised_only_for_source_vips_and_with_a_key(key_file, s
     assert task.fullnat_servers == ({fullnat.real_servers[0].endpoint} if sources else set())
 
 
+@pytest.mark.parametrize(("mark", "masters", "is_backup"), [(0, "S", False), (0, "U", True), (1, "S", True), (1, "SU", False)])
+def test_node_expects_a_handover_only_while_it_is_backup_of_an_instance_that_may_have_services(mark, masters, is_backup):
+    instances = tuple(
+        VrrpInstance(name=name, interface="eth0", virtual_router_id=ord(name), addresses=(VirtualAddress(address=vip),))
+        for name, vip in (("S", service().endpoint.address), ("U", "192.0.2.222"))
+    )
+    services = [service(server(1)), *[service(server(1), mark=mark)] * mark]
+    balancer = Balancer(lambda: 0.0)
+    configure(balancer, *services, global_defs=GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1")), vrrp_instances=instances)
+    balancer.receive(MasterInstances(frozenset(masters)), 0.0)
+    assert balancer.table.sync_task().is_backup is is_backup
+
+
 def test_connection_sync_role_follows_the_instance():
     instance = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=(VirtualAddress(address="192.0.2.1"),))
     sync = GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1", instance="V"), lvs_sysctls=(Sysctl("sync_ports", (4,)),))

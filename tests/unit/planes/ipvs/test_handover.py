@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -12,8 +13,11 @@ from msgspec.structs import replace
 
 from relevo.model.service_table import SyncRole, SyncTask
 from relevo.planes.ipvs import listing
-from relevo.planes.ipvs.handover.coordinator import Handover
+from relevo.planes.ipvs.handover import coordinator
+from relevo.planes.ipvs.handover.coordinator import ACCEPT_S, Handover
+from relevo.planes.ipvs.handover.filter_window import LIMIT_S
 from relevo.wire.cluster import ipvs_sync
+from relevo.wire.cluster.sync_notice import UNREQUESTED, Kind, Notice
 from tests.unit.planes.ipvs.simulated import CONNECTIONS
 
 pytestmark = pytest.mark.usefixtures("lone_host")
@@ -51,3 +55,24 @@ def test_each_connection_is_sent_once_per_handover(monkeypatch: pytest.MonkeyPat
         peer.bind(("127.0.0.1", 8848))
         peer.setblocking(False)
         assert asyncio.run(scenario(peer)) == [6, 1, 7]
+
+
+@pytest.mark.parametrize(
+    ("notices", "accepts_s"),
+    [((), ACCEPT_S), ((3,), 3 + ACCEPT_S), ((ACCEPT_S + 1,), ACCEPT_S), (range(200), LIMIT_S)],
+    ids=["no transfer", "transfer", "late notice", "endless notices"],
+)
+async def test_master_accepts_entries_only_after_its_takeover(monkeypatch, notices, accepts_s):
+    second = 0
+    monkeypatch.setattr(coordinator, "time", SimpleNamespace(monotonic=lambda: second))
+    handover = Handover(Mock(), print, AsyncMock())
+    master = SyncTask(roles=frozenset({SyncRole.MASTER}), interface="lo", sync_id=1, masters=frozenset({"W"}))
+    handover.configure(replace(master, masters=frozenset(), is_backup=True))
+    handover.configure(master)
+    accepting = []
+    for second in range(200):
+        if second in notices:
+            handover._receive_notice(Notice(Kind.SENDING, UNREQUESTED), "192.0.2.2")
+        accepting += [second] * handover.needs_backup_daemon
+    handover.configure(None)
+    assert accepting == list(range(int(accepts_s)))

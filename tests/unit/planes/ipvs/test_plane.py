@@ -196,11 +196,11 @@ def test_sync_daemons_are_restarted_only_when_the_task_changes(ipvs: SimulatedIp
     plane, both = with_extensions(), replace(MASTER, roles=frozenset(SyncRole))
     start, stop = Command.NEW_DAEMON, Command.DEL_DAEMON
     for task, commands in [
-        (MASTER, [start, start]),
+        (MASTER, [start]),
         (MASTER, []),
-        (both, []),
+        (both, [start]),
         (replace(both, max_length=1400), [stop, stop, start, start]),
-        (replace(MASTER, sync_id=52), [stop, stop, start, start]),
+        (replace(MASTER, sync_id=52, is_backup=True), [stop, stop, start, start]),
         (replace(MASTER, sync_id=52, roles=frozenset({SyncRole.BACKUP})), [stop]),
         (None, [stop]),
     ]:
@@ -211,12 +211,12 @@ def test_sync_daemons_are_restarted_only_when_the_task_changes(ipvs: SimulatedIp
 
 @pytest.mark.parametrize(("backup_only", "daemons"), [(0, 2), (1, 1)])
 @pytest.mark.usefixtures("lone_host")
-def test_master_also_receives_unless_backup_only_is_set(
+def test_master_receives_as_backup_of_another_instance_unless_backup_only_is_set(
     ipvs: SimulatedIpvs, tmp_path: Path, backup_only: int, daemons: int
 ) -> None:
     (tmp_path / "backup_only").write_text(f"{backup_only}\n")
     plane = with_extensions()
-    asyncio.run(plane.synchronise(MASTER, print))
+    asyncio.run(plane.synchronise(replace(MASTER, is_backup=True), print))
     state = asyncio.run(plane.sync_state(counted=False))
     assert state is not None
     assert (len(ipvs.daemons), state.roles) == (daemons, (SyncRole.MASTER,))
@@ -241,7 +241,7 @@ def test_node_that_accepts_any_sync_id_still_sends_its_own(role: SyncRole, sync_
 
 @pytest.mark.usefixtures("lone_host")
 def test_foreign_sync_daemons_are_reported_and_left_running(tmp_path: Path) -> None:
-    asyncio.run(with_extensions().synchronise(MASTER, print))
+    asyncio.run(with_extensions().synchronise(replace(MASTER, is_backup=True), print))
     (tmp_path / "ip_vs_conn_sync").write_text("TCP 0A010002 CEE8 0A010064 0050 0A020001 1F90 ESTABLISHED SYNC 899\n")
     plane = IpvsPlane()
     asyncio.run(plane.synchronise(None, print))

@@ -155,6 +155,8 @@ class PlaneTable(Component[Effect]):
         default_id = router_ids.get(daemon.instance, 0)  # as in keepalived: both nodes must use the same ID
         sources = configuration.synced_source_addresses()
         services = (service for service in configuration.virtual_servers if sources.intersection(service.local_addresses))
+        has_marks = any(key.mark for service in configuration.virtual_servers for key in service.keys)  # they can have any VIP
+        serving = configuration.vrrp_instances if has_marks else configuration.instances_with_services()
         return SyncTask(
             ports=settings.get("sync_ports", 1),
             roles=roles,
@@ -169,17 +171,11 @@ class PlaneTable(Component[Effect]):
             key_file=daemon.key_file,
             secondary_key_file=configuration.global_defs.secondary_key_file,
             masters=self.masters,
+            is_backup=any(instance.name not in self.masters for instance in serving),
             vrrp_interfaces=frozenset(name for instance in configuration.vrrp_instances for name in interfaces_of(instance)),
             fullnat_sources=sources,
             fullnat_servers=frozenset(server.endpoint for service in services for server in service.real_servers),
         )
-
-
-def _is_drained_by_command(health: ServerHealth) -> bool:
-    """A server in maintenance leaves the table, unless ``inhibit_on_failure`` keeps it there with weight 0."""
-    if health.in_maintenance:
-        return health.server.inhibit_on_failure
-    return health.override is not None and not health.weight
 
 
 def causes_by_service(refused: Sequence[tuple[Operation, str]]) -> dict[ServiceKey, str]:

@@ -58,8 +58,8 @@ class KernelSync(OptionalPart):
         self._sysctls.require(Purpose.SYNC, is_required=self._hands_over)
         self._sysctls.require(Purpose.SLOW_TRANSFER, is_required=self.handover.sender.is_slow)
         extra_roles = []
-        if self._hands_over:
-            extra_roles.append(SyncRole.BACKUP)  # a master receives the connections of the previous master
+        if self._hands_over and self.handover.needs_backup_daemon:
+            extra_roles.append(SyncRole.BACKUP)
         if self._hands_over and self.handover.needs_master_daemon:
             extra_roles.append(SyncRole.MASTER)
         return sync_daemons.reconcile_daemons(kernel, self.task, extra_roles)

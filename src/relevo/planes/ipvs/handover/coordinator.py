@@ -5,6 +5,9 @@ it stops. The previous master therefore sends its table itself, and the new mast
 
 A large table takes long to list, so established connections do not depend on that: a starting node requests the table before it
 preempts, the kernel sends every later connection, and its daemon keeps running until it has sent its buffer.
+
+The messages have no key, and an entry can redirect a connection. Invariant: only a takeover makes a master accept entries. The
+notices of the previous master can prolong that time up to ``LIMIT_S``, but no message can begin it.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from relevo.model.service_table import SyncTask
 from relevo.planes.interface import PlaneEvent
 from relevo.planes.ipvs import listing
 from relevo.planes.ipvs.handover import sync_daemons, table_transfer
+from relevo.planes.ipvs.handover.filter_window import LIMIT_S
 from relevo.planes.ipvs.handover.reset_filter import ResetFilter
 from relevo.planes.ipvs.handover.table_sender import TableSender
 from relevo.planes.ipvs.handover.table_transfer import TableRequest
@@ -29,6 +33,8 @@ from relevo.wire.cluster.sync_notice import UNREQUESTED, Kind, Notice
 
 FLUSH_S: Final = 3.5
 """The time in which the kernel's master daemon sends its buffer."""
+ACCEPT_S: Final = 5.0
+"""How long a new master accepts entries after its takeover, or after a notice of a transfer. This includes ``FLUSH_S``."""
 RECENT_SHARE: Final = 0.5
 """A transfer is recent for this share of the TCP timeout. Later, the copies of connections with little traffic may expire."""
 MIN_ENTRY_SHARE: Final = 0.9
@@ -57,6 +63,8 @@ class Handover:
         self._responses: set[Kind] = set()  # to the last query
         # Receiving.
         self._received_at = -math.inf
+        self._took_over_at = -math.inf
+        self._accepts_until = -math.inf
         self._request: TableRequest | None = None
 
     def configure(self, task: SyncTask | None) -> None:
@@ -77,6 +85,8 @@ class Handover:
         if self._transitions.is_takeover(task):
             self.sender.take_over(task.masters)
             self._filter.window.took_over(now)
+            self._took_over_at = now
+            self._accepts_until = now + ACCEPT_S
         if self._transitions.update(task, now) and previous is not None:
             self._released_at = now
             self.sender.release(task, previous.masters - task.masters)
@@ -105,6 +115,7 @@ class Handover:
             case Kind.REQUEST if is_master:
                 self.sender.serve(task, notice.number)
             case Kind.SENDING if task.masters and notice.number == UNREQUESTED:
+                self._prolong_acceptance(time.monotonic())
                 self._filter.window.transfer_continues(time.monotonic(), table_transfer.SILENCE_S)
                 self._filter.wake()
             case Kind.FINISHED:
@@ -157,6 +168,15 @@ class Handover:
         return count
 
     # -- the new master ----------------------------------------------------------------------------------------
+
+    @property
+    def needs_backup_daemon(self) -> bool:
+        """Whether another master may send connections. The first reconciliation after that time stops the daemon."""
+        return self._task is not None and (self._task.is_backup or time.monotonic() < self._accepts_until)
+
+    def _prolong_acceptance(self, now: float) -> None:
+        if now < self._accepts_until:
+            self._accepts_until = min(now + ACCEPT_S, self._took_over_at + LIMIT_S)
 
     async def receive_table(self) -> None:
         """Request the tables of the masters, and wait for them. Raise ``PlaneError`` if a master stops sending its table."""

@@ -1,0 +1,88 @@
+"""When a node on ``ipvs`` preempts, and when it accepts sync messages. ``tests/uml`` runs this in a kernel that has IPVS."""
+
+from __future__ import annotations
+
+import socket
+from ipaddress import ip_address
+from pathlib import Path
+
+import pytest
+
+from relevo.planes.ipvs import kernel
+from relevo.wire.cluster import ipvs_sync
+from tests.support.daemon import LIMIT_S, Daemon
+from tests.support.network import FORWARDING, Network
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+
+FILE = """
+global_defs {{
+    data_plane ipvs
+    lvs_sync_daemon eth0 V
+}}
+vrrp_instance V {{
+    interface eth0
+    virtual_router_id 51
+    version 3
+    advert_int 0.5
+    priority {priority}
+    virtual_ipaddress {{
+        192.0.2.80/24
+    }}
+}}
+virtual_server 192.0.2.80 80 {{
+    lb_kind NAT
+    protocol TCP
+    real_server 192.0.2.11 80 {{
+    }}
+}}
+"""
+
+
+@pytest.fixture
+def pair(tmp_path):
+    """The network and two daemons. The first has the higher priority, and no IP forwarding."""
+    if reason := kernel.unavailable_reason():
+        pytest.skip(reason)
+    with Network() as network:
+        daemons = []
+        for number, sysctls in ((1, {}), (2, FORWARDING)):
+            host = network.add_host(f"node{number}", sysctls)
+            network.connect(host, "lan", f"192.0.2.{number}/24")
+            daemons.append(Daemon(host, tmp_path / host.name))
+            daemons[-1].file.write_text(FILE.format(priority=200 - number))
+        yield network, *daemons
+
+
+def send_entry(host, client_port):
+    client, vip, server = (ip_address(f"192.0.2.{number}").packed for number in (50, 80, 11))
+    ends = {"client": client, "client_port": client_port, "virtual": vip, "virtual_port": 80, "server": server, "server_port": 80}
+    entry = ipvs_sync.Entry(protocol=socket.IPPROTO_TCP, state=1, **ends)
+    with host.socket(kind=socket.SOCK_DGRAM) as sock:
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, client)
+        for message in ipvs_sync.assemble(51, [ipvs_sync.encode(entry)]):
+            sock.sendto(message, (ipvs_sync.GROUP, ipvs_sync.PORT))
+
+
+def read(daemon, name):
+    with daemon.host.inside():
+        return Path("/proc/thread-self/net", name).read_text()
+
+
+def test_node_preempts_only_with_forwarding_and_then_stops_accepting_sync_messages(pair):
+    network, first, second = pair
+    sender = network.add_host("sender")
+    network.connect(sender, "lan", "192.0.2.50/24")
+    second.start()
+    second.wait_for_state("MASTER")
+    first.start()
+    wait_until(lambda: "because this node cannot forward" in first.log(), LIMIT_S, first.log)
+    assert (first.state(), first.snapshot().vrrp.instances[0].waiting) == ("BACKUP", "cannot_forward")
+
+    first.host.set_sysctls(FORWARDING)
+    first.wait_for_state("MASTER")
+    wait_until(lambda: f":{ipvs_sync.PORT:04X} 00000000:0000" not in read(first, "udp"), 30, "the master stops listening")
+    send_entry(sender, 0xABCD)
+    wait_until(lambda: " ABCD " in read(second, "ip_vs_conn"), 30, "the backup has the entry")
+    assert " ABCD " not in read(first, "ip_vs_conn")
