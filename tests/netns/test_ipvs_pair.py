@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 from ipaddress import ip_address
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 
 from relevo.planes.ipvs import kernel
 from relevo.wire.cluster import ipvs_sync
+from relevo.wire.netlink.ipvs_netlink import DaemonState
 from tests.support.daemon import LIMIT_S, Daemon
 from tests.support.network import FORWARDING, Network
 from tests.support.waiting import wait_until
@@ -65,9 +67,14 @@ def send_entry(host, client_port):
             sock.sendto(message, (ipvs_sync.GROUP, ipvs_sync.PORT))
 
 
-def read(daemon, name):
+def sync_daemons(daemon):
+    with daemon.host.inside(), contextlib.closing(kernel.KernelIpvs()) as ipvs:
+        return [each.state for each in ipvs.daemons()]
+
+
+def connections(daemon):
     with daemon.host.inside():
-        return Path("/proc/thread-self/net", name).read_text()
+        return Path("/proc/thread-self/net/ip_vs_conn").read_text()
 
 
 def test_node_preempts_only_with_forwarding_and_then_stops_accepting_sync_messages(pair):
@@ -82,7 +89,7 @@ def test_node_preempts_only_with_forwarding_and_then_stops_accepting_sync_messag
 
     first.host.set_sysctls(FORWARDING)
     first.wait_for_state("MASTER")
-    wait_until(lambda: f":{ipvs_sync.PORT:04X} 00000000:0000" not in read(first, "udp"), 30, "the master stops listening")
+    wait_until(lambda: sync_daemons(first) == [DaemonState.MASTER], 30, "the master stops listening")
     send_entry(sender, 0xABCD)
-    wait_until(lambda: " ABCD " in read(second, "ip_vs_conn"), 30, "the backup has the entry")
-    assert " ABCD " not in read(first, "ip_vs_conn")
+    wait_until(lambda: " ABCD " in connections(second), 30, "the backup has the entry")
+    assert " ABCD " not in connections(first)
