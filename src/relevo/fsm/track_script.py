@@ -115,6 +115,9 @@ class ScriptMachine:
         self.running, self.started_at = True, now
         self.due = now + self.script.interval_s
 
+    def postpone(self, until: float) -> None:
+        self.due = max(self.due, until)
+
     def skip(self) -> None:
         """End a run that has no result."""
         self.running = False

@@ -24,6 +24,8 @@ from relevo.node.vrrp.inputs import Observation
 
 _ANSWERS: Final = (Failure.ROLE, Failure.STATUS, Failure.DIGEST, Failure.REGEX, Failure.REPLY, Failure.QUERY, Failure.AGENT)
 """The failures in which a working service may report that it has another role."""
+REJECTED_LOGIN_INTERVAL_S: Final = 5.0
+"""A server logs each login that it rejects. A check that is down for this reason is repeated only this often."""
 
 
 class RunScript(msgspec.Struct, frozen=True):
@@ -150,7 +152,10 @@ class TrackedScript:
         self._has_answered = _is_answer(result, self._script.check)
         reports_role = self._has_answered and self._script.passes_on is PassesOn.ONE_NODE
         evidence = Evidence.PROOF if reports_role or result.failure is None else evidence_of(result.failure)
-        return self._judge(result.reason or "", evidence, now)
+        effects = self._judge(result.reason or "", evidence, now)
+        if result.failure is Failure.LOGIN and not self.machine.up:
+            self.machine.postpone(now + REJECTED_LOGIN_INTERVAL_S)
+        return effects
 
     def sessions_listed(self, *, is_hung: bool) -> list[Effect]:
         self._is_hung = is_hung and self.machine.evidence is Evidence.TIMEOUT

@@ -7,6 +7,7 @@ import contextlib
 import re
 import select
 import socket
+from collections import Counter
 from typing import Final
 
 import msgspec
@@ -22,6 +23,10 @@ GREETING_TIMEOUT_S: Final = 15.0
 """MySQL looks up the client's name before its greeting, which takes 10 s if the name server does not respond."""
 MAX_SOCKETS: Final = 128
 """Maximum number of sockets that wait for a greeting; each uses a file descriptor."""
+SKIPPED_CONNECTIONS: Final = 64
+"""Half-open probes of a local service between two complete ones. MariaDB's accept queue of 80 must not have filled by then."""
+HUNG_AFTER_S: Final = 1.0
+"""A local service that is running sends its greeting within this time."""
 MAX_REMEMBERED: Final = 1 << 17
 """Number of endpoints at which all are forgotten, because discovered servers come and go."""
 _GREETING: Final = rb"(?s)SSH-\d|.[\x00\x01]\x00\x00(?:\x0a\d+\.|\xff.\x04)"
@@ -33,7 +38,11 @@ class BanningServers:
 
     These servers ban an address after repeated connections without a login, and with source NAT that blocks all clients. A
     half-open probe avoids the ban, but it never fills the accept queue of a hung application, so it is automatic only for these
-    servers, and only with source NAT.
+    servers, and only with source NAT or in a ``vrrp_script``. The servers also log each such connection, and a script's check
+    may run ten times a second.
+
+    A script's check must still fail as soon as complete connections would have filled the queue. Its server is therefore
+    identified again at intervals, and receives the skipped connections if it then sends no greeting.
 
     The greeting is read after the probe has its result and has sent its FIN. Neither the check nor the server sees a difference.
     """
@@ -41,6 +50,7 @@ class BanningServers:
     def __init__(self) -> None:
         self.endpoints: set[Endpoint] = set()
         self._probes: dict[Endpoint, int] = {}  # modulo ``EVERY``
+        self._skipped: Counter[Endpoint] = Counter()
         self._waiting: dict[socket.socket, asyncio.TimerHandle] = {}
         self._loop = asyncio.get_running_loop()
 
@@ -62,9 +72,30 @@ class BanningServers:
         self._loop.add_reader(sock.fileno(), self._receive, endpoint, sock)
         self._waiting[sock] = self._loop.call_later(GREETING_TIMEOUT_S, self._release, sock)
 
+    def skips_connection(self, endpoint: Endpoint) -> bool:
+        """Return whether the next probe of a local service is half-open. Otherwise it identifies the server."""
+        if endpoint not in self.endpoints:
+            return False
+        if self._skipped[endpoint] == SKIPPED_CONNECTIONS:
+            self.forget(endpoint)
+            self._loop.call_later(HUNG_AFTER_S, self._connect_if_hung, endpoint)
+            return False
+        self._skipped[endpoint] += 1
+        return True
+
+    def _connect_if_hung(self, endpoint: Endpoint) -> None:
+        """The handshake on the loopback interface ends within the system call. A closed connection stays in the accept queue."""
+        if endpoint in self.endpoints:
+            return
+        family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
+        for _ in range(SKIPPED_CONNECTIONS):
+            with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
+                sock.connect((endpoint.address, endpoint.port))
+
     def forget(self, endpoint: Endpoint) -> None:
         self.endpoints.discard(endpoint)
         self._probes.pop(endpoint, None)
+        self._skipped.pop(endpoint, None)
 
     def close(self) -> None:
         for sock in list(self._waiting):

@@ -18,6 +18,7 @@ import select
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Mapping
+from ipaddress import ip_address
 from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
@@ -69,6 +70,7 @@ class Engine(Generic[K]):
         self.tls = TlsContexts()
         self.secrets: Mapping[str, Key] = {}  # the contents of the checks' secret files, by path
         self.has_source_nat: Callable[[str], bool] = lambda _address: False  # whether a server sees clients as this node
+        self.runs_trackers = False  # whether the checks are those of ``vrrp_script`` blocks
         self.report_bug: Reporter = lambda _report: None
         self._finished = finished
         self._banning = BanningServers()
@@ -154,12 +156,15 @@ class Engine(Generic[K]):
         self.run(key, self._create_exchange(check))
 
     def _create_exchange(self, check: NetworkCheck) -> Exchange[Any]:
-        if not isinstance(check, TcpCheck) or not self.has_source_nat(check.connect.address):
+        if not isinstance(check, TcpCheck) or not (self.runs_trackers or self.has_source_nat(check.connect.address)):
             return create_exchange(check)
-        exchange = exchange_without_ban(check)
-        if isinstance(exchange, UnidentifiedExchange) and check.connect in self._banning.endpoints:
-            return HalfOpenExchange(check)
-        return exchange
+        is_local_service = self.runs_trackers and ip_address(check.connect.address).is_loopback
+        exchange = exchange_without_ban(check, trusts_port=not is_local_service)
+        if not isinstance(exchange, UnidentifiedExchange):
+            return exchange
+        if is_local_service:
+            return HalfOpenExchange(check) if self._banning.skips_connection(check.connect) else exchange
+        return HalfOpenExchange(check) if check.connect in self._banning.endpoints else exchange
 
     def _secrets_error(self, check: NetworkCheck) -> str:
         """Return why the check cannot send its secrets, or an empty string."""

@@ -30,11 +30,11 @@ def tcp_exchange(check: TcpCheck) -> Exchange[TcpCheck]:
     return Exchange(check)
 
 
-def exchange_without_ban(check: TcpCheck) -> Exchange[TcpCheck]:
-    """Return the exchange for a server whose clients have this node's address, so that a ban of the check would block them."""
+def exchange_without_ban(check: TcpCheck, *, trusts_port: bool) -> Exchange[TcpCheck]:
+    """Return the exchange for a server that must not ban this node. With ``trusts_port``, a standard port identifies it."""
     if check.half_open is not None or check.steps or check.tls or check.proxy_protocol:
         return tcp_exchange(check)
-    if check.connect.port in BANNING_PORTS:
+    if trusts_port and check.connect.port in BANNING_PORTS:
         return HalfOpenExchange(check)
     # A socket that waits for a greeting would keep a fixed source port from the next probe.
     return Exchange(check) if check.bind and check.bind.port else UnidentifiedExchange(check)

@@ -239,3 +239,13 @@ def test_only_a_master_lists_its_sessions_after_a_timeout():
         (start,) = of_type(RunCheck, node.trackers.expire(node.now))
         assert of_type(ListSessions, node.trackers.check_ended(start.run, TIMEOUT, node.now)) == expected
     assert [each.is_hung for each in node.trackers.sessions_listed("chk", is_hung=True)] == [True]
+
+
+def test_rejected_login_is_repeated_rarely_once_the_check_is_down():
+    node = Node("REDIS_CHECK {\nrole primary\n}\ninterval 0.2\npasses_on one_node")
+    node.run(1, PASSED)
+    node.run(5, Result(Failure.LOGIN))
+    node.targets.clear()
+    node.run(60, Result(Failure.LOGIN))
+    assert len(node.targets) == 12
+    assert [each.value for each in of_type(Observation, node.run(5.1, PASSED))] == [1]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 import sys
 import threading
@@ -10,7 +11,7 @@ import threading
 import pytest
 
 from relevo.model import Endpoint
-from relevo.probes import Engine, probe_protocol
+from relevo.probes import Engine, ban_avoidance, probe_protocol
 from relevo.probes.probe_protocol import quote_reply
 from tests.conftest import shell
 from tests.support.waiting import wait_until
@@ -199,3 +200,34 @@ async def test_only_servers_that_ban_clients_get_half_open_probes(banner: bytes,
         engine.start(0, check)
     engine.close()
     assert half_open == [bans]
+
+
+async def test_tracker_spares_a_local_database_until_it_hangs(monkeypatch) -> None:
+    monkeypatch.setattr(ban_avoidance, "HUNG_AFTER_S", 3600.0)
+    finished, accepted = asyncio.Queue(), []
+    engine = Engine(finished.put_nowait)
+    engine.runs_trackers = True
+    period, backlog = ban_avoidance.SKIPPED_CONNECTIONS + 1, 80
+
+    def greet() -> None:
+        with listener.accept()[0] as sock:
+            accepted.append(sock.send(b"Z\0\0\0\n5.5.5-10.11.19-MariaDB\0"))
+
+    async def passes() -> bool:
+        engine.start(0, tcp(Endpoint(*listener.getsockname()), 0.5))
+        return (await finished.get())[0][1].passed
+
+    with socket.create_server((ADDRESS, 0), backlog=backlog) as listener, contextlib.closing(engine):
+        asyncio.get_running_loop().add_reader(listener, greet)
+        for _ in range(2 * period + 1):
+            assert await passes()
+            while engine._banning._waiting:
+                await asyncio.sleep(0.001)
+        assert len(accepted) == 3
+
+        asyncio.get_running_loop().remove_reader(listener)
+        monkeypatch.setattr(ban_avoidance, "HUNG_AFTER_S", 0.0)
+        probes = 0
+        while await passes():
+            probes += 1
+        assert period <= probes <= backlog + 1, "complete connections would have filled the queue by then"

@@ -52,6 +52,7 @@ async def _run(channel: AsyncChannel[ToWorker], files: CheckFiles) -> None:
 
     await channel.open()
     engine: Engine[int] = Engine(report)
+    engine.runs_trackers = True
     engine.report_bug = channel.send
     use(files)
     async for message in channel.messages():
