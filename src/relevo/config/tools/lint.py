@@ -39,6 +39,7 @@ SOURCE_NAT_RISKS: Final = {
 }
 """By port: the risk if all clients of a server appear to have the same address."""
 MAX_ADDRESSES_SHOWN: Final = 3
+_NEED_THE_VIP: Final = (Forwarding.DR, Forwarding.TUN)
 
 
 def likely_mistakes(configuration: Configuration, positions: PositionIndex, plane: str) -> Iterator[ModelDiagnostic]:
@@ -46,7 +47,7 @@ def likely_mistakes(configuration: Configuration, positions: PositionIndex, plan
         yield from weights_with_nopreempt(instance)
         if not instance.accept:
             yield from _dropped_by_strict_mode(instance, configuration, positions)
-            yield from _checks_from_dropped_vips(instance, configuration)
+        yield from _checks_from_vips(instance, configuration)
     yield from _unsupported_persistence_engines(configuration, plane)
     yield from _hidden_client_addresses(configuration, plane)
     yield from port_range_limits(configuration, plane, Severity.WARNING)
@@ -208,18 +209,23 @@ def _dropped_by_strict_mode(
     yield ModelDiagnostic(Severity.WARNING, message, hint, path)
 
 
-def _checks_from_dropped_vips(instance: VrrpInstance, configuration: Configuration) -> Iterator[ModelDiagnostic]:
+def _checks_from_vips(instance: VrrpInstance, configuration: Configuration) -> Iterator[ModelDiagnostic]:
     """Linux prefers the newest IPv6 address of a subnet as the source. With IPv4, a VIP is only a secondary address."""
-    checks = (check for server in configuration.possible_servers() for check in server.checks if isinstance(check, NetworkCheck))
-    targets = {check.connect.address for check in checks if check.bind is None}
-    served = {key.endpoint.address for service in configuration.virtual_servers for key in service.keys}
     for vip in instance.all_addresses:
-        if ":" not in vip.address or vip.deprecated or vip.address in served:
+        if ":" not in vip.address or vip.deprecated:
             continue
-        if any(ip_address(target) in ip_network(str(vip), strict=False) for target in targets):
-            message = (
-                f"on the master, health checks fail: their source is the VIP {vip.address}, for which no_accept drops packets"
-            )
+        services = [each for each in configuration.virtual_servers if vip.address in (key.endpoint.address for key in each.keys)]
+        if services:
+            servers = [server for each in services for server in each.possible_servers if server.forwarding in _NEED_THE_VIP]
+            cause = "which the DR and TUN servers have themselves"
+        elif not instance.accept:
+            servers, cause = list(configuration.possible_servers()), "for which no_accept drops packets"
+        else:
+            continue
+        checks = (check for server in servers for check in server.checks if isinstance(check, NetworkCheck))
+        subnet = ip_network(str(vip), strict=False)
+        if any(check.bind is None and ip_address(check.connect.address) in subnet for check in checks):
+            message = f"on the master, health checks fail: their source is the VIP {vip.address}, {cause}"
             hint = "add preferred_lft 0 to that address"
             yield ModelDiagnostic(Severity.WARNING, message, hint, ("vrrp_instance", instance.name), "vrrp_instance")
 

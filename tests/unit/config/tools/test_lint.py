@@ -169,3 +169,22 @@ def test_ipv6_gateway_vip_that_no_accept_blocks_is_the_source_of_the_checks(tmp_
     text += f"virtual_server fd01::80 80 {{\nprotocol TCP\nlb_kind NAT\n{server}\n}}\n"
     hints = [each["hint"] for each in run_check(tmp_path, text, "--offline") if "health checks fail" in each["message"]]
     assert hints == ["add preferred_lft 0 to that address"] * is_reported
+
+
+@pytest.mark.parametrize(
+    ("vip", "method", "check", "is_reported"),
+    [
+        ("fd01::80/64", "DR", "", True),
+        ("fd01::80/64", "TUN", "", True),
+        ("fd01::80/64", "NAT", "", False),
+        ("fd01::80/128", "DR", "", False),
+        ("fd01::80/64 preferred_lft 0", "DR", "", False),
+        ("fd01::80/64", "DR", "bindto fd01::1", False),
+    ],
+)
+def test_ipv6_vip_that_the_servers_have_is_the_source_of_their_checks(tmp_path, vip, method, check, is_reported):
+    text = INSTANCE % ("A", "eth0", 1, vip, "")
+    server = f"real_server fd01::11 80 {{\nTCP_CHECK {{\n{check}\n}}\n}}"
+    text += f"virtual_server fd01::80 80 {{\nprotocol TCP\nlb_kind {method}\n{server}\n}}\n"
+    hints = [each["hint"] for each in run_check(tmp_path, text, "--offline") if "health checks fail" in each["message"]]
+    assert hints == ["add preferred_lft 0 to that address"] * is_reported
