@@ -9,7 +9,6 @@ from collections.abc import Iterator
 
 from relevo.config.bgp.keywords import BGP
 from relevo.config.global_defs.build_model import check_script_security, global_defs
-from relevo.config.global_defs.data_plane import SYNC_DAEMON
 from relevo.config.global_defs.keywords import DEFAULT_INTERFACE, GLOBAL_DEFS, GLOBALS
 from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import name_of
@@ -68,7 +67,7 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
     virtual_servers = with_single_writers(virtual_servers, service_blocks)
     virtual_servers = with_group_persistence(virtual_servers, service_blocks, defaults)
 
-    sync_daemon = defaults.given(SYNC_DAEMON) or instances.sync_daemon
+    sync_daemon = instances.sync_daemon
     routes = None
     if BGP.key in root:  # imported late, like the dashboard, so that files without the block load faster
         from relevo.config.bgp.build_model import bgp, sysctls, with_bgp_settings

@@ -41,7 +41,11 @@ _NUMERIC_OPTIONS: Final = {
 
 def _sync_daemon(cursor: Cursor) -> SyncDaemon:
     """Read an interface and its options. As in keepalived, an invalid option is ignored and the rest of the line applies."""
-    options: dict[str, Any] = {"interface": cursor.interface()}
+    options: dict[str, Any]
+    if cursor.accept("inst"):  # the interface is that of the instance
+        options = {"interface": "", "instance": cursor.word("an instance")}
+    else:
+        options = {"interface": cursor.interface()}
     while cursor.has_more():
         try:
             _sync_option(cursor, options)
@@ -88,10 +92,10 @@ def _peer(cursor: Cursor) -> str:
 
 SYNC_DAEMON: Final = Keyword(
     "lvs_sync_daemon",
-    Argument(_sync_daemon, "INTERFACE [inst INSTANCE] [id N] [maxlen N] [port N] [ttl N] [group ADDRESS | peer ADDRESS …]"),
+    Argument(_sync_daemon, "[INTERFACE] [inst INSTANCE] [id N] [maxlen N] [port N] [ttl N] [group ADDRESS | peer ADDRESS …]"),
     "synchronise connections with other nodes over this interface, so that they survive a failover; `inst`: VRRP "
-    "instance whose master sends them; `id`: sync ID; `maxlen`, `port`, `ttl`: size, UDP port and TTL of the messages; "
-    "`group`, `peer`: multicast or unicast destination",
+    "instance whose master sends them, and whose interface is the default (Relevo only); `id`: sync ID; `maxlen`, `port`, "
+    "`ttl`: size, UDP port and TTL of the messages; `group`, `peer`: multicast or unicast destination",
     repeat=Repeat.FIRST,
     role=Role.INTERFACE,
 )

@@ -6,7 +6,9 @@ the same VRID on one interface would process each other's adverts, so the second
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
 
 from relevo.config.global_defs.data_plane import SYNC_DAEMON
 from relevo.config.language.argument_cursor import Rejected
@@ -91,8 +93,19 @@ class InstanceBuilder:
             self.blocks[name] = fields
             self._position_index.record(_positions(fields, name))
             self._record_sync_daemon(fields)
+        self._record_global_sync_daemon(instances, has_blocks=bool(blocks))
+        return tuple(instances.values())
+
+    def _record_global_sync_daemon(self, instances: Mapping[str, VrrpInstance], *, has_blocks: bool) -> None:
         daemon = self._defaults.given(SYNC_DAEMON)
-        if blocks and daemon is not None and daemon.instance and daemon.instance not in instances:
+        if daemon is None:
+            return
+        if daemon.interface:
+            self.sync_daemon = daemon
+        elif daemon.instance in instances:
+            self.sync_daemon = replace(daemon, interface=instances[daemon.instance].interface)
+        is_instance_needed = bool(self.sync_daemon is None or (has_blocks and daemon.instance))
+        if is_instance_needed and daemon.instance not in instances:
             message = (
                 f"lvs_sync_daemon refers to the unknown vrrp_instance '{daemon.instance}': this node will never send its "
                 "connections"
@@ -100,7 +113,6 @@ class InstanceBuilder:
             hint = "use the name of an existing instance, or omit the instance"
             with self._defaults.diagnostics.advisory():
                 self._defaults.report(Severity.ERROR, SYNC_DAEMON.key, message, hint)
-        return tuple(instances.values())
 
     def _claim_destinations(self, instance: VrrpInstance, fields: Fields) -> bool:
         """Reserve the destinations of the instance's adverts; return false if an earlier instance has one of them."""

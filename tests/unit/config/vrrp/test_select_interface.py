@@ -53,3 +53,16 @@ def test_lab_gives_each_network_one_interface():
     text += instance("192.0.2.81", "", "C", 3) + instance("10.0.0.81", "", "D", 4)
     model = compiled(sanitise(text, has_namespace=True).text, []).configuration
     assert [each.interface for each in model.vrrp_instances] == ["eth1", "eth0", "eth1", "eth0"]
+
+
+@pytest.mark.parametrize("vip", ["192.0.2.80", "198.51.100.80"])
+def test_sync_daemon_without_an_interface_uses_that_of_its_instance(vip):
+    result = compiled(f"global_defs {{\nlvs_sync_daemon inst A port 9\n}}\n{instance(vip)}")
+    daemon, (router,) = result.configuration.global_defs.lvs_sync_daemon, result.configuration.vrrp_instances
+    assert (list(result.diagnostics), daemon.interface, daemon.instance, daemon.port) == ([], router.interface, "A", 9)
+
+
+def test_sync_daemon_without_an_interface_needs_its_instance():
+    result = compiled("global_defs {\nlvs_sync_daemon inst A\n}\n")
+    assert result.configuration.global_defs.lvs_sync_daemon is None
+    assert any("unknown vrrp_instance 'A'" in each.message for each in result.diagnostics)
