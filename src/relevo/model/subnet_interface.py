@@ -13,6 +13,8 @@ class HostAddress(NamedTuple):
     interface: str
     address: str
     prefix_length: int
+    is_dynamic: bool = False
+    """Whether it has a lifetime, as from DHCP or autoconfiguration."""
 
 
 def addresses_on_subnet(vip: str, addresses: Iterable[HostAddress]) -> list[HostAddress]:
