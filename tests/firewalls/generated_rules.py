@@ -25,7 +25,8 @@ NFT_CONDITIONS = """
     ct state new; ct state established,related; ct state { established, related }; ct state invalid; ct state != new
     ct state { new, untracked }; ct status dnat; ct status snat; ct status ! dnat; ct status confirmed; ct mark 0
     ct direction reply; meta l4proto tcp ct original proto-dst 80; fib daddr type local; fib daddr type != local
-    fib saddr type unicast; limit rate 1000/second; numgen random mod 2 == 0; counter
+    fib saddr type unicast; limit rate 1000/second; numgen random mod 2 == 0; counter; meta pkttype host
+    meta pkttype != multicast; ct helper "ftp"; ct helper != "ftp"
 """
 NFT_CONDITIONS_AT_PREROUTING = "fib saddr . iif oif missing; fib saddr . mark . iif oif exists; fib saddr . iif oif != 0"
 NFT_ACTIONS = """
@@ -41,8 +42,10 @@ NFT_NAT = {
 }
 
 IPTABLES_ADDRESSES = {
-    4: "-s 10.0.0.2; ! -s 10.0.0.0/30; -d 10.0.0.1; ! -d 10.1.0.0/24; -f; ! -f",
-    6: "-s fd00::2; ! -s fd00::/127; -d fd00::1; ! -d fd01::/64",
+    4: "-s 10.0.0.2; ! -s 10.0.0.0/30; -d 10.0.0.1; ! -d 10.1.0.0/24; -f; ! -f; "
+    "-m iprange --src-range 10.0.0.3-10.0.0.9; -m iprange --src-range 10.0.0.1-10.0.0.2 ! --dst-range 10.1.0.0-10.1.0.9",
+    6: "-s fd00::2; ! -s fd00::/127; -d fd00::1; ! -d fd01::/64; "
+    "-m iprange ! --src-range fd00::3-fd00::9; -m iprange --dst-range fd00::1-fd00::2",
 }
 IPTABLES_PROTOCOLS = """
     -p tcp; ! -p udp; -p tcp --dport 80; -p udp ! --dport 53:80; -p tcp --sport 20000:20100; -p tcp --syn; -p tcp ! --syn
@@ -53,7 +56,8 @@ IPTABLES_MATCHES = """
     -m state --state NEW; -m conntrack --ctstate RELATED,ESTABLISHED; -m conntrack --ctstate INVALID; -m conntrack --ctstate DNAT
     -m conntrack ! --ctstate NEW,UNTRACKED; -m conntrack --ctstate SNAT; -m conntrack --ctorigdstport 80; -m mark --mark 1
     -m addrtype --dst-type LOCAL; -m addrtype ! --src-type LOCAL; -m addrtype --dst-type MULTICAST; -m comment --comment text
-    -m limit --limit 1000/second; -m statistic --mode random --probability 0.5
+    -m limit --limit 1000/second; -m statistic --mode random --probability 0.5; -m pkttype --pkt-type unicast
+    -m pkttype ! --pkt-type multicast
 """
 IPTABLES_TARGETS = "-j ACCEPT; -j ACCEPT; -j DROP; -j DROP; -j RETURN; -j MARK --set-mark 1; -j NFQUEUE --queue-num 7"
 IPTABLES_CHAINS = {

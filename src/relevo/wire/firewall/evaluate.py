@@ -80,6 +80,13 @@ class Packet(NamedTuple):
         return self.destination[0] == 0xFF if self.version == 6 else self.destination[0] >> 4 == 0xE
 
     @property
+    def frame_type(self) -> int | None:
+        """PACKET_MULTICAST or PACKET_HOST for a packet from another host to this one."""
+        if self.input in (None, NO_INTERFACE) or self.is_from_host is not False or self.destination is None:
+            return None
+        return 2 if self.is_multicast else 0
+
+    @property
     def address_size(self) -> int:
         return 4 if self.version == 4 else 16
 
@@ -231,6 +238,20 @@ def possible_rules(chain: BaseChain, packet: Packet, action: Action) -> Iterator
 def may_set_mark(chain: BaseChain, packet: Packet, mark: int) -> bool:
     """Whether a packet may get a firewall mark in a chain, or in a program to which a rule passes it."""
     return any(rule.may_set_mark(mark) or verdict.action is Action.UNKNOWN for rule, verdict in _reachable_rules(chain, packet))
+
+
+def reachable_chains(chain: BaseChain, packet: Packet) -> set[str]:
+    """Return the names of the chains to which a packet may jump."""
+    return {verdict.chain for _, verdict in _reachable_rules(chain, packet) if verdict.chain}
+
+
+def with_only_certain_rules(chain: BaseChain) -> BaseChain:
+    """Return a chain in which a rule with an unknown condition never matches. It shows the default for a packet."""
+
+    def certain(rule: Rule) -> Rule:
+        return rule._replace(evaluate=lambda packet: verdict if (verdict := rule.evaluate(packet)).is_certain else CONTINUE)
+
+    return chain._replace(rules_of=lambda name: map(certain, chain.rules_of(name)))
 
 
 def _reachable_rules(chain: BaseChain, packet: Packet) -> Iterator[tuple[Rule, Verdict]]:

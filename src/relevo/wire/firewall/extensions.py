@@ -25,6 +25,7 @@ from relevo.wire.firewall.xtables import ConntrackMatch, Extension
 _PORTS: Final = struct.Struct("=4H")  # the ranges of the source and of the destination port
 _MULTIPORT: Final = struct.Struct("=BB30s15sB")  # direction, count, ports, flags for the start of a range, inversion
 _ADDRTYPE: Final = struct.Struct("=HHI")  # the types of the source and of the destination, flags
+_IPRANGE: Final = struct.Struct("16s16s16s16sB")  # the ranges of the source and of the destination, tests and their inversions
 _IPV4_TARGET: Final = struct.Struct("!8x4s4xH")  # struct nf_nat_ipv4_multi_range_compat
 _TARGET: Final = struct.Struct("!4x16s16xH")  # struct nf_nat_range
 _IPVS: Final = struct.Struct("!16s16sHBB2xBB")  # struct xt_ipvs_mtinfo: VIP, mask, port, protocol, method, inversions, tests
@@ -138,6 +139,21 @@ def _has_type(types: int, is_local: bool | None) -> bool | None:
     return None if is_local is None else bool(types & (_TYPE_LOCAL if is_local else _TYPE_UNICAST))
 
 
+def _iprange(data: bytes, packet: Packet) -> bool | None:
+    *limits, flags = _IPRANGE.unpack_from(data)
+    conditions = []
+    for address, (first, last), flag in ((packet.source, limits[:2], 0x1), (packet.destination, limits[2:], 0x2)):
+        if flags & flag:
+            is_within = None if address is None else first[: len(address)] <= address <= last[: len(address)]
+            conditions.append(inverted_if(flags & flag << 4, is_within))
+    return all_of(conditions)
+
+
+def _pkttype(data: bytes, packet: Packet) -> bool | None:
+    expected, inverted = struct.unpack_from("=ii", data)
+    return None if packet.frame_type is None else inverted_if(inverted, packet.frame_type == expected)
+
+
 def _conntrack(data: bytes, packet: Packet) -> bool | None:
     match = ConntrackMatch.from_buffer_copy(data)
     conditions: list[bool | None] = []
@@ -180,6 +196,8 @@ _MATCHES: Final[dict[tuple[str, int], Callable[[bytes, Packet], bool | None]]] =
     ("udp", 0): _udp,
     ("multiport", 1): _multiport,
     ("addrtype", 1): _addrtype,
+    ("iprange", 1): _iprange,
+    ("pkttype", 0): _pkttype,
     ("conntrack", 3): _conntrack,
     ("ipvs", 0): _ipvs,
     ("rpfilter", 0): lambda data, _packet: not data[0] & _INVERT_RPFILTER,

@@ -14,6 +14,7 @@ from relevo.wire.firewall import extensions
 from relevo.wire.firewall.evaluate import (
     CONTINUE,
     INVALID,
+    NEW,
     REJECT,
     UNKNOWN_EFFECT,
     UNTRACKED,
@@ -38,8 +39,8 @@ _ACTIONS: Final = {0: Action.DROP, 1: Action.ACCEPT, -1: Action.CONTINUE, -3: Ac
 _OPERATORS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
 _NETWORK_HEADER, _TRANSPORT_HEADER = 1, 2
 _META_PROTOCOL, _META_IIF, _META_OIF, _META_IIFNAME, _META_OIFNAME, _META_NFPROTO, _META_L4PROTO = 1, 4, 5, 6, 7, 15, 16
-_META_MARK: Final = 3
-_CT_STATE, _CT_STATUS = 0, 2
+_META_MARK, _META_PKTTYPE = 3, 19
+_CT_STATE, _CT_STATUS, _CT_HELPER = 0, 2, 6
 _STATUS_SNAT, _STATUS_DNAT = 0x10, 0x20
 _FIB_INTERFACE, _FIB_ADDRESS_TYPE = 1, 3
 _FIB_SOURCE, _FIB_DESTINATION, _FIB_MARK, _FIB_INPUT, _FIB_PRESENT = 0x1, 0x2, 0x4, 0x8, 0x20
@@ -152,6 +153,7 @@ class _Machine:
             _META_OIFNAME: _name_of(packet.output),
             _META_NFPROTO: bytes([2 if packet.version == 4 else 10]),
             _META_L4PROTO: [packet.protocol],
+            _META_PKTTYPE: [packet.frame_type],
         }
         return self._store(register, values.get(read_number(key), _UNKNOWN))
 
@@ -167,6 +169,8 @@ class _Machine:
         if read_number(key) == _CT_STATE:
             return self._store(register, _host_order(packet.state))
         if packet.state in (INVALID, UNTRACKED):
+            return False
+        if read_number(key) == _CT_HELPER and packet.state == NEW:  # only a related connection has this key
             return False
         if read_number(key) == _CT_STATUS:  # a packet that DNAT may have changed is not followed to this rule
             known_bits = _STATUS_DNAT if packet.has_source_nat is None else _STATUS_DNAT | _STATUS_SNAT
