@@ -32,6 +32,7 @@ cp -a /etc/{name} /run/settings
 mount --bind /run/settings /etc/{name}
 ip link show eth0 >/dev/null 2>&1 || ip link add eth0 type veth peer eth1
 """
+SELECT_BACKEND = "sed -i s/^FirewallBackend=.*/FirewallBackend={}/ /etc/firewalld/firewalld.conf"
 START_FIREWALLD = """
 mkdir /run/dbus
 dbus-daemon --system --fork --nopidfile
@@ -98,7 +99,7 @@ def firewalld(*commands: str) -> Rules:
     return Rules({"nft -f -": re.sub(r"flags owner.*", "", _run(script))})
 
 
-def start_firewalld(host: Host, *commands: str) -> Callable[[str], None]:
+def start_firewalld(host: Host, *commands: str, backend: str = "nftables") -> Callable[[str], None]:
     """Run firewalld on a host until its network is closed. Return a function that runs a command beside it."""
     program("firewalld")
     shell = host.start([*ISOLATED, "sh", "-e"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
@@ -108,7 +109,7 @@ def start_firewalld(host: Host, *commands: str) -> Callable[[str], None]:
         assert select.select([shell.stdout], [], [], COMMAND_LIMIT_S)[0], f"timeout: {command}"
         assert shell.stdout.readline() == "done\n", f"failed: {command}"
 
-    run("\n".join((PRIVATE_FILES.format(name="firewalld"), START_FIREWALLD, *commands)))
+    run("\n".join((PRIVATE_FILES.format(name="firewalld"), SELECT_BACKEND.format(backend), START_FIREWALLD, *commands)))
     return run
 
 
@@ -116,7 +117,7 @@ def start_firewalld(host: Host, *commands: str) -> Callable[[str], None]:
 def firewalld_for_iptables(*commands: str) -> Rules:
     """Use firewalld's other backend, for a kernel without nftables."""
     program("firewalld")
-    backend = "sed -i s/^FirewallBackend=.*/FirewallBackend=iptables/ /etc/firewalld/firewalld.conf"
+    backend = SELECT_BACKEND.format("iptables")
     script = [PRIVATE_FILES.format(name="firewalld"), backend, START_FIREWALLD, *_quietly(commands), "iptables-save"]
     return Rules({"iptables-legacy-restore --wait": _run(script)})
 

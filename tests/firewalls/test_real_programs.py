@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
-from types import SimpleNamespace
 
 import pytest
 
@@ -11,6 +11,7 @@ from relevo.cli.setup import check_firewall, command
 from relevo.cli.setup.parameters import Parameters
 from relevo.config import compile_text
 from relevo.daemon.config.check_host import HostChecks
+from relevo.errors import HostError
 from relevo.model.subnet_interface import HostAddress
 from relevo.planes.firewall_conflicts import Effect, find_conflicts
 from relevo.planes.firewall_review import review_services
@@ -88,17 +89,29 @@ def test_translating_services_that_are_set_up_as_in_the_guide_pass(node):
         assert_passes(configured("NAT", version), "proxy")
 
 
+def site(version, port=80):
+    net, _, length = ADDRESSES[version]
+    return Parameters(f"{net}9", length, 9, (f"{net}1", f"{net}2"), None, (f"{net}11",), port)
+
+
+def dropped_fins(version):
+    return check_firewall.Firewall(site(version), site(version).nodes[0], "eth0").dropped_fins()
+
+
 def test_direct_routing_passes_with_the_exemption_that_init_and_the_guide_name(host, firewall, monkeypatch):
     monkeypatch.setattr(check_firewall, "_is_firewalld_active", lambda: firewall == "firewalld")
     monkeypatch.setattr(check_firewall, "_is_ufw_enabled", lambda: firewall == "ufw")
-    sites = [Parameters(f"{net}9", length, 9, (f"{net}1",), None, (f"{net}11",), 80) for net, _, length in ADDRESSES.values()]
-    advice = [line.replace("sudo ", "") for site in sites for line in check_firewall.commands_to_exempt(site)]
+    load_rules(host, firewall)
+    with host.inside():
+        dropped = [dropped_fins(version) for version in ADDRESSES]
+    advice = [line.replace("sudo ", "") for each in dropped for line in check_firewall.commands_to_allow(each)]
     assert [line.replace("| tee -a ", ">>") for line in advice] == [
-        line for site in sites for line in programs.exemption_commands(firewall, site.vip)
+        line for version in ADDRESSES for line in programs.exemption_commands(firewall, site(version).vip)
     ]
+    host.run("nft", "flush", "ruleset")
     load_rules(host, firewall, *advice)
     with host.inside():
-        assert not any(check_firewall.drops_fin(site, "eth0") for site in sites)
+        assert not any(map(dropped_fins, ADDRESSES))
         for version, method, head in itertools.product(ADDRESSES, ("DR", "TUN"), ("", TRACKING)):
             assert_passes(configured(method, version, head=head))
 
@@ -106,9 +119,8 @@ def test_direct_routing_passes_with_the_exemption_that_init_and_the_guide_name(h
 @pytest.mark.parametrize("version", ADDRESSES)
 def test_dropped_fin_is_named_only_on_request_and_its_hint_corrects_it(host, node, version):
     """Such a service serves its clients, so the daemon must not raise a problem, or refuse a failover."""
-    net, _, length = ADDRESSES[version]
     configuration = configured("DR", version)
-    assert check_firewall.drops_fin(Parameters(f"{net}9", length, 9, (f"{net}1",), None, (f"{net}11",), 80), "eth0")
+    assert dropped_fins(version)
     assert not find_conflicts(configuration, "ipvs", with_closed=True).conflicts
     assert not find_conflicts(configuration, "ebpf", with_fin=True).conflicts
     (conflict,) = find_conflicts(configuration, "ipvs", with_fin=True).conflicts
@@ -119,25 +131,24 @@ def test_dropped_fin_is_named_only_on_request_and_its_hint_corrects_it(host, nod
 
 
 @pytest.mark.parametrize(("plane", "count"), [("ipvs", 1), ("ebpf", 0)])
-def test_check_and_init_report_a_dropped_fin_only_on_ipvs(node, monkeypatch, plane, count):
+def test_check_and_init_report_a_dropped_fin_only_on_ipvs(node, monkeypatch, capsys, plane, count):
     checks = HostChecks(configured("DR"), ())
     checks.plane = plane
     checks._check_firewall()
-    monkeypatch.setattr(command, "_snapshot", lambda: SimpleNamespace(balancer=SimpleNamespace(plane=plane)))
-    parameters = Parameters("10.1.0.9", 24, 9, ("10.1.0.1",), None, ("10.1.0.11",), 80)
-    notes = command._check_tracking(parameters, HostAddress(interface="eth0", address="10.1.0.1", prefix_length=24))
     assert ["FIN and RST" in each.message for each in checks.mistakes] == [True] * count
-    assert ["--notrack" in each.advice[0] for each in notes] == [True] * count
+    monkeypatch.setattr(command, "unavailable_reason", lambda name: "" if name == plane else "absent")
+    monkeypatch.setattr(check_firewall, "_is_firewalld_active", lambda: False)
+    with pytest.raises(HostError) if count else contextlib.nullcontext():
+        assert command._check_firewall(site(4), HostAddress("eth0", "10.1.0.1", 24)) == []
+    assert capsys.readouterr().out.count("FIN and RST") == count
 
 
 def test_init_finds_only_a_port_that_the_guide_has_not_opened(node):
     """ufw drops a packet whose destination is neither local nor multicast."""
-    for prefix, _, length in ADDRESSES.values():
-        for port, expected in ((80, []), (81, ["clients (TCP port 81)"])):
-            parameters = Parameters(f"{prefix}9", length, 9, (f"{prefix}1", f"{prefix}2"), None, (f"{prefix}11",), port)
-            assert [
-                each.traffic.description for each in check_firewall.find_dropped(parameters, f"{prefix}1", "eth0")
-            ] == expected
+    for version, port in itertools.product(ADDRESSES, (80, 81)):
+        firewall = check_firewall.Firewall(site(version, port), site(version).nodes[0], "eth0")
+        dropped, is_closed = firewall.dropped_from_clients()
+        assert (firewall.dropped_from_peers(), bool(dropped), is_closed) == ([], port == 81, port == 81)
 
 
 @pytest.mark.parametrize("version", ADDRESSES)

@@ -1,25 +1,31 @@
 """``relevo init`` and ``relevo join`` on booted Debian systems with the package, from an account with ``sudo``.
 
 The systems have different interface names, and get their addresses only after they have booted, as from a slow DHCP server.
+With IPv6, they have temporary addresses beside one as from autoconfiguration or from DHCPv6.
 ``pytest --log-cli-level=info`` shows the output of each command.
 """
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import logging
 import os
 import re
 import select
 import shutil
+import socket
 import subprocess
 import tempfile
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
+from tests.conftest import program
 from tests.platforms.client import Connection
-from tests.platforms.network import DR_SERVERS, VIP, GuideNetwork
+from tests.platforms.network import DR_SERVERS, VIP, VIP6, GuideNetwork
+from tests.support.kernel import PYTEST, run_with_ipvs
 from tests.support.waiting import wait_until
 from tests.system.booted import DIRECTOR, ENVIRONMENT, BootedSystem, make_root
 
@@ -31,6 +37,9 @@ INTERFACES = ("eth0", "ens18", "enp1s0")
 INIT = f"sudo relevo init {VIP} --peer 192.0.2.2 --check http://127.0.0.1/health"
 JOIN = "sudo relevo join"
 FILE = "/etc/keepalived/keepalived.conf"
+PASSWORD = "Zq7 k9#Xw{4Tv"
+IMAGE_VARIABLE = "RELEVO_INIT_IMAGE"
+"""Passes the image to the tests that run in another kernel."""
 UNCHANGED = "This host is as it was before the command."
 HAPROXY = """
 defaults
@@ -39,7 +48,7 @@ defaults
   timeout client 1h
   timeout server 10s
 frontend web
-  bind :80
+  bind :::80 v4v6
   monitor-uri /health
   http-request return status 200 content-type text/plain lf-string %[hostname]
 """
@@ -48,12 +57,38 @@ set -e
 useradd --create-home --shell /bin/bash --groups sudo anna
 printf 'anna ALL=(ALL) NOPASSWD: ALL\\nDefaults umask=0077\\n' >/etc/sudoers.d/anna
 dpkg -i /root/relevo.deb
-systemctl disable firewalld keepalived
+systemctl disable firewalld keepalived redis-server
 """
 STATE = """
 ls -A /etc/keepalived /etc/relevo /var/lib/relevo /run/relevo; systemctl is-enabled relevo; systemctl is-active relevo
 ip -4 -brief address; sysctl net.ipv4.conf
 """
+LEASE = "valid_lft 9000 preferred_lft 9000"
+
+
+class Family(NamedTuple):
+    vip: str
+    subnet: str
+    prefix: str
+    loopback: str
+
+    def init(self, options: str) -> str:
+        return f"sudo relevo init {self.vip} --peer {self.prefix}2 {options}"
+
+    def servers(self, port: int) -> str:
+        hosts = (f"[{self.prefix}{number}]" if ":" in self.vip else f"{self.prefix}{number}" for number in (11, 12))
+        return " ".join(f"--server '{host}:{port}'" for host in hosts)
+
+
+FAMILIES = {
+    "ipv4": Family(VIP, "192.0.2.0/24", "192.0.2.", "127.0.0.1"),
+    "ipv6": Family(VIP6, "2001:db8:1::/64", "2001:db8:1::", "[::1]"),
+}
+
+
+@pytest.fixture(params=FAMILIES)
+def family(request):
+    return FAMILIES[request.param]
 
 
 class Terminal:
@@ -116,7 +151,24 @@ class Node:
         self.system = BootedSystem(self._root)
         self._network.add_port(self.system.init_pid(), "outside")
         interface = INTERFACES[self._number - 1]
-        self.run(f"ip link set eth0 name {interface} up && ip address add 192.0.2.{self._number}/24 dev {interface}")
+        self.run(f"ip link set eth0 name {interface} up && ip address add 192.0.2.{self._number}/24 dev {interface} {LEASE}")
+        self.run(f"sysctl net.ipv6.conf.{interface}.use_tempaddr=2")
+        if self._number == 2:
+            self.run(f"ip address add 2001:db8:1::2/128 dev {interface} {LEASE} noprefixroute")
+            self.run(f"ip route add 2001:db8:1::/64 dev {interface} proto ra")
+        else:
+            self.run(f"ip address add 2001:db8:1::{self._number}/64 dev {interface} {LEASE} mngtmpaddr")
+
+    def start_firewalld(self, family: Family) -> None:
+        """The subnet has a zone of its own, so the peers' unicast and IPv6 multicast packets reach different zones."""
+        if Path("/usr/lib/uml/modules", os.uname().release).exists():  # user-mode Linux lacks parts of nftables
+            self.run("sed -i s/^FirewallBackend=.*/FirewallBackend=iptables/ /etc/firewalld/firewalld.conf")
+            self.run("for name in iptables ip6tables; do update-alternatives --set $name /usr/sbin/$name-legacy; done")
+        self.run(f"firewall-offline-cmd --zone=internal --add-source={family.subnet} && systemctl enable --now firewalld")
+        self.run("firewall-cmd --list-all")  # it waits for the rules
+
+    def has(self, vip: str) -> bool:
+        return f" {vip}/" in self.run("ip address")
 
     def crash(self) -> None:
         self.run(f"ip link set {INTERFACES[self._number - 1]} down")
@@ -143,17 +195,21 @@ class Node:
         wait_until(lambda: "exit 0" in status(), LIMIT_S, status, interval_s=0.5)
 
     def run_advice(self, output: str) -> None:
-        commands = re.findall(r"^ +(sudo .*)$", output, re.MULTILINE)
+        commands = re.findall(r"^ +((?:printf .* )?sudo .*)$", output, re.MULTILINE)
         assert commands, output
         self.type(" && ".join(commands)).finish()
 
 
 @pytest.fixture(scope="module")
-def image(package):
+def image(request):
+    if IMAGE_VARIABLE in os.environ:
+        yield Path(os.environ[IMAGE_VARIABLE])
+        return
+    package = request.getfixturevalue("package")
     with tempfile.TemporaryDirectory(prefix="booted-", dir="/var/tmp") as directory:
         make_root(
             root := Path(directory) / "image",
-            f"{DIRECTOR},sudo,haproxy,libpam-systemd,netbase,firewalld,nftables,iptables,ufw,keepalived",
+            f"{DIRECTOR},sudo,haproxy,libpam-systemd,netbase,firewalld,nftables,iptables,ufw,keepalived,redis-server",
         )
         shutil.copy(package, root / "root/relevo.deb")
         (root / "etc/hosts").write_text("127.0.0.1 localhost\n192.0.2.1 lb1\n192.0.2.2 lb2\n192.0.2.3 lb3\n")
@@ -168,28 +224,47 @@ class Site(GuideNetwork):
     def __init__(self, image: Path) -> None:
         super().__init__()
         self._image = image
+        for address in DR_SERVERS:
+            own = f"address add 2001:db8:1::{address.rpartition('.')[2]}/64 dev eth0"
+            self.hosts[address].ip(own, f"address add {VIP6}/128 dev lo preferred_lft 0")
+
+    def _mount(self, directory: Path, *options: str) -> Path:
+        directory.mkdir(exist_ok=True)
+        subprocess.run(["mount", *options, directory], check=True)
+        self.callback(subprocess.run, ["umount", "--lazy", directory], check=True)
+        return directory
 
     def boot(self, count: int) -> list[Node]:
-        directory = Path(self.enter_context(tempfile.TemporaryDirectory(dir=self._image.parent)))
+        directory = self._mount(Path(self.enter_context(tempfile.TemporaryDirectory())), "-t", "tmpfs", "tmpfs")
         nodes = []
         for number in range(1, count + 1):
-            subprocess.run(["cp", "-a", self._image, root := directory / str(number)], check=True)
+            for name in ("upper", "work"):
+                (directory / f"{name}{number}").mkdir()
+            layers = f"lowerdir={self._image},upperdir={directory}/upper{number},workdir={directory}/work{number}"
+            root = self._mount(directory / str(number), "-t", "overlay", "-o", layers, "overlay")
             (root / "etc/hostname").write_text(f"lb{number}\n")
             nodes.append(node := Node(self, root, number))
             self.callback(lambda node=node: node.system.close())
         return nodes
 
-    def served_by(self) -> str:
-        with self.hosts["client"].socket() as sock, contextlib.suppress(OSError):
-            sock.settimeout(1)
-            sock.connect((VIP, 80))
-            sock.sendall(b"GET / HTTP/1.0\r\n\r\n")
-            return sock.recv(4096).partition(b"\r\n\r\n")[2].decode()
+    def reply(self, vip: str, port: int, request: str) -> str:
+        with self.inside("client"), contextlib.suppress(OSError), socket.create_connection((vip, port), 1) as sock:
+            sock.sendall(request.encode())
+            return sock.recv(4096).decode()
         return ""
 
-    def await_one_of(self, *nodes: Node) -> None:
+    def served_by(self, vip: str = VIP) -> str:
+        return self.reply(vip, 80, "GET / HTTP/1.0\r\n\r\n").partition("\r\n\r\n")[2]
+
+    def await_writes(self, vip: str, node: Node) -> None:
+        def is_written() -> bool:
+            return self.reply(vip, 6379, f'AUTH "{PASSWORD}"\r\nSET key value\r\n') == "+OK\r\n+OK\r\n"
+
+        wait_until(is_written, LIMIT_S, lambda: node.run("journalctl -u relevo"), interval_s=0.1)
+
+    def await_one_of(self, *nodes: Node, vip: str = VIP) -> None:
         names = [node.name for node in nodes]
-        wait_until(lambda: self.served_by() in names, LIMIT_S, lambda: nodes[0].run("journalctl -u relevo"), interval_s=0.1)
+        wait_until(lambda: self.served_by(vip) in names, LIMIT_S, lambda: nodes[0].run("journalctl -u relevo"), interval_s=0.1)
 
 
 @pytest.fixture
@@ -211,6 +286,7 @@ def test_two_commands_give_a_vip_that_survives_a_crash_and_a_reboot(site):
     assert first.run(f"cat {FILE}") == second.run(f"cat {FILE}")
     assert first.run("relevo check").endswith(": no errors or warnings\n")
     assert second.run("stat -c '%U %a' /etc/relevo /etc/relevo/cluster.key") == "root 755\nrelevo 600\n"
+    assert second.run(f"stat -c '%U:%G %a' {FILE}") == "root:relevo 640\n"
 
     master, backup = (first, second) if site.served_by() == first.name else (second, first)
     for failing, surviving in ((master, backup), (backup, master)):
@@ -239,12 +315,15 @@ def test_three_nodes_behind_different_firewalls_get_the_commands_that_open_them(
     refusal = first.type(command).finish(1)
     assert (first.state(), first.run("nft list ruleset")) == before
     first.run_advice(refusal)
-    init = first.type(command)
+    init, outputs = first.type(command), {}
     for node in (second, third):
         node.run_advice(node.join(init.token()).finish(1))
-        output = node.join(init.token()).finish()
-        assert ("192.0.2.3 is not heard yet" in output) is (node is second)
-    assert init.finish().count("ok      The check passes on") == 3
+        outputs[node] = node.join(init.token()).finish()
+        assert ("192.0.2.3 is not heard yet" in outputs[node]) is (node is second)
+    outputs[first] = init.finish()
+    assert outputs[first].count("ok      The check passes on") == 3
+    for node in nodes:
+        node.run_advice(outputs[node])
     for node in nodes:
         node.await_health()
     (master,) = (node for node in nodes if node.name == site.served_by())
@@ -288,6 +367,154 @@ def test_real_servers_get_the_settings_for_direct_routing(site):
     wait_until(is_served, LIMIT_S, lambda: second.run("relevo status", check=False))
     first.boot()
     first.await_health()
+
+
+def set_up_behind_firewalld(nodes: list[Node], family: Family, options: str, password: str = "") -> list[str]:
+    """Run the commands as an operator does, with all their advice. Return the last output of each node."""
+    first, second = nodes
+    for node in nodes:
+        node.start_firewalld(family)
+
+    def enter_password(terminal: Terminal) -> Terminal:
+        if password:
+            terminal.expect("Password of the check")
+            terminal.type(f"{password}\n")
+        return terminal
+
+    first.run_advice(first.type(family.init(options)).finish(1))
+    init = enter_password(first.type(family.init(options)))
+    second.run_advice(second.join(init.token()).finish(1))
+    joined = enter_password(second.join(init.token())).finish()
+    outputs = [init.finish(), joined]
+    assert PASSWORD.encode() not in base64.urlsafe_b64decode(init.token().strip().partition(".")[2] + "==")
+    for node, output in zip(nodes, outputs, strict=True):
+        assert f"ok      The VIP {family.vip} is on" in output
+        assert PASSWORD not in output
+        if "--server" not in options:
+            node.run_advice(output)
+    for node in nodes:
+        node.await_health()
+        assert "warning:" not in node.run("relevo check")
+    return outputs
+
+
+def master_and_backup(nodes: list[Node], family: Family) -> list[Node]:
+    assert sum(node.has(family.vip) for node in nodes) == 1
+    return sorted(nodes, key=lambda node: not node.has(family.vip))
+
+
+def test_service_behind_firewalld_fails_over_and_ignores_a_host_without_the_key(site, family, tmp_path):
+    nodes = site.boot(2)
+    set_up_behind_firewalld(nodes, family, f"--check 'http://{family.loopback}/health'")
+    backup, master = master_and_backup(nodes, family)
+    backup.crash()
+    site.await_one_of(master, vip=family.vip)
+    backup.boot()
+    backup.await_health()
+
+    for node in nodes:
+        node.run("systemctl stop firewalld")
+    text = master.run(f"cat {FILE}")
+    instance = re.sub(
+        r"(?s)auth_hmac {.*?}|track_script {.*?}|reset_connections| preferred_lft 0", "", text[text.index("vrrp_instance") :]
+    )
+    (tmp_path / "stranger.conf").write_text(instance.replace("nopreempt", "interface eth0\npriority 254\nstate MASTER"))
+    files = ("-f", tmp_path / "stranger.conf", "-p", tmp_path / "main.pid", "-r", tmp_path / "vrrp.pid")
+    site.hosts["mail"].start([program("keepalived"), "-nlGP", *files])
+
+    def status() -> str:
+        return master.run("relevo status -j")
+
+    wait_until(lambda: re.search(r'"not_signed": ?([4-9]|\d\d)', status()), LIMIT_S, status, interval_s=0.5)
+    assert master_and_backup(nodes, family) == [master, backup]
+    assert master.run("journalctl -u relevo").count("Entering MASTER STATE") == 1
+
+
+def test_vip_behind_firewalld_follows_the_primary(site, family):
+    nodes = first, second = site.boot(2)
+    settings = f'bind * ::*\nrequirepass "{PASSWORD}"\nmasterauth "{PASSWORD}"'
+    for node in nodes:
+        node.run(f"echo '{settings}' >>/etc/redis/redis.conf && systemd-run redis-server /etc/redis/redis.conf --daemonize no")
+
+    def redis(node: Node, command: str) -> None:
+        words = f"redis-cli --no-auth-warning -a '{PASSWORD}' {command}"
+        wait_until(lambda: node.run(words, check=False) == "OK\n", LIMIT_S, command, interval_s=0.1)
+
+    redis(first, f"REPLICAOF {family.prefix}2 6379")
+    outputs = set_up_behind_firewalld(nodes, family, f"--check 'redis://{family.loopback}' --role primary", PASSWORD)
+    assert "ok      The check finds another role on this node." in outputs[0]
+    site.await_writes(family.vip, second)
+    assert second.has(family.vip)
+    redis(second, f"REPLICAOF {family.prefix}1 6379")
+    redis(first, "REPLICAOF NO ONE")
+    site.await_writes(family.vip, first)
+    assert first.has(family.vip)
+
+
+def test_clients_behind_firewalld_reach_the_primary_among_the_real_servers(site, family, tmp_path):
+    nodes = site.boot(2)
+    server = ["redis-server", "--save", "", "--dir", tmp_path, "--requirepass", PASSWORD]
+    replica, primary = (site.hosts[address] for address in DR_SERVERS)
+    replica.start([*server, "--replicaof", "127.0.0.1", "9"], stdout=subprocess.DEVNULL)
+    primary.start(server, stdout=subprocess.DEVNULL)
+    outputs = set_up_behind_firewalld(nodes, family, f"{family.servers(6379)} --check redis:// --role primary", PASSWORD)
+    assert all(output.count("has another role.") == 1 for output in outputs)
+    site.await_writes(family.vip, nodes[0])
+    primary.run("redis-cli", "-a", PASSWORD, "REPLICAOF", "127.0.0.1", "9")
+    replica.run("redis-cli", "-a", PASSWORD, "REPLICAOF", "NO", "ONE")
+    site.await_writes(family.vip, nodes[0])
+
+
+def test_connections_behind_firewalld_survive_a_planned_failover_and_a_crash(site, family):
+    nodes = site.boot(2)
+    for node in nodes:
+        node.run("systemctl disable --now haproxy")
+    set_up_behind_firewalld(nodes, family, family.servers(80))
+    first, second = master_and_backup(nodes, family)
+    plane = "ipvs" if Path("/proc/net/ip_vs").exists() else "ebpf"
+    assert re.search(f'"plane": ?"{plane}"', first.run("relevo status -j"))
+    connections = [Connection(site, family.vip, 80) for _ in range(100)]
+    assert {connection.server for connection in connections} == set(DR_SERVERS)
+
+    def use_connections() -> None:
+        for connection in connections:
+            connection.echo()
+
+    def await_table(node: Node) -> None:
+        def is_complete() -> bool:
+            table = node.run("relevo connections --state ESTABLISHED")
+            return all(f":{each.socket.getsockname()[1]} " in table for each in connections)
+
+        wait_until(is_complete, LIMIT_S, lambda: node.run("relevo sync status", check=False), interval_s=0.5)
+
+    use_connections()
+    first.run("relevo failover VI_1 && relevo failover --back VI_1")
+    assert second.has(family.vip)
+    use_connections()
+
+    connections += (Connection(site, family.vip, 80) for _ in range(100))
+    use_connections()
+    await_table(first)
+    second.crash()
+    use_connections()
+
+    second.boot()
+    second.await_health()
+    first.run("relevo failover VI_1")
+    assert second.has(family.vip)
+    use_connections()
+    for connection in connections:
+        connection.socket.shutdown(socket.SHUT_WR)
+        assert connection.socket.recv(1) == b"", "the server has received the FIN"
+
+
+@pytest.mark.parametrize("name", FAMILIES)
+def test_connections_survive_on_ipvs(image, name):
+    program("linux.uml")
+    test = f"{__file__}::{test_connections_behind_firewalld_survive_a_planned_failover_and_a_crash.__name__}[{name}]"
+    prepare = 'modprobe -a overlay veth bridge && mount -t cgroup2 cgroup2 /sys/fs/cgroup && exec "$@"'
+    ran = run_with_ipvs(["sh", "-c", prepare, "sh", "env", f"{IMAGE_VARIABLE}={image}", "RELEVO_FULL=1", *PYTEST, test])
+    assert (ran.status, "1 passed" in ran.output) == (0, True), ran.output[-9000:]
 
 
 def test_mistakes_and_interruptions_leave_the_hosts_as_they_were(site):

@@ -14,9 +14,9 @@ class Service(Enum):
     REDIS = auto()
     """The guide's file for a Redis primary. The backups have replicas."""
     SERVERS = auto()
-    """The file of ``relevo init --server``."""
+    """The file of ``relevo init --server``, without its connection sync."""
     SYNCED_SERVERS = auto()
-    """The file of ``relevo init --server``, with the guide's line for connection sync."""
+    """The file of ``relevo init --server``."""
 
     @property
     def is_local(self) -> bool:

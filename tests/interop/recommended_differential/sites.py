@@ -20,7 +20,7 @@ from relevo.cli.setup.parameters import Parameters, parse_check
 from tests.interop.recommended_differential import keepalived
 from tests.interop.recommended_differential.clients import HTTP, REDIS, Clients
 from tests.interop.recommended_differential.scenario import Layout, Role, Service
-from tests.netns.local_service_rig import LIMIT_S, VIP, Node, Site, documented
+from tests.netns.local_service_rig import LIMIT_S, VIP, Node, Site
 from tests.netns.provider_mock import ENDPOINT, SCRIPTS, Hetzner, number_of
 from tests.releases.builds import built_release
 from tests.support.daemon import count_servers_in_plane
@@ -332,7 +332,7 @@ class RedisSite(ComparedSite):
             wait_until(lambda node=node: "master_link_status:up" in self._redis(node, "INFO replication"), LIMIT_S, "replication")
 
     def relevo_file(self, node: Node) -> str:
-        return self.configuration(node, re.sub(r"password_file .*", "", documented("REDIS_CHECK")))
+        return self.init_file(node, check=parse_check("redis://127.0.0.1"), role="primary")
 
     def keepalived_file(self, node: Node) -> str:
         check = f"{find_program('sh')} -c 'redis-cli role | grep -qx master'"
@@ -383,9 +383,10 @@ class RealServerSite(ComparedSite):
                 node.host.run("nft", "-f", "-", stdin=rules)
 
     def relevo_file(self, node: Node) -> str:
-        settings = "data_plane ebpf\nlvs_sync_daemon eth0 VI_1" if self._is_synced() else "data_plane ebpf"
         text = self.init_file(node, servers=SERVERS, server_port=HTTP.port)
-        return text.replace("global_defs {", f"global_defs {{\n{settings}")
+        if not self._is_synced():
+            text = re.sub(r"lvs_sync_daemon .*", "", text)
+        return text.replace("global_defs {", "global_defs {\ndata_plane ebpf")
 
     def keepalived_file(self, node: Node) -> str:
         return keepalived.configuration(f"{VIP}/24")

@@ -6,11 +6,14 @@ import re
 from functools import cache
 from typing import Final
 
-from relevo.cli.setup.configuration_text import configuration_text
+from msgspec.structs import replace
+
+from relevo.cli.setup.configuration_text import KEY_FILE, configuration_text
 from relevo.cli.setup.parameters import LocalCheck, Parameters, Scheme
 from relevo.config import compile_text
 from relevo.config.text.macro_definitions import HostEnvironment
 from relevo.model import Configuration
+from relevo.model.auth_hmac import MIN_KEY
 from relevo.model.subnet_interface import HostAddress
 from tests.sim.recommended_differential.generate import Kind, Site
 
@@ -30,18 +33,6 @@ vrrp_script service {
     interval 0.2
     timeout 0.7
     passes_on all_nodes
-}
-"""
-_PRIMARY: Final = """\
-vrrp_script service {
-    HTTP_GET {
-        connect_port 8008
-        url {
-            path /primary
-        }
-    }
-    interval 0.2
-    passes_on one_node
 }
 """
 _PROVIDER: Final = """\
@@ -98,11 +89,14 @@ def _recommended_text(site: Site, index: int) -> str:
     parameters = Parameters(VIP, 24, 51, tuple(map(address, site.hosts)), check=LocalCheck(Scheme.HTTP, 80, "/health"))
     if site.kind in (Kind.SERVERS, Kind.SYNCED_SERVERS):
         parameters = Parameters(VIP, 24, 51, parameters.nodes, servers=("192.0.2.11", "192.0.2.12"), server_port=80)
-    text = configuration_text(parameters)
-    if script := {Kind.SERVICE_0_4: _SCRIPT_0_4, Kind.DATABASE: _PRIMARY}.get(site.kind):
-        text = _replaced(text, r"^vrrp_script .*?^}\n", script)
-    if site.kind is Kind.SYNCED_SERVERS:
-        text = _replaced(text, r"^global_defs {\n", f"global_defs {{\n    lvs_sync_daemon {LINK} {INSTANCE}\n")
+    if site.kind is Kind.DATABASE:
+        parameters = replace(parameters, check=LocalCheck(Scheme.HTTP, 8008, "/primary"), role="primary")
+    text = configuration_text(parameters).replace(f"key 1 file:{KEY_FILE}", f"key 1 {'k' * MIN_KEY}")
+    if site.kind is Kind.SERVICE_0_4:
+        text = _replaced(text, r"^vrrp_script .*?^}\n", _SCRIPT_0_4)
+        text = _replaced(text, r"^    auth_hmac .*?^    }\n", "")
+    if site.kind is Kind.SERVERS:
+        text = _replaced(text, r"^    lvs_sync_daemon .*?\n", "")
     if site.kind is Kind.PROVIDER:
         text = _replaced(text, r"^vrrp_script .*?^}\n", "")
         text = _replaced(text, r"^    track_script .*?reset_connections\n", _unicast(site, index) + _PROVIDER)

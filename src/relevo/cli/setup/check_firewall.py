@@ -6,34 +6,47 @@ import contextlib
 import shlex
 import socket
 from collections.abc import Iterator, Sequence
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_interface
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from relevo.cli.setup.check_host import run_program, unit_property
+from relevo.cli.setup.configuration_text import SYNC_GROUPS
 from relevo.cli.setup.parameters import Parameters
-from relevo.errors import HostError
 from relevo.host.network.firewall import Ruleset
-from relevo.host.network.firewall_path import TO_SOCKET, Connection, untracked_fin
-from relevo.model import Endpoint, Protocol
+from relevo.host.network.firewall_path import ICMPV6, TO_SOCKET
 from relevo.planes.service_connections import REMOTE_CLIENTS
 from relevo.wire import vrrp
 from relevo.wire.cluster import heartbeat, hello
-from relevo.wire.firewall.evaluate import NEW, BaseChain, Interface, Outcome, Packet
+from relevo.wire.firewall.evaluate import INVALID, NEW, BaseChain, Interface, Outcome, Packet, reachable_chains
 from relevo.wire.firewall.nftables_rules import FAMILIES
-from relevo.wire.tcp import SYN
+from relevo.wire.tcp import ACK, FIN, SYN
 
 VRRP_GROUPS: Final = {4: "224.0.0.18", 6: "ff02::12"}
 UFW_SETTINGS: Final = Path("/etc/ufw/ufw.conf")
 _CLIENT_PORT: Final = 50000
+_SYNC_PORT: Final = 8848
+_LINK_LOCAL: Final = "fe80::/10"
+"""The source of a peer's IPv6 multicast packets. Its exact address is unknown."""
 _IPTABLES_TABLES: Final = ("filter", "mangle", "raw", "security")
 
 
 class Traffic(NamedTuple):
+    """Packets that the cluster needs. A rule for them admits no others."""
+
     description: str
     protocol: int
+    source: str
+    """An address or a prefix; empty for any."""
+    destination: str
     ports: tuple[int, ...] = ()
     """Consecutive ports."""
+    is_invalid: bool = False
+    """Whether connection tracking finds them invalid, because with direct routing it never sees a reply."""
+
+    @property
+    def is_ipv6(self) -> bool:
+        return ":" in self.destination
 
     @property
     def protocol_name(self) -> str:
@@ -44,7 +57,6 @@ class Traffic(NamedTuple):
 
 
 class _Chain(NamedTuple):
-    version: int
     family: str
     table: str
     """Empty for legacy iptables."""
@@ -52,7 +64,7 @@ class _Chain(NamedTuple):
 
     @classmethod
     def of(cls, chain: BaseChain, version: int) -> _Chain:
-        return cls(version, FAMILIES[version].get(chain.family, ""), chain.table, chain.name)
+        return cls(FAMILIES[version].get(chain.family, ""), chain.table, chain.name)
 
     @property
     def is_of_iptables(self) -> bool:
@@ -63,116 +75,119 @@ class _Chain(NamedTuple):
 class Dropped(NamedTuple):
     traffic: Traffic
     rule: str
-    chains: list[_Chain]
+    chain: _Chain
+    reached_chains: set[str]
+    is_certain: bool
+    """Otherwise a rule with an unknown condition may accept the traffic."""
+
+    @property
+    def description(self) -> str:
+        doubt = "" if self.is_certain else ", unless a rule that Relevo cannot evaluate accepts them"
+        return f"The firewall drops {self.traffic.description}, by {self.rule}{doubt}."
 
 
-ADVERTS: Final = Traffic("VRRP adverts (IP protocol 112)", vrrp.PROTOCOL)
-HEARTBEATS: Final = Traffic(
-    f"heartbeats (UDP ports {hello.PORT} and {heartbeat.PORT})", socket.IPPROTO_UDP, (hello.PORT, heartbeat.PORT)
-)
+class Firewall:
+    """Each method returns nothing if the rules are too many, or have just changed. Only the running cluster then shows a drop."""
 
+    def __init__(self, parameters: Parameters, own: str, interface: str) -> None:
+        self._parameters = parameters
+        self._own = own
+        self._arrival = Interface(socket.if_nametoindex(interface), interface)
+        self._ruleset = Ruleset()
+        self._version = ip_address(own).version
+        port = parameters.service_port
+        self._clients = Traffic(f"clients (TCP port {port})", socket.IPPROTO_TCP, "", parameters.vip, (port,))
+        self._client_addresses = (REMOTE_CLIENTS[self._version], parameters.vip)  # the VIP stands for a host in the subnet
 
-def client_traffic(parameters: Parameters) -> Traffic:
-    port = parameters.service_port
-    return Traffic(f"clients (TCP port {port})", socket.IPPROTO_TCP, (port,))
+    def dropped_from_peers(self) -> list[Dropped]:
+        return [each for traffic in self._peer_traffic() for each in self._drops(traffic, traffic.source)]
 
+    def dropped_from_clients(self) -> tuple[list[Dropped], bool]:
+        """Also return whether all clients are certainly dropped. A service may be open to only some of them on purpose."""
+        by_client = [self._drops(self._clients, address) for address in self._client_addresses]
+        is_closed = all(any(each.is_certain for each in drops) for drops in by_client)
+        return [each for drops in by_client for each in drops], is_closed
 
-def find_dropped(parameters: Parameters, own: str, interface: str) -> list[Dropped]:
-    """Return the traffic that a rule certainly drops. If that is unknown, only the running cluster can show it."""
-    ruleset = Ruleset()
-    arrival = Interface(socket.if_nametoindex(interface), interface)
-    dropped: list[Dropped] = []
-    for traffic, packets in _packets(parameters, own):
-        with contextlib.suppress(OSError):  # the rules are too many, or have just changed
-            dropped += _drops(ruleset, traffic, [packet._replace(input=arrival) for packet in packets])
-    return dropped
+    def dropped_fins(self) -> list[Dropped]:
+        """Return the drops of the segments that end a connection of IPVS. Its entry and the server's socket would remain."""
+        fins = self._clients._replace(description="the FIN and RST segments of clients", is_invalid=True)
+        by_client = [self._drops(fins, address) for address in self._client_addresses]
+        return by_client[0] if all(by_client) else []
 
+    def _peer_traffic(self) -> Iterator[Traffic]:
+        peers = [node for node in self._parameters.nodes if node != self._own]
+        for peer in peers:
+            description = f"heartbeats from {peer} (UDP ports {hello.PORT} and {heartbeat.PORT})"
+            yield Traffic(description, socket.IPPROTO_UDP, peer, self._own, (hello.PORT, heartbeat.PORT))
+        for source in [_LINK_LOCAL] if self._parameters.is_ipv6 else peers:
+            yield Traffic(f"VRRP adverts from {source} (IP protocol 112)", vrrp.PROTOCOL, source, VRRP_GROUPS[self._version])
+            if self._parameters.servers:
+                description = f"connection sync from {source} (UDP port {_SYNC_PORT})"
+                yield Traffic(description, socket.IPPROTO_UDP, source, SYNC_GROUPS[self._version], (_SYNC_PORT,))
 
-def drops_fin(parameters: Parameters, interface: str) -> bool:
-    """Whether a rule certainly drops the FIN of a client that IPVS forwards with direct routing."""
-    version = ip_address(parameters.vip).version
-    client = Endpoint(REMOTE_CLIENTS[version])
-    arrival = Interface(socket.if_nametoindex(interface), interface)
-    fin = untracked_fin(Connection(Protocol.TCP, version, client, arrival, Endpoint(parameters.vip, parameters.service_port)))
-    try:
-        return Ruleset().answer(fin.packet, fin.path).outcome is Outcome.DROPPED
-    except OSError:  # the rules are too many, or have just changed
-        return False
+    def _drops(self, traffic: Traffic, source: str) -> list[Dropped]:
+        drops = []
+        with contextlib.suppress(OSError):
+            for packet in (self._packet(traffic, source, port) for port in traffic.ports or [None]):
+                outcome = self._ruleset.answer(packet, TO_SOCKET).outcome
+                if outcome is Outcome.PASSES or (traffic.is_invalid and self._ruleset.may_exempt(packet, TO_SOCKET)):
+                    continue
+                for chain, rule in self._ruleset.dropping_chains(packet, TO_SOCKET):
+                    reached = reachable_chains(chain, packet)
+                    drops.append(Dropped(traffic, rule, _Chain.of(chain, self._version), reached, outcome is Outcome.DROPPED))
+        return drops
 
-
-def _drops(ruleset: Ruleset, traffic: Traffic, packets: Sequence[Packet]) -> Iterator[Dropped]:
-    answers = [(packet, ruleset.answer(packet, TO_SOCKET)) for packet in packets]
-    drops = [(packet, answer.rule) for packet, answer in answers if answer.outcome is Outcome.DROPPED]
-    if not drops:
-        return
-    if traffic.protocol == socket.IPPROTO_TCP and len(drops) < len(packets):  # a service may be open to only some clients
-        return
-    packet, rule = drops[0]
-    yield Dropped(traffic, rule, [_Chain.of(chain, packet.version) for chain in ruleset.dropping_chains(packet, TO_SOCKET)])
-
-
-def _packets(parameters: Parameters, own: str) -> Iterator[tuple[Traffic, list[Packet]]]:
-    version = ip_address(own).version
-    peers = [node for node in parameters.nodes if node != own]
-
-    def packet(traffic: Traffic, source: str | None, destination: str, port: int | None = None) -> Packet:
+    def _packet(self, traffic: Traffic, source: str, port: int | None) -> Packet:
+        destination = ip_address(traffic.destination)
+        tcp_flags = FIN | ACK if traffic.is_invalid else SYN
         return Packet(
-            version=version,
+            version=self._version,
             protocol=traffic.protocol,
-            source=None if source is None else ip_address(source).packed,
+            source=ip_interface(source).ip.packed,
             source_port=None if port is None else _CLIENT_PORT,
-            destination=ip_address(destination).packed,
+            destination=destination.packed,
             destination_port=port,
-            state=NEW,
-            tcp_flags=SYN if traffic.protocol == socket.IPPROTO_TCP else None,
-            is_to_host=traffic is not ADVERTS,
+            state=INVALID if traffic.is_invalid else NEW,
+            input=self._arrival,
+            tcp_flags=tcp_flags if traffic.protocol == socket.IPPROTO_TCP else None,
+            is_to_host=not destination.is_multicast,
         )
-
-    senders: Sequence[str | None] = [None] if parameters.is_ipv6 else peers  # the link-local addresses are unknown
-    yield ADVERTS, [packet(ADVERTS, sender, VRRP_GROUPS[version]) for sender in senders]
-    yield HEARTBEATS, [packet(HEARTBEATS, peer, own, port) for peer in peers for port in HEARTBEATS.ports]
-    clients = client_traffic(parameters)
-    yield (
-        clients,
-        [packet(clients, source, parameters.vip, parameters.service_port) for source in (REMOTE_CLIENTS[version], peers[0])],
-    )
 
 
 # -- the commands ------------------------------------------------------------------------------------------------------
 
 
-def commands_to_allow(dropped: Sequence[Dropped], interface: str) -> list[str]:
+def commands_to_allow(dropped: Sequence[Dropped]) -> list[str]:
     """Return shell lines, each for the program that manages the chain in which the traffic is dropped."""
-    by_chain: dict[_Chain, list[Traffic]] = {}
-    for each in dropped:
-        for chain in each.chains:
-            by_chain.setdefault(chain, []).append(each.traffic)
     lines: list[str] = []
-    for chain, traffic in by_chain.items():
+    last_lines: list[str] = []
+    for each in dropped:
+        chain, traffic = each.chain, each.traffic
         if chain.table == "firewalld" or (chain.is_of_iptables and _is_firewalld_active()):
-            lines += _firewalld_commands(traffic, interface)
+            lines += _firewalld_commands(each)
+            last_lines.append("sudo firewall-cmd --reload")
         elif chain.is_of_iptables and _is_ufw_enabled():
-            lines += map(_ufw_command, traffic)
+            lines += _ufw_commands(traffic)
         elif chain.is_of_iptables:
-            lines += [*(_iptables_command(chain, each) for each in traffic), "# Save these rules for the next boot."]
+            lines += (_iptables_command(chain, part) for part in _with_icmp(traffic))
+            last_lines.append("# Save these rules for the next boot.")
         else:
-            lines += [*(_nft_command(chain, each) for each in traffic), "# Add these rules to /etc/nftables.conf too."]
-    return lines
+            lines += (_nft_command(chain, part) for part in _with_icmp(traffic))
+            last_lines.append("# Add these rules to /etc/nftables.conf too.")
+    return list(dict.fromkeys(lines + last_lines))
 
 
-def commands_to_exempt(parameters: Parameters) -> list[str]:
-    """Return shell lines that exempt the clients of the service, and the ICMP errors for the VIP, from connection tracking."""
-    family, program, icmp = ("ipv6", "ip6tables", "icmpv6") if parameters.is_ipv6 else ("ipv4", "iptables", "icmp")
-    protocols = (f"tcp --dport {parameters.service_port}", icmp)
-    rules = [f"-d {parameters.vip} -p {protocol} -j CT --notrack" for protocol in protocols]
-    if _is_firewalld_active():
-        additions = (f"sudo firewall-cmd --permanent --direct --add-rule {family} raw PREROUTING 0 {rule}" for rule in rules)
-        return [*additions, "sudo firewall-cmd --reload"]
-    if _is_ufw_enabled():
-        lines = shlex.join(("*raw", *(f"-A PREROUTING {rule}" for rule in rules), "COMMIT"))
-        file = "before6.rules" if parameters.is_ipv6 else "before.rules"
-        return [f"printf '%s\\n' {lines} | sudo tee -a /etc/ufw/{file}", "sudo ufw reload"]
-    return [*(f"sudo {program} -t raw -A PREROUTING {rule}" for rule in rules), "# Save these rules for the next boot."]
+def _with_icmp(traffic: Traffic) -> Iterator[Traffic]:
+    """The ICMP errors about an untracked connection are invalid too, and the servers need them for path MTU discovery."""
+    yield traffic
+    if traffic.is_invalid:
+        yield traffic._replace(protocol=ICMPV6 if traffic.is_ipv6 else socket.IPPROTO_ICMP, ports=())
+
+
+def _exemptions(traffic: Traffic) -> list[str]:
+    """Return rules for the table ``raw``. firewalld and ufw drop invalid packets before they apply the administrator's rules."""
+    protocols = (f"tcp --dport {traffic.port_range(':')}", "icmpv6" if traffic.is_ipv6 else "icmp")
+    return [f"-d {traffic.destination} -p {protocol} -j CT --notrack" for protocol in protocols]
 
 
 def _is_firewalld_active() -> bool:
@@ -186,38 +201,46 @@ def _is_ufw_enabled() -> bool:
     return False
 
 
-def _firewalld_commands(traffic: Sequence[Traffic], interface: str) -> Iterator[str]:
-    """One command cannot add both a port and a protocol."""
-    zone = _firewalld_zone(interface)
-    command = ["sudo", "firewall-cmd", "--permanent", *([f"--zone={zone}"] if zone else ())]
-    for each in traffic:
-        option = f"--add-port={each.port_range('-')}/{each.protocol_name}" if each.ports else "--add-protocol=vrrp"
-        yield shlex.join([*command, option])
-    yield "sudo firewall-cmd --reload"
+def _firewalld_commands(dropped: Dropped) -> list[str]:
+    traffic, command = dropped.traffic, "sudo firewall-cmd --permanent"
+    family = "ipv6" if traffic.is_ipv6 else "ipv4"
+    if traffic.is_invalid:
+        return [f"{command} --direct --add-rule {family} raw PREROUTING 0 {rule}" for rule in _exemptions(traffic)]
+    source = f" source address={traffic.source}" if traffic.source else ""
+    match = f"port port={traffic.port_range('-')} protocol={traffic.protocol_name}" if traffic.ports else "protocol value=112"
+    rule = f"rule family={family}{source} destination address={traffic.destination} {match} accept"
+    return [f"{command}{zone} --add-rich-rule='{rule}'" for zone in _zone_options(dropped.reached_chains)]
 
 
-def _firewalld_zone(interface: str) -> str:
-    """Return an empty string for the default zone."""
-    try:
-        result = run_program("firewall-cmd", f"--get-zone-of-interface={interface}")
-    except HostError:
-        return ""
-    return result.stdout.strip() if result.returncode == 0 else ""
+def _zone_options(reached_chains: set[str]) -> list[str]:
+    """A zone may be bound to an interface, a source or an ipset, so only the chains that a packet reaches identify it."""
+    zones = run_program("firewall-cmd", "--get-zones").stdout.split()
+    reached = [zone for zone in zones if not reached_chains.isdisjoint((f"filter_IN_{zone}", f"IN_{zone}"))]
+    return [f" --zone={shlex.quote(zone)}" for zone in reached] or [""]
 
 
-def _ufw_command(traffic: Traffic) -> str:
-    if not traffic.ports:
-        return "sudo ufw allow proto vrrp from any to any"
-    return f"sudo ufw allow {traffic.port_range(':')}/{traffic.protocol_name}"
+def _ufw_commands(traffic: Traffic) -> list[str]:
+    if traffic.is_invalid:
+        lines = shlex.join(("*raw", *(f"-A PREROUTING {rule}" for rule in _exemptions(traffic)), "COMMIT"))
+        file = "before6.rules" if traffic.is_ipv6 else "before.rules"
+        return [f"printf '%s\\n' {lines} | sudo tee -a /etc/ufw/{file}", "sudo ufw reload"]
+    protocol, port = (traffic.protocol_name, f" port {traffic.port_range(':')}") if traffic.ports else ("vrrp", "")
+    return [f"sudo ufw allow proto {protocol} from {traffic.source or 'any'} to {traffic.destination}{port}"]
 
 
 def _iptables_command(chain: _Chain, traffic: Traffic) -> str:
-    program = "ip6tables" if chain.version == 6 else "iptables"
+    program = "ip6tables" if traffic.is_ipv6 else "iptables"
     table = f" -t {chain.table}" if chain.table not in ("", "filter") else ""
+    source = f" -s {traffic.source}" if traffic.source else ""
     match = f"{traffic.protocol_name} --dport {traffic.port_range(':')}" if traffic.ports else str(traffic.protocol)
-    return f"sudo {program}{table} -I {chain.name} -p {match} -j ACCEPT"
+    state = " -m conntrack --ctstate INVALID" if traffic.is_invalid else ""
+    return f"sudo {program}{table} -I {chain.name}{source} -d {traffic.destination} -p {match}{state} -j ACCEPT"
 
 
 def _nft_command(chain: _Chain, traffic: Traffic) -> str:
+    header = "ip6" if traffic.is_ipv6 else "ip"
+    source = f"{header} saddr {traffic.source} " if traffic.source else ""
     match = f"{traffic.protocol_name} dport {traffic.port_range('-')}" if traffic.ports else f"meta l4proto {traffic.protocol}"
-    return f"sudo nft insert rule {chain.family} {shlex.join((chain.table, chain.name))} {match} accept"
+    state = " ct state invalid" if traffic.is_invalid else ""
+    rule = f"{source}{header} daddr {traffic.destination} {match}{state} accept"
+    return f"sudo nft insert rule {chain.family} {shlex.join((chain.table, chain.name))} {rule}"

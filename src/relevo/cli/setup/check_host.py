@@ -5,17 +5,19 @@ from __future__ import annotations
 import os
 import pwd
 import subprocess
+from collections.abc import Collection
 from ipaddress import ip_address, ip_interface
 from typing import Final
 
-from relevo.cli.setup.configuration_text import KEY_FILE
+from relevo.cli.setup.configuration_text import KEY_FILE, PASSWORD_FILE
 from relevo.cli.setup.parameters import Parameters
 from relevo.errors import HostError
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION, read_configuration
-from relevo.host.files.secret_files import read_key
+from relevo.host.files.secret_files import read_check_secret, read_key
 from relevo.host.files.systemd_unit import RUNNING_SYSTEMD, UNIT, UNIT_USER
 from relevo.host.network.local_addresses import local_addresses, own_addresses
 from relevo.host.processes.running_keepalived import keepalived_pid
+from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, hmac_secret
 from relevo.model.subnet_interface import HostAddress, addresses_on_subnet
 
 PROGRAM_LIMIT_S: Final = 120.0
@@ -79,7 +81,16 @@ def existing_configuration() -> str | None:
 
 
 def existing_key() -> bytes | None:
-    return read_key(KEY_FILE) if os.path.lexists(KEY_FILE) else None
+    key = read_key(KEY_FILE) if os.path.lexists(KEY_FILE) else None
+    if key is not None and not hmac_secret(key):
+        raise HostError(
+            f"{KEY_FILE} exists, and does not have {MIN_KEY} to {MAX_KEY} bytes", hint="if it is unused, move it away"
+        )
+    return key
+
+
+def existing_password() -> bytes:
+    return read_check_secret(PASSWORD_FILE) if os.path.lexists(PASSWORD_FILE) else b""
 
 
 def other_configuration_error() -> HostError:
@@ -103,8 +114,8 @@ def require_stopped_service() -> None:
 # -- the network -------------------------------------------------------------------------------------------------------
 
 
-def address_on_subnet(vip: str) -> HostAddress:
-    """Return this host's first address on the only interface in the subnet of a VIP."""
+def address_on_subnet(vip: str, nodes: Collection[str]) -> HostAddress:
+    """Return this host's address on the only interface in the subnet of a VIP. One of the known ``nodes`` takes precedence."""
     own = own_addresses()
     near = addresses_on_subnet(vip, own)
     interfaces = sorted({each.interface for each in near})
@@ -115,7 +126,9 @@ def address_on_subnet(vip: str) -> HostAddress:
     if len(interfaces) > 1:
         hint = "write the file with an interface line, as in the guide 'A VIP for a local service'"
         raise HostError(f"several interfaces are in the subnet of the VIP {vip}: {', '.join(interfaces)}", hint=hint)
-    return near[0]
+    if ":" in vip:  # the newest address is listed first; with IPv4, the first is the source of the adverts
+        near.sort(key=lambda each: each.is_dynamic)
+    return next((each for each in near if each.address in nodes), near[0])
 
 
 def require_on_subnet(addresses: tuple[str, ...], own: HostAddress, description: str) -> None:
@@ -128,9 +141,9 @@ def require_on_subnet(addresses: tuple[str, ...], own: HostAddress, description:
 
 def own_node_address(parameters: Parameters) -> str:
     """Return the only address of the nodes that belongs to this host."""
-    own = sorted(local_addresses().intersection(parameters.nodes))
+    own = sorted({each.address for each in own_addresses()}.intersection(parameters.nodes))
     if not own:
-        hint = "run relevo join on one of those hosts. If a --peer of relevo init was wrong, repeat that with the right one"
+        hint = "run relevo join on one of those hosts. If a --peer was wrong or a temporary IPv6 address, repeat relevo init"
         raise HostError(f"this host has none of the addresses in the token: {', '.join(parameters.nodes)}", hint=hint)
     if len(own) > 1:
         raise HostError(f"{' and '.join(own)} both belong to this host", hint="give one address of each other node")

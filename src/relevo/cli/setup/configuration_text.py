@@ -4,13 +4,25 @@ from __future__ import annotations
 
 import re
 import textwrap
+from collections.abc import Iterator
 from ipaddress import ip_address
 from typing import Final
 
-from relevo.cli.setup.parameters import LocalCheck, Parameters, Scheme
+from relevo.cli.setup.parameters import DEFAULT_PORTS, LocalCheck, Parameters, Scheme
+from relevo.model.checks import PRIMARY
 
 KEY_FILE: Final = "/etc/relevo/cluster.key"
+PASSWORD_FILE: Final = "/etc/relevo/check.password"  # noqa: S105 - a path
 TRACKER: Final = "service"
+SYNC_GROUPS: Final = {4: "224.0.0.81", 6: "ff02::81"}
+_CHECK_KEYWORDS: Final = {
+    Scheme.HTTP: "HTTP_GET",
+    Scheme.HTTPS: "SSL_GET",
+    Scheme.TCP: "TCP_CHECK",
+    Scheme.POSTGRESQL: "PGSQL_CHECK",
+    Scheme.MYSQL: "MYSQL_CHECK",
+    Scheme.REDIS: "REDIS_CHECK",
+}
 
 _HEADER: Final = """\
 # All nodes have this file. To change it, edit it on one node, and run:
@@ -20,17 +32,17 @@ global_defs {{
     # The nodes exchange heartbeats, for a fast failover and a common status.
     directors {nodes}
     directors_key file:{key_file}
-}}
+{sync}}}
 
+"""
+_SYNC: Final = """\
+    # Established connections survive a failover.
+    lvs_sync_daemon inst VI_1 group {group}
 """
 _TRACKER: Final = """\
 # The VIP follows a node on which this check passes.
 vrrp_script {name} {{
-{check}
-    interval {interval_s}
-    timeout {timeout_s}
-    # Use one_node if the check tests a role, such as a database primary.
-    passes_on all_nodes
+{settings}
 }}
 
 """
@@ -40,6 +52,12 @@ vrrp_instance VI_1 {{
     virtual_router_id {router_id}
     # A node that returns leaves the VIP where it is.
     nopreempt
+    # Only a host with the key can take part in the election. The clocks of the nodes need not agree.
+    auth_hmac {{
+        key 1 file:{key_file}
+        active_key 1
+        anti_replay monotonic
+    }}
     virtual_ipaddress {{
 {addresses}
     }}
@@ -58,28 +76,29 @@ virtual_server {vip} {port} {{
     protocol TCP
     lb_algo wrr
     lb_kind DR
-    delay_loop 2
-{servers}}}
-"""
-_SERVER: Final = """\
-    real_server {address} {port} {{
-        TCP_CHECK {{
-        }}
-    }}
+    # The clients of a failed server receive a reset, and reconnect.
+    reset_connections
+{settings}
+}}
 """
 
 
 def configuration_text(parameters: Parameters) -> str:
     """The parameters must have been validated."""
     nodes = sorted(parameters.nodes, key=lambda node: int(ip_address(node)))  # so that init can be repeated on any node
-    text = _HEADER.format(nodes=" ".join(nodes), key_file=KEY_FILE)
-    if parameters.check is not None:
-        text += _tracker(parameters.check)
-    tracking = _TRACKING if parameters.check is not None else ""
-    text += _INSTANCE.format(router_id=parameters.router_id, addresses=_indented(_addresses(parameters), 2), tracking=tracking)
+    sync = _SYNC.format(group=SYNC_GROUPS[ip_address(parameters.vip).version]) if parameters.servers else ""
+    text = _HEADER.format(nodes=" ".join(nodes), key_file=KEY_FILE, sync=sync)
+    if parameters.check is not None and not parameters.servers:
+        text += _TRACKER.format(name=TRACKER, settings=_indented(_tracker_settings(parameters.check, parameters.role), 1))
+    text += _INSTANCE.format(
+        router_id=parameters.router_id,
+        key_file=KEY_FILE,
+        addresses=_indented(_addresses(parameters), 2),
+        tracking="" if parameters.servers else _TRACKING,
+    )
     if parameters.servers:
-        servers = "".join(_SERVER.format(address=address, port=parameters.server_port) for address in parameters.servers)
-        text += _SERVICE.format(vip=parameters.vip, port=parameters.server_port, servers=servers)
+        settings = _indented(_service_settings(parameters), 1)
+        text += _SERVICE.format(vip=parameters.vip, port=parameters.server_port, settings=settings)
     return text
 
 
@@ -89,16 +108,48 @@ def router_id_in(text: str) -> int | None:
     return int(match[1]) if match else None
 
 
-def _tracker(check: LocalCheck) -> str:
-    settings = [f"connect_port {check.port}"]
-    if check.scheme is not Scheme.TCP:
-        settings += ["url {", f"    path {check.path}", "}"]
+def _tracker_settings(check: LocalCheck, role: str) -> list[str]:
+    lines = _check_block(check, role)
+    if check.scheme is Scheme.HTTPS:  # a TLS handshake takes more CPU time
+        lines += ["interval 0.5", "timeout 2"]
+    elif role or check.scheme.is_database:
+        lines.append("interval 0.2")
+    else:
+        lines += ["interval 0.2", "timeout 0.7"]
+    return [*lines, f"passes_on {'one_node' if role else 'all_nodes'}"]
+
+
+def _service_settings(parameters: Parameters) -> list[str]:
+    check, role = parameters.check or LocalCheck(Scheme.TCP, parameters.server_port, ""), parameters.role
+    lines = ["delay_loop 1", "connect_timeout 2"] if role else ["delay_loop 2"]
+    if role == PRIMARY:
+        lines += ["# Clients are never sent to two servers.", "single_writer"]
+    if role == PRIMARY and check.scheme is Scheme.REDIS:
+        lines += ["# A restarted server reports itself as primary until Sentinel demotes it.", "rise 3"]
+    elif role == PRIMARY and check.scheme.is_http:
+        lines.append("delay_before_retry 0.2")
+    servers = (f"real_server {address} {parameters.server_port}" for address in parameters.servers)
+    return [*lines, *_check_block(check, role, parameters.server_port), *servers]
+
+
+def _check_block(check: LocalCheck, role: str, default_port: int = 0) -> list[str]:
+    settings = [] if check.port == default_port else [f"connect_port {check.port}"]
+    if check.scheme.is_http:
+        settings += _http_settings(check)
+    elif check.scheme.is_database:
+        values = {"user": check.user, "password_file": check.has_password and PASSWORD_FILE, "database": check.path, "role": role}
+        settings += (f"{keyword} {value}" for keyword, value in values.items() if value)
+    return [f"{_CHECK_KEYWORDS[check.scheme]} {{", *(f"    {line}" for line in settings), "}"]
+
+
+def _http_settings(check: LocalCheck) -> Iterator[str]:
+    yield from ("url {", f"    path {check.path}", "}")
+    if check.host == "localhost":
+        yield "virtualhost localhost" if check.port == DEFAULT_PORTS[check.scheme] else f"virtualhost localhost:{check.port}"
+    if check.host == "localhost" and check.scheme is Scheme.HTTPS:
+        yield "enable_sni"
     if check.scheme is Scheme.HTTPS:
-        settings += ["# No certificate is valid for the loopback address.", "verify off"]
-    keyword = {Scheme.HTTP: "HTTP_GET", Scheme.HTTPS: "SSL_GET", Scheme.TCP: "TCP_CHECK"}[check.scheme]
-    block = _indented([f"{keyword} {{", _indented(settings, 1), "}"], 1)
-    interval_s, timeout_s = (0.5, 2) if check.scheme is Scheme.HTTPS else (0.2, 0.7)  # a TLS handshake takes more CPU time
-    return _TRACKER.format(name=TRACKER, check=block, interval_s=interval_s, timeout_s=timeout_s)
+        yield from ("# A certificate is not valid for the address that the check uses.", "verify off")
 
 
 def _addresses(parameters: Parameters) -> list[str]:
@@ -106,7 +157,9 @@ def _addresses(parameters: Parameters) -> list[str]:
     if not parameters.is_ipv6:
         return [vip]
     # The first address must be link-local (RFC 9568 §5.2.9). That of the virtual MAC address is unique with the router ID.
-    return [f"fe80::200:5eff:fe00:2{parameters.router_id:02x}/64", vip]
+    link_local = f"fe80::200:5eff:fe00:2{parameters.router_id:02x}/64"
+    comment = "# With preferred_lft 0, the node does not use these addresses for its own connections."
+    return [comment, f"{link_local} preferred_lft 0", f"{vip} preferred_lft 0"]
 
 
 def _indented(lines: list[str], levels: int) -> str:

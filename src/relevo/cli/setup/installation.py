@@ -1,4 +1,4 @@
-"""Writes the key and the configuration, and starts the service. Each step is recorded first, so that it can be undone."""
+"""Writes the secrets and the configuration, and starts the service. Each step is recorded first, so that it can be undone."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from typing import Final
 
 from relevo.cli.output import echo, echo_error
 from relevo.cli.setup.check_host import run_program, unit_property
-from relevo.cli.setup.configuration_text import KEY_FILE
+from relevo.cli.setup.configuration_text import KEY_FILE, PASSWORD_FILE
 from relevo.errors import HostError, RelevoError
 from relevo.host.files.atomic_write import write_atomically
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
@@ -35,11 +35,13 @@ class Installation:
         self.has_started_service = False
         self._undo_steps: list[Callable[[], object]] = []
 
-    def write_files(self, text: str, key: bytes) -> None:
-        """The key comes first, because the unit may start as soon as the configuration exists."""
+    def write_files(self, text: str, key: bytes, password: bytes) -> None:
+        """The secrets come first, because the unit may start as soon as the configuration exists."""
         user = pwd.getpwnam(UNIT_USER)
         self._create(Path(KEY_FILE), key + b"\n", 0o600, (user.pw_uid, user.pw_gid))
-        self._create(Path(DEFAULT_CONFIGURATION), text.encode(), 0o644, (0, 0))
+        if password:
+            self._create(Path(PASSWORD_FILE), password + b"\n", 0o600, (user.pw_uid, user.pw_gid))
+        self._create(Path(DEFAULT_CONFIGURATION), text.encode(), 0o640, (0, user.pw_gid))
 
     def _create(self, path: Path, content: bytes, mode: int, owner: tuple[int, int]) -> None:
         if os.path.lexists(path):  # the caller has compared it

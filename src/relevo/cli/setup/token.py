@@ -14,10 +14,10 @@ import msgspec
 
 from relevo.cli.setup.parameters import Parameters, validate
 from relevo.errors import ConfigurationError
-from relevo.host.files.secret_files import MIN_KEY
+from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, hmac_secret
 
 PREFIX: Final = "relevo1."
-MAX_KEY: Final = 256
+FILE_VERSION: Final = 2
 _CHECKSUM_BYTES: Final = 6
 _COPY_HINT: Final = (
     f"copy the whole line that begins with {PREFIX}; while the file is unedited, repeating relevo init prints it again"
@@ -27,6 +27,8 @@ _COPY_HINT: Final = (
 class Token(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     parameters: Parameters
     key: bytes
+    file_version: int
+    """Releases that write different files for the same parameters must reject each other's tokens."""
 
 
 def encode(token: Token) -> str:
@@ -45,8 +47,10 @@ def decode(text: str) -> Token:
     try:
         token = msgspec.msgpack.decode(body, type=Token)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        raise ConfigurationError("the token has an unknown format", hint="install the same release on all nodes") from None
-    if not MIN_KEY <= len(token.key) <= MAX_KEY:
+        token = None
+    if token is None or token.file_version != FILE_VERSION:
+        raise ConfigurationError("the token has an unknown format", hint="install the same release on all nodes")
+    if not hmac_secret(token.key):
         raise ConfigurationError(f"the key in the token does not have {MIN_KEY} to {MAX_KEY} bytes")
     validate(token.parameters)
     return token

@@ -6,6 +6,7 @@ import enum
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from relevo.cli.setup.configuration_text import PASSWORD_FILE
 from relevo.cli.setup.parameters import LocalCheck, Parameters
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.model.path_check import PathResult, PathStatus
@@ -16,7 +17,9 @@ from relevo.observe.cluster_nodes import Node, Role, cluster_nodes
 from relevo.observe.health import health_of, worst_check
 from relevo.observe.snapshot import Snapshot
 
-_COVERED_PROBLEMS: Final = frozenset((Kind.PEER_UNREACHABLE, Kind.TRACKER_FAILS, Kind.SERVERS_DOWN, Kind.SERVICE_DOWN))
+_COVERED_PROBLEMS: Final = frozenset(
+    (Kind.PEER_UNREACHABLE, Kind.TRACKER_FAILS, Kind.NO_NODE_WITH_ROLE, Kind.SERVERS_DOWN, Kind.SERVICE_DOWN)
+)
 """Other lines report these, with advice for a new site."""
 
 
@@ -41,10 +44,11 @@ def findings_of(snapshot: Snapshot, parameters: Parameters, own: str, *, require
     by_address = {peer.address: peer for peer in heard}
     others = (address for address in parameters.nodes if address != own)
     findings = [_peer(address, by_address.get(address), is_required=address == required_peer) for address in others]
-    if parameters.check is not None:
+    if parameters.check is not None and not parameters.servers:
         findings += (_local_service(node, parameters.check) for node in (local, *heard))
-    findings += _servers(snapshot)
-    findings.append(_vip(parameters.vip, [local, *peers]))
+    findings += _servers(snapshot, parameters.check)
+    is_role_awaited = local.role is Role.STANDBY and any(finding.result is Result.NOT_JOINED for finding in findings)
+    findings.append(_vip(parameters.vip, [local, *peers], is_role_awaited=is_role_awaited))
     findings += _other_problems(snapshot)
     return findings
 
@@ -69,30 +73,44 @@ def _local_service(node: Node, check: LocalCheck) -> Finding:
     service = node.service
     if service is not None and service.state == LocalServiceState.UP:
         return Finding(Result.VERIFIED, f"The check passes on {_label(node)}.")
-    if service is None or service.state == LocalServiceState.UNKNOWN:
+    if service is not None and service.state == LocalServiceState.OTHER_ROLE:
+        return Finding(Result.VERIFIED, f"The check finds another role on {_label(node)}.")
+    if service is None or not service.reason:
         return Finding(Result.FAILED, f"The check has no result on {_label(node)}.", ["Run sudo relevo status there."])
     advice = f"Let the service answer on port {check.port} of all addresses, or correct the check in {DEFAULT_CONFIGURATION}."
-    return Finding(Result.FAILED, f"The check fails on {_label(node)}: {service.reason}.", [advice])
+    return Finding(Result.FAILED, f"The check fails on {_label(node)}: {service.reason}.", [advice, *_login_advice(check)])
 
 
-def _servers(snapshot: Snapshot) -> Iterator[Finding]:
+def _login_advice(check: LocalCheck | None) -> list[str]:
+    if check is None or not check.has_password:
+        return []
+    return [f"If the login fails, allow it from each node, or correct {PASSWORD_FILE} and run sudo relevo reload."]
+
+
+def _servers(snapshot: Snapshot, configured: LocalCheck | None) -> Iterator[Finding]:
     for server in snapshot.balancer.servers:
         if any(check.awaited for check in server.checks):
             yield Finding(Result.FAILED, f"The server {server.endpoint} has not been checked.")
+        elif server.standby:
+            yield Finding(Result.VERIFIED, f"The server {server.endpoint} has another role.")
         elif any(check.failures for check in server.checks):
-            advice = "Start its service, and open that port in its firewall."
-            yield Finding(Result.FAILED, f"The server {server.endpoint} fails its check: {worst_check(server)}.", [advice])
+            advice = ["Start its service, and open that port in its firewall.", *_login_advice(configured)]
+            yield Finding(Result.FAILED, f"The server {server.endpoint} fails its check: {worst_check(server)}.", advice)
         else:
             yield Finding(Result.VERIFIED, f"The server {server.endpoint} passes its check.")
+    if snapshot.balancer.servers and all(server.standby for server in snapshot.balancer.servers):
+        yield Finding(Result.FAILED, "No server has the role.")
 
 
-def _vip(vip: str, nodes: Sequence[Node]) -> Finding:
+def _vip(vip: str, nodes: Sequence[Node], *, is_role_awaited: bool) -> Finding:
     masters = [node for node in nodes if node.role is Role.MASTER]
     if len(masters) == 1:
         return Finding(Result.VERIFIED, f"The VIP {vip} is on {_label(masters[0])}.")
     if masters:
         advice = "Allow IP protocol 112 between the nodes."
         return Finding(Result.FAILED, f"The VIP {vip} is on {' and '.join(map(_label, masters))}.", [advice])
+    if is_role_awaited:
+        return Finding(Result.NOT_JOINED, f"No node has the VIP {vip} until the one with the role has joined.")
     return Finding(Result.FAILED, f"No node has the VIP {vip}.", ["sudo relevo explain VI_1"])
 
 

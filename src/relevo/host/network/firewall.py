@@ -32,6 +32,7 @@ from relevo.wire.firewall.evaluate import (
     may_exempt,
     may_set_mark,
     possible_rules,
+    with_only_certain_rules,
 )
 from relevo.wire.firewall.nftables_rules import TooLargeError
 from relevo.wire.netlink import Message
@@ -76,9 +77,14 @@ class Ruleset:
         """Return whether a packet passes the chains of ``path``."""
         return follow(self._chains_of(packet.version, path), packet)
 
-    def dropping_chains(self, packet: Packet, path: Sequence[Chains]) -> list[BaseChain]:
-        """Return the chains that would each drop a packet. A rule that accepts it is needed in all of them."""
-        return [chain for chain in self._chains_of(packet.version, path) if follow([chain], packet).outcome is Outcome.DROPPED]
+    def dropping_chains(self, packet: Packet, path: Sequence[Chains]) -> list[tuple[BaseChain, str]]:
+        """Return the chains that each drop a packet unless a rule with an unknown condition accepts it, and the dropping rules.
+
+        A rule that accepts the packet is needed in all of them.
+        """
+        chains = self._chains_of(packet.version, path)
+        answers = ((chain, follow([with_only_certain_rules(chain)], packet)) for chain in chains)
+        return [(chain, answer.rule) for chain, answer in answers if answer.outcome is Outcome.DROPPED]
 
     def may_exempt(self, packet: Packet, path: Sequence[Chains]) -> bool:
         """Whether a rule may exempt a packet from connection tracking."""
