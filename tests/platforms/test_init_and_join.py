@@ -473,6 +473,7 @@ def test_connections_behind_firewalld_survive_a_planned_failover_and_a_crash(sit
     first, second = master_and_backup(nodes, family)
     plane = "ipvs" if Path("/proc/net/ip_vs").exists() else "ebpf"
     assert re.search(f'"plane": ?"{plane}"', first.run("relevo status -j"))
+    assert ("lvs_sync_key" in second.run(f"cat {FILE}")) is (plane == "ebpf")
     connections = [Connection(site, family.vip, 80) for _ in range(100)]
     assert {connection.server for connection in connections} == set(DR_SERVERS)
 

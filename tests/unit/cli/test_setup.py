@@ -46,6 +46,7 @@ def compiled(parameters):
         replace(LOCAL, check=parse_check("https://localhost:6443/readyz?verbose=1")),
         replace(LOCAL, check=parse_check("tcp://127.0.0.1:5432")),
         IPV6_SERVERS,
+        replace(SERVERS, has_sync_key=True),
         replace(SERVERS, check=parse_check("https:///health", 80)),
         *(replace(LOCAL, check=parse_check(url), role="primary") for url in ROLE_URLS),
         *(replace(SERVERS, check=parse_check(url), role="primary") for url in ROLE_URLS),

@@ -92,6 +92,7 @@ def init(vip: str, peers: tuple[str, ...], url: str | None, servers: tuple[str, 
             servers=server_addresses,
             server_port=server_port,
             role=role or "",
+            has_sync_key="lvs_sync_key" in existing if existing else bool(servers and unavailable_reason("ipvs")),
         )
         validate(parameters)
         check_host.require_on_subnet(peers, own, "the peer")
@@ -99,10 +100,10 @@ def init(vip: str, peers: tuple[str, ...], url: str | None, servers: tuple[str, 
         notes = _check_firewall(parameters, own) + _check_lease(own)
         password = b""
         if check is not None and check.scheme.is_database:
-            password = check_host.existing_password()
-            if not password and existing is None:
-                password = _read_password()
-            parameters = replace(parameters, check=replace(check, has_password=bool(password)))
+            if existing is None:
+                password = check_host.existing_password() or _read_password()
+            has_password = PASSWORD_FILE in existing if existing else bool(password)
+            parameters = replace(parameters, check=replace(check, has_password=has_password))
         _check_files(parameters, existing)
         if existing is None:
             parameters = _with_free_router_id(parameters, own)

@@ -87,6 +87,8 @@ def configuration_text(parameters: Parameters) -> str:
     """The parameters must have been validated."""
     nodes = sorted(parameters.nodes, key=lambda node: int(ip_address(node)))  # so that init can be repeated on any node
     sync = _SYNC.format(group=SYNC_GROUPS[ip_address(parameters.vip).version]) if parameters.servers else ""
+    if parameters.has_sync_key:
+        sync += f"    lvs_sync_key file:{KEY_FILE}\n"
     text = _HEADER.format(nodes=" ".join(nodes), key_file=KEY_FILE, sync=sync)
     if parameters.check is not None and not parameters.servers:
         text += _TRACKER.format(name=TRACKER, settings=_indented(_tracker_settings(parameters.check, parameters.role), 1))

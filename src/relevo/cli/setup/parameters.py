@@ -83,6 +83,8 @@ class Parameters(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     server_port: int = 0
     """Direct routing cannot change the port, so it is also that of the virtual server."""
     role: str = ""
+    has_sync_key: bool = False
+    """Whether connection sync is authenticated, which ``ebpf`` supports and ``ipvs`` does not."""
 
     @property
     def is_ipv6(self) -> bool:
