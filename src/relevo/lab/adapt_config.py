@@ -156,7 +156,7 @@ def _move_port(statement: Statement, number: int, changes: Changes, edits: Edits
 
 
 def _move_interface(statement: Statement, name: str, edits: Edits) -> None:
-    if statement.args:
+    if statement.args and statement.args[0] != "inst":  # lvs_sync_daemon may begin with its instance
         edits.replace_word(statement, 1, name)
     for entry in statement.block or ():
         edits.replace_word(entry, 0, name)
