@@ -1,7 +1,10 @@
 """``data_plane auto`` selects a data plane that enforces the whole file, and the daemon reports one that does not."""
 
+import contextlib
+import errno
 import subprocess
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,7 +14,9 @@ from relevo.daemon.options import Options
 from relevo.daemon.protection_problems import ProtectionProblems
 from relevo.errors import PlaneError
 from relevo.host.network.firewall import Ruleset
+from relevo.host.network.inbound_filters import InboundFilters
 from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey, survey_host_network
+from relevo.host.network.netlink import NetlinkSocket
 from relevo.planes import registry, selection, side_effects, unenforced_protection
 from relevo.planes.ebpf import requirements
 from relevo.planes.firewall_conflicts import Effect, Search
@@ -256,6 +261,15 @@ def test_rule_or_drop_policy_of_legacy_iptables_is_a_firewall(command):
     assert not Ruleset().has_input_rules("own")
     subprocess.run([iptables, *command.split()], check=True)
     assert Ruleset().has_input_rules("own")
+
+
+@pytest.mark.usefixtures("lone_host")
+@pytest.mark.parametrize(("code", "counts"), [(errno.EPERM, True), (errno.ENOBUFS, True), (errno.EPROTONOSUPPORT, False)])
+def test_unreadable_firewall_counts_as_having_rules(monkeypatch, code, counts):
+    monkeypatch.setattr(NetlinkSocket, "request", Mock(side_effect=OSError(code, "cause")))
+    assert Ruleset().has_input_rules("own") == counts
+    with contextlib.closing(InboundFilters()) as filters:
+        assert filters._nftables_may_drop() == counts
 
 
 def test_extensions_off_does_not_replace_a_missing_ipvs(host):

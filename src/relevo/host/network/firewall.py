@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from relevo.host.network import iptables
-from relevo.host.network.netlink import NETFILTER, NetlinkSocket, dump_or_empty
+from relevo.host.network.netlink import NETFILTER, NetlinkSocket, dump_or_empty, request_once
 from relevo.wire.firewall import legacy_rules, nftables, nftables_rules
 from relevo.wire.firewall.evaluate import (
     NEW,
@@ -63,7 +63,7 @@ class Ruleset:
     """The firewall at one moment. Create a new instance to see changes.
 
     The methods with a packet evaluate rules. They raise ``PermissionError`` without CAP_NET_ADMIN, ``TooLargeError`` beyond the
-    limits, and ``ChangedError`` if the rules change. The others only list chains, and treat what they cannot read as absent.
+    limits, and ``ChangedError`` if the rules change. The others only list chains, and raise nothing.
     """
 
     def __init__(self) -> None:
@@ -139,18 +139,20 @@ class Ruleset:
     def has_input_rules(self, own_table: str) -> bool:
         """Whether rules may filter or mark the packets of clients. ``own_table`` is the table of ``no_accept``.
 
-        NAT rules and Relevo's own rules do not count.
+        NAT rules and Relevo's own rules do not count. A firewall that cannot be read does.
         """
-        for chain in self._readable_chains:
+        try:
+            chains, hooks = list_chains(), legacy_hooks("raw", "mangle", "filter", "security")
+        except OSError:
+            return True
+        for chain in chains:
             if _INBOUND.isdisjoint(nftables.hooks_in_use([chain])):
                 continue
             table, _, kind = nftables.describe_chain(chain)
             is_own = table == own_table or _is_own_chain(chain)
             if kind != "nat" and not is_own:
                 return True
-        if has_unreadable_tables():
-            return True
-        return not _INBOUND.isdisjoint(legacy_hooks("raw", "mangle", "filter"))
+        return has_unreadable_tables() or not _INBOUND.isdisjoint(hooks)
 
     @functools.cached_property
     def _readable_chains(self) -> list[Message]:
@@ -216,8 +218,18 @@ class _LimitedSocket(NetlinkSocket):
         return super().receive_until(is_last_within_limit)
 
 
+def list_chains() -> list[Message]:
+    """Return the chains of nftables; none if the kernel lacks it. Raise ``OSError`` if they cannot be read."""
+    try:
+        return request_once(NETFILTER, nftables.list_chains)
+    except OSError as error:
+        if error.errno not in _NO_NFTABLES:
+            raise
+        return []
+
+
 def legacy_hooks(*tables: str) -> set[int]:
-    """Return the hooks at which these tables of legacy iptables have rules."""
+    """Return the hooks at which these tables of legacy iptables have rules. Raise ``OSError`` if they cannot be read."""
     with contextlib.closing(iptables.LegacyIptables()) as legacy:
         return {hook for table in tables for hook in legacy.hooks_in_use(table)}
 

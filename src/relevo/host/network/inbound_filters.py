@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from relevo.host.network.firewall import Ruleset
+from relevo.host.network.firewall import list_chains
 from relevo.host.network.iptables import LegacyIptables
 from relevo.host.network.netlink import ROUTE, dump_or_empty
 from relevo.host.network.sysctl import read_value
@@ -49,7 +49,10 @@ class InboundFilters:
     def _nftables_may_drop(self) -> bool:
         if self.chains_changed:
             self.chains_changed = False  # before the listing, so that a change during it is not lost
-            self._has_chains = bool(Ruleset().nftables_hooks() & {nftables.PREROUTING, nftables.INPUT})
+            try:
+                self._has_chains = not {nftables.PREROUTING, nftables.INPUT}.isdisjoint(nftables.hooks_in_use(list_chains()))
+            except OSError:  # the rules apply until they can be read
+                self._has_chains = self.chains_changed = True
         return self._has_chains
 
     def _rp_filter_may_drop(self) -> bool:
