@@ -29,6 +29,7 @@ from relevo.daemon.config.check_referenced_files import (
 from relevo.daemon.config.check_startup import check_startup
 from relevo.errors import HostError, PlaneError
 from relevo.host.files.run_dir import SUDO_HINT
+from relevo.host.files.systemd_unit import uses_unprivileged_unit
 from relevo.host.health_check_libraries import install_command, missing_libraries, types_with_libraries
 from relevo.host.network.interfaces import Interfaces
 from relevo.host.network.local_addresses import local_addresses
@@ -132,7 +133,7 @@ class HostChecks:
         if missing_default:
             message = f"{missing_default} of script_user does not exist on this host: scripts cannot run"
             hint = f"create it, or specify another one; {OFFLINE_HINT}"
-            self._add(Severity.WARNING, message, hint, "global_defs", "script_user")
+            self._add(Severity.ERROR, message, hint, "global_defs", "script_user")
         for check, path in list_references.checks(self.model):
             if isinstance(check, MiscCheck) and script_of(check) != check.script:
                 missing = missing_identity(check.script.user, check.script.group)
@@ -146,7 +147,8 @@ class HostChecks:
             inspected.add(script)
             if self._check_script(script, keyword, path) and not (script.user or defaults.script_user):
                 runs_without_user = True
-        if runs_without_user and defaults.enable_script_security and missing_identity(DEFAULT_USER, ""):
+        needs_default_user = runs_without_user and (self._as_keepalived or not uses_unprivileged_unit())
+        if needs_default_user and defaults.enable_script_security and missing_identity(DEFAULT_USER, ""):
             # keepalived never ran these scripts (get_default_script_user), so they start running after the migration.
             message = (
                 f"user '{DEFAULT_USER}' does not exist on this host: scripts run as the daemon's user; keepalived ignores them"
@@ -160,7 +162,8 @@ class HostChecks:
         try:
             program = _runnable_program(script, self.model.global_defs)
         except HostError as error:
-            self._add_at(path, Severity.WARNING, f"{keyword} of {owner} cannot run: {error}", OFFLINE_HINT, keyword)
+            severity = Severity.ERROR if missing_identity(script.user, script.group) else Severity.WARNING
+            self._add_at(path, severity, f"{keyword} of {owner} cannot run: {error}", OFFLINE_HINT, keyword)
             return False
         if needs_shell(program):
             # A keepalived built without libmagic, such as Debian's, fails to start it and treats that as a success.

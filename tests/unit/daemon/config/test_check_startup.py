@@ -298,3 +298,8 @@ def test_unprivileged_daemon_starts_with_another_script_user_but_lists_it_as_a_m
     blocking, errors, (mistake,) = in_child(load_as_nobody)
     assert (blocking, mistake in errors) == ("", True)
     assert mistake.startswith("cannot run scripts as root, because the daemon runs as nobody")
+
+
+@pytest.mark.usefixtures("units")
+def test_service_needs_no_script_user_for_script_security(public):
+    assert warnings(public, "global_defs {\nenable_script_security\nstartup_script /bin/true\n}\n") == []

@@ -55,6 +55,7 @@ async def rejection(directory, running, new, *, part=PART, force=False):
         ("server 192.0.2.13 80 { }\n    real_sever", "sever 192.0.2.13 80 { }\n    real_server", "unknown keyword 'real_sever'"),
         ("quorum 3", "quorum 3\npersistance_timeout 9", "unknown keyword 'persistance_timeout'"),
         ("quorum 3", "quorum 3\nlb_algo none", "'none'"),
+        ("data_plane memory", "data_plane memory\nscript_user no-such-user", "does not exist on this host"),
         ("*.part", "*.prat", "no file matches"),
         ("absent.conf", "absent.conf\ninclude /", "cannot include '/"),
     ],
@@ -103,7 +104,11 @@ def test_command_and_signal_reject_a_mistake_and_force_applies_it(tmp_path):
         assert configured(daemon) == {FIRST}
 
 
-@pytest.mark.parametrize("text", [MISSPELT, "", GOOD.replace("lb_algo rr", "lb_algo")], ids=["misspelt", "empty", "fatal"])
+@pytest.mark.parametrize(
+    "text",
+    [MISSPELT, pytest.param("", marks=pytest.mark.full), GOOD.replace("lb_algo rr", "lb_algo")],
+    ids=["misspelt", "empty", "fatal"],
+)
 def test_restart_does_not_load_a_rejected_file(tmp_path, text):
     with RunningDaemon(tmp_path, GOOD) as daemon:
         configured(daemon)
