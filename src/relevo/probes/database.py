@@ -125,6 +125,9 @@ class SqlExchange(DatabaseExchange[SqlCheck], ABC):
         """Return the result for a replica that does not reveal whether it replicates. Its role alone then decides."""
         return Result(detail=f"{REPLICA}; the replication state is unknown: {self.quote(cause)}")
 
+    def public_text(self) -> str:
+        return "\n".join((self.check.user, self.check.database, self.check.query))
+
     def rejection(self, message: str, *, is_unavailable: bool = False) -> Result:
         """Return the result for an error message from the server."""
         failure = Failure.UNAVAILABLE if is_unavailable else Failure.LOGIN if self.connection is None else Failure.QUERY

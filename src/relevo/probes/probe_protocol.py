@@ -17,7 +17,6 @@ import socket
 import ssl
 from collections.abc import Callable, Iterable, Mapping
 from importlib import import_module
-from itertools import groupby
 from typing import Any, ClassVar, Final, Generic, TypeVar, Union
 
 import msgspec
@@ -28,7 +27,7 @@ from relevo.host.health_check_libraries import install_command
 from relevo.model.checks import NetworkCheck, TlsCheck
 from relevo.model.reason import Reason, ReasonKind
 from relevo.model.secret import MASK, Secret
-from relevo.non_utf8 import decode_lossless, escape_character
+from relevo.non_utf8 import decode_lossless, encode_lossless, escape_character
 
 READ_SIZE: Final = 4096
 """Maximum bytes of a stream passed to an exchange at once: a body in one-byte chunks is slow to parse, and blocks the loop."""
@@ -39,7 +38,8 @@ C = TypeVar("C", bound=NetworkCheck)
 MAX_QUOTED: Final = 160
 """Bytes of a reply that are quoted: enough for the error message of a database."""
 MIN_ECHO: Final = 6
-"""This many consecutive bytes of a secret are masked, because a server may echo only a part. Fewer often match by chance."""
+"""This many consecutive bytes of a secret count as its echo, which may be incomplete. Fewer often match by chance."""
+WITHHELD: Final = f"{MASK} (the reply is not shown, because it may contain a secret)"
 
 
 class Transport(enum.Enum):
@@ -115,10 +115,15 @@ class Exchange(Generic[C]):
         """Return the part of sent data that a quoted reply must not show."""
         return self.reveal(secret)
 
+    def public_text(self) -> str:
+        """Return the settings that are no secrets, and that a reply may contain."""
+        return ""
+
     def quote(self, reply: bytes | str) -> str:
         """Return a server's text in a form that is safe for the detail of a result."""
         data = reply if isinstance(reply, bytes) else reply.encode(errors="replace")
-        return quote_reply(data, [self.confidential(secret) for secret in self.check.secrets])
+        secrets = [self.confidential(secret) for secret in self.check.secrets]
+        return quote_reply(data, secrets, encode_lossless(self.public_text()))
 
     def first_message(self) -> bytes:
         """Return the data to send with ``awaits_data``; nothing if the server sends first."""
@@ -199,14 +204,16 @@ def supported_checks() -> frozenset[type]:
     return frozenset(_EXCHANGES)
 
 
-def quote_reply(reply: bytes, secrets: Iterable[bytes]) -> str:
-    shown = range(min(len(reply), MAX_QUOTED))
-    masked: set[int] = set()
+def quote_reply(reply: bytes, secrets: Iterable[bytes], public: bytes = b"") -> str:
+    """Return the beginning of a reply, or ``WITHHELD`` if that may repeat a secret.
+
+    A reply is shown unchanged or not at all, because a reader can often guess a masked part, and then knows a part of the secret.
+    ``public`` has the settings that the server may repeat. They show nothing about a secret, even if it happens to contain them.
+    """
     for word in {word for secret in secrets for word in secret.split()}:
         size = min(len(word), MIN_ECHO)
-        for start in shown:
-            if len(part := reply[start : start + size]) == size and part in word:
-                masked.update(range(start, start + size))
-    runs = groupby(shown, masked.__contains__)
-    text = "".join(MASK if is_masked else decode_lossless(bytes(reply[at] for at in run)) for is_masked, run in runs)
+        parts = (reply[start : start + size] for start in range(min(len(reply), MAX_QUOTED)))
+        if any(len(part) == size and part in word and part not in public for part in parts):
+            return WITHHELD
+    text = decode_lossless(reply[:MAX_QUOTED])
     return "".join(character if character.isprintable() else escape_character(character) for character in text.strip())

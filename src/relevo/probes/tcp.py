@@ -93,6 +93,9 @@ class StepsExchange(Exchange[TcpCheck]):
     def confidential(self, secret: Secret) -> bytes:
         return self.reveal(secret) if secret.file else _STATUS_COMMAND.sub(b"", secret.secret)
 
+    def public_text(self) -> str:
+        return "\n".join(step.regex or step.expect for step in self.check.steps)
+
     def _matches(self, step: TcpStep) -> bool:
         if step.regex:
             pattern = pcre.pattern(step.regex, step.regex_options)

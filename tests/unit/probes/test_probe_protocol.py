@@ -2,19 +2,26 @@
 
 import pytest
 
-from relevo.model.secret import MASK
-from relevo.probes.probe_protocol import quote_reply
+from relevo.probes.probe_protocol import WITHHELD, quote_reply
 
 
 @pytest.mark.parametrize(
     ("reply", "quoted"),
     [
         (b"x" * 161, "x" * 160),
-        (b" (23456) (234567)\r\n", f"(23456) ({MASK})"),
-        (b"pw, p", f"{MASK}, p"),
-        (b"x" * 158 + b"12345678", "x" * 158 + MASK),
+        (b" (23456)\r\n", "(23456)"),
+        (b"(234567)", WITHHELD),
+        (b"pw, p", WITHHELD),
+        (b"x" * 158 + b"12345678", WITHHELD),
         (b"a\x1bb", r"a\x1bb"),
     ],
 )
 def test_160_bytes_are_quoted_without_six_consecutive_bytes_of_a_secret(reply, quoted):
     assert quote_reply(reply, [b"pw 12345678"]) == quoted
+
+
+def test_reply_does_not_reveal_that_a_password_begins_with_the_name_of_the_database():
+    reply = b"Table 'ldirectordb.connectioncheck' doesn't exist"
+    assert quote_reply(reply, [b"ldirectorpassword"], b"ldirectordb") == reply.decode()
+    assert quote_reply(reply, [b"ldirectorpassword"]) == WITHHELD
+    assert quote_reply(b"unknown 'ldirectorpassword'", [b"ldirectorpassword"], b"ldirectordb") == WITHHELD

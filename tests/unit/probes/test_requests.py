@@ -12,7 +12,7 @@ import pytest
 
 from relevo.model import Endpoint
 from relevo.probes import Engine, ban_avoidance, probe_protocol
-from relevo.probes.probe_protocol import quote_reply
+from relevo.probes.probe_protocol import WITHHELD, quote_reply
 from tests.conftest import shell
 from tests.support.waiting import wait_until
 from tests.unit.probes.from_text import outcome, results
@@ -97,7 +97,10 @@ def test_steps_run_in_order_and_the_last_send_arrives(token) -> None:
 def test_expect_ignores_data_from_before_the_send_and_quotes_the_reply_safely() -> None:
     with server(lambda sock: (sock.sendall(b"+OK"), sock.sendall(b"\x1b[2J\xff\n" + sock.recv(99)))) as target:
         result = outcome("TCP_CHECK", target, "expect +OK", *CHECKS["TCP_CHECK"])
-    assert result == r"wrong reply: step 3 expected '+OK', received '\x1b[2J\xff\x0a*** ***'"
+    assert result == f"wrong reply: step 3 expected '+OK', received '{WITHHELD}'"
+    with server(lambda sock: (sock.sendall(b"+OK"), sock.recv(99), sock.sendall(b"\x1b[2J\xff\n."))) as target:
+        result = outcome("TCP_CHECK", target, "expect +OK", *CHECKS["TCP_CHECK"])
+    assert result == r"wrong reply: step 3 expected '+OK', received '\x1b[2J\xff\x0a.'"
 
 
 @pytest.mark.parametrize("regex", ["^role:slave$", r"^role:slave\r$", r"^role.*\n"])
@@ -109,8 +112,9 @@ def test_expect_regex_matches_a_crlf_line(regex: str) -> None:
 def test_status_command_is_not_masked_unless_it_is_from_a_file(token) -> None:
     token.write_text("version")
     steps = (rf'send "AUTH {SECRET}\r\nINFO replication\r\n"', f"send_file {token}", "expect +OK")
-    with server(lambda sock: (sock.recv(999), sock.sendall(f"# Replication {SECRET} version".encode()))) as target:
-        assert outcome("TCP_CHECK", target, *steps).endswith("'# Replication *** ***'")
+    for reply, quoted in (("# Replication", "# Replication"), ("version", WITHHELD), (SECRET, WITHHELD)):
+        with server(lambda sock, reply=reply: (sock.recv(999), sock.sendall(reply.encode()))) as target:
+            assert outcome("TCP_CHECK", target, *steps).endswith(f"'{quoted}'")
 
 
 @pytest.mark.parametrize(("local", "remote"), [("10.9.0.1/24", "10.9.0.2"), ("fd09::1/64 nodad", "fd09::2")])
@@ -123,8 +127,8 @@ def test_udp_check_fails_for_a_host_that_is_off(lone_host: None, local: str, rem
 
 
 def test_partly_echoed_secret_is_masked() -> None:
-    assert quote_reply(f"unknown '{SECRET[:8]}'".encode(), [SECRET.encode()]) == "unknown '***'"
-    assert quote_reply(b"." * 158 + SECRET.encode(), [SECRET.encode()]).endswith(".***")
+    assert quote_reply(f"unknown '{SECRET[:8]}'".encode(), [SECRET.encode()]) == WITHHELD
+    assert quote_reply(b"." * 158 + SECRET.encode(), [SECRET.encode()]) == WITHHELD
 
 
 @pytest.mark.parametrize(("keyword", "start"), [*((each, b"") for each in CHECKS), ("PGSQL_CHECK", b"R"), ("MYSQL_CHECK", b"Z")])
