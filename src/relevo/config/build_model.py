@@ -21,7 +21,7 @@ from relevo.config.services.checks import CHECKS, HAS_CA
 from relevo.config.services.group_persistence import with_group_persistence
 from relevo.config.services.groups import LOCAL_GROUPS, SERVICE_GROUPS, named_groups
 from relevo.config.services.keywords import SERVICES
-from relevo.config.services.single_writer import with_single_writers
+from relevo.config.services.single_writer import report_independent_writers, with_single_writers
 from relevo.config.services.tls import SSL, tls_client
 from relevo.config.services.unique_names import with_unique_names
 from relevo.config.snmp.keywords import ENABLE_SNMP
@@ -38,6 +38,7 @@ from relevo.config.vrrp.accept_mode import check_iptables_chains
 from relevo.config.vrrp.build_instances import InstanceBuilder
 from relevo.config.vrrp.failover_cost import with_tolerances
 from relevo.config.vrrp.garp import GARP_GROUPS
+from relevo.config.vrrp.implied_preemption import with_implied_preemption
 from relevo.config.vrrp.keywords import INSTANCES
 from relevo.config.vrrp.link_delays import link_delays
 from relevo.config.vrrp.sync_groups import SYNC_GROUPS, sync_groups, with_group_settings
@@ -110,7 +111,8 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
         bgp=routes,
         snmp=subagent,
     )
-    return with_tolerances(model)
+    report_independent_writers(model, service_blocks)
+    return with_implied_preemption(with_tolerances(model))
 
 
 def _web(root: Fields) -> Web | None:

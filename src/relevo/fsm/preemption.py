@@ -5,7 +5,7 @@ wait, a lower-priority advert restarts that timer like any other advert. So noth
 has stopped sending adverts.
 
 The first reason that applies wins: ``nopreempt``, a planned failover, a data plane that is not ready or is failing, a failing
-local service, incomplete connection sync (``preempt_when_synced``), a ``preempt_delay`` that has not elapsed, an outdated
+local service, incomplete connection sync, a ``preempt_delay`` that has not elapsed, an outdated
 configuration, a provider that does not answer, a host that cannot forward, the first health checks after a start, and a tracker
 that has no result yet. An instance in maintenance has the lowest priority, so it never preempts.
 
@@ -24,7 +24,7 @@ import enum
 import msgspec
 
 from relevo.model import VrrpInstance
-from relevo.model.vrrp import PRIORITY_LAST_RESORT
+from relevo.model.vrrp import DEFAULT_SYNC_WAIT_S, PRIORITY_LAST_RESORT
 
 
 class PreemptionWait(enum.StrEnum):
@@ -110,13 +110,14 @@ class Preemption:
             return PreemptionWait.PLANE
         if self.service_failing:
             return PreemptionWait.SERVICE
-        if self._waits_for_sync(now):
+        master_fails = priority < self._highest_priority or priority == PRIORITY_LAST_RESORT
+        needs_sync = self.instance.preempt_when_synced_s or (self.instance.has_keyed_sync and not master_fails)
+        if needs_sync and self._waits_for_sync(now):
             return PreemptionWait.SYNC
         if self.lower_since is None:  # the delay begins when none of the reasons above applies
             self.lower_since = now
         if now < self.lower_since + self.instance.preempt_delay_s:
             return PreemptionWait.DELAY
-        master_fails = priority < self._highest_priority or priority == PRIORITY_LAST_RESORT
         if not master_fails and (reason := self._reason_to_keep_working_master()):
             return reason
         return PreemptionWait.TRACKER if self.pending_tracker else None
@@ -132,13 +133,17 @@ class Preemption:
             return PreemptionWait.CHECKS
         return PreemptionWait.TRACKER if self.refused_tracker or self.may_be_outdated else None
 
+    @property
+    def _sync_limit_s(self) -> float:
+        """A master that cannot sync its connections must not block preemption forever."""
+        return self.instance.preempt_when_synced_s or DEFAULT_SYNC_WAIT_S
+
     def _waits_for_sync(self, now: float) -> bool:
-        limit_s = self.instance.preempt_when_synced_s
-        if not limit_s or self.synced:
+        if self.synced:
             return False
         if self._sync_since is None:
             self._sync_since = now
-        return now < self._sync_since + limit_s  # a master that cannot sync its connections must not block preemption forever
+        return now < self._sync_since + self._sync_limit_s
 
     def _message(self, waiting: PreemptionWait, master: str) -> str:
         name, instance = self.instance.name, self.instance
@@ -146,10 +151,7 @@ class Preemption:
             case PreemptionWait.PLANE:
                 return f"({name}) Waiting for the data plane before preempting {master}"
             case PreemptionWait.SYNC:
-                return (
-                    f"({name}) Waiting up to {instance.preempt_when_synced_s:g} secs for connection sync from {master} "
-                    "before preempting"
-                )
+                return f"({name}) Waiting up to {self._sync_limit_s:g} secs for connection sync from {master} before preempting"
             case PreemptionWait.CHECKS:
                 return f"({name}) Waiting for the first health checks to pass before preempting {master}"
             case PreemptionWait.OUTDATED:

@@ -30,6 +30,8 @@ from relevo.model.trackers import Tracked
 
 PRIORITY_OWNER: Final = 255
 """Priority of the router that owns the addresses."""
+DEFAULT_SYNC_WAIT_S: Final = 60
+"""How long a backup waits for connection sync before it preempts, unless ``preempt_when_synced`` has a value."""
 PRIORITY_LAST_RESORT: Final = 1
 """Priority of a router that should become master only if no other can."""
 
@@ -193,6 +195,8 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     preempt_delay_s: float = 0.0
     preempt_when_synced_s: float = 0.0
     """How long a returning master waits for connection sync before it preempts; 0 disables the wait."""
+    has_keyed_sync: bool = False
+    """Whether a backup can tell when it has all connections. It then waits for them before it preempts a working master."""
     preempt_failing_master: bool = False
     """While a weighted tracker fails, the priority drops to 1, and such a master is preempted despite ``nopreempt``."""
     interface_omitted: bool = False

@@ -110,7 +110,7 @@ def test_shared_file_of_the_cluster_guide_keeps_connections_during_an_upgrade(tm
     sync = model.global_defs.lvs_sync_daemon
     assert sync is not None and sync.key_file
     assert model.global_defs.plane == "auto", "it selects ebpf for the key, but never bypasses a firewall"
-    assert all(instance.preempt_when_synced_s for instance in model.vrrp_instances)
+    assert all(instance.has_keyed_sync for instance in model.vrrp_instances)
     assert "FULLNAT" not in {server.forwarding for service in model.virtual_servers for server in service.real_servers}
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from relevo.config.language.block_values import Fields
 from relevo.config.services.keywords import SINGLE_WRITER
 from relevo.config.text.diagnostics import Severity
-from relevo.model import RealServer, VirtualServer
+from relevo.model import Configuration, RealServer, VirtualServer
 from relevo.model.checks import TrackerCheck
 from relevo.model.services import has_backups
 
@@ -26,6 +26,15 @@ _IGNORED: Final[dict[str, tuple[Any, str]]] = {
 
 def with_single_writers(services: Iterable[VirtualServer], blocks: Mapping[str, Fields]) -> tuple[VirtualServer, ...]:
     return tuple(_service(service, blocks[service.name]) if service.single_writer else service for service in services)
+
+
+def report_independent_writers(configuration: Configuration, blocks: Mapping[str, Fields]) -> None:
+    """Nodes that share a service can agree on its writer only through ``directors``."""
+    names = [service.name for service in configuration.virtual_servers if service.single_writer]
+    if names and not configuration.directors.addresses and (configuration.vrrp_instances or configuration.bgp):
+        message = "without directors, each node selects its own writer: they can differ while two servers pass"
+        hint = "list the addresses of all nodes in directors, in global_defs"
+        blocks[names[-1]].report(Severity.ERROR, SINGLE_WRITER.key, message, hint)
 
 
 def _service(service: VirtualServer, fields: Fields) -> VirtualServer:

@@ -276,9 +276,6 @@ def weakened_single_writers(configuration: Configuration) -> Iterator[ModelDiagn
 
 def _weakening_settings(configuration: Configuration, count: int) -> Iterator[tuple[str, str]]:
     settings, has_peers = configuration.global_defs, bool(configuration.directors.addresses)
-    if not has_peers and (configuration.vrrp_instances or configuration.bgp):
-        message = "without directors, each node selects its own writer: they can differ while two servers pass"
-        yield message, "list the addresses of all nodes in directors, in global_defs"
     if has_peers and count > MAX_CLAIMS:
         message = f"the nodes agree on the writers of only the first {MAX_CLAIMS} of {count} services with single_writer"
         yield message, "move the other services to another cluster"

@@ -41,7 +41,7 @@ from relevo.config.vrrp.authentication import AUTH_HMAC, AUTHENTICATION
 from relevo.config.vrrp.garp import INSTANCE_KEYWORDS as GARP_KEYWORDS
 from relevo.config.vrrp.virtual_link_keywords import INSTANCE_KEYWORDS as LINK_KEYWORDS
 from relevo.model import GarpPolicy, Script, VrrpInstance, VrrpNotify
-from relevo.model.vrrp import PeerLimits
+from relevo.model.vrrp import DEFAULT_SYNC_WAIT_S, PeerLimits
 
 
 def _peers(cursor: Cursor) -> tuple[Located[PeerLimits], ...]:
@@ -202,15 +202,14 @@ PREEMPT_DELAY: Final = Keyword(
     target="preempt_delay_s",
     resets=True,
 )
-DEFAULT_SYNC_WAIT_S: Final = 60
-"""The timeout of ``preempt_when_synced`` without a value."""
 PREEMPT_WHEN_SYNCED: Final = Keyword(
     "preempt_when_synced", seconds_or(DEFAULT_SYNC_WAIT_S, 1, 1000), "take over from a master with a lower priority only when its connections have been synced to this node, or after "
     "this timeout",
-    target="preempt_when_synced_s", default_text=f"{DEFAULT_SYNC_WAIT_S} without a value", since=RELEVO_ONLY,
+    target="preempt_when_synced_s", default_text=f"{DEFAULT_SYNC_WAIT_S} without a value; `lvs_sync_key` implies that, unless the master fails", since=RELEVO_ONLY,
 )  # fmt: skip
 PREEMPT_FAILING: Final = Keyword(
     "preempt_failing_master", flag(), "lower the priority to 1 when a weighted tracker fails, and preempt a master in that state despite `nopreempt`",
+    default_text="on with `directors` and `nopreempt`, otherwise off",
     since=RELEVO_ONLY,
 )  # fmt: skip
 RESET_CONNECTIONS: Final = Keyword(

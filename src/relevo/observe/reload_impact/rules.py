@@ -79,7 +79,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         **_all(routers.election, "priority preempt preempt_delay_s preempt_when_synced_s"),
         **_all(no_impact, "interface_omitted starts_as_master smtp_alert promote_secondaries ignored_trackers reset_connections"),
         **_all(always(Impact.NOT_KNOWN, ReasonKind.ADDRESSES_MUST_AGREE), "addresses excluded_addresses"),
-        "tolerates_silence": no_impact,
+        **_all(no_impact, "tolerates_silence has_keyed_sync"),
         "advert_interval_s": routers.interval,
         **_all(routers.tracked, "tracked preempt_failing_master"),
     },

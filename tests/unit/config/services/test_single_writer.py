@@ -31,7 +31,6 @@ def test_ineffective_setting_is_reported(settings, expected):
 @pytest.mark.parametrize(
     ("settings", "expected"),
     [
-        ("", ["without directors"]),
         ("directors 10.1.0.1 10.1.0.2\nlvs_sync_daemon eth0 VI\nlvs_sysctls {\nexpire_nodest_conn 0\n}", []),
         ("directors 10.1.0.1 10.1.0.2\nlvs_sysctls {\nexpire_quiescent_template 0\n}", ["with expire_quiescent_template 0"]),
     ],
@@ -39,3 +38,8 @@ def test_ineffective_setting_is_reported(settings, expected):
 def test_global_setting_that_weakens_single_writer_is_reported(settings, expected):
     declared = with_server(CHECK, "single_writer", f"global_defs {{\n{settings}\n}}\n{INSTANCE}").configuration
     assert [each.message.partition(",")[0] for each in weakened_single_writers(declared)] == expected
+
+
+def test_single_writer_with_vrrp_needs_directors():
+    (message,) = messages(with_server(CHECK, "single_writer", INSTANCE))
+    assert message.startswith("error: without directors")
