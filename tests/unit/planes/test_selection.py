@@ -8,7 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from relevo.config import compile_text
+from relevo.config import Severity, compile_text
+from relevo.daemon.config.check_host import HostChecks
 from relevo.daemon.config.validate_candidate import read_candidate
 from relevo.daemon.options import Options
 from relevo.daemon.protection_problems import ProtectionProblems
@@ -17,6 +18,7 @@ from relevo.host.network.firewall import Ruleset
 from relevo.host.network.inbound_filters import InboundFilters
 from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey, survey_host_network
 from relevo.host.network.netlink import NetlinkSocket
+from relevo.host.processes import privileges
 from relevo.planes import registry, selection, side_effects, unenforced_protection
 from relevo.planes.ebpf import requirements
 from relevo.planes.firewall_conflicts import Effect, Search
@@ -204,10 +206,23 @@ def test_reload_is_accepted_while_the_default_is_unchanged(running, current, new
 
 
 @pytest.mark.parametrize(("settings", "is_noted"), [(DENY, True), (DENY + "\ndata_plane ebpf", False)])
-def test_check_notes_that_an_upgrade_changes_the_data_plane(tmp_path, settings, is_noted):
+def test_check_notes_that_the_default_is_replaced(tmp_path, settings, is_noted):
     (tmp_path / "file").write_text(text_of(settings))
     result = relevo("check", tmp_path / "file")
-    assert ("the data plane changes from ipvs" in result.out + result.err) == is_noted
+    assert ("selects the data plane ebpf instead of ipvs" in result.out + result.err) == is_noted
+
+
+@pytest.mark.parametrize(
+    ("services", "is_privileged", "as_keepalived", "is_fatal"),
+    [([""], True, False, True), ([""], False, False, False), ([""], True, True, False), ([PROXIED, ""], False, False, True)],
+)
+def test_check_fails_only_if_the_daemon_certainly_refuses(host, monkeypatch, services, is_privileged, as_keepalived, is_fatal):
+    vars(host).update(UNPRIVILEGED)
+    monkeypatch.setattr(privileges, "can_configure_network", lambda: is_privileged)
+    checks = HostChecks(with_services(services), (), as_keepalived=as_keepalived)
+    checks.run()
+    (finding,) = (each for each in (*checks.diagnostics, *checks.notices) if ACCEPT_PROXY in each.message)
+    assert finding.severity is (Severity.FATAL if is_fatal else Severity.NOTE)
 
 
 def problems_of(daemon):

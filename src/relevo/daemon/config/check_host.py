@@ -255,20 +255,12 @@ class HostChecks:
         try:
             plane = selection.choose(self.model)
         except PlaneError as error:
-            if self._has_fewer_privileges:
-                message = f"the data plane has not been tested, because this user lacks the privileges ({error})"
-                self.notices.append(ModelDiagnostic(Severity.NOTE, message, SUDO_HINT, ("global_defs", "data_plane")))
-            else:
-                self._add(Severity.FATAL, str(error), error.hint, "global_defs", "data_plane")
+            self._report_refusal(error, depends_on_host=selection.depends_on_host(self.model))
             return
         self.plane, capabilities = plane.name, registry.capabilities(plane.name)
         if plane.instead_of and self.model.virtual_servers:
-            text = (
-                f"the data plane changes from {plane.instead_of}, which Relevo 0.2.0 selected, to {plane.name} ({plane.reason})"
-            )
-            hint = (
-                f"restart one node at a time; set data_plane {plane.name} to confirm, or {plane.instead_of} to prevent the change"
-            )
+            text = f"this host selects the data plane {plane.name} instead of {plane.instead_of} ({plane.reason})"
+            hint = f"set data_plane {plane.name} to get the same one on every node and at every start"
             self._add(Severity.NOTE, text, hint, "global_defs", "data_plane")
         names = {service.label: service.name for service in self.model.virtual_servers}
         # For another user, ``auto`` may select a different data plane than for the daemon.
@@ -289,6 +281,18 @@ class HostChecks:
             self._add(Severity.NOTE, text, hint, "global_defs", "data_plane")
         if not capabilities.any_address:
             self._check_announced_addresses(plane.name)
+
+    def _report_refusal(self, error: PlaneError, *, depends_on_host: bool) -> None:
+        """A refusal is fatal unless the daemon may get another result. ``keepalived -t`` does not test the kernel."""
+        settings, path = self.model.global_defs, ("global_defs", "data_plane")
+        if self._has_fewer_privileges and (depends_on_host or settings.plane != "auto"):
+            message = f"the data plane has not been tested, because this user lacks the privileges ({error})"
+            self.notices.append(ModelDiagnostic(Severity.NOTE, message, SUDO_HINT, path))
+        elif depends_on_host and (self._as_keepalived or settings.processes.net_namespace):
+            message = f"the daemon refuses this file if it has the same privileges and network namespace ({error})"
+            self.notices.append(ModelDiagnostic(Severity.NOTE, message, error.hint, path))
+        else:
+            self._add(Severity.FATAL, str(error), error.hint, *path)
 
     def _check_firewall(self) -> None:
         """Report the host's rules that take a service's packets away. The daemon raises those that stop clients."""
