@@ -79,7 +79,7 @@ GROUPS: Final = (
     Group("python-versions", ("tests/platforms/test_python_versions.py",)),
     Group("ansible", ("tests/platforms/test_ansible.py",)),
     Group("sudo-changes", ("tests/platforms/test_changes_with_sudo.py",), reads=("docs/guides",)),
-    Group("init", ("tests/platforms/test_init_and_join.py",), reads=("README.md",)),
+    Group("init", ("tests/platforms/test_init_and_join.py",), parts=2, reads=("README.md",)),
     Group("upgrade", ("tests/platforms/test_rolling_upgrade.py",), variants=("ipvs", "ebpf")),
     Group("soak", ("tests/soak",), processes=3),
 )
