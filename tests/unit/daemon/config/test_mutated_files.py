@@ -1,18 +1,21 @@
 """A reload rejects each documented file with one misspelt keyword or one deleted brace, unless its model is unchanged."""
 
+import contextlib
+import itertools
 import random
 import re
 
 import pytest
 
 from relevo.cli.setup.configuration_text import configuration_text
-from relevo.cli.setup.parameters import Parameters, parse_check
+from relevo.cli.setup.parameters import Parameters, Scheme, parse_check, validate
 from relevo.config import HostEnvironment, compile_text
 from relevo.config.language.registry import BLOCKS
 from relevo.daemon.config.compile_file import blocking_error
 from relevo.daemon.config.list_mistakes import mistakes_of, outline_of
 from relevo.daemon.config.load_protocol import LoadResult, SourceFile, SourceFiles
 from relevo.daemon.config.validate_candidate import new_mistakes
+from relevo.errors import ConfigurationError
 from relevo.model.subnet_interface import HostAddress
 from tests.scale import FRESH, sized
 from tests.unit.docs.code_blocks import ROOT, blocks
@@ -24,12 +27,18 @@ ADDRESSES = (HostAddress("eth0", "192.0.2.1", 24), HostAddress("eth0", "2001:db8
 
 
 def init_files():
-    for family, prefix, length in (("ipv4", "192.0.2.", 24), ("ipv6", "2001:db8::", 64)):
-        services = {scheme: {"check": parse_check(f"{scheme}://127.0.0.1:8008")} for scheme in ("http", "https", "tcp")}
-        services["servers"] = {"servers": (f"{prefix}11", f"{prefix}12"), "server_port": 80}
-        for name, service in services.items():
-            parameters = Parameters(f"{prefix}80", length, 80, (f"{prefix}1", f"{prefix}2"), **service)
-            yield f"init-{family}-{name}", configuration_text(parameters)
+    """Yield the file for each valid combination of options, with a random IP version."""
+    chance = random.Random(FRESH)
+    for scheme, has_servers, role in itertools.product(("", *Scheme), (False, True), ("", "primary")):
+        prefix, length = chance.choice((("192.0.2.", 24), ("2001:db8::", 64)))
+        login = "monitor@" if scheme in (Scheme.POSTGRESQL, Scheme.MYSQL) else ""
+        check = parse_check(f"{scheme}://{login}:8008") if scheme else None
+        servers = (f"{prefix}11", f"{prefix}12") if has_servers else ()
+        nodes = f"{prefix}1", f"{prefix}2"
+        parameters = Parameters(f"{prefix}80", length, 80, nodes, check, servers, 8008 if has_servers else 0, role, has_servers)
+        with contextlib.suppress(ConfigurationError):
+            validate(parameters)
+            yield "-".join(filter(None, ("init", scheme, "servers" * has_servers, role))), configuration_text(parameters)
 
 
 def documented_files():
