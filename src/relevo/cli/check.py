@@ -73,7 +73,7 @@ def check(
     positions = PositionIndex()  # source positions for diagnostics; the model itself stores none
     compiled = compile_or_exit(file, config_id, positions, offline=offline)
     plane = compiled.configuration.global_defs.plane
-    migration_results = []
+    host_results = []
     notices = []
     if not offline:
         from relevo.compat.keepalived.migration_checks import migration_diagnostics
@@ -83,9 +83,13 @@ def check(
         preflight.run()
         plane = preflight.plane
         notices += preflight.notices
-        migration_results = list(migration_diagnostics(compiled.configuration, file, config_id, plane))
-    blockers = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is not Severity.NOTE]
-    notices += [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is Severity.NOTE]
+        host_results = list(migration_diagnostics(compiled.configuration, file, config_id, plane))
+        if compiled.configuration.virtual_servers:
+            from relevo.daemon.config.check_forwarding_loops import check_forwarding_loops  # imports the firewall reader
+
+            host_results += check_forwarding_loops(compiled.configuration, plane)
+    blockers = [model_diagnostic for model_diagnostic in host_results if model_diagnostic.severity is not Severity.NOTE]
+    notices += [model_diagnostic for model_diagnostic in host_results if model_diagnostic.severity is Severity.NOTE]
     for model_diagnostic in *likely_mistakes(compiled.configuration, positions, plane), *blockers:
         model_diagnostic.add_to(compiled.diagnostics, positions, file)
     compiled.diagnostics.release_likely_mistakes()

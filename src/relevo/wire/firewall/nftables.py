@@ -19,6 +19,7 @@ CHANGES: Final = 1 << 6
 _NFNL_SUBSYS_NFTABLES: Final = 10 << 8  # the upper byte of a message type selects the netfilter subsystem
 _NFT_MSG_NEWCHAIN: Final = _NFNL_SUBSYS_NFTABLES | 3
 _NFT_MSG_GETCHAIN: Final = _NFNL_SUBSYS_NFTABLES | 4
+_NFT_MSG_GETRULE: Final = _NFNL_SUBSYS_NFTABLES | 7
 _NFGENMSG: Final = struct.Struct("B3x")  # the family; version and resource id are 0
 _NFPROTO_UNSPEC, _NFPROTO_INET, _NFPROTO_IPV4, _NFPROTO_NETDEV, _NFPROTO_IPV6 = 0, 1, 2, 5, 10
 _EMPTY: Final = memoryview(b"")
@@ -79,9 +80,24 @@ _NFTA_PAYLOAD_BASE, _NFTA_PAYLOAD_OFFSET = 2, 3
 _NFTA_BITWISE_MASK: Final = 4
 _NFTA_CMP_OP, _NFTA_CMP_DATA = 2, 3
 _NFTA_DATA_VALUE: Final = 1
-_NFT_PAYLOAD_NETWORK_HEADER: Final = 1
+_NFTA_MATCH_NAME: Final = 1
+_NFT_PAYLOAD_LL_HEADER, _NFT_PAYLOAD_NETWORK_HEADER = 0, 1
 _NFT_CMP_EQ: Final = 0
 _SOURCE_SIZE_AT_OFFSET: Final = {12: 4, 8: 16}  # in the headers of IPv4 and of IPv6
+
+
+def list_all_rules(sequence: int) -> bytes:
+    return message(_NFT_MSG_GETRULE, LIST, sequence, _NFGENMSG.pack(_NFPROTO_UNSPEC))
+
+
+def reads_ethernet_header(rule: Message) -> bool:
+    """Depending on its version, iptables-nft writes ``-m mac`` as a match or as a payload expression."""
+    for name, fields in expressions_of(rule):
+        if name == "payload" and read_number(fields.get(_NFTA_PAYLOAD_BASE)) == _NFT_PAYLOAD_LL_HEADER:
+            return True
+        if name == "match" and read_text(fields.get(_NFTA_MATCH_NAME)) == "mac":
+            return True
+    return False
 
 
 def source_of(rule: Message) -> Source | None:
