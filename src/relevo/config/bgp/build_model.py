@@ -16,6 +16,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from relevo.config.bgp.keywords import ANNOUNCE, BGP, CONTROL, DAEMON, DIRECTORS, KEY, AnnounceLine
+from relevo.config.global_defs.keywords import DIRECTORS_KEY, GLOBALS
 from relevo.config.language.block_values import Fields
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Forwarding, Sysctl, VirtualServer
@@ -37,13 +38,16 @@ def bgp(root: Fields, services: Sequence[VirtualServer], plane: str, *, synced: 
         if ANNOUNCE.key not in fields:
             fields.report(Severity.WARNING, "", "the bgp block announces no prefix", "add 'announce PREFIX'")
         return None
-    if DIRECTORS.key in fields and KEY.key not in fields:
-        message = "'directors' has no key: a node keeps its routes even if its configuration differs from that of its peers"
-        fields.report(Severity.WARNING, DIRECTORS.key, message, "add 'key file:PATH', with the same key on all nodes")
     daemon = RoutingDaemon(fields.effective(DAEMON))
-    return fields.into(
-        Bgp, daemon=daemon, control=fields.effective(CONTROL) or DEFAULT_CONTROL_PATHS[daemon], announcements=announcements
-    )
+    control = fields.effective(CONTROL) or DEFAULT_CONTROL_PATHS[daemon]
+    model = fields.into(Bgp, daemon=daemon, control=control, announcements=announcements)
+    owner, key = (fields, KEY) if DIRECTORS.key in fields else (root.given(GLOBALS, fields), DIRECTORS_KEY)
+    if DIRECTORS.key not in owner or key.key in owner:
+        return model
+    # Any host that spoofs the addresses of the peers could outvote this node.
+    message = "'directors' has no key: a node keeps its routes even if its configuration differs from that of its peers"
+    owner.report(Severity.WARNING, DIRECTORS.key, message, f"add '{key.name} file:PATH', with the same key on all nodes")
+    return replace(model, announce_differing=True)
 
 
 def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str, *, synced: bool) -> tuple[Announcement, ...]:

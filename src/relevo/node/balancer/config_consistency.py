@@ -66,8 +66,6 @@ class ConsistencyCheck:
 
     def mismatch(self, now: float) -> str:
         """Return why this node must withdraw its routes; empty if it need not."""
-        if not self._configuration.directors.key_file:  # any host that spoofs the peers' addresses could outvote this node
-            return ""
         peers = self._peers if now - self._peers_at <= LOST_S else PeerDigests()  # the VRRP process may hang
         # The configuration comes first: a different one also causes a different table, and the message should name the cause.
         difference = self.services.evaluate(peers.services, now) or self.table.evaluate(peers.tables, now)

@@ -5,10 +5,20 @@ import pytest
 from tests.unit.config.compile_shortcuts import messages, with_service
 
 
-@pytest.mark.parametrize(("key", "warns"), [("", True), ("key file:/etc/key", False)])
-def test_directors_without_key_warns(key, warns):
-    found = messages(with_service("lb_kind DR", f"bgp {{\nannounce 192.0.2.1\ndirectors 10.0.0.1 10.0.0.2\n{key}\n}}"))
-    assert any(message.startswith("warning: 'directors' has no key") for message in found) is warns
+@pytest.mark.parametrize(
+    ("inside", "outside", "lacks_key"),
+    [
+        ("directors 10.0.0.1 10.0.0.2", "", True),
+        ("directors 10.0.0.1 10.0.0.2\nkey file:/etc/key", "", False),
+        ("", "directors 10.0.0.1 10.0.0.2", True),
+        ("", "directors 10.0.0.1 10.0.0.2\ndirectors_key file:/etc/key", False),
+        ("", "", False),
+    ],
+)
+def test_peers_without_a_key_cannot_make_a_node_withdraw_its_routes(inside, outside, lacks_key):
+    result = with_service("lb_kind DR", f"bgp {{\nannounce 192.0.2.1\n{inside}\n}}\nglobal_defs {{\n{outside}\n}}")
+    assert any(message.startswith("warning: 'directors' has no key") for message in messages(result)) is lacks_key
+    assert result.configuration.bgp.announce_differing is lacks_key
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from relevo.node.vrrp.peer_table import LOST_S
 from relevo.wire.cluster.hello import Hello
 from tests.unit.node.balancer.scenario import server, service
 
-BGP = Bgp(directors=("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"), key_file="/etc/relevo/bgp.key")
+BGP = Bgp(directors=("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"))
 
 
 def table(*numbers, weight=1):
@@ -164,10 +164,3 @@ def test_slow_checks_extend_the_grace_period():
     assert group.differing == ["", "", ""]
     group.exchange_hellos(10)
     assert group.differing[0]
-
-
-def test_peers_without_a_key_have_no_vote(monkeypatch):
-    monkeypatch.setitem(globals(), "BGP", msgspec.structs.replace(BGP, key_file=""))
-    group = Group((1, 2), (1, 2), (1, 2), (1, 3))
-    group.exchange_hellos(2 * CONFIG_GRACE_S)
-    assert group.directors[3].mismatch(group.now) == ""
