@@ -41,7 +41,7 @@ def test_failing_script_is_rolled_back_and_not_loaded_by_a_restart(tmp_path, ser
         snapshot = daemon.wait_for(lambda snapshot: servers(snapshot)[FIRST])
         assert (snapshot.balancer.checks, is_rejected(daemon)) == ([], True)
         assert "needs directors and directors_key" in daemon.request(schema.VerifiedReload(all_nodes=True, wait=True)).reason
-        daemon.file.write_text(service(served_port, "127.0.0.99") + "misspelt\n")
+        daemon.file.write_text(service(served_port, "127.0.0.99") + "misspelt {\n}\n")
         assert "unknown keyword 'misspelt'" in daemon.request(schema.VerifiedReload(wait=True)).reason
         assert is_rejected(daemon)
         daemon.file.write_text(good)
