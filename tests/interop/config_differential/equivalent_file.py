@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import ExitStack
 from typing import Final, NamedTuple
 
 from relevo.config.language.evaluate import grammar_of
 from relevo.config.root_block import ROOT
+from relevo.config.services.checkers import CHECK_TYPES
 from relevo.model.subnet_interface import pending_interface
 from tests.interop.config_differential.keepalived import (
     MISSING_SCRIPTS,
@@ -161,6 +162,25 @@ def remove_unexpected_block(file: EquivalentFile, cause: Cause) -> None:
         if block.start[0] == cause.line and block.start[1] >= cause.column:
             file.erase(block.start if "with its block" in cause.message[0] else block.opening, block.closing)
             return
+
+
+def distribute_checks(file: EquivalentFile, cause: Cause) -> None:
+    """Move the checks of a virtual server into each of its servers that has none."""
+
+    def inner(parent: Block, keywords: Container[str]) -> list[Block]:
+        return [each for each in file.blocks() if each.keyword in keywords and file.around(*each.start)[-2:-1] == [parent]]
+
+    for service in file.around(cause.line, cause.column)[-2:-1]:
+        copies = []
+        for check in inner(service, CHECK_TYPES):
+            lines = file.lines[check.start[0] : check.closing[0] + 1]
+            lines[-1] = lines[-1][: check.closing[1] + 1]
+            copies.append("\n".join(lines)[check.start[1] :])
+            file.erase(check.start, check.closing)
+        for server in reversed(inner(service, ["real_server"])):
+            if not inner(server, CHECK_TYPES):
+                index, column = server.closing
+                file.lines[index] = "\n".join([file.lines[index][:column], *copies, file.lines[index][column:]])
 
 
 def repair_brace(file: EquivalentFile, cause: Cause) -> None:

@@ -100,6 +100,12 @@ KNOWN_DIFFERENCES: Final = (
         edit.remove_unexpected_block, (0.01, 17), keepalived_message="Unknown keyword|Unexpected '{'|extra '{'s",
     ),
     KnownDifference(
+        "Check in `virtual_server`",
+        _server("", "TCP_CHECK {; retry 5; }"),
+        r"\w+ applies to each server that has no check; keepalived ignores it here",
+        edit.distribute_checks, (0.01, 2),
+    ),
+    KnownDifference(
         "Unclosed quote", 'global_defs {; router_id "lb2; }', "quote is never closed", replace("$", '"'), (0.01, 0.5)
     ),
     KnownDifference(

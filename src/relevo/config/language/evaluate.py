@@ -33,7 +33,7 @@ def in_braces(declared: Block) -> Argument[Fields]:
 
 def grammar_of(declared: Block | None) -> Grammar:
     """Return, recursively, which keywords of a block open blocks; ``declared`` is ``None`` for a list of free-form lines."""
-    keyword_defs = () if declared is None else declared.keywords
+    keyword_defs = () if declared is None else [each for each in declared.keywords if each.is_repairable]
     return {
         keyword_def.name: grammar_of(keyword_def.argument.block) if keyword_def.argument.takes_block else None
         for keyword_def in keyword_defs

@@ -109,6 +109,8 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     """A keyword that must come earlier in the block, and its value (empty for any): keepalived reads from top to bottom."""
     merge: Callable[[T, T, Cursor], T] | None = None
     """Combines the earlier value with that of a repetition, where no kind of ``Repeat`` fits."""
+    is_repairable: bool = True
+    """Whether a missing brace of its block is added. It must not be if keepalived has the keyword only in other blocks."""
     role: Role | None = None
     """It also applies to the keyword's synonyms, and to the keywords of the same name in other blocks."""
     support: SupportLevel = SupportLevel.SUPPORTED

@@ -58,6 +58,10 @@ def distribute_checks(service: Fields) -> None:
     """Give the checks of a service to its servers that have none. Without such checks, a server needs its braces."""
     servers: list[Fields] = service.given(REAL_SERVERS, [])
     if CHECKS in service:
+        if DISCOVER.key not in service and all(server.cursor.statement.block is not None for server in servers):
+            check = service[CHECKS][0]  # in a file for keepalived, a server's block may have been closed too early
+            message = f"{check.block.name} applies to each server that has no check; keepalived ignores it here"
+            check.report(Severity.NOTE, "", message, "to check only one server, move it into that real_server block")
         for server in servers:
             server.setdefault(CHECKS, service[CHECKS])
         return

@@ -150,12 +150,11 @@ SLOW_START: Final = _inherited(
 )
 
 
-def _check_keywords(help_text: str = "", since: str = "") -> Iterator[Keyword[Any]]:
-    """Declare a keyword for each check type. By default, it has the description and the origin of that type."""
+def _check_keywords(**changes: Any) -> Iterator[Keyword[Any]]:
+    """Declare a keyword for each check type."""
     for name, kind in sorted(CHECK_TYPES.items()):
-        yield Keyword(
-            name, in_braces(kind.block), help_text or kind.help, sets=CHECKS, repeat=Repeat.EACH, since=since or kind.since
-        )
+        options = {"help": kind.help, "since": kind.since} | changes
+        yield Keyword(name, in_braces(kind.block), sets=CHECKS, repeat=Repeat.EACH, **options)
 
 
 REAL_SERVER: Final = Block(
@@ -441,7 +440,7 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     SINGLE_WRITER,
     REAL_SERVERS,
     BACKUP_SERVERS,
-    *_check_keywords("health check of each server that has none of its own; such a server needs no braces", RELEVO_ONLY),
+    *_check_keywords(help="health check of each server that has none of its own; such a server needs no braces", since=RELEVO_ONLY, is_repairable=False),
     *FAILOVER_KEYWORDS,
     *SERVICE_KEYWORDS,
 )  # fmt: skip
