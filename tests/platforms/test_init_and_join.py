@@ -513,7 +513,8 @@ def test_connections_behind_firewalld_survive_a_planned_failover_and_a_crash(sit
 def test_connections_survive_on_ipvs(image, name):
     program("linux.uml")
     test = f"{__file__}::{test_connections_behind_firewalld_survive_a_planned_failover_and_a_crash.__name__}[{name}]"
-    prepare = 'modprobe -a overlay veth bridge nf_conntrack ip_tables ip6_tables && mount -t cgroup2 cgroup2 /sys/fs/cgroup && exec "$@"'
+    modules = "overlay veth bridge nf_conntrack ip_tables ip6_tables"  # a booted system cannot load them
+    prepare = f'modprobe -a {modules} && mount -t cgroup2 cgroup2 /sys/fs/cgroup && exec "$@"'
     ran = run_with_ipvs(["sh", "-c", prepare, "sh", "env", f"{IMAGE_VARIABLE}={image}", "RELEVO_FULL=1", *PYTEST, test])
     assert (ran.status, "1 passed" in ran.output) == (0, True), ran.output[-9000:]
 
