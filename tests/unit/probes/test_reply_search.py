@@ -43,7 +43,7 @@ def test_search_in_windows_equals_a_search_of_the_whole_body(monkeypatch, regex,
     ],
 )
 def test_tcp_check_completes_the_handshake_if_its_settings_need_that(settings, kind, proxy_protocol):
-    exchange = exchange_without_ban(replace(tcp(1), **settings))
+    exchange = exchange_without_ban(replace(tcp(1), **settings), trusts_port=False)
     assert (type(exchange), exchange.check.proxy_protocol) == (kind, proxy_protocol)
 
 

@@ -153,7 +153,7 @@ SLOW_START: Final = _inherited(
 def _check_keywords(**changes: Any) -> Iterator[Keyword[Any]]:
     """Declare a keyword for each check type."""
     for name, kind in sorted(CHECK_TYPES.items()):
-        options = {"help": kind.help, "since": kind.since} | changes
+        options: dict[str, Any] = {"help": kind.help, "since": kind.since} | changes
         yield Keyword(name, in_braces(kind.block), sets=CHECKS, repeat=Repeat.EACH, **options)
 
 

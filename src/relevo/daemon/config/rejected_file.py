@@ -24,7 +24,7 @@ class Startup(NamedTuple):
 def was_rejected(options: Options, loaded: LoadResult) -> bool:
     """Whether a stored configuration replaces this file, so that even a fatal error does not prevent the start."""
     try:
-        return read_fallback(options.state, options.runtime, loaded.texts, loaded.configuration) is not None
+        return _fallback(options, loaded.texts, loaded.configuration) is not None
     except ControlError:
         return False
 
@@ -32,7 +32,7 @@ def was_rejected(options: Options, loaded: LoadResult) -> bool:
 def select_startup(options: Options, configuration: Configuration, texts: SourceFiles) -> Startup:
     """This precedes the supervisor, because a configuration takes effect from the setup of its process."""
     try:
-        fallback = read_fallback(options.state, options.runtime, texts, configuration)
+        fallback = _fallback(options, texts, configuration)
     except ControlError as error:
         cause = str(error)
     else:
@@ -45,6 +45,10 @@ def select_startup(options: Options, configuration: Configuration, texts: Source
             return Startup(replace(options, ignored_errors=loaded.ignored_errors), loaded.configuration, loaded.texts, True)
     note = f"{options.file} did not pass verification, but was loaded because the previous configuration is unusable: {cause}"
     return _with_file(replace(options, notes=(*options.notes, note)), configuration, texts)
+
+
+def _fallback(options: Options, texts: SourceFiles, configuration: Configuration) -> SourceFiles | None:
+    return read_fallback(options.state, options.runtime, texts, configuration)
 
 
 def _with_file(options: Options, configuration: Configuration, texts: SourceFiles) -> Startup:
