@@ -210,10 +210,15 @@ def quote_reply(reply: bytes, secrets: Iterable[bytes], public: bytes = b"") -> 
     A reply is shown unchanged or not at all, because a reader can often guess a masked part, and then knows a part of the secret.
     ``public`` has the settings that the server may repeat. They show nothing about a secret, even if it happens to contain them.
     """
-    for word in {word for secret in secrets for word in secret.split()}:
+    for word in {word for secret in secrets for word in _words(secret)}:
         size = min(len(word), MIN_ECHO)
         parts = (reply[start : start + size] for start in range(min(len(reply), MAX_QUOTED)))
         if any(len(part) == size and part in word and part not in public for part in parts):
             return WITHHELD
     text = decode_lossless(reply[:MAX_QUOTED])
     return "".join(character if character.isprintable() else escape_character(character) for character in text.strip())
+
+
+def _words(secret: bytes) -> list[bytes]:
+    """Binary data has no words. Its pieces between bytes that look like spaces would occur in nearly every reply."""
+    return [secret] if b"\0" in secret else secret.split()

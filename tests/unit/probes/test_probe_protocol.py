@@ -25,3 +25,8 @@ def test_reply_does_not_reveal_that_a_password_begins_with_the_name_of_the_datab
     assert quote_reply(reply, [b"ldirectorpassword"], b"ldirectordb") == reply.decode()
     assert quote_reply(reply, [b"ldirectorpassword"]) == WITHHELD
     assert quote_reply(b"unknown 'ldirectorpassword'", [b"ldirectorpassword"], b"ldirectordb") == WITHHELD
+
+
+def test_binary_request_withholds_only_a_reply_that_repeats_it():
+    bind = bytes.fromhex("300c020101600702010304008000")
+    assert (quote_reply(b"0 disallowed", [bind]), quote_reply(bind[:8], [bind])) == ("0 disallowed", WITHHELD)
