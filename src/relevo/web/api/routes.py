@@ -121,7 +121,7 @@ OPERATIONS: Final = (
     Operation(CHANGES, "POST", "/server", "Drain a real server, take it out of service, or change its weight.",
               OverrideArguments, schema.ServersSet, build_request=lambda body: body.request()),
     Operation(CHANGES, "POST", "/alert/test", "Send a test alert.",
-              NoArguments, schema.AlertQueued, build_request=lambda _: schema.TestAlert()),
+              NoArguments, schema.Done, build_request=lambda _: schema.TestAlert()),
 )
 # fmt: on
 STREAM: Final = Operation(HISTORY, "GET", "/events/stream", "Stream events as server-sent events.", EventFilterArguments, Event)
