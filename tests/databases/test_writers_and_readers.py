@@ -50,6 +50,14 @@ class Site:
         reached = {read.server for read in self._reader.acknowledged[-READS:]}
         assert reached <= set(addresses)
 
+    def expect_readers_without_a_primary(self, replicas: Sequence[Postgres]) -> None:
+        def last_nodes() -> list[str]:
+            _, readers = self._rig.snapshot("lb1").balancer.services
+            return [server.address for server in readers.servers if server.last_node and server.gets_connections]
+
+        wait_until(lambda: last_nodes() == sorted(each.address for each in replicas), LIMIT_S, "the replicas stay in service")
+        self._reader.await_writes(READS)
+
     def _state(self, node: str) -> tuple[list[list[str]], set[tuple[str, Kind]]]:
         snapshot = self._rig.snapshot(node)
         used = [[server.address for server in each.servers if server.gets_connections] for each in snapshot.balancer.services]
@@ -76,9 +84,11 @@ def test_one_file_serves_writers_and_readers_through_switchovers_and_the_loss_of
                 former.kill()
             else:
                 former.stop()
+            site.expect_readers_without_a_primary(replicas)
             primary.promote()
             writers.append(primary.address)
-            site.expect(primary, [other], degraded, (READ_PORT, Kind.SERVERS_DOWN))
+            # The other replica still follows the former primary, so its data is outdated.
+            site.expect(primary, [primary], degraded, (READ_PORT, Kind.SERVICE_ON_BACKUP_SERVERS))
             replicas = [other, former]
             for replica in replicas:
                 replica.follow(primary)
