@@ -29,7 +29,7 @@ CORRECTIONS = (
     # A script without enable_script_security fails keepalived -t too.
     r"^relevo check --offline --json (alerts-6|health-checks-7)\.conf: status 6 instead of 0$",
     # Peers without a key could make a node withdraw its routes.
-    r"^relevo config --json examples/many-directors/node-\d\.conf: lacks \.bgp\.announce_differing = false$",
+    r"^relevo config --json examples/(many-directors|bgp-ecmp)/node-\d\.conf: lacks \.bgp\.announce_differing = false$",
 )
 """Patterns of the differences that correct a wrong result. The upgrading guide describes each."""
 
