@@ -418,8 +418,8 @@ def test_service_behind_firewalld_fails_over_and_ignores_a_host_without_the_key(
     instance = re.sub(
         r"(?s)auth_hmac {.*?}|track_script {.*?}|reset_connections| preferred_lft 0", "", text[text.index("vrrp_instance") :]
     )
-    (tmp_path / "stranger.conf").write_text(instance.replace("nopreempt", "interface eth0\npriority 254\nstate MASTER"))
-    files = ("-f", tmp_path / "stranger.conf", "-p", tmp_path / "main.pid", "-r", tmp_path / "vrrp.pid")
+    (tmp_path / "keyless.conf").write_text(instance.replace("nopreempt", "interface eth0\npriority 254\nstate MASTER"))
+    files = ("-f", tmp_path / "keyless.conf", "-p", tmp_path / "main.pid", "-r", tmp_path / "vrrp.pid")
     site.hosts["mail"].start([program("keepalived"), "-nlGP", *files])
 
     def status() -> str:
