@@ -61,8 +61,8 @@ def assert_open_only_to_the_cluster(host):
         assert check(host, site) == []
         own, peer = site.nodes
         with host.inside():
-            with_stranger = check_firewall.Firewall(replace(site, nodes=(own, f"{peer}0")), own, "eth0")
-            assert len({each.traffic for each in with_stranger.dropped_from_peers()}) == (1 if site.is_ipv6 else 3)
+            other_peer = check_firewall.Firewall(replace(site, nodes=(own, f"{peer}0")), own, "eth0")
+            assert len({each.traffic for each in other_peer.dropped_from_peers()}) == (1 if site.is_ipv6 else 3)
             _, is_own_address_closed = check_firewall.Firewall(replace(site, vip=own), own, "eth0").dropped_from_clients()
         assert is_own_address_closed
 
