@@ -9,6 +9,7 @@ import time
 
 import pytest
 
+from relevo.node.balancer.checks.closed_ports import VALID_S
 from relevo.planes import ebpf
 from relevo.planes.ipvs import kernel
 from tests.support.daemon import LIMIT_S, Daemon
@@ -18,6 +19,8 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 PORT = 5001
+INTERVAL_S = 1.1
+"""The server sends one ICMP error per second, so a more frequent check would use up the errors by itself."""
 SERVICE = """
 global_defs {{
     data_plane {plane}
@@ -25,7 +28,7 @@ global_defs {{
 virtual_server {vip} {port} {{
     protocol UDP
     lb_kind FULLNAT
-    delay_loop 0.5
+    delay_loop {interval_s}
     real_server {server} {port} {{
         inhibit_on_failure
         UDP_CHECK {{
@@ -35,7 +38,7 @@ virtual_server {vip} {port} {{
     }}
 }}
 """
-"""With ``inhibit_on_failure``, the stream continues to reach the server after its check has failed."""
+"""After the check has failed, ``ebpf`` ends the stream's flow, so that the check gets the errors again."""
 
 
 @contextlib.contextmanager
@@ -72,7 +75,7 @@ def test_server_is_down_for_as_long_as_its_port_is_closed(plane, version, tmp_pa
         for host, lan, number in ((node, 72, 1), (client, 72, 50), (node, 71, 1), (server, 71, 11)):
             network.connect(host, f"lan{lan}", f"{address.format(lan, number)}/{length}", interface=f"eth{lan}")
         daemon = Daemon(node, tmp_path)
-        daemon.file.write_text(SERVICE.format(plane=plane, vip=vip, port=PORT, server=server_address))
+        daemon.file.write_text(SERVICE.format(plane=plane, vip=vip, port=PORT, server=server_address, interval_s=INTERVAL_S))
         network.callback(daemon.stop)
 
         def listen():
@@ -92,7 +95,7 @@ def test_server_is_down_for_as_long_as_its_port_is_closed(plane, version, tmp_pa
                 pass
             listener.close()
             wait_until(transitions, 30, daemon.log)
-            time.sleep(3)  # three more checks
+            time.sleep(VALID_S + 3 * INTERVAL_S)  # the first report expires, and more checks follow
             assert transitions() == ["Removing"], daemon.log()
             listen()
             wait_until(lambda: transitions() == ["Removing", "Adding"], 30, daemon.log)
