@@ -33,6 +33,8 @@ FAST_PAIR, VIP = 11, "2001:db8:1::100"
 """The seed of two nodes with a sync group and unicast adverts every 0.5 s, and its first VIP."""
 LOWEST_PRIORITY_PAIR = 922830613
 """The seed of two nodes with a sync group and priority 1, whose skew time is almost one advert interval."""
+VIRTUAL_MAC_PAIR = 198121708
+"""The seed of two nodes with ``use_vmac`` and adverts every 0.5 s."""
 AFTER_ANNOUNCEMENTS = Event(-5.0, Fault.DUPLICATES, "lb1", subject="eth0")
 """A fault without effect, which delays the others until the first master has repeated its announcements."""
 EXAMPLES = {
@@ -58,8 +60,9 @@ def assert_agree(trials: list[Trial], record_property) -> list[Trial]:
     record_property("note", describe_simulations(done))
     differing = [str(trial) for trial in done if trial.result.differences]
     assert not differing, "\n".join(differing)
-    for simulated_s, measured_s in (gap for trial in done for gap in trial.result.gaps):
-        assert simulated_s == pytest.approx(measured_s, rel=0.05, abs=UNCERTAINTY_S)
+    for trial in done:
+        for simulated_s, measured_s in trial.result.gaps:
+            assert simulated_s == pytest.approx(measured_s, rel=0.05, abs=UNCERTAINTY_S), str(trial)
     return done
 
 
@@ -144,6 +147,21 @@ def test_either_of_two_simultaneous_announcements_of_keepalived_may_be_the_last(
         record.scripts["lb1", name] = [(0, state) for state in ("BACKUP", "MASTER")]
         record.scripts["lb2", name] = [(0, state) for state in ("BACKUP", "MASTER", "STOP")]
     assert compare_run(cluster, record, is_keepalived=True).differences == []
+
+
+@pytest.mark.parametrize(("outage_s", "matches"), [(0.0, True), (0.5, True), (0.9, False)])
+def test_brief_second_master_of_keepalived_may_divert_the_virtual_mac_until_the_next_advert(outage_s, matches, monkeypatch):
+    """lb2 resumes, is master for a millisecond, and answers the announcement of lb1 from the virtual MAC."""
+    monkeypatch.setattr("tests.interop.failover_differential.compare.SIMULATIONS", 12)
+    cluster, pause = random_cluster(VIRTUAL_MAC_PAIR), Event(0.0, Fault.PAUSE, "lb2")
+    edges = [Edge(Event(0.0, Fault.CRASH, node), False, 0.05, 0.06) for node in ("lb1", "lb2")]
+    edges += [Edge(pause, True, 2.0, 2.0), Edge(pause, False, 3.72, 3.72)]
+    record, vip = Record(edges, ends_at=6.0), cluster.routers[0].address
+    record.holds |= {("lb1", vip): [1.755], ("lb2", vip): [3.721, 3.722]}
+    record.replies[vip] = [at / 100 for at in range(176, 600) if not 3.72 < at / 100 < 3.72 + outage_s]
+    record.scripts["lb1", "VI_1"] = [(0, "BACKUP"), (0, "MASTER")]
+    record.scripts["lb2", "VI_1"] = [(0, "BACKUP"), (0, "MASTER"), (0, "BACKUP")]
+    assert (compare_run(cluster, record, is_keepalived=True).differences == []) is matches
 
 
 @pytest.mark.full

@@ -40,7 +40,7 @@ class Known(enum.StrEnum):
     VIP_REMOVED = "a master whose VIP is removed resigns, and waits for the skew time"
     QUEUED_ADVERT = "after a short carrier loss, priority 0 reaches unicast peers only with the next ARP request"
     OWNER_GROUP = "a sync group runs no scripts when it starts with priority 255"
-    VIRTUAL_MAC = "after a preemption, the switch may send the frames for a virtual MAC to the old master until the next advert"
+    VIRTUAL_MAC = "after two masters, the switch may send the frames for a virtual MAC to the old master until the next advert"
 
 
 LIMITS = dict.fromkeys(Known, 0.06) | {
@@ -72,7 +72,7 @@ class ClusterWithDifferences(SimulatedCluster):
         super().__init__(cluster, seed)
         self._known = known
         self._removal_s = VIP_CHANGE_S * (seed % 2)  # this decides the next election between nodes of equal priority
-        self._next_advert_at: dict[tuple[str, str], float] = {}  # after a preemption, by node and VIP
+        self._next_advert_at: dict[tuple[str, str], float] = {}  # after an answered announcement, by node and VIP
         self.runs_group_scripts = True
         """Whether a change of state that a sync group makes now starts its notify script."""
         self.simulation.announce = partial(self._announce_unless_answered, self.simulation.announce)
@@ -95,12 +95,13 @@ class ClusterWithDifferences(SimulatedCluster):
             announce(host, segment, address)
 
     def _announce_virtual_mac(self, announce: Callable[[Host, str, str], None], host: Host, segment: str, address: str) -> None:
-        """The old master answers the gratuitous ARP from the same MAC address. Only the next advert corrects the switch."""
+        """Another master answers the gratuitous ARP from the same MAC address. Only the next advert corrects the switch."""
         now = self.simulation.now
-        new = [each.instance for each in _routers(host) if each.instance.virtual_links and each.machine.since == now]
-        is_answered = ":" not in address and sum(each.has(address) for each in self.hosts.values()) > 1
-        if new and is_answered:
-            self._next_advert_at[host.name, address] = now + new[0].advert_interval_s
+        masters = [each for each in _routers(host) if each.instance.virtual_links and each.machine.state is State.MASTER]
+        answering = [each for each in self.hosts.values() if each is not host and each.has(address)]
+        if masters and answering and ":" not in address:
+            self._next_advert_at[host.name, address] = masters[0].machine._timers.get(Symbol.ADVERT_TIMER)
+            self.simulation.segment(segment).arp_cache[address] = answering[0].name
         if (due := self._next_advert_at.get((host.name, address), now)) > now:
             self.simulation.at(due, lambda: host.has(address) and announce(host, segment, address))
         else:

@@ -334,8 +334,12 @@ class RealCluster:
         await self._apply_fault(event, begins)
         if event.fault in (Fault.CRASH, Fault.KILL, Fault.STOP) and not begins:
             earliest = await self._start(event.node)
+        latest = self.now
+        if event.fault is Fault.EDIT:  # a master advertises its new priority well before the daemon reports the reload
+            changes = (port.priority_changed_at - self._started for port in self._ports[event.node].values())
+            latest = min((at for at in changes if at > earliest), default=latest)
         if event.fault is not Fault.LOSS:
-            self._record.edges.append(Edge(event, begins, earliest, self.now))
+            self._record.edges.append(Edge(event, begins, earliest, latest))
 
     async def _apply_fault(self, event: Event, begins: bool) -> None:
         ports = self._ports[event.node]

@@ -7,6 +7,7 @@ import contextlib
 import fcntl
 import os
 import struct
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -18,6 +19,7 @@ TUNSETIFF, TUNSETCARRIER, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x400454E2, 0x0002, 0
 IPV4, IPV6, ARP = b"\x08\x00", b"\x86\xdd", b"\x08\x06"
 PROTOCOL_OFFSET = {IPV4: 23, IPV6: 20}
 """Offset of the IP protocol number in a frame, by EtherType."""
+VRRP_OFFSET = {IPV4: 34, IPV6: 54}
 VRRP, ICMPV6 = 112, 58
 NEIGHBOUR_SOLICITATION, NEIGHBOUR_ADVERTISEMENT = 135, 136
 CUTS = {Fault.CUT, Fault.CUT_IN, Fault.CUT_OUT}
@@ -32,9 +34,20 @@ class Port:
     descriptor: int
     faults: dict[Fault, float] = field(default_factory=dict)
     before_advert: Callable[[], None] = lambda: None
+    priorities: dict[tuple[bytes, int], int] = field(default_factory=dict)
+    """The priority of the last advert, by EtherType and VRID."""
+    priority_changed_at: float = 0.0
+    """The monotonic time of the last advert whose priority differed from the one before."""
 
     def set_carrier(self, present: bool) -> None:
         fcntl.ioctl(self.descriptor, TUNSETCARRIER, struct.pack("i", present))
+
+    def record_advert(self, frame: bytes) -> None:
+        ethertype = frame[12:14]
+        _, vrid, priority = struct.unpack_from("BBB", frame, VRRP_OFFSET[ethertype])
+        if self.priorities.get((ethertype, vrid), priority) != priority:
+            self.priority_changed_at = time.monotonic()
+        self.priorities[ethertype, vrid] = priority
 
 
 class Switch:
@@ -75,6 +88,7 @@ class Switch:
     def _receive(self, port: Port) -> None:
         frame = os.read(port.descriptor, 2048)
         if _is_advert(frame):
+            port.record_advert(frame)
             port.before_advert()
         if self._drops(port, frame, BLOCKS_SENDING):
             return
