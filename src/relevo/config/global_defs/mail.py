@@ -126,7 +126,7 @@ def _webhook(cursor: Cursor) -> str:
     word = str(cursor.word("a URL"))
     if word.startswith("file:/") or is_url(word):
         return word
-    raise cursor.reject("invalid webhook URL", "write https://HOST/PATH, or file:/full/path", word=1)
+    raise cursor.reject_secret("invalid webhook URL", "write https://HOST/PATH, or file:/full/path", word=1)
 
 
 def _last_webhook(previous: str, url: str, cursor: Cursor) -> str:

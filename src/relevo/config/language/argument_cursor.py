@@ -68,6 +68,11 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         self.report(Severity.ERROR, message + consequence, hint, word=word)
         return Rejected()
 
+    def reject_secret(self, message: str, hint: str, *, word: int) -> Rejected:
+        """Like ``reject``, for a fixed message about a secret. Masking one of its words would reveal that secret."""
+        self.diagnostics.add(Severity.ERROR, self.statement.position(word), message, hint, self.statement.keyword, public=True)
+        return Rejected()
+
     def warn(self, message: str, hint: str = "", *, word: int | None = None) -> None:
         self.report(Severity.WARNING, message, hint, word=word)
 

@@ -280,7 +280,7 @@ def secret_file(expected: str) -> Argument[str]:
         if not path.startswith("file:/"):
             cursor.rest()
             message = f"the {expected} must be in a separate file, not in the configuration"
-            raise cursor.reject(message, "write file:/full/path", word=1)
+            raise cursor.reject_secret(message, "write file:/full/path", word=1)
         return path.removeprefix("file:")
 
     return Argument(read, "file:PATH")

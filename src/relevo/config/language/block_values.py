@@ -51,10 +51,10 @@ class Fields(BlockValues):
     def diagnostics(self) -> Diagnostics:
         return self.cursor.diagnostics
 
-    def report(self, severity: Severity, keyword: str, message: str, hint: str = "") -> None:
+    def report(self, severity: Severity, keyword: str, message: str, hint: str = "", *, public: bool = False) -> None:
         """Record a diagnostic at the statement that set ``keyword``, or else at the first line of the block."""
         statement, word = self.located(keyword)
-        self.diagnostics.add(severity, statement.position(word), message, hint, statement.keyword)
+        self.diagnostics.add(severity, statement.position(word), message, hint, statement.keyword, public=public)
 
     def located(self, keyword: str) -> tuple[Statement, int]:
         """Return the statement that set ``keyword`` and the index of its value; the block's first line if it is not set."""

@@ -81,7 +81,7 @@ def authentication(fields: Fields, version: int, *, in_udp: bool) -> Authenticat
     if len(encode_lossless(secret)) > SECRET_LENGTH:
         message = f"only the first {SECRET_LENGTH} bytes of auth_pass are used, as in keepalived"
         hint = f"shorten it to {SECRET_LENGTH} bytes, the size of the field in an advert"
-        block.report(Severity.WARNING, AUTH_PASS.key, message, hint)
+        block.report(Severity.WARNING, AUTH_PASS.key, message, hint, public=True)
     if kind == AuthenticationType.AH and in_udp:
         message = "auth_type AH cannot be used with the UDP transport: the block is ignored"
         fields.report(Severity.ERROR, AUTHENTICATION.key, message, "write auth_type PASS, or remove vrrp_transport")
@@ -109,7 +109,7 @@ def _key(cursor: Cursor) -> tuple[Located[HmacKey], ...]:
     secret = hmac_secret(encode_lossless(given))
     if not secret:
         message = f"key {number} is ignored: it must have {MIN_KEY} to {MAX_KEY} bytes, or twice as many digits after 'hex:'"
-        raise cursor.reject(message, "generate one with: echo hex:$(openssl rand -hex 32)", word=2)
+        raise cursor.reject_secret(message, "generate one with: echo hex:$(openssl rand -hex 32)", word=2)
     return (Located(HmacKey(number, secret), cursor.statement),)
 
 

@@ -243,6 +243,23 @@ def test_a_message_is_masked_by_the_secrets_of_its_line(message, line, expected)
     assert masked_message(message, line) == expected
 
 
+@pytest.mark.parametrize(
+    ("compile_with", "lines", "secret"),
+    [
+        (with_instance, "authentication {{\nauth_type PASS\nauth_pass {}\n}}", "keepalived"),
+        (with_instance, "auth_hmac {{\nkey 1 {}\nactive_key 1\n}}", "bytes"),
+        (with_globals, "smtp_password {}", "password"),
+        (with_globals, "webhook {}", "invalid"),
+    ],
+)
+def test_message_about_a_secret_does_not_show_that_it_is_one_of_its_words(compile_with, lines, secret):
+    def messages(value):
+        return [(each.message, each.hint, each.keyword) for each in compile_with(lines.format(value)).diagnostics]
+
+    assert any(secret in message for message, _, _ in messages(secret))
+    assert messages(secret) == messages("q" * len(secret))
+
+
 def test_smtp_password_is_not_in_rendered_diagnostics():
     result = with_globals("smtp_password hush-hush")
     assert len(result.diagnostics)
