@@ -14,6 +14,7 @@ from relevo.daemon.config.load_protocol import INCLUDED, Mistake, Outline, Sourc
 def mistakes_of(compiled: Compiled) -> list[Mistake]:
     """Return the errors, and the warnings about text that the compiler has not understood."""
     diagnostics = [each for each in compiled.diagnostics.in_order() if each.severity is Severity.ERROR or each.loss]
+    diagnostics.sort(key=lambda each: each.loss is not Loss.CERTAIN)  # a rejection names the first, and these cause others
     lines: dict[tuple[str, int], list[tuple[str, Statement]]]
     lines = {(each.position.file, each.position.line): [] for each in diagnostics}
     for block, statement in _statements(compiled) if lines else ():

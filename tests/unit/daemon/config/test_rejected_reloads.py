@@ -53,6 +53,7 @@ async def rejection(directory, running, new, *, part=PART, force=False):
         (COPY.format(11), COPY.format(21) + COPY.format(22), ""),
         ("retry 2", "retri 2", "unknown keyword 'retri'"),
         ("server 192.0.2.13 80 { }\n    real_sever", "sever 192.0.2.13 80 { }\n    real_server", "unknown keyword 'real_sever'"),
+        ("real_server", "real_srver", "unknown keyword 'real_srver'"),  # not the empty service that results
         ("quorum 3", "quorum 3\npersistance_timeout 9", "unknown keyword 'persistance_timeout'"),
         ("quorum 3", "quorum 3\nlb_algo none", "'none'"),
         ("data_plane memory", "data_plane memory\nscript_user no-such-user", "does not exist on this host"),
