@@ -22,6 +22,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.namespaces]
 ALLOWED, BLOCKED, NODE_INSIDE, INNER, OUTER = "10.1.0.50", "10.1.0.66", "10.2.0.1", "10.2.0.11", "10.1.0.21"
 VIPS = {"NAT": "10.1.0.9", "DR": "10.1.0.10", "TUN": "10.1.0.11", "FULLNAT": "10.1.0.12"}
 SERVERS = {"NAT": INNER, "DR": OUTER, "TUN": OUTER, "FULLNAT": INNER}
+INNER_SOURCE = slice(32, 36)
+"""The client's address in an IPIP packet."""
 BAN = f"iptables-legacy -A INPUT -s {BLOCKED} -j DROP"
 RULE_FOR_NFTABLES = f"table ip host {{ chain input {{ type filter hook input priority 0; ip saddr {BLOCKED} drop; }}; }}"
 
@@ -82,6 +84,22 @@ class Site:
         assert allowed.recv(1) == b"x"
         assert source == (NODE_INSIDE if method == "FULLNAT" else ALLOWED)
 
+    def assert_only_allowed_client_is_encapsulated(self) -> None:
+        """Read the tunnel's packets from a raw socket, which needs no IPIP module. The blocked client's SYN would be the first."""
+        with self._outer.inside():
+            tunnel = self._network.enter_context(socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IPIP))
+        tunnel.settimeout(LIMIT_S)
+        for client in map(self._socket, (BLOCKED, ALLOWED)):
+            client.setblocking(False)
+            client.connect_ex((VIPS["TUN"], 80))
+        assert socket.inet_ntoa(tunnel.recv(99)[INNER_SOURCE]) == ALLOWED
+
+    def block_client(self) -> None:
+        try:
+            self.node.run(program("nft"), RULE_FOR_NFTABLES)
+        except AssertionError:  # user-mode Linux has only legacy iptables
+            self.node.shell(BAN)
+
     def assert_refused(self, methods: list[str], *texts: str) -> None:
         self.write(methods)
         self.daemon.start()
@@ -115,13 +133,17 @@ def old_kernel() -> None:
 def test_blocked_client_is_never_served(site: Site, methods: str) -> None:
     if "TUN" in methods:
         site.add_tunnel()
-    try:
-        site.node.run(program("nft"), RULE_FOR_NFTABLES)
-    except AssertionError:  # user-mode Linux has only legacy iptables
-        site.node.shell(BAN)
+    site.block_client()
     site.start(methods.split("+"))
     for method in methods.split("+"):
         site.assert_only_allowed_client_is_served(method)
+
+
+@pytest.mark.full
+def test_blocked_client_is_never_sent_into_a_tunnel(site: Site) -> None:
+    site.block_client()
+    site.start(["TUN"])
+    site.assert_only_allowed_client_is_encapsulated()
 
 
 @pytest.mark.full
