@@ -12,7 +12,7 @@ import shlex
 import subprocess
 import sys
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,7 +23,7 @@ from tests.support.network import COMMAND_LIMIT_S, PATH, Host
 
 GUIDE = ROOT / "docs/guides/network-setup.md"
 DOCKER_GUIDE = ROOT / "docs/guides/nodes-as-servers.md"
-EXAMPLE_PORT, EXAMPLE_SUBNET, EXAMPLE_VIP = "80/tcp", "10.2.0.0/24", "192.0.2.80"
+EXAMPLE_PORT, EXAMPLE_SUBNET, EXAMPLE_VIP, EXAMPLE_PEER = "80/tcp", "10.0.0.0/24", "192.0.2.80", "192.0.2.2"
 KUBERNETES = "1.34"
 ISOLATED = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
 PRIVATE_FILES = """
@@ -78,6 +78,18 @@ def guide_commands(name: str, guide: Path = GUIDE) -> list[list[str]]:
     return [block.splitlines() for block in blocks if block.split()[0] == name]
 
 
+def node_commands(name: str, peers: Collection[str] = ("0.0.0.0/0", "::/0")) -> list[str]:
+    """Return the guide's commands for every node with firewalld or ufw, for these peers."""
+    commands = []
+    for line in guide_commands("firewall-cmd" if name == "firewalld" else name)[0]:
+        if EXAMPLE_PEER not in line:
+            commands.append(line)
+            continue
+        for peer in peers:
+            commands.append(line.replace(EXAMPLE_PEER, peer).replace("ipv4", "ipv6" if ":" in peer else "ipv4"))
+    return commands
+
+
 def exemption_commands(name: str, vip: str) -> list[str]:
     """Return the commands that exempt a DR or TUN service from connection tracking, as the guide describes."""
     if name == "firewalld":
@@ -127,9 +139,9 @@ def as_in_guide(name: str, ports: Sequence[str], *, has_nftables: bool, synced_s
 
     ``synced_servers`` is the subnet of NAT servers whose connections must survive a failover. ``direct_vip`` has a DR service.
     """
-    for_node, *_, for_replies = guide_commands("firewall-cmd" if name == "firewalld" else name)
+    *_, for_replies = guide_commands("firewall-cmd" if name == "firewalld" else name)
     commands = []
-    for line in for_node:
+    for line in node_commands(name):
         commands += [line.replace(EXAMPLE_PORT, port) for port in ports] if EXAMPLE_PORT in line else [line]
     if synced_servers:
         commands += [line.replace(EXAMPLE_SUBNET, synced_servers) for line in for_replies]

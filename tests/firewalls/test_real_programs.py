@@ -41,8 +41,7 @@ def firewall(request):
 
 
 def load_rules(host, firewall, *more_commands):
-    commands = programs.guide_commands("ufw" if firewall == "ufw" else "firewall-cmd")[0]
-    getattr(programs, firewall)(*commands, *more_commands).load(host)
+    getattr(programs, firewall)(*programs.node_commands(firewall), *more_commands).load(host)
 
 
 @pytest.fixture
@@ -179,7 +178,7 @@ def test_docker_takes_its_published_port_and_drops_replies_until_the_guide_is_fo
     assert outcomes(host) == {"ipvs NAT": Outcome.DROPPED, "ipvs FULLNAT": Outcome.DROPPED}
     assert "DOCKER-USER -s 10.2.0.11" in conflicts(host, "NAT")[0]
     assert "redirects its clients to 172.17.0.2:80" in conflicts(host, "FULLNAT", port=8080)[0]
-    host.shell(accept_replies.replace("iptables", f"iptables-{variant}").replace("192.0.2.0", "10.2.0.0"))
+    host.shell(accept_replies.replace("iptables", f"iptables-{variant}").replace("192.0.2.0", "10.2.0.0").replace("8080", "80"))
     assert outcomes(host) == {}
 
 

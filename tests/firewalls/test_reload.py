@@ -81,7 +81,7 @@ def test_reloads_cause_no_failover_and_no_problem(plane, request, tmp_path):
         for address, priority, state in zip(NODES, ("150", "100"), ("MASTER", "BACKUP"), strict=True):
             host = network.add_host(state.lower(), FORWARDING)
             network.connect(host, "lan", f"{address}/24")
-            firewalls.append(programs.start_firewalld(host, *programs.guide_commands("firewall-cmd")[0]))
+            firewalls.append(programs.start_firewalld(host, *programs.node_commands("firewalld", set(NODES) - {address})))
             daemon = Daemon(host, tmp_path / state)
             daemon.file.write_text(CONF.replace("PLANE", plane).replace("PRIORITY", priority).replace("KEY", str(key)))
             daemon.start()

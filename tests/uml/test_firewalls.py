@@ -62,8 +62,7 @@ def test_each_packet_has_the_expected_state_at_each_hook(tmp_path):
 @pytest.mark.full
 def test_ufw_behaves_as_the_guide_says(tmp_path):
     program("linux.uml")
-    node, _ = programs.guide_commands("ufw")
-    node = [*node, "ufw allow 80/udp"]
+    node = [*programs.node_commands("ufw"), "ufw allow 80/udp"]
     rulesets = {
         "node": programs.ufw(*node, variant="legacy"),
         "exempt": programs.ufw(*node, *exemptions("ufw"), variant="legacy"),
@@ -75,7 +74,7 @@ def test_ufw_behaves_as_the_guide_says(tmp_path):
 @pytest.mark.full
 def test_firewalld_behaves_as_the_guide_says(tmp_path):
     program("qemu-system-x86_64")
-    node = ["firewall-cmd --permanent --add-port=80/udp", *programs.guide_commands("firewall-cmd")[0]]
+    node = ["firewall-cmd --permanent --add-port=80/udp", *programs.node_commands("firewalld")]
     rulesets = {"node": programs.firewalld(*node), "exempt": programs.firewalld(*node, *exemptions("firewalld"))}
     failing = not_passing(compare({name: rules.by_loader for name, rules in rulesets.items()}, emulated_kernel, tmp_path))
     assert failing == AS_IN_THE_GUIDE
