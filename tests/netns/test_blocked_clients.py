@@ -85,7 +85,7 @@ class Site:
         assert source == (NODE_INSIDE if method == "FULLNAT" else ALLOWED)
 
     def assert_only_allowed_client_is_encapsulated(self) -> None:
-        """Read the tunnel's packets from a raw socket, which needs no IPIP module. The blocked client's SYN would be the first."""
+        """Read the tunnel's packets from a raw socket, which needs no IPIP module. The blocked client's SYN would be first."""
         with self._outer.inside():
             tunnel = self._network.enter_context(socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IPIP))
         tunnel.settimeout(LIMIT_S)
