@@ -38,8 +38,8 @@ class BanningServers:
 
     These servers ban an address after repeated connections without a login, and with source NAT that blocks all clients. A
     half-open probe avoids the ban, but it never fills the accept queue of a hung application, so it is automatic only for these
-    servers, and only with source NAT or in a ``vrrp_script``. The servers also log each such connection, and a script's check
-    may run ten times a second.
+    servers, and only with source NAT. The check of a ``vrrp_script`` may run ten times a second, so it spares every server that
+    greets: such a server, for example one for mail, logs each connection.
 
     A script's check must still fail as soon as complete connections would have filled the queue. Its server is therefore
     identified again at intervals, and receives the skipped connections if it then sends no greeting.
@@ -65,11 +65,11 @@ class BanningServers:
         self._probes[endpoint] = (number + 1) % EVERY
         return not number
 
-    def read_greeting(self, endpoint: Endpoint, sock: socket.socket) -> None:
+    def read_greeting(self, endpoint: Endpoint, sock: socket.socket, *, accepts_any: bool = False) -> None:
         """End the connection, and close ``sock`` when the server has sent something or has closed its side."""
         with contextlib.suppress(OSError):
             sock.shutdown(socket.SHUT_WR)
-        self._loop.add_reader(sock.fileno(), self._receive, endpoint, sock)
+        self._loop.add_reader(sock.fileno(), self._receive, endpoint, sock, accepts_any)
         self._waiting[sock] = self._loop.call_later(GREETING_TIMEOUT_S, self._release, sock)
 
     def skips_connection(self, endpoint: Endpoint) -> bool:
@@ -101,9 +101,10 @@ class BanningServers:
         for sock in list(self._waiting):
             self._release(sock)
 
-    def _receive(self, endpoint: Endpoint, sock: socket.socket) -> None:
+    def _receive(self, endpoint: Endpoint, sock: socket.socket, accepts_any: bool) -> None:
         with contextlib.suppress(OSError):
-            if re.match(_GREETING, sock.recv(512, socket.MSG_DONTWAIT)):
+            greeting = sock.recv(512, socket.MSG_DONTWAIT)
+            if re.match(_GREETING, greeting) or (greeting and accepts_any):
                 self.endpoints.add(endpoint)
         self._release(sock)
 

@@ -256,7 +256,7 @@ class Engine(Generic[K]):
         elif result.passed and isinstance(probe.exchange, UnidentifiedExchange) and self._banning.is_due(endpoint):
             self._epoll.unregister(probe.descriptor)  # closing does not do that while a duplicate is open
             with contextlib.suppress(OSError):
-                self._banning.read_greeting(endpoint, probe.duplicate())
+                self._banning.read_greeting(endpoint, probe.duplicate(), accepts_any=self.runs_trackers)
 
     def _finish(self, probe: ProbeSocket[K], result: Result) -> None:
         self._release(probe)

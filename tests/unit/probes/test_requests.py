@@ -206,7 +206,8 @@ async def test_only_servers_that_ban_clients_get_half_open_probes(banner: bytes,
     assert half_open == [bans]
 
 
-async def test_tracker_spares_a_local_database_until_it_hangs(monkeypatch) -> None:
+@pytest.mark.parametrize("greeting", [b"Z\0\0\0\n5.5.5-10.11.19-MariaDB\0", b"220 mail\r\n"], ids=["MariaDB", "SMTP"])
+async def test_tracker_spares_a_local_service_that_greets_until_it_hangs(greeting: bytes, monkeypatch) -> None:
     monkeypatch.setattr(ban_avoidance, "HUNG_AFTER_S", 3600.0)
     finished, accepted = asyncio.Queue(), []
     engine = Engine(finished.put_nowait)
@@ -215,7 +216,7 @@ async def test_tracker_spares_a_local_database_until_it_hangs(monkeypatch) -> No
 
     def greet() -> None:
         with listener.accept()[0] as sock:
-            accepted.append(sock.send(b"Z\0\0\0\n5.5.5-10.11.19-MariaDB\0"))
+            accepted.append(sock.send(greeting))
 
     async def passes() -> bool:
         engine.start(0, tcp(Endpoint(*listener.getsockname()), 0.5))
