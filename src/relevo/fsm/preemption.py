@@ -5,9 +5,9 @@ wait, a lower-priority advert restarts that timer like any other advert. So noth
 has stopped sending adverts.
 
 The first reason that applies wins: ``nopreempt``, a planned failover, a data plane that is not ready or is failing, a failing
-local service, incomplete connection sync, a ``preempt_delay`` that has not elapsed, an outdated
-configuration, a provider that does not answer, a host that cannot forward, the first health checks after a start, and a tracker
-that has no result yet. An instance in maintenance has the lowest priority, so it never preempts.
+local service, incomplete connection sync, a ``preempt_delay`` that has not elapsed, an outdated configuration, a provider that
+does not answer, a host that cannot forward, the first health checks after a start, and a tracker that has no result yet. An
+instance in maintenance has the lowest priority, so it never preempts.
 
 A script that Relevo refuses to run never has a result. This node may be failing, so it preempts only a master that shows a
 failure of its own by lowering its priority.

@@ -130,9 +130,7 @@ class VrrpMachine(Actions):
         (BACKUP, Symbol.STALL): Rule(Actions.listen_after_stall, (BACKUP,)),
         (BACKUP, Symbol.EARLY_TAKEOVER): Rule(Actions.take_over_early, (BACKUP,)),
         (BACKUP, Symbol.IMMEDIATE_TAKEOVER): Rule(Actions.take_over_now, (MASTER, BACKUP)),
-        (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(
-            Actions.on_master_down, (MASTER, BACKUP)
-        ),  # BACKUP: held by its group or heartbeats
+        (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(Actions.on_master_down, (MASTER, BACKUP)),  # its group or heartbeats may hold it
         (BACKUP, Symbol.FINAL_ADVERT_TIMER): Rule(Actions.send_final_advert, (BACKUP,)),
         **ignored(BACKUP, Symbol.OFFER_TAKEOVER),
         # MASTER: sends adverts; steps down only for a higher priority (RFC 9568 §6.4.3).
