@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import shutil
 import socket
 import subprocess
@@ -32,7 +33,7 @@ global_defs {{
 bgp {{
     drain_time 5
     directors {directors}
-    key file:/etc/relevo/bgp.key
+    key file:{key}
     announce 192.0.2.80
 }}
 virtual_server 192.0.2.80 80 {{
@@ -126,9 +127,12 @@ class Rack:
         self._directory = Path(tempfile.mkdtemp(prefix="relevo-ecmp-"))
         servers = "\n    ".join(SERVER.format(number) for number in (101, 102, 103))
         addresses = " ".join(f"192.168.6.{number}" for number in range(1, directors + 1))
+        key = self._directory / "key"
+        key.touch(mode=0o600)
+        key.write_text(secrets.token_hex(32))
         files = []
         for number in range(1, directors + 1):
-            text = CONF.format(number=number, sync=SYNC if sync else "", directors=addresses, servers=servers)
+            text = CONF.format(number=number, sync=SYNC if sync else "", directors=addresses, key=key, servers=servers)
             file = self._directory / f"{number}.conf"
             file.write_text(text)
             files.append((str(file), compile_text(text, str(file)).configuration))
