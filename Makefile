@@ -66,7 +66,6 @@ CLUSTER := examples/two-node-nat/master.conf examples/two-node-nat/backup.conf
 
 demo: $(LAB) ## build the two-node NAT example on this host and test its failover
 	@$(BIN)/python -m relevo.planes.ebpf.build || echo "setup: the eBPF programs were not built, so the ebpf data plane is unavailable" >&2
-	@$(BIN)/python -m relevo.planes.proxy.build || echo "setup: the compiled relay was not built, so the proxy data plane uses Python" >&2
 	@$(BIN)/relevo lab drill --details --speed-up 10 $(DRILL) $(CLUSTER)
 	@echo "To keep the cluster running and open its dashboards, run: $(BIN)/relevo lab up --web $(CLUSTER)" >&2
 
@@ -77,9 +76,8 @@ coverage: $(DEV) ## measure the unit test coverage of the core packages
 	@$(BIN)/coverage run -m pytest -q tests/unit && $(BIN)/coverage report --include 'src/relevo/model/*,src/relevo/config/*,src/relevo/wire/*,src/relevo/fsm/*,src/relevo/schedulers/*'
 
 # A compiler error is fatal: the tests would otherwise use outdated objects, or be skipped.
-bpf: $(DEV) ## build the eBPF programs and the compiled relay if a source has changed
+bpf: $(DEV) ## build the eBPF programs if a source has changed
 	@$(BIN)/python -m relevo.planes.ebpf.build --stack-reserve
-	@$(BIN)/python -m relevo.planes.proxy.build
 
 docs: $(DEV) ## regenerate the reference pages
 	@$(BIN)/python scripts/reference

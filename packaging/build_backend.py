@@ -48,11 +48,6 @@ __all__ = [
 ]
 
 COMPILER = "ziglang>=0.13"
-COMPILED = {
-    "ebpf": "without the eBPF programs: the package will have no ebpf plane",
-    "proxy": "without the compiled relay: the proxy plane will relay in Python",
-}
-"""The data planes that have compiled code, each with the warning to print if compilation fails."""
 SHARED = ("examples", "packaging/dbus", "packaging/monitoring", "packaging/systemd", "packaging/sysusers.d")
 """The directories that a wheel installs in ``share/relevo``, so that a host needs no clone."""
 
@@ -102,8 +97,7 @@ class BuildPy(build_py):
         """Build the package, then its compiled objects, then its man pages."""
         super().run()
         if not self.editable_mode:
-            for plane, without in COMPILED.items():
-                compile_objects(Path(self.build_lib), plane, without)
+            compile_objects(Path(self.build_lib))
             _write_version(Path(self.build_lib, "relevo", "__init__.py"))
             for file in Path(self.build_lib).rglob("*"):
                 file.chmod(0o755 if file.is_dir() else 0o644)  # setuptools copies the modes of the checkout
@@ -121,13 +115,13 @@ def _write_version(module: Path) -> None:
     module.write_text(re.sub(r"^__version__ = .*$", f'__version__ = "{VERSION}"', text, flags=re.M), encoding="utf-8")
 
 
-def compile_objects(library: Path, plane: str, without: str) -> None:
-    """Compile the objects of a data plane. If one fails, remove all of them and continue the build."""
-    objects = library / "relevo" / "planes" / plane / "objects"
+def compile_objects(library: Path) -> None:
+    """Compile the eBPF programs. If one fails, remove all of them and continue the build."""
+    objects = library / "relevo" / "planes" / "ebpf" / "objects"
     shutil.rmtree(objects, ignore_errors=True)  # of an earlier build
-    if run_built(library, "-m", f"relevo.planes.{plane}.build").returncode:
+    if run_built(library, "-m", "relevo.planes.ebpf.build").returncode:
         shutil.rmtree(objects, ignore_errors=True)
-        print(f"build: {without}", file=sys.stderr)  # noqa: T201
+        print("build: without the eBPF programs: the package will have no ebpf plane", file=sys.stderr)  # noqa: T201
 
 
 def write_man_pages(library: Path) -> Iterator[tuple[str, list[str]]]:

@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 
 from relevo.planes.ebpf.object_paths import ALL_OBJECTS
-from relevo.planes.proxy.object_paths import ARCHITECTURES
 from tests.scale import sized
 
 pytestmark = pytest.mark.slow
@@ -26,7 +25,6 @@ IGNORED = shutil.ignore_patterns("__pycache__", "*.egg-info", "objects")
 EPOCH = "1700000000"
 NO_ISOLATION = ("--no-isolation", "--skip-dependency-check")
 OBJECTS = {f"relevo/planes/ebpf/objects/{program}.bpf.o" for program in ALL_OBJECTS}
-RELAYS = {f"relevo/planes/proxy/objects/relay-{machine}.elf" for machine in ARCHITECTURES}
 
 INSTALL_RUN_AND_PURGE = r"""
 dpkg --install relevo_*.deb >&2
@@ -110,7 +108,7 @@ def wheel(requirements: Path, backend: dict[str, str], tmp_path_factory: pytest.
 def test_wheel_contains_the_compiled_programs_man_pages_and_all_sources(wheel: Path) -> None:
     names = set(zipfile.ZipFile(wheel).namelist())
     assert not [name for name in names if name.endswith(".pyc")]
-    assert {name for name in names if "/objects/" in name} == OBJECTS | RELAYS
+    assert {name for name in names if "/objects/" in name} == OBJECTS
     assert {"relevo.8", "relevo-keepalived.8", "relevo.conf.5"} <= {Path(name).name for name in names}, "man pages"
     sources = {path for path in (ROOT / "src").rglob("*") if path.suffix in (".py", ".c", ".h")}
     assert {str(path.relative_to(ROOT / "src")) for path in sources} - names == set()
@@ -183,7 +181,7 @@ def test_ebpf_compile_error_produces_a_wheel_without_ebpf_programs(
     with (made / "src/relevo/planes/ebpf/bpf/xdp.bpf.c").open("a") as program:
         program.write("#error not today\n")
     wheel, output = build(made, requirements, "--wheel", *NO_ISOLATION, **backend)
-    assert {name for name in zipfile.ZipFile(wheel).namelist() if "/objects/" in name} == RELAYS
+    assert not [name for name in zipfile.ZipFile(wheel).namelist() if "/objects/" in name]
     assert "not today" in output
     assert "the package will have no ebpf plane" in output
 

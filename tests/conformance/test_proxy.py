@@ -22,7 +22,6 @@ from tests.conformance.suite import RESET, TCP, Link, OptionalFeature, PlaneSuit
 from tests.ebpf.rig import socket_type
 from tests.support.waiting import wait_until
 from tests.unit.planes.proxy.harness import (
-    RELAYS,
     VIRTUAL,
     Backend,
     DatagramBackend,
@@ -143,11 +142,11 @@ def servers() -> Iterator[Servers]:
 
 
 class TestProxyPlane(PlaneSuite):
-    """The suite on the proxy process, with each relay implementation."""
+    """The suite on the proxy process."""
 
-    @pytest.fixture(params=RELAYS)
-    def plane(self, request: pytest.FixtureRequest, servers: Servers) -> Iterator[ProxyAdapter]:
-        with proxy_process(relay=request.param) as process:
+    @pytest.fixture
+    def plane(self, servers: Servers) -> Iterator[ProxyAdapter]:
+        with proxy_process() as process:
             adapter = ProxyAdapter(process, servers)
             yield adapter
             for link in adapter.links:

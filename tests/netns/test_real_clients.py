@@ -105,7 +105,7 @@ def plane(request: pytest.FixtureRequest, network: Network) -> Iterator[Blocking
             made: BlockingPlane = stack.enter_context(running(network, f"clients-{os.getpid()}"))
         else:
             with network.inside("director"):
-                made = stack.enter_context(proxy_process(relay="Python"))
+                made = stack.enter_context(proxy_process())
         for family, virtual in SERVICE.items():
             for transport, port in (
                 (Transport.TCP, WEB),

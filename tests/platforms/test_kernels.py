@@ -93,7 +93,6 @@ def test_traffic_and_failovers(pair: Pair, emails: list[Message], plane: str) ->
     wait_until(lambda: any(f"{plane}-150" in email["Subject"] for email in emails), TIMEOUT_S, "an alert has arrived")
 
 
-def test_doctor_finds_the_sandbox_and_the_compiled_relay(pair: Pair) -> None:
+def test_doctor_finds_the_sandbox(pair: Pair) -> None:
     report = {line["name"]: line for line in json.loads(pair.run("relevo doctor --json"))}
     assert report["isolation"]["ok"], report["isolation"]
-    assert "relay" not in report["plane proxy"]["found"]

@@ -43,7 +43,6 @@ from relevo.planes.ephemeral_ports import ephemeral_range
 from relevo.planes.firewall_review import Review, review_services
 from relevo.planes.ipvs.handshakes import observer
 from relevo.planes.ipvs.kernel import COUNTERS_FROZEN, are_counters_frozen
-from relevo.planes.proxy import native_relay
 from relevo.planes.proxy.engine import connection_limit
 from relevo.planes.registry import host_limitations
 from relevo.wire.firewall.evaluate import Outcome
@@ -151,10 +150,6 @@ def _ebpf_firewall() -> list[CheckResult]:
 def _proxy() -> CheckResult:
     # The figure depends on this shell's open file limit; the systemd unit has a different limit.
     text = f"always available; up to {connection_limit()} connections with this shell's open file limit"
-    try:
-        native_relay.load()
-    except OSError as error:
-        text += f"; the native relay cannot be loaded, so the slower Python relay is used: {error}"
     return CheckResult("plane proxy", ok=True, found=text)
 
 

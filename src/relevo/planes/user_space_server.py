@@ -26,10 +26,8 @@ class Server:
         "failed",
         "half_open",
         "inactive",
-        "needs_ack",
         "overloaded",
         "refused",
-        "sockaddr",
         "templates",
         "total",
         "weight",
@@ -52,8 +50,6 @@ class Server:
         self.bytes_in = 0
         self.bytes_out = 0
         self.ended_at = -math.inf  # when its most recent connection ended
-        self.needs_ack = False  # it has sent data before its client, or otherwise depends on the final handshake ACK
-        self.sockaddr = b""  # its endpoint in the native relay's format, set at the first connection
         self.connections: set[object] = set()  # the data plane's connections, reset when the server is removed
 
     @property

@@ -41,8 +41,6 @@ def eligible(server: Candidate) -> bool:
 class Scheduler(ABC):
     """Picks among ``servers``, newest first. ``flags`` are those of ipvsadm's ``-b``."""
 
-    counts_connections: ClassVar[bool] = True
-    """Whether a pick may depend on ``active`` and ``inactive``. If not, the data plane need not keep them exact at all times."""
     batches_above: ClassVar[float] = math.inf
     """With more servers than this, ``changed`` is slow, and a data plane may call it once after a series of changes."""
 

@@ -112,7 +112,6 @@ class MaglevHash(Scheduler):
     """Looks clients up in a Maglev table; ``mh-fallback`` hashes again when the server cannot take connections."""
 
     size = DEFAULT_SIZE
-    counts_connections = False
     batches_above = 0
 
     def __init__(self, flags: Sequence[str] = ()) -> None:

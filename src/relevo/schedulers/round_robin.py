@@ -11,8 +11,6 @@ from relevo.schedulers.base import Candidate, Scheduler, eligible
 class RoundRobin(Scheduler):
     """Keeps the last pick. When that server is removed, its predecessor takes its place, as in IPVS."""
 
-    counts_connections = False
-
     def __init__(self, flags: Sequence[str] = ()) -> None:
         super().__init__(flags)
         self._last: Candidate | None = None
@@ -51,7 +49,6 @@ class WeightedRoundRobin(Scheduler):
     The threshold falls by the greatest common divisor of the weights: 300, 200 and 100 take as many rounds as 3, 2 and 1.
     """
 
-    counts_connections = False
     batches_above = 128  # not 0, because the cycle may then restart at another threshold than in IPVS
 
     def __init__(self, flags: Sequence[str] = ()) -> None:

@@ -37,7 +37,6 @@ class SourceHash(Scheduler):
     client's port to the hash.
     """
 
-    counts_connections = False
     batches_above = 0
 
     def __init__(self, flags: Sequence[str] = ()) -> None:

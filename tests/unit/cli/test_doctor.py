@@ -1,7 +1,6 @@
 """The host-independent output of ``relevo doctor``."""
 
 import json
-import platform
 import re
 import resource
 
@@ -45,15 +44,6 @@ def test_missing_observation_and_frozen_counters_of_ipvs_are_reported(monkeypatc
     failed = {finding["name"]: finding["found"] for finding in json.loads(answer.stdout) if not finding["ok"]}
     assert (answer.exit_code, failed.get("ipvs handshakes")) == (0, None if is_ok else "no libbpf")
     assert ("ipvs counters" in failed) is not is_ok
-
-
-def test_missing_native_relay_is_reported(monkeypatch):
-    monkeypatch.setattr(platform, "machine", lambda: "riscv64")
-    answer = CliRunner().invoke(doctor, [])
-    assert (
-        "the native relay cannot be loaded, so the slower Python relay is used: architecture riscv64 is not supported"
-        in answer.stdout
-    )
 
 
 def test_path_check_without_a_daemon_is_not_verified(tmp_path):

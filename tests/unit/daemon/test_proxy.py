@@ -1,7 +1,6 @@
 """The supervisor's side of the proxy data plane."""
 
 import asyncio
-import platform
 import socket
 
 import pytest
@@ -10,16 +9,6 @@ from relevo.daemon.proxy.component import PORT_REUSE, ProxyComponent
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, VirtualServer
 from relevo.planes.proxy.ipc_messages import Unserved
 from tests.unit.daemon.fake_daemon import FakeDaemon
-
-
-def test_python_relay_fallback_is_logged_once_with_its_cause(tmp_path, monkeypatch):
-    monkeypatch.setattr(platform, "machine", lambda: "riscv64")
-    daemon = FakeDaemon(tmp_path)
-    component = ProxyComponent(daemon)
-    for _ in range(2):  # a reload does not log it again
-        component.configure(Configuration())
-    reason = "architecture riscv64 is not supported"
-    assert daemon.lines == [f"data plane proxy: cannot load the compiled relay, using the slower Python relay: {reason}"]
 
 
 @pytest.mark.parametrize(("server", "before", "meanwhile"), [("10.0.0.1", 2, 1), ("10.0.0.1", 0, 0), ("127.0.0.2", 2, 2)])

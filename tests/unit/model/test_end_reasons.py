@@ -1,17 +1,14 @@
-"""The C code of the data planes reports the end of a connection by number."""
+"""The eBPF programs report the end of a connection by number."""
 
 import re
 from pathlib import Path
-
-import pytest
 
 import relevo
 from relevo.model.connection_log import EndReason
 
 
-@pytest.mark.parametrize("source", ["planes/proxy/relay.c", "planes/ebpf/bpf/connection_log.h"])
-def test_c_code_uses_the_numbers_of_the_model(source):
-    text = (Path(relevo.__file__).parent / source).read_text()
+def test_c_code_uses_the_numbers_of_the_model():
+    text = (Path(relevo.__file__).parent / "planes/ebpf/bpf/connection_log.h").read_text()
     names = re.findall(r"(?:END_)?([A-Z_]+)", re.search(r"enum end_reason \{([^}]+)", text)[1])
     assert names == [EndReason(number).name for number in range(len(names))]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.planes.build_objects import Target, build
+from relevo.planes.ebpf.build_objects import Target, build
 
 
 @pytest.mark.parametrize(

@@ -77,12 +77,3 @@ def test_only_an_eligible_server_is_picked_after_any_changes(scheduler, steps):
             picked = pool.pick(number * 7919, weight)
             assert (picked != "-") is any(map(eligible, pool.servers))
             assert picked == "-" or eligible(pool[picked])
-
-
-@pytest.mark.parametrize("scheduler", ["rr", "wrr", "sh", "mh"])
-def test_scheduler_without_counts_connections_does_not_read_the_counters(scheduler):
-    assert {name for name, kind in SCHEDULERS.items() if not kind.counts_connections} == {"rr", "wrr", "sh", "mh"}
-    pool = Pool(scheduler, 1, 2, 3)
-    for server in pool.servers:
-        server.active = server.inactive = None
-    assert "-" not in pool.picks(12)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections.abc import Callable
-from ctypes import CDLL
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
@@ -25,7 +24,7 @@ from relevo.host.sockets.unix_socket import private_listener
 from relevo.model import Configuration
 from relevo.model.connection_log import LogBatch
 from relevo.planes import registry
-from relevo.planes.proxy import native_relay, worker
+from relevo.planes.proxy import worker
 from relevo.planes.proxy.ipc_messages import Unserved
 from relevo.severity import Severity
 
@@ -43,20 +42,14 @@ class ProxyComponent(WorkerComponent[object]):
         super().__init__(daemon)
         self._path = registry.proxy_socket(daemon.options.runtime)
         self._listener: socket.socket | None = None
-        self._library: CDLL | None = None
         self._port_reuse = Sysctl(PORT_REUSE)
 
     def configure(self, configuration: Configuration) -> None:
-        """Open the socket, to which only the balancer can connect, and load the compiled relay, which the process inherits."""
+        """Open the socket, to which only the balancer can connect."""
         if self._listener is None:
             self._path.parent.mkdir(mode=0o700, exist_ok=True)  # the parent directory is private
             self._listener = private_listener(self._path)
             sandbox.chown_to_role(ROLES["proxy"], self._path, self._path.parent)  # the balancer's role with this data plane
-            try:
-                self._library = native_relay.load()
-            except OSError as error:
-                text = f"data plane proxy: cannot load the compiled relay, using the slower Python relay: {error}"
-                self.daemon.log(text, Severity.NOTICE)
         services = configuration.virtual_servers
         endpoints = [server.endpoint for service in services for server in service.real_servers]
         endpoints += [service.endpoint for service in services if service.discovery]  # its servers are not known yet
@@ -86,9 +79,7 @@ class ProxyComponent(WorkerComponent[object]):
 
     def entry_point(self) -> Callable[[socket.socket], None]:
         assert self._listener is not None
-        return partial(
-            _serve, self._listener, self._library, logs=self.daemon.configuration.global_defs.connection_log is not None
-        )
+        return partial(_serve, self._listener, logs=self.daemon.configuration.global_defs.connection_log is not None)
 
     async def stop(self, message: Stop) -> None:
         """Close the socket if no process will serve it, or a request of the balancer would wait for its timeout."""
@@ -105,6 +96,6 @@ class ProxyComponent(WorkerComponent[object]):
             self._port_reuse.restore()
 
 
-def _serve(listener: socket.socket, library: CDLL | None, channel: socket.socket, *, logs: bool) -> None:
+def _serve(listener: socket.socket, channel: socket.socket, *, logs: bool) -> None:
     channel.sendall(pack(process_limits_report("proxy", sandbox.confine(ROLE))))
-    worker.serve(listener, channel, library, logs=logs)
+    worker.serve(listener, channel, logs=logs)

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from relevo.planes.build_objects import Target, build
+from relevo.planes.ebpf.build_objects import Target, build
 from relevo.planes.ebpf.object_paths import ALL_OBJECTS, SOURCES, object_file, source_file
 from relevo.planes.ebpf.stack_depth import Chain, call_chains, stack_bytes
 

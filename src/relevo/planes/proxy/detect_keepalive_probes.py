@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from relevo.model import PlaneTimeouts
-from relevo.planes.proxy.relay_interface import Relay
+from relevo.planes.proxy.relay import Relay
 
 KEEPALIVE_OPTIONS: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 6))
 """The proxy's probes detect a dead peer within two minutes."""
@@ -62,7 +62,7 @@ class Keepalives:
             self._idle[relay] = idle
 
 
-def enable(sock: socket.SocketType) -> None:
+def enable(sock: socket.socket) -> None:
     """Enable TCP keepalive on a socket. Sockets accepted from a listener inherit the setting."""
     for option, value in KEEPALIVE_OPTIONS:
         sock.setsockopt(socket.IPPROTO_TCP, option, value)
@@ -72,15 +72,11 @@ def enable(sock: socket.SocketType) -> None:
 def _count_segments(relay: Relay, *, probing: bool) -> int:
     """Return the segments that both sockets of a relay have received, and turn their own probes on or off."""
     segments = 0
-    for descriptor in relay.descriptors():
-        sock = socket.SocketType(fileno=descriptor)
-        try:
-            state = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _SEGMENTS_IN.size)
-            segments += _SEGMENTS_IN.unpack(state.ljust(_SEGMENTS_IN.size))[0]  # a sandboxed kernel may return less
-            if probing:
-                enable(sock)
-            else:
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
-        finally:
-            sock.detach()
+    for sock in (relay.client, relay.server):
+        state = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _SEGMENTS_IN.size)
+        segments += _SEGMENTS_IN.unpack(state.ljust(_SEGMENTS_IN.size))[0]  # a sandboxed kernel may return less
+        if probing:
+            enable(sock)
+        else:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
     return segments

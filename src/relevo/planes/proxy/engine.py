@@ -1,6 +1,6 @@
 """The proxy engine: it owns the listeners and the connections, picks a server for each client, and times them out.
 
-The event loop is in ``event_loop``; ``python_relay`` and ``udp`` forward the data. A TCP connection passes through these
+The event loop is in ``event_loop``; ``relay`` and ``udp`` forward the data. A TCP connection passes through these
 methods::
 
     accepted ─▶ _connect ─▶ half_closed, or lingering after an error ─▶ relay_closed
@@ -18,7 +18,6 @@ import socket
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from ctypes import CDLL
 from ipaddress import ip_address
 from typing import Final
 
@@ -33,9 +32,7 @@ from relevo.planes.proxy.event_loop import Loop
 from relevo.planes.proxy.failure_reports import SLOW_CONNECT_S, FailureReports
 from relevo.planes.proxy.lingering import LingeringRelays
 from relevo.planes.proxy.listener import REBIND_S, TcpListener
-from relevo.planes.proxy.native_relay import NativeBackend
-from relevo.planes.proxy.python_relay import PipePool, PythonBackend
-from relevo.planes.proxy.relay_interface import MAX_TRIES, Relay, RelayBackend
+from relevo.planes.proxy.relay import MAX_TRIES, PipePool, Relay
 from relevo.planes.proxy.resource_exhaustion import ExhaustionLog, reason_for_errno
 from relevo.planes.proxy.udp import UdpListener
 from relevo.planes.proxy.udp_sessions import Address, Session, Sessions
@@ -64,9 +61,9 @@ def connection_limit() -> int:
 
 
 class Engine(Loop):
-    """The proxy's event loop. With ``library``, the native relay copies the data; otherwise Python does."""
+    """The proxy's event loop with its timers."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic, library: CDLL | None = None) -> None:
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__(clock)
         self.table = ServiceTable(self._reset_server)
         self.pipes = PipePool()
@@ -87,10 +84,6 @@ class Engine(Loop):
         self._vip_left_at: dict[str, float] = {}  # when each VIP left this node
         self.max_connections = connection_limit()
         self._relays: set[Relay] = set()
-        # Our ``_poll`` delegates to the relay backend, so the Python backend gets the ``_poll`` of the base class.
-        self.backend: RelayBackend = (
-            NativeBackend(self, library, self._epoll.fileno()) if library else PythonBackend(self, self._relays, super()._poll)
-        )
         self._listeners: dict[ServiceKey, TcpListener | UdpListener] = {}
         self._next_overdue = self.now + CONNECT_TIMEOUT_S
         self._next_sweep = self.now + SWEEP_S
@@ -123,7 +116,8 @@ class Engine(Loop):
 
     def observe(self) -> list[ServiceState]:
         """Return the table with counters that include open connections."""
-        self.backend.update_counters()
+        for relay in self._relays:
+            relay.update_counters()
         self._count_half_open()
         self.table.expire(self.clock())
         return self.table.observe()
@@ -138,7 +132,6 @@ class Engine(Loop):
         return [*self._open_connections(), *self.table.templates(self.clock())]
 
     def _open_connections(self) -> Iterator[Connection]:
-        self.backend.update_counters()
         yield from map(self._to_connection, self._relays)
         for listener in self._listeners.values():
             if isinstance(listener, UdpListener):
@@ -148,7 +141,6 @@ class Engine(Loop):
         return self.table.trace(flow, self._open_connections(), self.clock())
 
     def drop(self, selection: ConnectionFilter) -> int:
-        self.backend.update_counters()
         matches = selection.predicate()
         chosen = [relay for relay in self._relays if matches(self._to_connection(relay))]
         for relay in chosen:
@@ -174,10 +166,6 @@ class Engine(Loop):
 
     # -- timers ------------------------------------------------------------------------------------------------
 
-    def _poll(self, timeout_s: float | None) -> Sequence[tuple[int, int]]:
-        assert timeout_s is not None, "there is always a next sweep"
-        return self.backend.wait(timeout_s)
-
     def _wait_s(self, timeout_s: float | None) -> float:
         if self._deferred:
             return 0.0
@@ -189,7 +177,6 @@ class Engine(Loop):
         if self._ports.retry_at <= self.now:
             for relay in self._ports.due():
                 self._resume(relay)
-        self.backend.flush()  # starts the connections that this round of events has requested
         if self._next_overdue <= self.now:
             self._expire_connect_attempts()
         if self._lingering.poll_at <= self.now:
@@ -202,7 +189,6 @@ class Engine(Loop):
 
     def _expire_connect_attempts(self) -> None:
         """Report slow connection attempts, and fail overdue ones. Nearly all succeed at once, so none has its own timer."""
-        self.backend.update_counters()
         earliest = self.now + CONNECT_TIMEOUT_S  # deadline of attempts that start after this scan
         for relay in [relay for relay in self._relays if not relay.connected]:
             slow_at = relay.connect_by - CONNECT_TIMEOUT_S + SLOW_CONNECT_S
@@ -217,7 +203,6 @@ class Engine(Loop):
         self._next_overdue = max(earliest, self.now + CONNECT_SCAN_S)
 
     def _sweep(self) -> None:
-        self.backend.update_counters()
         self._keepalives.review(self._relays, self.timeouts, self.now)
         for relay in [relay for relay in self._relays if self._expires_at(relay) <= self.now]:
             self._abort(relay, EndReason.TIMEOUT)  # this removes it from ``_relays``, hence the copy
@@ -242,7 +227,7 @@ class Engine(Loop):
             self._abort(relay, EndReason.SHUTDOWN)
         for relay in self._ports.due():
             self.refuse(relay, relay.assignment.service, EndReason.SHUTDOWN)
-        self.backend.close()
+        self.pipes.close()
         super().close()
 
     # -- listeners ---------------------------------------------------------------------------------------------
@@ -427,8 +412,6 @@ class Engine(Loop):
                 self.sessions.close(connection, EndReason.SERVER_REMOVED)
             else:
                 relays.append(connection)  # type: ignore[arg-type]
-        if not all(relay.connected for relay in relays):
-            self.backend.update_counters()  # the native relay does not report each established connection
         for relay in relays:
             if relay.connected or not self._serves(relay.assignment.service):
                 self._abort(relay, EndReason.SERVER_REMOVED)
@@ -441,11 +424,7 @@ class Engine(Loop):
 
 def _half_closed_state(relay: Relay) -> str:
     """Return the state that IPVS would show with NAT: CLOSE_WAIT if only the client has closed its side, otherwise FIN_WAIT."""
-    sock = socket.SocketType(fileno=relay.descriptors()[1])
-    try:
-        (state,) = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)
-    finally:
-        sock.detach()
+    (state,) = relay.server.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)
     return "CLOSE_WAIT" if state in _AWAITING_FIN else "FIN_WAIT"
 
 

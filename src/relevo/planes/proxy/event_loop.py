@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import select
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
 RELAY_EVENTS: Final = select.EPOLLIN | select.EPOLLPRI | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
@@ -64,7 +64,9 @@ class Loop:
 
     def run_once(self, timeout_s: float | None) -> None:
         """Wait for events, at most ``timeout_s``, and handle one batch."""
-        for descriptor, mask in self._poll(self._wait_s(timeout_s)):
+        events = self._epoll.poll(self._wait_s(timeout_s), BATCH)
+        self.now = self.clock()
+        for descriptor, mask in events:
             handler = self._handlers.get(descriptor)
             if handler is not None:  # otherwise an earlier event of this batch closed the descriptor
                 handler(mask)
@@ -72,12 +74,6 @@ class Loop:
         for task in tasks:
             task()
         self._timers()
-
-    def _poll(self, timeout_s: float | None) -> Sequence[tuple[int, int]]:
-        """Wait for a batch of events, and set ``now``."""
-        events = self._epoll.poll(timeout_s, BATCH)
-        self.now = self.clock()
-        return events
 
     def _wait_s(self, timeout_s: float | None) -> float | None:
         """Return how long to wait for events: not at all when tasks are due, else until the next timer."""

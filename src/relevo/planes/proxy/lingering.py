@@ -10,7 +10,7 @@ import itertools
 import math
 from typing import Final
 
-from relevo.planes.proxy.relay_interface import Relay
+from relevo.planes.proxy.relay import Relay
 
 LINGER_S: Final = 30.0
 """Time limit for the delivery. It covers the few megabytes in a connection's buffers at 1 Mbit/s."""

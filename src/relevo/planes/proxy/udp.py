@@ -27,7 +27,7 @@ from relevo.planes.interface import RejectReason
 from relevo.planes.proxy.event_loop import Loop
 from relevo.planes.proxy.failure_reports import FailureReports
 from relevo.planes.proxy.listener import bound_socket
-from relevo.planes.proxy.relay_interface import MAX_TRIES
+from relevo.planes.proxy.relay import MAX_TRIES
 from relevo.planes.proxy.resource_exhaustion import ExhaustionLog, reason_for_errno
 from relevo.planes.proxy.udp_sessions import SHORT_FLOW_DATAGRAMS, Address, Session, Sessions
 from relevo.planes.user_space_server import Server, address_number

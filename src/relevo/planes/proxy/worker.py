@@ -10,7 +10,6 @@ import contextlib
 import gc
 import select
 import socket
-from ctypes import CDLL
 from typing import Final
 
 from relevo.host import libc
@@ -138,12 +137,12 @@ class IcmpErrorRequester:
                 self._alive.send(pack(Unserved(Endpoint(*client), virtual)), socket.MSG_DONTWAIT)
 
 
-def serve(commands: socket.socket, alive: socket.socket, library: CDLL | None = None, *, logs: bool = False) -> None:
+def serve(commands: socket.socket, alive: socket.socket, *, logs: bool = False) -> None:
     """Run the proxy until the supervisor sends a message on ``alive`` or closes it. ``commands`` listens for balancers.
 
-    ``library`` is the native relay; without it, Python copies the data. ``logs`` enables the connection log at once.
+    ``logs`` enables the connection log at once.
     """
-    engine = Engine(library=library)
+    engine = Engine()
     engine.log.enabled = logs
     engine.on_unserved = IcmpErrorRequester(engine, alive)
     commands.setblocking(False)

@@ -6,19 +6,13 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.unit.planes.proxy.harness import RELAYS, Backend, ProxyProcess, proxy_process
-
-
-@pytest.fixture(params=RELAYS)
-def relay(request: pytest.FixtureRequest) -> str:
-    """The name of the relay backend."""
-    return str(request.param)
+from tests.unit.planes.proxy.harness import Backend, ProxyProcess, proxy_process
 
 
 @pytest.fixture
-def plane(relay: str) -> Iterator[ProxyProcess]:
+def plane() -> Iterator[ProxyProcess]:
     """A proxy process, which must survive the test."""
-    with proxy_process(relay=relay) as process:
+    with proxy_process() as process:
         yield process
         assert process.running(), "the proxy process has died"
 

@@ -11,11 +11,8 @@ import tempfile
 import threading
 import traceback
 from collections.abc import Callable, Iterator
-from ctypes import CDLL
 from pathlib import Path
 from typing import Any
-
-import pytest
 
 from relevo.daemon import sandbox
 from relevo.daemon.proxy import ROLE
@@ -27,7 +24,7 @@ from relevo.model.service_table import (
     ServiceEntry,
     ServiceState,
 )
-from relevo.planes.proxy import native_relay, worker
+from relevo.planes.proxy import worker
 from relevo.planes.proxy.control_client import ProxyPlane
 from tests.blocking_plane import BlockingPlane
 from tests.support.waiting import wait_for_value
@@ -36,19 +33,6 @@ VIRTUAL = "127.0.40.1"
 SERVERS = "127.0.41."
 CLIENT = "127.7.0.1"
 TIMEOUT_S = 5.0
-
-RELAYS = ("compiled", "Python")
-"""The relay backends."""
-
-
-def library_of(relay: str) -> CDLL | None:
-    """Return the library of a relay backend, ``None`` for Python; skip the test if it has not been built."""
-    if relay == "Python":
-        return None
-    try:
-        return native_relay.load()
-    except OSError as error:
-        pytest.skip(f"the native relay is unavailable: {error}")
 
 
 def free_port(address: str, kind: socket.SocketKind = socket.SOCK_STREAM) -> int:
@@ -91,10 +75,19 @@ def read_all(sock: socket.socket) -> bytes:
     return bytes(received)
 
 
+def open_files(pid: int) -> list[str]:
+    """Return what each open descriptor of a process refers to."""
+    found = []
+    for entry in Path(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(OSError):
+            found.append(os.readlink(entry))
+    return found
+
+
 class ProxyProcess(BlockingPlane):
     """The proxy process and its client, with blocking calls."""
 
-    def __init__(self, directory: Path, descriptors: int = 0, library: CDLL | None = None, *, sandboxed: bool = False) -> None:
+    def __init__(self, directory: Path, descriptors: int = 0, *, sandboxed: bool = False) -> None:
         self.path = str(directory / "proxy.sock")
         commands = socket.socket(socket.AF_UNIX)
         commands.bind(self.path)
@@ -102,7 +95,7 @@ class ProxyProcess(BlockingPlane):
         self._alive, theirs = socket.socketpair()
         self.pid = os.fork()
         if self.pid == 0:
-            _run_worker(commands, theirs, descriptors, library, sandboxed=sandboxed)
+            _run_worker(commands, theirs, descriptors, sandboxed=sandboxed)
         theirs.close()
         commands.close()
         self._runner = asyncio.Runner()
@@ -124,13 +117,7 @@ class ProxyProcess(BlockingPlane):
         return os.waitpid(self.pid, os.WNOHANG) == (0, 0)
 
     def descriptors(self) -> list[str]:
-        """Return what each open descriptor of the process refers to."""
-        directory = Path(f"/proc/{self.pid}/fd")
-        found = []
-        for entry in directory.iterdir():
-            with contextlib.suppress(OSError):
-                found.append(os.readlink(entry))
-        return found
+        return open_files(self.pid)
 
     def resident(self) -> int:
         """Return the process's anonymous memory in bytes."""
@@ -167,9 +154,7 @@ class ProxyProcess(BlockingPlane):
         return wait_for_value(idle, 5, "no open connection")
 
 
-def _run_worker(
-    commands: socket.socket, alive: socket.socket, descriptors: int, library: CDLL | None, *, sandboxed: bool
-) -> None:
+def _run_worker(commands: socket.socket, alive: socket.socket, descriptors: int, *, sandboxed: bool) -> None:
     """Run the proxy in the child, keeping only two sockets of the test's descriptors; never returns."""
     status = 1
     try:
@@ -188,7 +173,7 @@ def _run_worker(
             resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
         if sandboxed:
             assert sandbox.confine(ROLE) == []
-        worker.serve(commands, alive, library=library)
+        worker.serve(commands, alive)
         status = 0
     except BaseException:
         os.write(2, traceback.format_exc().encode())  # sys.stderr is the test's, and closed here
@@ -197,10 +182,10 @@ def _run_worker(
 
 
 @contextlib.contextmanager
-def proxy_process(descriptors: int = 0, relay: str = "compiled", *, sandboxed: bool = False) -> Iterator[ProxyProcess]:
-    """Run a proxy process for one test; ``relay`` is one of ``RELAYS``."""
+def proxy_process(descriptors: int = 0, *, sandboxed: bool = False) -> Iterator[ProxyProcess]:
+    """Run a proxy process for one test."""
     with tempfile.TemporaryDirectory(prefix="relevo-") as directory:
-        process = ProxyProcess(Path(directory), descriptors, library_of(relay), sandboxed=sandboxed)
+        process = ProxyProcess(Path(directory), descriptors, sandboxed=sandboxed)
         try:
             yield process
         finally:

@@ -12,7 +12,7 @@ import pytest
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry, ServiceState
 from relevo.planes.proxy.engine import Engine
-from tests.unit.planes.proxy.harness import CLIENT, VIRTUAL, free_port, library_of
+from tests.unit.planes.proxy.harness import CLIENT, VIRTUAL, free_port
 
 
 class Clock:
@@ -28,9 +28,9 @@ class Clock:
 class Bench:
     """An engine in this thread."""
 
-    def __init__(self, relay: str) -> None:
+    def __init__(self) -> None:
         self.clock = Clock()
-        self.engine = Engine(self.clock, library_of(relay))
+        self.engine = Engine(self.clock)
 
     def serve(self, *servers: ServerEntry, protocol: Protocol = Protocol.TCP, scheduler: str = "rr") -> ServiceKey:
         kind = socket.SOCK_STREAM if protocol is Protocol.TCP else socket.SOCK_DGRAM
@@ -69,7 +69,7 @@ class Bench:
 
 
 @pytest.fixture
-def bench(relay: str) -> Iterator[Bench]:
-    made = Bench(relay)
+def bench() -> Iterator[Bench]:
+    made = Bench()
     yield made
     made.engine.close()

@@ -1,6 +1,6 @@
 """The proxy delivers what a direct connection delivers: the bytes, urgent data with its mark, and the FIN or reset at the end.
 
-Each generated scenario runs over a direct connection and through each relay. The client, the server and the engine run in one
+Each generated scenario runs over a direct connection and through the proxy. The client, the server and the engine run in one
 thread, and the seed determines how their steps are interleaved. Set ``RELEVO_SEED`` to repeat one scenario.
 
 A scenario has only outcomes that are deterministic on a direct connection:
@@ -35,7 +35,7 @@ from relevo.model.service_table import AddServer, AddService, DeleteService, Ser
 from relevo.planes.proxy.engine import Engine
 from relevo.wire.proxy_protocol import header
 from tests.scale import seeds
-from tests.unit.planes.proxy.harness import RELAYS, SERVERS, VIRTUAL, free_port, library_of, reset
+from tests.unit.planes.proxy.harness import SERVERS, VIRTUAL, free_port, reset
 
 SEEDS = [int(os.environ["RELEVO_SEED"])] if "RELEVO_SEED" in os.environ else seeds(30, 10_000)
 SEEDS_PER_TEST = 100
@@ -87,8 +87,6 @@ class Scenario:
     """Whether the client or the server closes first, directly after its last write. The other side then reads to the end."""
     close: Close
     proxy_protocol: int
-    deferred_ack: bool
-    """Whether an earlier connection has shown that the server waits for a request, which enables the deferred ACK."""
     engine_pace: float
 
 
@@ -126,9 +124,8 @@ def generate(seed: int) -> Scenario:
             for _ in range(0 if silent else rng.choice((0, 0, 1, 3 if several else 1))):
                 writes.insert(rng.randint(0, len(writes)), URGENT)
             side.rounds.append(writes)
-    deferred_ack = bool(client.rounds[0]) and rng.random() < 0.5  # without a request, the connection would wait for 200 ms
     engine_pace = 0.02 if short else rng.choice(paces)
-    return Scenario(seed, client, server, client_closes, close, rng.choice((0, 0, 1, 2)), deferred_ack, engine_pace)
+    return Scenario(seed, client, server, client_closes, close, rng.choice((0, 0, 1, 2)), engine_pace)
 
 
 def _size(rng: random.Random) -> int:
@@ -370,19 +367,7 @@ def service(engine: Engine, scenario: Scenario, listener: socket.socket) -> Iter
     key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, free_port(VIRTUAL)))
     server = ServerEntry(endpoint=Endpoint(*listener.getsockname()), proxy_protocol=scenario.proxy_protocol)
     assert engine.apply([AddService(ServiceEntry(key=key)), AddServer(key, server)]) == []
-
-    def exchange() -> Task:
-        with socket.create_connection((VIRTUAL, key.endpoint.port)) as client:
-            client.sendall(b"request")
-            yield from until(lambda: select.select([listener], [], [], 0)[0])
-            with listener.accept()[0] as accepted:
-                yield from until(lambda: select.select([accepted], [], [], 0)[0])
-                accepted.sendall(b"response")
-                yield from until(lambda: select.select([client], [], [], 0)[0])
-        yield from until(lambda: not engine.connections())
-
     try:
-        assert not scenario.deferred_ack or interleave({exchange(): 1.0}, scenario, engine)
         yield key.endpoint
     finally:
         engine.apply([DeleteService(key)])
@@ -393,15 +378,12 @@ def open_descriptors() -> int:
 
 
 @pytest.mark.parametrize("first", range(0, len(SEEDS), SEEDS_PER_TEST))
-def test_both_relays_deliver_what_a_direct_connection_delivers(first: int) -> None:
-    libraries = {relay: library_of(relay) for relay in RELAYS}
+def test_proxy_delivers_what_a_direct_connection_delivers(first: int) -> None:
     before = open_descriptors()
-    with contextlib.ExitStack() as stack:
-        engines = {relay: stack.enter_context(contextlib.closing(Engine(library=libraries[relay]))) for relay in RELAYS}
+    with contextlib.closing(Engine()) as engine:
         for seed in SEEDS[first : first + SEEDS_PER_TEST]:
             scenario = generate(seed)
             direct = run(scenario, None)
             assert "stalled" not in direct[0].end, f"RELEVO_SEED={seed} stalls on a direct connection: {scenario}"
-            for relay, engine in engines.items():
-                assert run(scenario, engine) == direct, f"RELEVO_SEED={seed} differs with the {relay} relay: {scenario}"
+            assert run(scenario, engine) == direct, f"RELEVO_SEED={seed} differs through the proxy: {scenario}"
     assert open_descriptors() == before

@@ -267,10 +267,10 @@ def connect_many(key: ServiceKey) -> list[socket.socket]:
     return clients
 
 
-def test_descriptor_exhaustion_rejects_clients_and_keeps_connections(backend: Make, relay: str) -> None:
+def test_descriptor_exhaustion_rejects_clients_and_keeps_connections(backend: Make) -> None:
     server = backend(echo("A")).entry
     for descriptors in (30, 31):  # exhaustion at the client's socket, or at the server's
-        with proxy_process(descriptors, relay) as plane:
+        with proxy_process(descriptors) as plane:
             key = plane.serve(server)
             clients = connect_many(key)
             first = clients[0]
@@ -285,9 +285,9 @@ def test_descriptor_exhaustion_rejects_clients_and_keeps_connections(backend: Ma
             assert_still_serving(plane, key)
 
 
-def test_client_without_descriptor_is_not_counted_repeatedly(backend: Make, relay: str) -> None:
+def test_client_without_descriptor_is_not_counted_repeatedly(backend: Make) -> None:
     server = backend(echo("A")).entry
-    with proxy_process(30, relay) as plane:
+    with proxy_process(30) as plane:
         key = plane.serve(server)
         clients = connect_many(key)
         wait_until(lambda: not plane.running() or plane.service(key).refused, 5, "a rejected client")
@@ -298,9 +298,9 @@ def test_client_without_descriptor_is_not_counted_repeatedly(backend: Make, rela
             client.close()
 
 
-def test_clients_are_queued_while_the_proxy_is_full(backend: Make, relay: str) -> None:
+def test_clients_are_queued_while_the_proxy_is_full(backend: Make) -> None:
     capacity = 20
-    with proxy_process(SPARE_DESCRIPTORS + 2 * capacity, relay) as plane:
+    with proxy_process(SPARE_DESCRIPTORS + 2 * capacity) as plane:
         key = plane.serve(backend(echo("A")).entry)
         served = [dial(key) for _ in range(capacity)]
         for client in served:

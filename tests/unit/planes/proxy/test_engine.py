@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import gc
 import os
 import select
 import socket
@@ -28,6 +27,7 @@ from tests.unit.planes.proxy.harness import (
     DatagramBackend,
     closed_port_server,
     echo,
+    open_files,
     read_all,
     reset,
 )
@@ -135,8 +135,7 @@ def test_idle_connection_is_reset_and_busy_one_is_kept(bench: Bench, backend: Ma
 def test_peer_that_does_not_read_is_reset_at_the_time_limit_after_an_error(bench: Bench, client_fails: bool) -> None:
     with socket.create_server((SERVERS + "1", 0)) as listener:
         key = bench.serve(ServerEntry(endpoint=Endpoint(*listener.getsockname())))
-        gc.collect()  # otherwise an earlier test's socket may be closed meanwhile
-        before = os.listdir("/proc/self/fd")
+        before = open_files(os.getpid())
         with bench.dial(key) as client, listener.accept()[0] as server:
             failing, stalled = (client, server) if client_fails else (server, client)
             failing.setblocking(False)
@@ -154,7 +153,7 @@ def test_peer_that_does_not_read_is_reset_at_the_time_limit_after_an_error(bench
             bench.run(lambda: not bench.states())
             with pytest.raises(ConnectionResetError):
                 read_all(stalled)
-        assert os.listdir("/proc/self/fd") == before, "the sockets and the pipe, which still held data, are closed"
+        assert set(open_files(os.getpid())) <= set(before), "the sockets and the pipe, which still held data, are closed"
     assert counts(bench.service()) == [(0, 0)]
 
 

@@ -23,7 +23,7 @@ class Resolver(Bench):
     """An engine with a DNS-like server, whose clients are identified by their ports."""
 
     def __init__(self) -> None:
-        super().__init__("Python")
+        super().__init__()
         self.server = DatagramBackend("A")
         self.key = self.serve(self.server.entry, protocol=Protocol.UDP)
 

@@ -8,7 +8,7 @@ enter this process. A FIN is passed on as a half-close, and the other direction 
 side receives the remaining data and then a reset.
 
 Sockets are watched edge-triggered and registered once: a flow records the events of its source, and keeps them until it has read
-the data. ``relay.c`` is used instead if it can be loaded, and saves a packet. Keep the two in step.
+the data.
 """
 
 from __future__ import annotations
@@ -18,16 +18,15 @@ import fcntl
 import os
 import socket
 import struct
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from select import EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLPRI, EPOLLRDHUP
 from typing import Final, Protocol
 
 from relevo.host import libc
 from relevo.model.connection_log import EndReason
-from relevo.planes.proxy import relay_interface
-from relevo.planes.proxy.connection_log import Outcome
+from relevo.planes.proxy.connection_log import LogBuffer, Outcome
 from relevo.planes.proxy.event_loop import RELAY_EVENTS
-from relevo.planes.user_space_server import Server, address_number
+from relevo.planes.user_space_server import Server
 from relevo.planes.user_space_table import Assignment
 
 # -- pipes for splicing, kept for reuse --------------------------------------------------------------------------------
@@ -79,6 +78,8 @@ def _close(pipe: Pipe) -> None:
 
 # -- the relay ---------------------------------------------------------------------------------------------------------
 
+MAX_TRIES: Final = 3
+"""Servers tried for one connection before the client is rejected."""
 CHUNK: Final = 65_536
 """Read size. Requests and small responses fit; a full chunk indicates bulk transfer."""
 SPLICE_SIZE: Final = 1 << 20
@@ -97,9 +98,11 @@ _ALL_PORTS: Final = struct.pack("I", 65_535 << 16)
 _splice: Callable[..., int] = getattr(os, "splice", libc.splice)  # Python's own is faster, but optional
 
 
-class Owner(relay_interface.Owner, Protocol):
-    """The engine members that these relays use in addition to ``relay_interface.Owner``: the event loop and the pipes."""
+class Owner(Protocol):
+    """The engine members that a relay uses: the event loop, the pipes, and the callbacks that report its progress."""
 
+    now: float
+    log: LogBuffer
     pipes: PipePool
 
     def watch(self, descriptor: int, mask: int, handler: Callable[[int], None]) -> None:
@@ -113,6 +116,21 @@ class Owner(relay_interface.Owner, Protocol):
 
     def defer(self, task: Callable[[], None]) -> None:
         """Run ``task`` when the current batch of events is done."""
+
+    def connect_failed(self, relay: Relay, error: int = 0) -> None:
+        """The attempt failed, and its socket is closed. ``error`` is 0 after a reset or an ICMP error, else the errno."""
+
+    def half_closed(self, relay: Relay) -> None:
+        """One direction has ended."""
+
+    def lingering(self, relay: Relay) -> None:
+        """One side has failed, and the other has not acknowledged all its data yet. This may be reported repeatedly.
+
+        The owner must abort the relay once it has ``delivered``, or after a time limit.
+        """
+
+    def relay_closed(self, relay: Relay) -> None:
+        """The relay has ended, and its sockets are closed."""
 
 
 class Flow:
@@ -300,11 +318,12 @@ class Relay:
 
     assignment: Assignment
     outcome: Outcome
+    """Set at the end if the log is enabled. Its reason names the side that failed first, or else is ``CLOSED``."""
 
     def __init__(self, owner: Owner, client: socket.socket, address: int, port: int) -> None:
         self.owner = owner
         self.client = client
-        self.address = address
+        self.address = address  # an integer, because few connections ever need it as text
         self.port = port
         self.tried: tuple[Server, ...] = ()
         self.connected = False
@@ -330,6 +349,7 @@ class Relay:
         self.up.pending = preface
 
     def connect(self, server: Server, preface: bytes) -> None:
+        """Start connecting to a server. ``preface`` is sent before the client's first byte."""
         endpoint = server.entry.endpoint
         family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
         try:
@@ -352,13 +372,12 @@ class Relay:
             self.owner.connect_failed(self, error.errno or 0)
 
     def disconnect(self) -> None:
+        """Abandon the connection attempt; another server may be tried next."""
         self.owner.closing(self.server.fileno())
         self.server.close()
 
-    def descriptors(self) -> tuple[int, int]:
-        return self.client.fileno(), self.server.fileno()
-
     def reject(self) -> None:
+        """Reset a client that has no server, without notifying the owner."""
         self.closed = True
         self.owner.closing(self.client.fileno())
         self.client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
@@ -472,36 +491,3 @@ class Relay:
         self.client.close()
         self.server.close()
         self.owner.relay_closed(self)
-
-
-class PythonBackend:
-    def __init__(
-        self, owner: Owner, relays: Iterable[relay_interface.Relay], poll: Callable[[float], Sequence[tuple[int, int]]]
-    ) -> None:
-        self._owner = owner
-        self._relays = relays
-        self.wait = poll
-
-    def accept(self, listener: socket.socket, limit: int) -> list[Relay]:
-        accepted: list[Relay] = []
-        while len(accepted) < limit:
-            try:
-                client, address = listener.accept()
-            except OSError:
-                if accepted:
-                    break
-                raise
-            client.setblocking(False)
-            accepted.append(Relay(self._owner, client, address_number(address[0]), address[1]))
-        return accepted
-
-    def flush(self) -> None:
-        """Do nothing: a relay connects at once."""
-
-    def update_counters(self) -> None:
-        for relay in self._relays:
-            assert isinstance(relay, Relay)
-            relay.update_counters()
-
-    def close(self) -> None:
-        self._owner.pipes.close()

@@ -1,4 +1,4 @@
-"""Compiles data plane objects whose sources have changed. Each data plane's ``build`` module defines the commands."""
+"""Compiles the objects whose sources have changed. ``build`` defines the commands."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ import pytest
 from relevo.model import Endpoint
 from relevo.model.service_table import ServerEntry
 from relevo.planes.proxy.connection_log import LogBuffer
-from relevo.planes.proxy.python_relay import CHUNK, PipePool, Relay
+from relevo.planes.proxy.relay import CHUNK, PipePool, Relay
 from tests.scale import sized
 from tests.support.waiting import wait_until
 from tests.unit.planes.proxy.harness import (
@@ -59,10 +59,10 @@ def test_small_messages_keep_their_order_without_delay(plane: ProxyProcess, back
             assert read_line(client) == b"%d\n" % number
 
 
-def test_sandboxed_proxy_keeps_the_mark_of_an_urgent_byte_that_arrives_during_a_read(relay: str) -> None:
+def test_sandboxed_proxy_keeps_the_mark_of_an_urgent_byte_that_arrives_during_a_read() -> None:
     rng = random.Random(5)
     with contextlib.ExitStack() as stack:
-        plane = stack.enter_context(proxy_process(relay=relay, sandboxed=True))
+        plane = stack.enter_context(proxy_process(sandboxed=True))
         listener = stack.enter_context(socket.create_server((SERVERS + "1", 0)))
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_OOBINLINE, 1)
         key = plane.serve(ServerEntry(endpoint=Endpoint(*listener.getsockname())))
